@@ -1,15 +1,17 @@
-//! Raft: how nodes agree. openraft decides; this module stores, carries and applies for it.
+//! Consensus. openraft runs the protocol; this module gives it storage, transport and a state machine.
 //!
-//! - [`types`]: the types that Raft runs with;
+//! - [`types`]: openraft's type parameters;
 //! - [`log`]: the log and the vote on disk (the simulation has its own);
 //! - [`machine`]: entries applied to [`cairn_store::meta::State`], snapshots, and the [`machine::View`] that
-//!   everybody else reads;
-//! - [`network`]: Raft's messages to other members; a snapshot goes over the data plane;
+//!   the rest of the node reads;
+//! - [`message`]: Raft's messages in their frozen wire format;
+//! - [`network`]: sends these messages; a snapshot goes over the data plane;
 //! - [`rpc`]: the tarpc service between members;
-//! - [`propose`]: commands on their way to the leader, and linearizable reads.
+//! - [`propose`]: proposals to the leader, and linearizable reads.
 
 pub mod log;
 pub mod machine;
+pub mod message;
 pub mod network;
 pub mod propose;
 pub mod rpc;
@@ -18,5 +20,5 @@ pub mod types;
 pub use machine::{Machine, View};
 pub use types::Types;
 
-/// Raft, as this node runs it.
+/// This node's Raft instance.
 pub type Raft = openraft::Raft<Types, Machine>;

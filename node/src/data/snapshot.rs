@@ -7,24 +7,16 @@ use bincode::Options;
 use cairn_client::wire::{self, Kind, WireError};
 use cairn_store::meta::snapshot::Loader;
 use cairn_store::record::bincode_options;
-use openraft::raft::SnapshotResponse;
-use openraft::type_config::alias::SnapshotMetaOf;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use super::pieces;
 use crate::core::Core;
 use crate::env::{Env, Stream};
 use crate::raft::machine::{SNAPSHOT_MARGIN, Snapshot};
-use crate::raft::types::{Types, Vote};
+use crate::raft::message::{SnapshotHeader, SnapshotReply};
+use crate::raft::types::Vote;
 use crate::stop::Fault;
-
-/// What comes before the records.
-#[derive(Serialize, Deserialize)]
-struct Head {
-    vote: Vote,
-    meta: SnapshotMetaOf<Types>,
-}
 
 /// Sends a snapshot and waits until it is installed. Each frame has `limit` to go through.
 pub async fn send(
@@ -33,10 +25,10 @@ pub async fn send(
     vote: Vote,
     snapshot: Snapshot,
     limit: Duration,
-) -> Result<SnapshotResponse<Types>, String> {
+) -> Result<SnapshotReply, String> {
     let late = || "the member was silent for too long".to_owned();
     let text = |e: WireError| e.to_string();
-    let head = encode(&Head { vote, meta: snapshot.meta })?;
+    let head = encode(&SnapshotHeader::new(vote, snapshot.meta))?;
     let begun = wire::send_bytes(&mut stream, Kind::Snapshot, &head);
     env.timeout(limit, begun).await.ok_or_else(late)?.map_err(text)?;
     pieces::send(env, &mut stream, Kind::SnapshotPiece, snapshot.snapshot.records(), limit).await?;
@@ -44,7 +36,7 @@ pub async fn send(
     if kind != Kind::SnapshotDone as u16 {
         return Err("the member answered with another frame".into());
     }
-    decode::<Result<SnapshotResponse<Types>, String>>(&body)?
+    decode::<Result<SnapshotReply, String>>(&body)?
 }
 
 /// Receives a snapshot whose first frame has come, and installs it.
@@ -53,7 +45,7 @@ pub async fn receive(
     mut stream: Box<dyn Stream>,
     head: &[u8],
 ) -> Result<Box<dyn Stream>, WireError> {
-    let head: Head = decode(head).map_err(WireError::Body)?;
+    let head: SnapshotHeader = decode(head).map_err(WireError::Body)?;
     let mut loader = Loader::default();
     // It must fit beside the one that is here.
     let free = core.space_left().await.map_or(u64::MAX, |space| space.free);
@@ -73,12 +65,14 @@ pub async fn receive(
     }
     let state = loader.finish().map_err(|e| WireError::Body(e.to_string()))?;
     // What is in a snapshot was committed.
-    if head.meta.last_log_id.is_some_and(|last| core.view.borrow().is_replaced_by(&last)) {
+    if head.last_log_id.is_some_and(|last| core.view.borrow().is_replaced_by(&last)) {
         core.stop.fault(Fault::Forgotten);
         return Err(WireError::Body(Fault::Forgotten.to_string()));
     }
-    let snapshot = Snapshot { meta: head.meta, snapshot: state };
-    let installed = core.raft.install_full_snapshot(head.vote, snapshot).await.map_err(|e| e.to_string());
+    let vote = head.vote;
+    let snapshot = Snapshot { meta: head.into_meta(), snapshot: state };
+    let installed = core.raft.install_full_snapshot(vote, snapshot).await;
+    let installed = installed.map(|reply| SnapshotReply { vote: reply.vote }).map_err(|e| e.to_string());
     let body = encode(&installed).map_err(WireError::Body)?;
     wire::send_bytes(&mut stream, Kind::SnapshotDone, &body).await?;
     Ok(stream)

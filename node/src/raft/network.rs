@@ -1,5 +1,5 @@
-//! Raft's messages to other members. Each kind (log, heartbeat, snapshot) has a connection of its own, so that one
-//! never waits behind another.
+//! Sends Raft's messages to other members. Entries, heartbeats and snapshots use separate connections, so that one
+//! kind never waits behind another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +23,11 @@ use crate::data;
 use crate::env::Env;
 use crate::links::{LinkError, Links};
 
-/// Makes connections for Raft.
+/// Creates connections for Raft.
 pub struct Network {
-    /// The seams.
+    /// The node's environment.
     pub env: Env,
-    /// Who dials.
+    /// Connections to other members.
     pub links: Arc<Links>,
     /// This node, for error messages.
     pub me: NodeId,
@@ -49,14 +49,14 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// How old a connection may be that is still on its way.
+/// Age at which a pending connection attempt is replaced by a new one.
 const DIAL_MAX: Duration = Duration::from_secs(1);
 
-/// How long a member may take to answer for entries: it does so once they are on its disk. Were it only given the time
-/// between two heartbeats, a disk with slow fsyncs would be sent the same entries again and again, and each time more.
+/// Time-out of an append, which a member acknowledges once the entries are durable. With the heartbeat interval as the
+/// time-out, a member with slow fsyncs would receive the same entries repeatedly, in ever larger batches.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 
-/// One connection, dialled at need.
+/// A connection to one member, dialled on demand.
 pub struct Link {
     env: Env,
     links: Arc<Links>,
@@ -64,8 +64,8 @@ pub struct Link {
     target: NodeId,
     node: Peer,
     client: Option<PeerClient>,
-    /// A connection on its way. Far from here that may take longer than the message may for which it was begun: the
-    /// next one of this link finds it.
+    /// The pending connection attempt and its start time. Over a slow link it can outlast the message that started it;
+    /// the next message then uses it.
     dialling: Option<(Duration, oneshot::Receiver<Result<PeerClient, LinkError>>)>,
 }
 
@@ -79,14 +79,14 @@ impl Link {
             return Ok(client.clone());
         }
         let now = self.env.clock.now();
-        // Begun while the other one could not be reached, it may not notice for seconds that it can be now.
+        // An attempt that started while the member was unreachable can take seconds to notice that it is back.
         self.dialling.take_if(|(since, _)| now.saturating_sub(*since) >= DIAL_MAX);
         let (_, dialling) = self.dialling.get_or_insert_with(|| {
-            let (tell, dialled) = oneshot::channel();
+            let (sender, dialled) = oneshot::channel();
             let (links, target, node) = (self.links.clone(), self.target, self.node.clone());
             self.env.spawn(async move {
-                // Nobody may want it any more.
-                let _ = tell.send(links.open(target, Some(&node)).await);
+                // The attempt may have been replaced.
+                let _ = sender.send(links.open(target, Some(&node)).await);
             });
             (now, dialled)
         });
@@ -96,7 +96,7 @@ impl Link {
         Ok(self.client.insert(client).clone())
     }
 
-    /// The connection has to be there as soon as `option` says, and the answer within `limit` after that.
+    /// Connects within the time-out of `option`, then waits up to `limit` for the reply.
     async fn call<T, F>(
         &mut self,
         action: RPCTypes,
@@ -117,7 +117,7 @@ impl Link {
             Some(Err(e)) => RPCError::Network(NetworkError::new(&e)),
             None => late(limit),
         };
-        // A connection that broke, or was silent, is not trusted again.
+        // A connection that broke or timed out is not reused.
         self.client = None;
         Err(failed)
     }
@@ -132,8 +132,8 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let limit = if request.entries.is_empty() { option.hard_ttl() } else { option.hard_ttl().max(FLUSH_MAX) };
-        let call = |client: PeerClient| async move { client.append(context(), request).await };
-        self.call(RPCTypes::AppendEntries, &option, limit, call).await
+        let call = |client: PeerClient| async move { client.append(context(), request.into()).await };
+        self.call(RPCTypes::AppendEntries, &option, limit, call).await.map(Into::into)
     }
 
     async fn vote(
@@ -141,8 +141,8 @@ impl RaftNetworkV2<Types> for Link {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let call = |client: PeerClient| async move { client.vote(context(), request).await };
-        self.call(RPCTypes::Vote, &option, option.hard_ttl(), call).await
+        let call = |client: PeerClient| async move { client.vote(context(), request.into()).await };
+        self.call(RPCTypes::Vote, &option, option.hard_ttl(), call).await.map(Into::into)
     }
 
     async fn pre_vote(
@@ -150,8 +150,8 @@ impl RaftNetworkV2<Types> for Link {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let call = |client: PeerClient| async move { client.pre_vote(context(), request).await };
-        self.call(RPCTypes::Vote, &option, option.hard_ttl(), call).await
+        let call = |client: PeerClient| async move { client.pre_vote(context(), request.into()).await };
+        self.call(RPCTypes::Vote, &option, option.hard_ttl(), call).await.map(Into::into)
     }
 
     async fn transfer_leader(
@@ -159,8 +159,9 @@ impl RaftNetworkV2<Types> for Link {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let call = |client: PeerClient| async move { client.transfer(context(), request).await };
-        self.call(RPCTypes::TransferLeader, &option, option.hard_ttl(), call).await
+        let call = |client: PeerClient| async move { client.transfer(context(), request.into()).await };
+        let reply = self.call(RPCTypes::TransferLeader, &option, option.hard_ttl(), call).await?;
+        Ok(reply.map_err(Into::into))
     }
 
     async fn full_snapshot(
@@ -178,6 +179,7 @@ impl RaftNetworkV2<Types> for Link {
                 .map_err(|e| StreamingError::Unreachable(Unreachable::new(&e)))?;
             data::snapshot::send(&self.env, stream, vote, snapshot, option.hard_ttl())
                 .await
+                .map(|reply| SnapshotResponse::new(reply.vote))
                 .map_err(|e| StreamingError::Network(NetworkError::new(&AnyError::error(e))))
         };
         tokio::select! {

@@ -1,4 +1,4 @@
-//! The tarpc service between members: Raft's messages, and what only a leader or a holder can do.
+//! The tarpc service between members: Raft's messages, and requests to the leader or to a holder.
 
 use cairn_client::api::{Adopted, LoadRequest, Loaded, Progress};
 pub use cairn_client::codec::context;
@@ -6,14 +6,11 @@ use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::{Command, Reply};
 use cairn_store::segment::Version;
 use cairn_store::time::LogTime;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
-};
 use serde::{Deserialize, Serialize};
 use tarpc::context::Context;
 
-use super::types::{LogId, Types};
+use super::message::{AppendReply, AppendRequest, TransferRefusal, TransferRequest, VoteReply, VoteRequest};
+use super::types::LogId;
 use crate::core::Core;
 use crate::errand::{Errand, Report};
 use crate::service::Service;
@@ -21,71 +18,71 @@ use crate::service::global::TierWord;
 use crate::stop::Fault;
 use crate::storage::Renewal;
 
-/// Raft stopped on the other side: its node is going down.
+/// Raft has stopped on the other node, which is shutting down.
 #[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
-#[error("raft has stopped there: {0}")]
+#[error("Raft has stopped on that node: {0}")]
 pub struct Stopped(pub String);
 
-/// Why a node that was taken for the leader did not do it.
+/// The reason why the presumed leader did not serve a request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum NotNow {
-    /// It does not lead. Nothing was appended.
+    /// The node is not the leader. Nothing was appended.
     NotLeader(Option<NodeId>),
-    /// It lost the lead, or its quorum. The command may have been appended.
+    /// The node lost its leadership or its quorum. The command may have been appended.
     Unsure,
-    /// It refuses what takes disk space (R17).
+    /// The leader's disk is below its reserve, and the command needs space (R17).
     Full,
 }
 
-/// What became of a command, and where in the log it stands.
+/// The result of an applied command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Decided {
-    /// The state machine's answer.
+    /// The state machine's reply.
     pub reply: Reply,
-    /// Its entry.
+    /// The command's position in the log.
     pub at: LogId,
 }
 
-/// What members ask each other.
+/// Requests between members. Their order and types are part of the wire format.
 #[tarpc::service]
 pub trait Peer {
-    /// Raft.
-    async fn append(request: AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<Types>, Stopped>;
-    /// Raft.
-    async fn vote(request: VoteRequest<Types>) -> Result<VoteResponse<Types>, Stopped>;
-    /// Raft.
-    async fn pre_vote(request: VoteRequest<Types>) -> Result<VoteResponse<Types>, Stopped>;
-    /// Raft.
-    async fn transfer(request: TransferLeaderRequest<Types>) -> Result<TransferLeaderResponse<Types>, Stopped>;
-    /// To the leader: appends a command, and answers once it is applied there.
+    /// Appends entries, or delivers a heartbeat.
+    async fn append(request: AppendRequest) -> Result<AppendReply, Stopped>;
+    /// Requests a vote.
+    async fn vote(request: VoteRequest) -> Result<VoteReply, Stopped>;
+    /// Asks whether the member would grant a vote.
+    async fn pre_vote(request: VoteRequest) -> Result<VoteReply, Stopped>;
+    /// Transfers leadership.
+    async fn transfer(request: TransferRequest) -> Result<Result<(), TransferRefusal>, Stopped>;
+    /// To the leader: appends a command, and replies once the leader has applied it.
     async fn propose(command: Command) -> Result<Decided, NotNow>;
-    /// To the leader: the entry that a linearizable read must have applied.
+    /// To the leader: returns the entry that a linearizable read must have applied.
     async fn read_index() -> Result<Option<LogId>, NotNow>;
-    /// To the leader: how long ago it heard each member, in milliseconds.
+    /// To the leader: returns the milliseconds since its last contact with each member.
     async fn heard() -> Result<Vec<(NodeId, u64)>, NotNow>;
-    /// To a holder: a loader found bytes of this copy that do not match, or found none. Look yourself.
+    /// To a holder: verifies a copy that a reader found corrupt or missing.
     async fn suspect(copy: CopyId);
-    /// To a holder: a new receipt for a copy that is not referred to yet.
+    /// To a holder: renews the receipt of a copy that is not referenced yet.
     async fn renew(copy: CopyId, time: LogTime) -> Renewal;
-    /// To any node: a load there, for an application or a controller that asked elsewhere.
+    /// To any node: loads a version there, for a client that is connected to another node.
     async fn load(request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::api::Error>;
-    /// To any node: answers at once.
+    /// To any node: replies immediately.
     async fn ping();
-    /// To any node: whether its disk, asked now, has room for more than what frees space or keeps order (R17).
+    /// To any node: checks whether its disk has free space above the reserve (R17).
     async fn has_room() -> bool;
-    /// To a member, by the leader: its part in a repair.
+    /// To any node: starts or polls a task of a repair or an upload.
     async fn errand(request: RequestId, errand: Errand) -> Result<Progress<Report>, cairn_client::api::Error>;
-    /// To whoever saved a version: whether it still pushes copies of it.
+    /// To the node that saved a version: returns whether it is still pushing copies.
     async fn is_pushed(segment: SegmentId, version: Version) -> bool;
-    /// To the leader: the versions about which something is being done.
+    /// To the leader: returns the versions that are being repaired.
     async fn repairing() -> Vec<(SegmentId, Version)>;
-    /// To any node: what it brought along from former clusters.
+    /// To any node: reports on its copies from former clusters.
     async fn adopted() -> Adopted;
-    /// To any node: what it has of the global tier.
+    /// To any node: reports whether it reaches global storage.
     async fn tier() -> TierWord;
 }
 
-/// The service's side.
+/// The server side of [`Peer`].
 #[derive(Clone)]
 pub struct PeerServer(pub Service);
 
@@ -100,41 +97,34 @@ fn stopped(error: impl std::fmt::Display) -> Stopped {
 }
 
 impl Peer for PeerServer {
-    async fn append(
-        self,
-        _: Context,
-        request: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, Stopped> {
+    async fn append(self, _: Context, request: AppendRequest) -> Result<AppendReply, Stopped> {
         let core = self.core();
         let replaced = {
             let view = core.view.borrow();
             let sent = request.prev_log_id.iter().copied().chain(request.entries.iter().map(|entry| entry.log_id));
             sent.take_while(|id| view.covers(id)).any(|id| view.is_replaced_by(&id))
         };
-        let answer = core.raft.append_entries(request).await.map_err(stopped)?;
-        // Whoever was deposed may still send what never counted.
-        if replaced && !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        let reply = core.raft.append_entries(request.into()).await.map_err(stopped)?.into();
+        // A former leader may still send entries that were never committed.
+        if replaced && !matches!(reply, AppendReply::HigherVote(_)) {
             core.stop.fault(Fault::Forgotten);
-            // It must not be counted on for entries that it does not have.
+            // The leader must not count this node for entries that it does not have.
             return Err(stopped(Fault::Forgotten));
         }
-        Ok(answer)
+        Ok(reply)
     }
 
-    async fn vote(self, _: Context, request: VoteRequest<Types>) -> Result<VoteResponse<Types>, Stopped> {
-        self.core().raft.vote(request).await.map_err(stopped)
+    async fn vote(self, _: Context, request: VoteRequest) -> Result<VoteReply, Stopped> {
+        self.core().raft.vote(request.into()).await.map(Into::into).map_err(stopped)
     }
 
-    async fn pre_vote(self, _: Context, request: VoteRequest<Types>) -> Result<VoteResponse<Types>, Stopped> {
-        self.core().raft.pre_vote(request).await.map_err(stopped)
+    async fn pre_vote(self, _: Context, request: VoteRequest) -> Result<VoteReply, Stopped> {
+        self.core().raft.pre_vote(request.into()).await.map(Into::into).map_err(stopped)
     }
 
-    async fn transfer(
-        self,
-        _: Context,
-        request: TransferLeaderRequest<Types>,
-    ) -> Result<TransferLeaderResponse<Types>, Stopped> {
-        self.core().raft.handle_transfer_leader(request).await.map_err(stopped)
+    async fn transfer(self, _: Context, request: TransferRequest) -> Result<Result<(), TransferRefusal>, Stopped> {
+        let reply = self.core().raft.handle_transfer_leader(request.into()).await.map_err(stopped)?;
+        Ok(reply.map_err(Into::into))
     }
 
     async fn propose(self, _: Context, command: Command) -> Result<Decided, NotNow> {

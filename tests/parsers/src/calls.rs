@@ -10,8 +10,9 @@ use cairn_client::api::{
     WatchRequest,
 };
 use cairn_client::codec;
+use cairn_node::raft::message::{AppendRequest, VoteRequest};
 use cairn_node::raft::rpc::{self, NotNow, PeerRequest, PeerResponse, Stopped};
-use cairn_node::raft::types::{Types, Vote};
+use cairn_node::raft::types::Vote;
 use cairn_store::archive::Policy;
 use cairn_store::id::{CopyId, Incarnation, RequestId};
 use cairn_store::meta::Command;
@@ -20,7 +21,6 @@ use cairn_store::segment::{Ack, Kind, Version};
 use cairn_store::time::LogTime;
 use futures::StreamExt;
 use futures::executor::block_on;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tarpc::{ClientMessage, Request, Response};
@@ -169,8 +169,8 @@ fn json_join(join: JoinRequest) -> ClientMessage<CairnJsonRequest> {
 pub fn member_seeds() -> Vec<(String, Vec<u8>)> {
     let vote = Vote::new_committed(3, 1);
     let entries = crate::log::entries();
-    let append = AppendEntriesRequest::<Types> { vote, prev_log_id: None, entries, leader_commit: None };
-    let ask = VoteRequest::<Types>::new(vote, None);
+    let append = AppendRequest { vote, prev_log_id: None, entries, leader_commit: None };
+    let ask = VoteRequest { vote, last_log_id: None, leadership_transfer: false };
     let copy = CopyId(Uuid::from_u128(2));
     named([
         ("append", request(PeerRequest::Append { request: append })),

@@ -8,6 +8,7 @@ use cairn_client::wire::{
     self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Body, Greeting, HEADER_BYTES, Header, Kind, Offer, Pull,
     PullAnswer, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, Welcome,
 };
+use cairn_node::raft::message::{SnapshotHeader, SnapshotReply};
 use cairn_node::raft::types::{Types, Vote};
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};
@@ -16,7 +17,6 @@ use cairn_store::record;
 use cairn_store::segment::{Epoch, Receipt, Version};
 use cairn_store::time::LogTime;
 use futures::executor::block_on;
-use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::SnapshotMetaOf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,8 +48,8 @@ fn stream(bytes: &[u8]) {
             7 => decoded::<Pull>(&body),
             8 => decoded::<PullAnswer>(&body),
             // What members send each other is decoded where the snapshot goes on.
-            9 => head::<(Vote, SnapshotMetaOf<Types>)>(&body),
-            11 => head::<Result<SnapshotResponse<Types>, String>>(&body),
+            9 => head::<SnapshotHeader>(&body),
+            11 => head::<Result<SnapshotReply, String>>(&body),
             12 => decoded::<AskBackup>(&body),
             13 => decoded::<BackupAnswer>(&body),
             introduction::KIND => introduced(&body),
@@ -132,7 +132,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
 }
 
 fn installed() -> Vec<u8> {
-    let done: Result<SnapshotResponse<Types>, String> = Ok(SnapshotResponse::new(Vote::new(3, 1)));
+    let done: Result<SnapshotReply, String> = Ok(SnapshotReply { vote: Vote::new(3, 1) });
     record::bincode_options().serialize(&done).unwrap()
 }
 
