@@ -1,5 +1,4 @@
-//! Nodes are stopped and started, as in an upgrade, while applications on them save: none of them notices more than a
-//! wait.
+//! Nodes restart, as in an upgrade, while applications on them save. Saves are delayed, but none fails.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,15 +12,15 @@ use serde_json::Value;
 
 const EXECUTORS: [&str; 3] = ["n1", "n2", "n3"];
 
-/// What one application saved.
+/// An application that saves in a loop.
 pub(crate) struct Saver {
     pub(crate) name: String,
-    /// The command that saves.
+    /// The `cairn` program that it uses.
     cairn: PathBuf,
     endpoint: String,
     pub(crate) file: PathBuf,
     replicas: u8,
-    /// How many of its saves were acknowledged.
+    /// Number of acknowledged saves.
     pub(crate) saves: AtomicU64,
 }
 
@@ -30,19 +29,19 @@ impl Saver {
         Self::by(&bins::cairn(), cluster, node, app, replicas)
     }
 
-    /// One that uses the `cairn` of another release.
+    /// Creates an application that uses the given `cairn` program.
     pub(crate) fn by(cairn: &Path, cluster: &Cluster, node: &str, app: &str, replicas: u8) -> Self {
         let (name, file) = (format!("app/{app}"), cluster.scratch().join(format!("{app}.state")));
         let (cairn, endpoint) = (cairn.to_owned(), cluster.node(node).endpoint);
         Self { name, cairn, endpoint, file, replicas, saves: AtomicU64::new(0) }
     }
 
-    /// Saves again and again; what it saved last is in its file then.
+    /// Saves until `ended` is set. `file` always holds the last acknowledged version.
     pub(crate) fn work(&self, scratch: &Path, ended: &AtomicBool) {
         while !ended.load(Ordering::Relaxed) {
             let number = self.saves.load(Ordering::Relaxed) + 1;
             let next = files::random(scratch, &format!("{}.next", self.name.replace('/', "-")), 100_000, number);
-            // With the patience that every command has: no save fails.
+            // No save may fail within the default time-out.
             let replicas = self.replicas.to_string();
             let mut save = run::cairn_by(&self.cairn, &self.endpoint, ["save", &self.name, "--replicas", &replicas]);
             let saved = Run::of(save.arg(&next)).expect(0).json();
@@ -54,29 +53,28 @@ impl Saver {
     }
 }
 
-/// How many each of them saved.
 fn counts(savers: &[Saver]) -> Vec<u64> {
     savers.iter().map(|saver| saver.saves.load(Ordering::Relaxed)).collect()
 }
 
-/// Waits until each of them has saved once more, or one has failed.
+/// Waits until every application has saved once more. Panics if a save has failed.
 pub(crate) fn until_all_saved(savers: &[Saver], workers: &[ScopedJoinHandle<'_, ()>]) {
     let before = counts(savers);
-    until("everybody saves", || {
+    until("every application has saved", || {
         assert!(!workers.iter().any(ScopedJoinHandle::is_finished), "a save failed");
         counts(savers).iter().zip(&before).all(|(now, before)| now > before).then_some(())
     });
 }
 
-/// Asks a node to end, waits until it has, and starts it again.
+/// Stops a node with SIGTERM and starts it again.
 fn restart(cluster: &mut Cluster, node: &str) {
     let pid = cluster.node(node).pid;
     cluster.signal(node, Signal::TERM);
-    until("it has ended", || gone(pid).then_some(()));
+    until("the node has exited", || gone(pid).then_some(()));
     cluster.revive(node);
 }
 
-/// Whatever happens, the applications end.
+/// Stops the applications when it is dropped, also after a panic.
 pub(crate) struct Ending<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for Ending<'_> {
@@ -94,14 +92,14 @@ fn a_rolling_restart_fails_no_save_and_loses_none() {
         let workers: Vec<_> = savers.iter().map(|saver| scope.spawn(|| saver.work(&scratch, &ended))).collect();
         let _ending = Ending(&ended);
         let leader = cluster.leader("n1");
-        // Everybody once, and whoever led at first last: so the lead moves while all work.
+        // The leader restarts last, so that leadership moves under load.
         let mut order: Vec<&str> =
             ["n1", "n2", "n3", "s1", "s2"].into_iter().filter(|node| *node != leader).collect();
         order.push(&leader);
         for node in order {
             until_all_saved(&savers, &workers);
             let other = EXECUTORS.iter().find(|other| **other != node).unwrap();
-            until("it may be stopped", || {
+            until("the node may be stopped", || {
                 (cluster.cairn(other, ["node", "check", node, "--maintenance"]).code == 0).then_some(())
             });
             restart(&mut cluster, node);
@@ -118,14 +116,14 @@ fn a_rolling_restart_fails_no_save_and_loses_none() {
     }
 }
 
-/// What fails in a node's last moments, because its parts are closed, must not be what the save's next try is told.
+/// An error that a node's shutdown causes must not be the reply to the retry.
 #[test]
-fn a_save_that_its_nodes_end_breaks_off_is_done_by_the_next_process() {
+fn a_save_interrupted_by_shutdown_completes_after_the_restart() {
     const SAVERS: usize = 12;
     const RESTARTS: usize = 8;
     let mut cluster = Cluster::start(3, 0);
     let leader = cluster.leader("n1");
-    // The others go on, and hear its last words.
+    // A follower restarts, so the cluster keeps applying its last proposals.
     let node = EXECUTORS.into_iter().find(|node| *node != leader).unwrap();
     let savers: Vec<Saver> = (0..SAVERS).map(|app| Saver::new(&cluster, node, &app.to_string(), 0)).collect();
     let (scratch, ended) = (cluster.scratch(), AtomicBool::new(false));
@@ -140,10 +138,9 @@ fn a_save_that_its_nodes_end_breaks_off_is_done_by_the_next_process() {
     });
 }
 
-/// The client asks the next node with the same request. That one waits until the first node is marked down, and registers the
-/// name for itself.
+/// The client retries at the next node, which waits until the first node is marked down and then registers the name.
 #[test]
-fn a_first_save_whose_node_is_lost_in_the_middle_is_done_by_the_next_one() {
+fn a_first_save_whose_node_crashes_completes_on_the_next_node() {
     let mut cluster = Cluster::start(3, 0);
     cluster.kill("n1");
     cluster.set_env(vec![("CAIRN_CRASH_POINT".into(), "save.registered:1".into())]);
@@ -152,7 +149,7 @@ fn a_first_save_whose_node_is_lost_in_the_middle_is_done_by_the_next_one() {
     let endpoints = ["n1", "n2"].map(|node| cluster.node(node).endpoint).join(",");
     let saved = Run::of(run::cairn(&endpoints, ["save", "app/first", "--replicas", "1"]).arg(&file)).expect(0).json();
     assert_eq!((&saved["owner"], &saved["version"]), (&Value::from("n2"), &Value::from(1)), "{saved}");
-    assert!(gone(cluster.node("n1").pid), "the first node took the name and ended");
+    assert!(gone(cluster.node("n1").pid), "the first node registered the name and crashed");
     let out = cluster.scratch().join("loaded");
     Run::of(cluster.command("n3", ["load", "app/first", "--out"]).arg(&out)).expect(0);
     files::same(&out, &file);

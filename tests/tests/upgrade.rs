@@ -12,30 +12,45 @@ use cairn_client::api::json::CairnJsonClient;
 use cairn_client::codec;
 use cairn_client::introduction::{First, Introduction};
 use cairn_client::wire::{self, Welcome};
+use cairn_store::meta::backup::BACKUP_KIND;
+use cairn_store::record;
 use cairn_tests::agent::Agent;
+use cairn_tests::chance::Chance;
 use cairn_tests::cluster::gone;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, files, prepared, released, run, tied};
+use cairn_tests::{Cluster, Run, bins, files, prepared, released, run, tied, walk};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::rolling::{Ending, Saver, until_all_saved};
 
-/// The nodes in the order in which they are upgraded. `s1` goes back once.
-const ORDER: [&str; 4] = ["s1", "n2", "n3", "n1"];
+const EXECUTORS: [&str; 3] = ["n1", "n2", "n3"];
+const NODES: [&str; 4] = ["n1", "n2", "n3", "s1"];
 
-/// Starts a cluster of 0.1.0 with three executors and a storage-only node, which write snapshots of the metadata often.
-fn start_released(cairnd: &Path) -> Cluster {
+/// Returns the nodes in a random order, which a failing test prints. `CAIRN_UPGRADE_SEED` repeats it.
+fn drawn_order() -> Vec<&'static str> {
+    let given = std::env::var("CAIRN_UPGRADE_SEED").ok().map(|seed| seed.parse().unwrap());
+    let seed = given.unwrap_or_else(|| uuid::Uuid::now_v7().as_u64_pair().1);
+    let mut chance = Chance::new(seed);
+    let mut order = NODES.to_vec();
+    order.sort_by_cached_key(|_| chance.draw());
+    println!("CAIRN_UPGRADE_SEED={seed}: {order:?}");
+    order
+}
+
+/// Starts a cluster of 0.1.0 with three executors and a storage-only node. The nodes in `snapshotting` write a snapshot
+/// every 60 entries.
+fn start_released(cairnd: &Path, snapshotting: &[&str]) -> Cluster {
     let dir = tempfile::tempdir().unwrap();
-    let often = ORDER.map(|node| (node, "raft.snapshot_every", "60"));
+    let often: Vec<_> = snapshotting.iter().map(|node| (*node, "raft.snapshot_every", "60")).collect();
     prepared::configure(dir.path(), 3, 1, &often);
     Cluster::start_by(cairnd, dir, 3, 1)
 }
 
-/// Stops a node and starts it with this program, as docs/operations.md says.
+/// Restarts a node with the given program, as docs/operations.md describes.
 fn change(cluster: &mut Cluster, node: &str, cairnd: &Path) {
     let other = if node == "n1" { "n2" } else { "n1" };
-    until("it may be stopped", || {
+    until("the node may be stopped", || {
         (cluster.cairn(other, ["node", "check", node, "--maintenance"]).code == 0).then_some(())
     });
     stop(cluster, node);
@@ -45,7 +60,22 @@ fn change(cluster: &mut Cluster, node: &str, cairnd: &Path) {
 fn stop(cluster: &Cluster, node: &str) {
     let pid = cluster.node(node).pid;
     cluster.signal(node, Signal::TERM);
-    until("it has ended", || gone(pid).then_some(()));
+    until("the node has exited", || gone(pid).then_some(()));
+}
+
+/// Waits until all nodes have the same replicated state: their backups differ only in the first record.
+fn until_replicas_are_equal(cluster: &Cluster) {
+    let file = cluster.scratch().join("replica");
+    let state_of = |node: &str| {
+        Run::of(cluster.command(node, ["meta", "backup", "--force"]).arg(&file)).expect(0);
+        let backup = fs::read(&file).unwrap();
+        let first = record::body_len(BACKUP_KIND, backup.first_chunk().unwrap()).unwrap();
+        backup[record::HEADER_BYTES + first..].to_vec()
+    };
+    until("all nodes have the same state", || {
+        let states = NODES.map(state_of);
+        states.iter().all(|state| *state == states[0]).then_some(())
+    });
 }
 
 fn upgrade(cluster: &Cluster, flags: &[&str]) -> Run {
@@ -73,13 +103,13 @@ fn data(dir: &Path) -> BTreeMap<PathBuf, String> {
 fn a_cluster_of_0_1_0_is_upgraded_while_applications_work() {
     let (Some(old), Some(old_cairn)) = (released::program("cairnd"), released::program("cairn")) else { return };
     let (new, new_cairn) = (bins::cairnd(), bins::cairn());
-    let mut cluster = start_released(&old);
+    let mut cluster = start_released(&old, &NODES);
     let refused = run::cairn(&cluster.node("n1").endpoint, ["cluster", "upgrade"]);
     let refused = Run::of(&mut { refused }).expect(2);
     assert!(refused.stderr.contains("runs cairnd 0.1.0, which does not know this request"), "{refused:?}");
 
     // An agent of that release keeps its lease all the time.
-    let endpoints: Vec<String> = ["n1", "n2", "n3"].map(|node| cluster.node(node).endpoint).into();
+    let endpoints: Vec<String> = EXECUTORS.map(|node| cluster.node(node).endpoint).into();
     let state = cluster.scratch().join("agent-state");
     let mut command = run::cairn_by(&old_cairn, &endpoints.join(","), ["run", "app/agent", "--lease", "10s"]);
     command.args(["--every", "200ms", "--replicas", "1", "--state"]).arg(&state);
@@ -93,17 +123,17 @@ fn a_cluster_of_0_1_0_is_upgraded_while_applications_work() {
     std::thread::scope(|scope| {
         let workers: Vec<_> = savers.iter().map(|saver| scope.spawn(|| saver.work(&scratch, &ended))).collect();
         let _ending = Ending(&ended);
-        for node in ORDER {
+        for (done, node) in drawn_order().into_iter().enumerate() {
             until_all_saved(&savers, &workers);
             change(&mut cluster, node, &new);
-            if node == "s1" {
+            if done == 1 {
                 until_all_saved(&savers, &workers);
                 change(&mut cluster, node, &old);
                 until_all_saved(&savers, &workers);
                 change(&mut cluster, node, &new);
             }
-            if node == "n2" {
-                let early = Run::of(&mut cluster.command("n2", ["cluster", "upgrade", "--now"])).expect(4);
+            if done < 3 {
+                let early = Run::of(&mut cluster.command(node, ["cluster", "upgrade", "--now"])).expect(4);
                 assert!(early.stderr.contains("still runs cairnd 0.1.0"), "{early:?}");
             }
         }
@@ -129,6 +159,9 @@ fn a_cluster_of_0_1_0_is_upgraded_while_applications_work() {
     assert_eq!(cluster.show("n2", "app/agent")["epoch"], epoch);
     assert_eq!(agent.count("lost"), 0, "{:?}", agent.all());
 
+    drop(agent);
+    until_replicas_are_equal(&cluster);
+
     let backup = cluster.scratch().join("backup");
     Run::of(run::cairn_by(&old_cairn, &cluster.node("n1").endpoint, ["meta", "backup"]).arg(&backup)).expect(0);
     an_old_program_refuses_the_data(&cluster, &old);
@@ -137,7 +170,7 @@ fn a_cluster_of_0_1_0_is_upgraded_while_applications_work() {
     an_old_node_cannot_join(&cluster, &old);
 }
 
-/// After the raise no node goes back: the old program ends with a reason, and changes nothing.
+/// After the raise the old program exits with the reason, and changes nothing.
 fn an_old_program_refuses_the_data(cluster: &Cluster, old: &Path) {
     stop(cluster, "s1");
     let dir = cluster.dir().join("s1");
@@ -149,10 +182,10 @@ fn an_old_program_refuses_the_data(cluster: &Cluster, old: &Path) {
         start
     });
     let ended = until("the old program ends", || started.try_wait().unwrap());
-    let mut said = String::new();
-    std::io::Read::read_to_string(&mut started.stderr.take().unwrap(), &mut said).unwrap();
-    assert!(!ended.success() && said.contains("a newer cairnd wrote it"), "{said}");
-    assert_eq!(data(&dir), before, "{said}");
+    let mut stderr = String::new();
+    std::io::Read::read_to_string(&mut started.stderr.take().unwrap(), &mut stderr).unwrap();
+    assert!(!ended.success() && stderr.contains("a newer cairnd wrote it"), "{stderr}");
+    assert_eq!(data(&dir), before, "{stderr}");
 }
 
 fn an_old_node_cannot_join(cluster: &Cluster, old: &Path) {
@@ -164,7 +197,7 @@ fn an_old_node_cannot_join(cluster: &Cluster, old: &Path) {
     assert!(refused.stderr.contains("this cluster needs cairnd 0.2.0 or newer"), "{refused:?}");
 }
 
-/// Requests are added in later releases; a connection on which one comes that is not known stays.
+/// An unknown request or field does not close the connection.
 #[test]
 fn a_request_of_a_later_release_is_refused_with_the_program_that_the_node_runs() {
     let cluster = Cluster::start(1, 0);
@@ -188,8 +221,8 @@ fn a_request_of_a_later_release_is_refused_with_the_program_that_the_node_runs()
 #[test]
 fn an_upgrade_waits_for_a_member_that_is_down() {
     let Some(old) = released::program("cairnd") else { return };
-    let mut cluster = start_released(&old);
-    for node in ORDER {
+    let mut cluster = start_released(&old, &NODES);
+    for node in NODES {
         change(&mut cluster, node, &bins::cairnd());
     }
     stop(&cluster, "s1");
@@ -200,7 +233,66 @@ fn an_upgrade_waits_for_a_member_that_is_down() {
     assert!(refused.stderr.contains("node s1 does not answer"), "{refused:?}");
     assert_eq!(upgrade(&cluster, &[]).expect(0).json()["level"], 2);
 
-    // It comes back with the program that it had, and works on.
+    // The member can return with its old program.
     cluster.revive_by(&old, "s1");
     cluster.until_state("n1", "s1", "up");
+}
+
+/// 0.1.0 keeps 100,000 entries behind a snapshot. The new program purges the log for it: a test build can keep none.
+#[test]
+fn a_follower_installs_a_snapshot_from_a_leader_of_the_other_release() {
+    let Some(old) = released::program("cairnd") else { return };
+    let new = bins::cairnd();
+    // `s1` writes no snapshot of its own in so few entries, so a new snapshot file there came from the leader.
+    let mut cluster = start_released(&old, &EXECUTORS);
+    let snapshot = cluster.dir().join("s1/snapshots/state");
+    cluster.set_env(vec![("CAIRN_CRASH_KEPT".into(), "0".into())]);
+    EXECUTORS.iter().for_each(|node| change(&mut cluster, node, &new));
+    let file = files::random(&cluster.scratch(), "state", 1000, 1);
+    Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "1"]).arg(&file)).expect(0);
+
+    for (leader, follower) in [(&new, &old), (&old, &new)] {
+        stop(&cluster, "s1");
+        let before = fs::read(&snapshot).ok();
+        for _ in 0..150 {
+            cluster.cairn("n1", ["claim", "app/state"]).expect(0);
+        }
+        for node in EXECUTORS {
+            stop(&cluster, node);
+            cluster.revive_by(leader, node);
+        }
+        cluster.revive_by(follower, "s1");
+        until("the follower has installed a snapshot", || (fs::read(&snapshot).ok() != before).then_some(()));
+        until_replicas_are_equal(&cluster);
+    }
+}
+
+#[test]
+fn the_default_configuration_of_0_1_0_is_accepted() {
+    let Some(old) = released::program("cairnd") else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("cairnd.toml");
+    fs::write(&file, Run::of(Command::new(old).args(["config", "default"])).expect(0).text()).unwrap();
+    let mut check = Command::new(bins::cairnd());
+    check.args(["config", "check", "--set", "node.name=n1", "--set", "node.dir=.", "--config"]).arg(&file);
+    Run::of(&mut check).expect(0);
+}
+
+/// The commands of the runbook upgrade a cluster that the released programs have made and used.
+#[test]
+fn the_runbook_upgrades_a_used_cluster_of_0_1_0_and_every_version_loads() {
+    let Some(old) = released::program("cairnd") else { return };
+    let manual = include_str!("../../docs/operations.md");
+    let block = |defining: &str| {
+        let mut blocks = manual.split("```sh\n").filter_map(|block| block.split("```").next());
+        blocks.find(|block| block.contains(defining)).unwrap_or_else(|| panic!("the runbook defines no {defining}"))
+    };
+    let pid = block("pid() {").lines().find(|line| line.starts_with("pid() {")).unwrap();
+    let script = format!("{pid}\n{}\n{}", block("upgrade() {"), include_str!("upgrade.sh"));
+    let directory = |program: &Path| program.parent().unwrap().display().to_string();
+    let path = format!("{}:{}", directory(&bins::cairnd()), std::env::var("PATH").unwrap_or_default());
+    let output = walk::run(&script, &[("PATH", path), ("OLD", directory(&old))]).expect(0).text();
+    for expected in ["The upgrade is finished", "every version loads"] {
+        assert!(output.contains(expected), "{expected:?} is missing: {output}");
+    }
 }
