@@ -27,7 +27,7 @@ mkdir -p "$tree"
     tar -x -m -C "$tree"
 
 build() {
-    (cd "$tree" && cargo build -q --locked -p cairn-sim) 2>"$place/build.log" || { cat "$place/build.log" >&2; exit 2; }
+    (cd "$tree" && cargo build -q --locked --profile test -p cairn-sim) 2>"$place/build.log" || { cat "$place/build.log" >&2; exit 2; }
 }
 
 # Prints the seeds of a batch that fail with the bug and not without it, each with what it said.

@@ -70,9 +70,7 @@ fn compile(release: bool) {
     build.args(["build", "--workspace", "--bins", "--examples", "--quiet", "--locked"]);
     // With the features that `cargo test --workspace` builds them with, so that nothing is built twice.
     build.args(["--features", CRASH_POINTS]);
-    if release {
-        build.arg("--release");
-    }
+    build.args(["--profile", if release { "release" } else { "test" }]);
     forget_package(&mut build);
     let status = build.current_dir(env!("CARGO_MANIFEST_DIR")).status().expect("cargo runs");
     assert!(status.success(), "the programs could not be built");

@@ -11,7 +11,7 @@ mod segment;
 mod transfer;
 mod upgrade;
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use cairn_client::api;
 use cairn_store::node::NodeName;
@@ -47,19 +47,18 @@ fn replicas_text(list: &[Replica<'_>]) -> String {
 
 /// RFC 3339, UTC, always with milliseconds, so that times sort as texts; none for what no calendar has.
 fn time(at: WallTime) -> Option<String> {
-    let millis = i64::try_from(at.0).ok()?;
-    Some(format!("{:.3}", jiff::Timestamp::from_millisecond(millis).ok()?))
+    const YEAR_10000: WallTime = WallTime(253_402_300_800_000);
+    (at < YEAR_10000).then(|| humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at.0)).to_string())
 }
 
 /// The wall-clock time.
 pub(crate) fn wall_now() -> WallTime {
-    let now = jiff::Timestamp::now().as_millisecond();
-    WallTime(u64::try_from(now).unwrap_or(0))
+    WallTime(UNIX_EPOCH.elapsed().map_or(0, millis))
 }
 
 /// The same, of now.
 pub(crate) fn now() -> String {
-    format!("{:.3}", jiff::Timestamp::now())
+    time(wall_now()).unwrap_or_default()
 }
 
 fn millis(span: Duration) -> u64 {
