@@ -1,9 +1,9 @@
-//! Names the version and the commit of the programs, for `--version` and the metric `cairn_build_info`.
+//! Sets the version and commit that `--version` and the metric `cairn_build_info` report.
 //!
-//! `CAIRN_COMMIT` sets the commit where there is no repository. A debug build names none: otherwise each commit would build
-//! everything again.
+//! `CAIRN_COMMIT` supplies the commit when there is no repository. Debug builds omit the commit, because every commit
+//! would otherwise trigger a full rebuild.
 
-#![allow(clippy::disallowed_methods, reason = "a build script has no seams")]
+#![allow(clippy::disallowed_methods, reason = "a build script is never simulated")]
 
 use std::env;
 use std::process::Command;
@@ -21,7 +21,7 @@ fn main() {
     println!("cargo::rustc-env=CAIRN_BUILD_COMMIT={}", commit.unwrap_or_default());
 }
 
-/// Returns the commit that is checked out, and has the script run again after the next one.
+/// Returns the checked-out commit, and makes cargo rerun this script when it changes.
 fn checked_out() -> Option<String> {
     println!("cargo::rerun-if-changed={}", git(&["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"])?);
     git(&["rev-parse", "--short=12", "HEAD"])

@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# Plants each bug of sim/plants into a copy of the tree, and counts in how many seeds the simulation catches it.
+# Applies each planted bug in sim/plants to a copy of the tree and counts the seeds in which the simulation catches
+# it.
 #
 #   sim/plants.sh              # all of them
 #   sim/plants.sh a-watch-with-a-gap refusals-are-not-remembered
 #
-# Each is played until it is caught, in at most SEEDS (2000) seeds: of random lives, or of the story that its patch names in a
-# line `Scenario: …`. A seed counts if it fails with the bug and does not without it. Ends with 1 if a bug is not caught,
-# with 2 if it does not fit or does not build.
+# Each bug runs until it is caught, for at most SEEDS (2000) seeds. The runs are random, unless the patch names a
+# scenario in a `Scenario: …` line. A seed counts if it fails with the bug and passes without it. Exits with 1 if a
+# bug is not caught, and with 2 if a patch does not apply or does not build.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 seeds=${SEEDS:-2000}
-# The first seeds are few: most bugs need no more.
+# The first batches are small because most bugs are caught within a few seeds.
 batches=(10 40 150 300)
 
 . "$root/tests/need.sh"
@@ -19,7 +20,7 @@ need patch patch
 
 place=$root/target/plants
 tree=$place/tree
-# Each build differs by a few lines from the one before.
+# Consecutive builds differ by only a few lines, so build incrementally.
 export CARGO_TARGET_DIR=$place/build CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=1
 rm -rf "$tree"
 mkdir -p "$tree"
@@ -30,16 +31,16 @@ build() {
     (cd "$tree" && cargo build -q --locked --profile test -p cairn-sim) 2>"$place/build.log" || { cat "$place/build.log" >&2; exit 2; }
 }
 
-# Prints the seeds of a batch that fail with the bug and not without it, each with what it said.
+# Prints the failure line of each seed in a batch that fails with the bug and passes without it.
 caught_in() {
-    "$CARGO_TARGET_DIR/debug/cairn-sim" run --seeds "$1" "${story[@]}" 2>&1 | grep '^FAIL' | grep -v 'it hung for' |
+    "$CARGO_TARGET_DIR/debug/cairn-sim" run --seeds "$1" "${story[@]}" 2>&1 | grep '^FAIL' | grep -v 'timed out after' |
         while read -r line; do
             seed=$(grep -oE 'seed [0-9]+' <<<"$line" | head -n1 | cut -d' ' -f2)
             if "$place/sound" replay "$seed" "${story[@]}" >/dev/null 2>&1; then echo "$line"; fi
         done || true
 }
 
-# Prints in how many of how many seeds the bug is caught, and how it was found first.
+# Prints the number of seeds that caught the bug, the number of seeds run, and the first failure.
 play() {
     local from=1 batch=0 caught=
     while [[ -z $caught ]] && ((from <= seeds)); do
@@ -63,7 +64,7 @@ fi
 missed=0
 for name; do
     patch=$root/sim/plants/$name.patch
-    [[ -f $patch ]] || { echo "there is no plant $name" >&2; exit 2; }
+    [[ -f $patch ]] || { echo "unknown planted bug: $name" >&2; exit 2; }
     story=()
     scenario=$(sed -n 's/^Scenario: //p' "$patch")
     [[ -z $scenario ]] || story=(--scenario "$scenario")
@@ -71,10 +72,10 @@ for name; do
     build
     printf '%-45s %-6s ' "$name" "$(head -n1 "$patch" | cut -d: -f1)"
     play || missed=$((missed + 1))
-    # Its files are written anew, so that the next build is of the next bug alone.
+    # Revert the patch, so that the next build contains only the next bug.
     patch -s -R -p1 -d "$tree" <"$patch"
 done
 if ((missed > 0)); then
-    echo "$missed were not caught in $seeds seeds" >&2
+    echo "$missed planted bugs were not caught in $seeds seeds" >&2
     exit 1
 fi

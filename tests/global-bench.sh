@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# What a copy in the global tier costs, beside rclone on the same S3 server (s3d, of this repository) and the same disk, in turns.
+# Benchmarks global storage against rclone, alternating between the two, on the same S3 server (this repository's s3d)
+# and disk.
 #
-#   tests/global-bench.sh [ROUNDS] [SIZE]        # 5 rounds of 1G unless given
+#   tests/global-bench.sh [ROUNDS] [SIZE]        # default: 5 rounds of 1G
 #
-# Prints a line of JSON a round, and the medians: seconds of an upload (a save with --ack global less one with --ack local) and of a
-# download (a load with --from global), the same of rclone, their ratios, and the most memory that the node took. Then, in turns too,
-# the median of saves of 1 MiB that do not ask for the tier, while nothing else happens, and while a version of SIZE goes there in the
-# background, within global.rate. Installs rclone on Debian if it is missing.
+# Prints one line of JSON per round, then the medians: the upload time in seconds (a save with --ack global minus a
+# save with --ack local), the download time (a load with --from global), the same times for rclone, the ratios, and
+# the node's peak memory. It then measures the median time of 1 MiB saves that do not use global storage, alternating
+# between an idle node and one that uploads a version of SIZE in the background, limited by global.rate. Installs
+# rclone on Debian if it is missing.
 set -euo pipefail
 rounds=${1:-5} size=${2:-1G}
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -21,7 +23,7 @@ target=$(cargo metadata --format-version 1 --no-deps | jq -r .target_directory)/
 dir=$(mktemp -d)
 trap 'kill $server $dev 2>/dev/null || true; wait; rm -rf "$dir"' EXIT
 mkdir -p "$dir/s3/bench"
-# What a machine has set up for other stores is not for this one.
+# Ignore this machine's settings for other object stores.
 unset AWS_CA_BUNDLE
 export RCLONE_CONFIG=/dev/null
 export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secretsecret
@@ -60,7 +62,7 @@ jq -sc --argjson peak "$peak" 'def median: sort | .[length / 2 | floor];
      rclone_download_s: (map(.rclone_download_s) | median), download_ratio: (map(.download_ratio) | median),
      node_peak_kib: $peak}' "$dir/rounds"
 
-# The median of 40 saves, in milliseconds.
+# Prints the median time of 40 saves, in milliseconds.
 quick() {
     for _ in $(seq 40); do
         head -c 1M /dev/urandom > "$dir/quick"
@@ -74,8 +76,8 @@ for round in $(seq "$rounds"); do
     "$target/cairn" save "late/$round" "$dir/file" --replicas 0 --ack local --archive background --timeout 10m > /dev/null
     sync
     beside=$(quick)
-    # It must have lasted that long.
-    [ "$(waiting)" -gt 0 ] || { echo "the backlog was over too soon: give a larger SIZE" >&2; exit 1; }
+    # The background upload must have lasted for the whole measurement.
+    [ "$(waiting)" -gt 0 ] || { echo "the background upload finished too soon: use a larger SIZE" >&2; exit 1; }
     until [ "$(waiting)" = 0 ]; do sleep 0.5; done
     "$target/cairn" rm "late/$round" --yes > /dev/null
     jq -nc "{round: $round, save_ms: $alone, save_beside_backlog_ms: $beside, slower: ($beside / $alone)}" | tee -a "$dir/beside"

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Runs one soak, or each of them for a while, on a clean Debian: `tests/soak.sh`, `tests/soak.sh kill --kills 1000`.
+# Runs a short soak of every kind (`tests/soak.sh`) or a single soak (`tests/soak.sh kill --kills 1000`). Works on a
+# clean Debian.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 . tests/need.sh
 need cc gcc
-# Without root some kinds are skipped, and say so.
+# Without root, some kinds report that they were skipped.
 if [ "$(id -u)" = 0 ]; then
     need mount mount
     need losetup util-linux

@@ -1,16 +1,16 @@
-//! A server that counts for its clients, and goes on where its node was lost: no count is lost, and none is made twice.
+//! A counter server that fails over to another node without losing or repeating an increment.
 //!
 //! ```sh
 //! cairn run app/counter --state /var/lib/counter/state --every never --lease 2s --standby -- counter serve 10.0.0.1:9000
 //! counter add 10.0.0.1:9000,10.0.0.2:9000 1000
 //! ```
 //!
-//! Each node has a server of its own under `cairn run`; the one that owns the name serves. A client tries one after
-//! the other. The server answers only when its state is saved, under its epoch: so an answer outlives the node, and a
-//! server that has lost the name without knowing it cannot answer any more. A client that got no answer asks again
-//! under the same number.
+//! Each node runs a server under `cairn run`, and the one that owns the name serves. Clients try the servers in turn.
+//! A server replies only after it has saved its state under its epoch. Every reply therefore survives the loss of the
+//! node, and a server that has lost the name without noticing can no longer reply. A client that gets no reply
+//! retries with the same sequence number.
 
-#![allow(clippy::print_stdout, reason = "it talks to people")]
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
 
 use std::collections::BTreeMap;
 use std::env;
@@ -29,26 +29,26 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// How long a save may stand still before the client of this server is left without an answer.
-const SAVE_MAX: Duration = Duration::from_secs(10);
-/// How long a client waits for an answer before it tries the next server.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// The pause before it does.
-const PAUSE: Duration = Duration::from_millis(50);
-/// The longest line that is read.
+/// How long a save may make no progress before the server gives up on the request.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client waits for a reply before it tries the next server.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay after every server has been tried.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Maximum length of a request line, in bytes.
 const LINE_BYTES_MAX: usize = 256;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+    let args: Vec<String> = env::args().skip(1).collect();
+    match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["serve", address] => serve(address).await,
         ["add", servers, times] => add(servers, times.parse()?).await,
         _ => bail!("usage: counter serve HOST:PORT, or counter add HOST:PORT[,HOST:PORT] TIMES"),
     }
 }
 
-/// What is saved: the count, and each client's last number with what it was answered.
+/// The saved state: the count, and each client's last sequence number with the reply it got.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct State {
     count: u64,
@@ -56,7 +56,7 @@ struct State {
 }
 
 impl State {
-    /// Counts once for a client's number, however often it is asked.
+    /// Increments the count, unless this is a retry of the client's last request.
     fn add(&mut self, client: &str, number: u64) -> u64 {
         match self.clients.get(client) {
             Some((last, answer)) if *last == number => *answer,
@@ -78,32 +78,33 @@ struct Server {
 }
 
 impl Server {
-    /// From what the agent says.
+    /// Creates the server from the environment variables that `cairn run` sets.
     async fn open() -> anyhow::Result<Self> {
-        let told =
-            |variable: &str| env::var(variable).with_context(|| format!("no {variable}: run it with cairn run"));
-        let endpoints = told("CAIRN_ENDPOINTS")?.split(',').map(str::to_owned).collect();
-        let path = PathBuf::from(told("CAIRN_STATE")?);
+        let var = |variable: &str| {
+            env::var(variable).with_context(|| format!("{variable} is not set: run this under cairn run"))
+        };
+        let endpoints = var("CAIRN_ENDPOINTS")?.split(',').map(str::to_owned).collect();
+        let path = PathBuf::from(var("CAIRN_STATE")?);
         let state = match fs::read(&path).await {
-            Ok(bytes) => serde_json::from_slice(&bytes).context("the state is not one of a counter")?,
-            // The first start of all.
-            Err(_) if told("CAIRN_VERSION")? == "0" => State::default(),
-            Err(error) => return Err(error).context("the state cannot be read"),
+            Ok(bytes) => serde_json::from_slice(&bytes).context("the file is not a counter's state")?,
+            // Nothing has been saved yet.
+            Err(_) if var("CAIRN_VERSION")? == "0" => State::default(),
+            Err(error) => return Err(error).context("cannot read the state"),
         };
         Ok(Self {
-            client: Client::new(endpoints, SAVE_MAX),
-            name: told("CAIRN_NAME")?.parse()?,
-            epoch: Epoch(told("CAIRN_EPOCH")?.parse()?),
+            client: Client::new(endpoints, SAVE_TIMEOUT),
+            name: var("CAIRN_NAME")?.parse()?,
+            epoch: Epoch(var("CAIRN_EPOCH")?.parse()?),
             path,
             state: Mutex::new(state),
         })
     }
 
-    /// Counts, and answers when that is safe.
+    /// Increments the count, and returns it once the new state is saved.
     async fn add(&self, client: &str, number: u64) -> anyhow::Result<u64> {
         let mut state = self.state.lock().await;
         let answer = state.add(client, number);
-        // Replaced by a rename: who saves it meanwhile gets the old one or the new one.
+        // Replace the file with a rename, so that a concurrent save sees either the old or the new state.
         let new = self.path.with_extension("new");
         fs::write(&new, serde_json::to_vec(&*state)?).await?;
         fs::rename(&new, &self.path).await?;
@@ -117,8 +118,8 @@ impl Server {
         let (read, mut write) = stream.split();
         let mut lines = BufReader::new(read).lines();
         while let Some(line) = lines.next_line().await? {
-            ensure!(line.len() <= LINE_BYTES_MAX, "a line is too long");
-            let (client, number) = line.split_once(' ').context("a line is CLIENT NUMBER")?;
+            ensure!(line.len() <= LINE_BYTES_MAX, "the request is longer than {LINE_BYTES_MAX} bytes");
+            let (client, number) = line.split_once(' ').context("expected CLIENT NUMBER")?;
             let count = self.add(client, number.parse()?).await?;
             write.write_all(format!("{count} {}\n", self.epoch).as_bytes()).await?;
         }
@@ -129,12 +130,12 @@ impl Server {
 async fn serve(address: &str) -> anyhow::Result<()> {
     let server: &'static Server = Box::leak(Box::new(Server::open().await?));
     let listener = TcpListener::bind(address).await?;
-    println!("serves from {} on, in epoch {}", server.state.lock().await.count, server.epoch);
+    println!("serving from count {}, in epoch {}", server.state.lock().await.count, server.epoch);
     loop {
         let (stream, _) = listener.accept().await?;
         tokio::spawn(async move {
             if let Err(error) = server.answer(stream).await {
-                println!("a client got no answer: {error}");
+                println!("request failed: {error}");
             }
         });
     }
@@ -146,29 +147,29 @@ async fn add(servers: &str, times: u64) -> anyhow::Result<()> {
     let mut last = (0, 0);
     for number in 1..=times {
         let (count, epoch) = ask_until_answered(&servers, &me, number).await?;
-        ensure!(count > last.0 && epoch >= last.1, "answered {count} in epoch {epoch} after {last:?}");
+        ensure!(count > last.0 && epoch >= last.1, "received {count} in epoch {epoch} after {last:?}");
         last = (count, epoch);
         println!("{count} in epoch {epoch}");
     }
     Ok(())
 }
 
-/// One server after the other, until one answers.
+/// Tries the servers in turn until one replies.
 async fn ask_until_answered(servers: &[&str], client: &str, number: u64) -> anyhow::Result<(u64, u64)> {
     loop {
         for server in servers {
-            if let Ok(Ok(answer)) = timeout(ANSWER_MAX, ask(server, client, number)).await {
+            if let Ok(Ok(answer)) = timeout(REPLY_TIMEOUT, ask(server, client, number)).await {
                 return Ok(answer);
             }
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
 async fn ask(server: &str, client: &str, number: u64) -> anyhow::Result<(u64, u64)> {
     let mut stream = TcpStream::connect(server).await?;
     stream.write_all(format!("{client} {number}\n").as_bytes()).await?;
-    let line = BufReader::new(stream).lines().next_line().await?.context("no answer")?;
-    let (count, epoch) = line.split_once(' ').context("an answer is COUNT EPOCH")?;
+    let line = BufReader::new(stream).lines().next_line().await?.context("no reply")?;
+    let (count, epoch) = line.split_once(' ').context("expected COUNT EPOCH")?;
     Ok((count.parse()?, epoch.parse()?))
 }

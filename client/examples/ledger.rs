@@ -1,14 +1,14 @@
-//! An SQLite database under constant writes, whose consistent copies are saved: SQLite's backup, then a save.
+//! Saves consistent copies of an SQLite database under constant writes, using SQLite's backup API.
 //!
 //! ```sh
 //! cairn run app/ledger --state /var/lib/ledger/copy.db --every never --standby -- ledger /var/lib/ledger/live.db
 //! ```
 //!
-//! The database that is written to is another file than the state. The state is only ever a whole copy, put into its
-//! place by a rename, so whoever saves it saves what SQLite itself would restore. What was written after the newest
-//! copy is lost with the node: who must not lose it waits for the save, as `counter` does.
+//! The live database and the state are separate files. The state is always a complete backup that was renamed into
+//! place, so every save captures a consistent database. Writes after the newest backup are lost with the node. An
+//! application that cannot accept that must wait for the save, as `counter` does.
 
-#![allow(clippy::print_stdout, reason = "it talks to people")]
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,21 +22,23 @@ use cairn_store::segment::Epoch;
 use rusqlite::Connection;
 use rusqlite::backup::Backup;
 
-/// How often a copy is made and saved.
+/// Interval between backups.
 const EVERY: Duration = Duration::from_millis(300);
-/// How many pages are copied at once, and the pause after that: writes go on in between.
+/// Pages copied per backup step, and the delay between steps, during which writers can proceed.
 const PAGES: i32 = 100;
-const PAUSE: Duration = Duration::from_millis(1);
-/// How long a save may stand still.
-const SAVE_MAX: Duration = Duration::from_secs(10);
+const STEP_DELAY: Duration = Duration::from_millis(1);
+/// How long a save may make no progress.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let live = PathBuf::from(env::args().nth(1).context("usage: ledger DATABASE")?);
-    let told = |variable: &str| env::var(variable).with_context(|| format!("no {variable}: run it with cairn run"));
-    let (copy, name): (_, Name) = (PathBuf::from(told("CAIRN_STATE")?), told("CAIRN_NAME")?.parse()?);
-    let epoch = Epoch(told("CAIRN_EPOCH")?.parse()?);
-    let client = Client::new(told("CAIRN_ENDPOINTS")?.split(',').map(str::to_owned).collect(), SAVE_MAX);
+    let var = |variable: &str| {
+        env::var(variable).with_context(|| format!("{variable} is not set: run this under cairn run"))
+    };
+    let (copy, name): (_, Name) = (PathBuf::from(var("CAIRN_STATE")?), var("CAIRN_NAME")?.parse()?);
+    let epoch = Epoch(var("CAIRN_EPOCH")?.parse()?);
+    let client = Client::new(var("CAIRN_ENDPOINTS")?.split(',').map(str::to_owned).collect(), SAVE_TIMEOUT);
 
     let database = open(&live, &copy)?;
     println!("begins with {} entries, in epoch {epoch}", entries(&database)?);
@@ -51,7 +53,7 @@ async fn main() -> anyhow::Result<()> {
     }
 }
 
-/// The database that is written to: begun with the newest copy, if there is one.
+/// Recreates the live database from the newest backup, if there is one.
 fn open(live: &Path, copy: &Path) -> anyhow::Result<Connection> {
     for end in ["", "-wal", "-shm"] {
         let mut old = live.as_os_str().to_owned();
@@ -67,12 +69,12 @@ fn open(live: &Path, copy: &Path) -> anyhow::Result<Connection> {
     database.pragma_update(None, "journal_mode", "wal")?;
     let found: String = database.pragma_query_value(None, "integrity_check", |row| row.get(0))?;
     ensure!(found == "ok", "the copy is damaged: {found}");
-    // Each entry is one more than the one before: none may be missing.
+    // Entries are numbered consecutively, so a gap reveals a lost one.
     database
         .execute_batch("create table if not exists entry (number integer primary key, before integer not null)")?;
     let odd: u64 =
         database.query_row("select count(*) from entry where number <> before + 1", [], |row| row.get(0))?;
-    ensure!(odd == 0, "{odd} entries do not follow the one before");
+    ensure!(odd == 0, "{odd} entries are out of sequence");
     Ok(database)
 }
 
@@ -88,14 +90,14 @@ fn write_for(database: &Connection, span: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A whole copy of the database as it is at one moment, in the place of the last one.
+/// Replaces `copy` with a consistent backup of the database.
 fn back_up(database: &Connection, copy: &Path) -> anyhow::Result<()> {
     let new = copy.with_extension("new");
     if fs::exists(&new)? {
         fs::remove_file(&new)?;
     }
     let mut target = Connection::open(&new)?;
-    Backup::new(database, &mut target)?.run_to_completion(PAGES, PAUSE, None)?;
+    Backup::new(database, &mut target)?.run_to_completion(PAGES, STEP_DELAY, None)?;
     target.close().map_err(|(_, error)| error)?;
     fs::rename(&new, copy)?;
     Ok(())

@@ -1,16 +1,16 @@
-//! A small application that outlives its node: it counts primes, saves how far it is, and resumes wherever it is
-//! started next.
+//! An application that survives the loss of its node: it counts primes, saves its progress, and resumes on whichever
+//! node it is started next.
 //!
 //! ```sh
 //! export CAIRN_ENDPOINTS=127.0.0.1:7420
 //! cargo run -p cairn-client --example primes -- primes/job 3000000
 //! ```
 //!
-//! Kill it, or the whole node; start it again with the endpoint of another node, and it goes on from the newest saved
-//! state. Whoever starts it owns the state from then on: one that still runs elsewhere finds its saves refused, and
-//! ends.
+//! Kill the program or its whole node, then start it with another node's endpoint: it resumes from the newest saved
+//! state. Each new run claims the name. If an older run is still active elsewhere, its next save is refused and it
+//! exits.
 
-#![allow(clippy::print_stdout, reason = "it talks to people")]
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
 
 use std::env;
 use std::fs;
@@ -27,10 +27,10 @@ use cairn_client::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 use cairn_store::segment::Epoch;
 
-/// So many numbers are tried between two saves.
+/// Number of candidates tested between saves.
 const STRIDE: u64 = 50_000;
 
-/// What is saved: all primes below `next` are counted.
+/// The saved state: `found` is the number of primes below `next`.
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     next: u64,
@@ -39,7 +39,7 @@ struct State {
 
 impl State {
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let (next, found) = text.trim().split_once(' ').context("the state is two numbers")?;
+        let (next, found) = text.trim().split_once(' ').context("expected two numbers in the state")?;
         Ok(Self { next: next.parse()?, found: found.parse()? })
     }
 
@@ -56,8 +56,8 @@ fn is_prime(number: u64) -> bool {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let mut words = env::args().skip(1);
-    let (Some(name), Some(limit)) = (words.next(), words.next()) else { bail!("usage: primes NAME LIMIT") };
+    let mut args = env::args().skip(1);
+    let (Some(name), Some(limit)) = (args.next(), args.next()) else { bail!("usage: primes NAME LIMIT") };
     let (name, limit): (Name, u64) = (name.parse()?, limit.parse()?);
     let endpoints = env::var("CAIRN_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:7420".into());
     let client = Client::new(endpoints.split(',').map(str::to_owned).collect(), Duration::from_secs(30));
@@ -65,11 +65,11 @@ async fn main() -> anyhow::Result<()> {
     let (mut state, mut epoch) = resume(&client, &name).await?;
     while state.next < limit {
         state.advance(limit.min(state.next + STRIDE));
-        // The epoch makes sure that nobody took the name over meanwhile.
+        // Passing the epoch makes the save fail if another run has claimed the name since.
         match save(&client, &name, state, epoch).await {
             Ok(saved) => epoch = Some(saved),
             Err(Fault::Request(error)) if error.code == Code::Conflict => {
-                bail!("{name} has another owner now: this run ends ({error})")
+                bail!("{name} has another owner now, exiting ({error})")
             }
             Err(fault) => return Err(fault.into()),
         }
@@ -79,7 +79,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The newest saved state, owned from now on; the first one if nothing was saved yet.
+/// Claims the name and loads the newest state. Returns the initial state if nothing has been saved yet.
 async fn resume(client: &Client, name: &Name) -> anyhow::Result<(State, Option<Epoch>)> {
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("state");
@@ -96,7 +96,7 @@ async fn resume(client: &Client, name: &Name) -> anyhow::Result<(State, Option<E
     }
 }
 
-/// Writes the state straight into the node's local storage, and has it made a version with copies on other nodes.
+/// Writes the state directly into the node's spool, and saves it as a replicated version.
 async fn save(client: &Client, name: &Name, state: State, epoch: Option<Epoch>) -> Result<Epoch, Fault> {
     let mut file = client.spool().await?.writer()?;
     file.write_all(format!("{} {}\n", state.next, state.found).as_bytes())

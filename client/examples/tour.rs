@@ -1,12 +1,12 @@
-//! Every kind of request, once: save, show, watch, load, claim.
+//! A tour of the client API: save, show, watch, load and claim.
 //!
 //! ```sh
 //! cargo run -p cairn-client --example tour -- 127.0.0.1:7420 127.0.0.1:7423
 //! ```
 //!
-//! The first endpoint is of a node on this machine, the second of another node.
+//! The first endpoint must be a node on this machine, and the second a different node.
 
-#![allow(clippy::print_stdout, reason = "it talks to people")]
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
 
 use std::env;
 use std::io::Write;
@@ -28,41 +28,41 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let mut words = env::args().skip(1);
-    let mut node = || Some(Client::new(vec![words.next()?], TIMEOUT));
+    let mut args = env::args().skip(1);
+    let mut node = || Some(Client::new(vec![args.next()?], TIMEOUT));
     let (here, there) = node().zip(node()).context("usage: tour ENDPOINT ENDPOINT")?;
     let name: Name = format!("tour/{}", request::new_id()).parse()?;
 
-    // Save: the application writes into its node's local storage; nothing is copied on this machine.
+    // Save: write directly into the node's spool, which avoids a local copy.
     let mut file = here.spool().await?.writer()?;
     file.write_all(b"the state")?;
     let saved = here.save(SaveOptions::new(name.clone(), Source::Spooled(file.commit()))).await?;
     println!("version {} of {} bytes is durable on {} nodes", saved.version, saved.size, saved.replicas.len() + 1);
 
-    // Show: what the cluster knows of it.
+    // Show: read the segment's metadata.
     let shown = there.show(&name).await?;
-    let owner = saved.owner.map_or_else(|| "a node that was removed since".into(), |owner| owner.to_string());
+    let owner = saved.owner.map_or_else(|| "a node that has since been removed".into(), |owner| owner.to_string());
     println!("{name} belongs to {owner}");
 
-    // Load, on another node: verified bytes, into a stream or a file. Claim: this node is the owner from now on.
+    // Load on the other node: verified bytes go to a stream or a file. With `claim`, that node becomes the owner.
     let bytes = Arc::new(Mutex::new(Vec::new()));
     let output = Output::Stream(bytes.clone());
     let options = LoadOptions { claim: true, output: Some(output), ..LoadOptions::new(name.clone()) };
     let loaded = there.load(options).await?;
-    ensure!(bytes.lock().is_ok_and(|bytes| *bytes == b"the state"), "the bytes are what was saved");
+    ensure!(bytes.lock().is_ok_and(|bytes| *bytes == b"the state"), "the loaded bytes differ from the saved ones");
     println!("epoch {} belongs to {}", loaded.epoch, loaded.node);
 
-    // Watch: what happened since that revision, on whatever node.
+    // Watch: receive the changes since that revision. Any node can serve them.
     let mut watch = here.watch(name.as_str(), Some(shown.revision));
     loop {
         match watch.next().await? {
-            News::Event(event) if event.epoch == loaded.epoch => break println!("the change of owner was told"),
+            News::Event(event) if event.epoch == loaded.epoch => break println!("observed the change of owner"),
             News::Event(event) => println!("{:?} at revision {}", event.change, event.revision),
-            News::Relist(_) => break println!("the history is gone: list the segments anew"),
+            News::Relist(_) => break println!("the history is no longer available: list the segments again"),
         }
     }
 
-    // Claim, without bytes: back again. Then all of it goes.
+    // Claim: move ownership back without loading any data. Then remove the segment.
     println!("epoch {} belongs to {}", here.claim(ClaimOptions::new(name.clone())).await?.epoch, owner);
     here.remove(request::new_id(), &name, None).await?;
     Ok(())

@@ -8,22 +8,23 @@
 //!    └◄──────(a cluster manager demoted it)────────── saving ──release──► done ◄─┘
 //! ```
 //!
-//! A driver passes each [`Event`] with the time to [`Machine::handle`] and carries out the [`Action`]s it returns. The
-//! machine has no IO, clock or randomness. `cairn run` and `cairn attend` are drivers; the simulation is another one.
+//! A driver passes each [`Event`] and the current time to [`Machine::handle`], and executes the [`Action`]s that it
+//! returns. The machine has no IO, clock or randomness. `cairn run`, `cairn attend` and the simulation are drivers.
 //!
-//! - `machine`: the phases and their transitions; `standby`, `claimed`, `expecting`, `running`, `saving`: one phase each;
-//! - `saves`: when the state is saved, and when a save has to wait; `good`: which versions are pinned;
-//! - `restarts`: when a failed command is started again, and from which state;
-//! - [`Mark`]: what stands beside the path of the state, and whose state it is by that.
+//! - `machine`: the phases and their transitions. `standby`, `claimed`, `expecting`, `running`, `saving`: one phase
+//!   each.
+//! - `saves`: when to save the state and when to defer a save. `good`: which versions to pin.
+//! - `restarts`: when to restart a failed command, and from which state.
+//! - [`Mark`]: the file next to the state that records its origin.
 
 mod action;
 mod claimed;
 mod event;
 mod expecting;
-mod good;
 mod health;
 mod machine;
 mod mark;
+mod pins;
 mod restarts;
 mod role;
 mod running;

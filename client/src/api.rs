@@ -1,13 +1,13 @@
-//! The public contract: what can be asked of a node, and what it answers.
+//! The public contract: the requests that a node accepts, and its replies.
 //!
-//! Control only, over tarpc; bytes go through the spool or the data plane. Every node answers every request: it
-//! forwards what the leader must decide. Nodes are named in replies, never numbered.
+//! This tarpc service carries control messages only. Payloads go through the spool or the data plane. Any node
+//! accepts any request, and forwards those that the leader must decide. Replies identify nodes by name, not by id.
 //!
-//! [`Cairn::save`] and [`Cairn::load`] take long, so they are asked again and again with the same request id: each
-//! call begins the work or joins the one that goes on, and answers within [`POLL`] with either the state of the work
-//! or its result. A lost connection loses nothing.
+//! [`Cairn::save`] and [`Cairn::load`] can take a long time, so the client polls them with the same request id. Each
+//! call starts the work or joins the work in progress, and replies within [`POLL`] with either its progress or its
+//! result. The work survives a lost connection.
 //!
-//! [`Cairn`] is frozen as release 0.1.0 had it. Every newer request is in [`json`].
+//! [`Cairn`] is frozen as of release 0.1.0. All newer requests are in [`json`].
 
 mod cluster;
 mod error;
@@ -43,127 +43,130 @@ pub use segment::{
 pub use transfer::{LoadRequest, Loaded, Replica, SaveRequest, Saved, Source};
 pub use watch::{Event, WatchRequest, Watched};
 
-/// The longest that a save or load call waits before it answers [`Progress::Running`].
+/// Maximum time that a save or load call waits before it replies with [`Progress::Running`].
 pub const POLL: Duration = Duration::from_millis(500);
 
-/// The longest that a node waits for what a request needs. Answers are remembered a little longer than that: whoever
-/// heard none by then must not ask for the same change again.
+/// Maximum time that a node waits to complete a request. The cluster remembers replies slightly longer than this. A
+/// client that has received no reply by then must not retry the same change.
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// The largest message, in bytes.
+/// Maximum size of a message, in bytes.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// The most segments in one page of [`Cairn::list`].
+/// Maximum number of segments in one page of [`Cairn::list`].
 pub const PAGE_MAX: u32 = 1000;
 
-/// The most events in one answer of [`Cairn::watch`], beyond those of its last entry.
+/// Maximum number of events in one reply of [`Cairn::watch`]. The events of its last log entry may exceed the limit.
 pub const EVENTS_MAX: usize = 1000;
 
-/// The most repairs that [`Cairn::repairs`] names.
+/// Maximum number of repairs that [`Cairn::repairs`] lists.
 pub const REPAIRS_MAX: usize = 1000;
 
-/// The most segments that [`Cairn::drained`] and [`Cairn::removal`] name.
+/// Maximum number of segments that [`Cairn::drained`] and [`Cairn::removal`] list.
 pub const BLOCKS_MAX: usize = 1000;
 
-/// The most versions, and the most copies of all members together, that [`Cairn::recovery`] names.
+/// Maximum number of versions, and of copies across all members, that [`Cairn::recovery`] lists.
 pub const LEFTOVERS_MAX: usize = 1000;
 
-/// The service of a node.
+/// The RPC service of a node.
 #[tarpc::service]
 pub trait Cairn {
-    /// Who the node is.
+    /// Returns the node's identity.
     async fn hello() -> Hello;
-    /// Stores a file of the spool under a name, on other nodes too.
+    /// Saves a file from the spool under a name and replicates it to other nodes.
     async fn save(request: SaveRequest) -> Result<Progress<Saved>, Error>;
-    /// Brings a version into local storage.
+    /// Loads a version into the node's local storage.
     async fn load(request: LoadRequest) -> Result<Progress<Loaded>, Error>;
-    /// One page of the segments, in the order of their names.
+    /// Returns one page of segments, ordered by name.
     async fn list(request: ListRequest) -> Result<Vec<SegmentSummary>, Error>;
-    /// Everything about one segment.
+    /// Returns the details of one segment.
     async fn show(name: Name, wait: Duration) -> Result<SegmentDetail, Error>;
-    /// The next changes of segments, or none within a while.
+    /// Waits for the next changes to segments. The reply has no events if none occur in time.
     async fn watch(request: WatchRequest) -> Result<Watched, Error>;
-    /// Takes a segment, or one version, away.
+    /// Removes a segment or one of its versions.
     async fn remove(request: RemoveRequest) -> Result<(), Error>;
-    /// Makes the node asked the owner.
+    /// Makes the node that receives the request the owner of a segment.
     async fn claim(request: ClaimRequest) -> Result<Claimed, Error>;
-    /// Gives ownership up.
+    /// Releases ownership of a segment.
     async fn release(request: ReleaseRequest) -> Result<(), Error>;
-    /// The members.
+    /// Returns the members of the cluster.
     async fn nodes(wait: Duration) -> Result<Vec<NodeInfo>, Error>;
-    /// The cluster in a few numbers.
+    /// Returns a summary of the cluster.
     async fn status(wait: Duration) -> Result<ClusterStatus, Error>;
-    /// Why the cluster is not healthy. Needs no quorum: it answers with what this node knows.
+    /// Returns the reasons why the cluster is unhealthy. Uses this node's local view and needs no quorum.
     async fn health() -> Health;
-    /// Makes a node a member. Idempotent by its incarnation.
+    /// Adds a node to the cluster. Idempotent for the same incarnation.
     async fn join(request: JoinRequest) -> Result<Joined, Error>;
-    /// Starts or stops emptying a node: no new copies go there, those that lie there are made again elsewhere, and
-    /// what it owns has no owner any more. [`Cairn::drained`] says how far that is.
+    /// Starts or stops draining a node. A draining node receives no new copies, its copies are re-replicated
+    /// elsewhere, and its segments lose their owner. [`Cairn::drained`] reports the progress.
     async fn drain(node: NodeName, draining: bool, wait: Duration) -> Result<(), Error>;
-    /// Keeps a version whatever comes after it.
+    /// Pins a version, which exempts it from retention.
     async fn pin(request: PinRequest) -> Result<(), Error>;
-    /// Ends a pin, or all of a segment. What only a pin held goes at once.
+    /// Unpins one version or all versions of a segment. Versions that only a pin retained are removed immediately.
     async fn unpin(request: UnpinRequest) -> Result<(), Error>;
-    /// Which members the node reaches itself. Needs no quorum: they are those that this node knows.
+    /// Returns the members that this node knows, and whether it can reach each. Needs no quorum.
     async fn peers(wait: Duration) -> Vec<PeerInfo>;
-    /// What is being done, and is to be done, so that every version has its copies.
+    /// Returns the repairs that are in progress or pending.
     async fn repairs(wait: Duration) -> Result<Repairs, Error>;
-    /// How far a node is emptied; if `foretell`, what would be to do if that began now.
+    /// Returns the progress of a drain. With `foretell`, returns the work that a drain would involve if it started
+    /// now.
     async fn drained(node: NodeName, foretell: bool, wait: Duration) -> Result<Drain, Error>;
-    /// What the removal of a node would come to. Changes nothing.
+    /// Returns the effects that removing a node would have. Changes nothing.
     async fn removal(node: NodeName, force: bool, wait: Duration) -> Result<Removal, Error>;
-    /// Ends a node's membership: gives up what is left on it, and takes its vote away. Asked again until it is done;
-    /// `total` is how many steps are left.
+    /// Removes a node from the cluster: abandons the copies left on it and revokes its vote. The client polls until
+    /// it is done; `total` is the number of remaining steps.
     async fn remove_node(request: RemoveNodeRequest) -> Result<Progress<()>, Error>;
-    /// Why a node should not be stopped now; it may be if nothing is listed.
+    /// Returns the reasons not to stop a node now. It is safe to stop if there are none.
     async fn check_stop(node: NodeName, wait: Duration) -> Result<Health, Error>;
-    /// One step of taking over what another cluster knew. Each may be taken again.
+    /// Applies one step of restoring another cluster's metadata. Every step is idempotent.
     async fn restore(request: RestoreRequest) -> Result<(), Error>;
-    /// Where the cluster comes from, and what it still misses; none if it began with nothing.
+    /// Returns the origin of a recovered cluster and the versions that are still missing. `None` if the cluster was
+    /// created empty.
     async fn recovery(wait: Duration) -> Result<Option<Recovery>, Error>;
-    /// Ends the recovery: nodes delete and repair again.
+    /// Ends the recovery, so that nodes resume deleting and repairing copies.
     async fn resume(wait: Duration) -> Result<(), Error>;
-    /// The owner's lease begins anew; tells how long it lasts from when it was asked.
+    /// Renews the owner's lease. Returns its duration, counted from when the request was sent.
     async fn renew(request: RenewRequest) -> Result<Duration, Error>;
-    /// The global tier: who reaches it, what lies there, what waits.
+    /// Returns the status of global storage: the nodes that can reach it, its contents and pending uploads.
     async fn global(wait: Duration) -> Result<GlobalStatus, Error>;
 }
 
-/// Work that goes on, or its result.
+/// The progress of a long-running request, or its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Progress<T> {
-    /// Ask again with the same request.
+    /// The work is in progress. Poll again with the same request.
     Running {
-        /// Bytes that went through so far, to all targets together.
+        /// Bytes transferred so far, summed over all targets.
         done: u64,
-        /// Bytes in all; 0 while unknown.
+        /// Total bytes to transfer; 0 while unknown.
         total: u64,
-        /// Grows while anything moves: bytes, or other work such as an fsync or a verification.
+        /// Counter that increases with any progress: transferred bytes, or other work such as an fsync or a
+        /// verification.
         steps: u64,
     },
-    /// The result.
+    /// The work has finished with this result.
     Done(T),
 }
 
-/// Who a node is.
+/// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Its name.
+    /// The node's name.
     pub node: NodeName,
-    /// Its id in the cluster.
+    /// The node's id in the cluster.
     pub id: NodeId,
-    /// Its cluster.
+    /// The cluster that the node belongs to.
     pub cluster: ClusterId,
-    /// The life of its folder; the spool's `.node` file holds the same.
+    /// The incarnation of the node's data directory. The spool's `.node` file holds the same value.
     pub incarnation: Incarnation,
-    /// The life of its process: another one after every start.
+    /// Random id of the node's process, which changes at every start.
     pub process: Uuid,
-    /// Whether applications run there.
+    /// Whether the node serves applications or only stores copies.
     pub role: Role,
-    /// Where applications of its machine write.
+    /// The directory into which local applications write.
     pub spool: PathBuf,
-    /// `HOST:PORT` of its data plane.
+    /// `HOST:PORT` of the node's data plane.
     pub data: String,
-    /// The version of the program.
+    /// The version of the node's program.
     pub version: String,
 }

@@ -1,14 +1,14 @@
-//! Copies that remain beside a path when something else takes its place.
+//! Backup copies that are kept next to a path when its content is replaced.
 //!
-//! The copies are `PATH.replaced`, `PATH.replaced-2` …
+//! The copies are named `PATH.replaced`, `PATH.replaced-2` and so on.
 //!
-//! | function | removed |
+//! | function | when the copy is removed |
 //! |---|---|
-//! | [`put_aside`] | the oldest, beyond 9 copies or when [`make_room`] needs its space |
-//! | [`keep_aside`] | never: a hidden file beside the copy, `.NAME.replaced.keep`, protects it |
+//! | [`put_aside`] | oldest first, beyond 9 copies or when [`make_room`] needs the space |
+//! | [`keep_aside`] | never: a hidden file next to the copy, `.NAME.replaced.keep`, protects it |
 //!
-//! A copy of an SQLite database has the database's `-wal`, `-journal` and `-shm` file beside it (see [`database`]), so it
-//! opens as the original did. Links are moved and removed themselves, never what they name.
+//! A copy of an SQLite database includes the `-wal`, `-journal` and `-shm` files (see [`database`]), so it opens as
+//! the original did. Symbolic links are never followed: the link itself is moved or removed.
 
 mod replaced;
 #[cfg(test)]
@@ -33,24 +33,24 @@ use crate::tree::walk::walk;
 pub use crate::part::{sync_folder_of, taken};
 pub use replaced::Replaced;
 
-/// End of the name of a copy.
+/// File name suffix of a copy.
 const REPLACED: &str = ".replaced";
-/// End of the name of the file that protects a copy.
+/// File name suffix of the marker that protects a copy.
 const KEEP: &str = ".keep";
-/// Maximum number of copies of one path that are not protected.
+/// Maximum number of unprotected copies of one path.
 const REPLACED_MAX: usize = 9;
 /// Unit in which a file's disk space is counted, in bytes.
 const BLOCK_BYTES: u64 = 512;
-/// Maximum number of all copies of one path: a bound for the search of a free name.
+/// Maximum total number of copies of one path. Bounds the search for a free name.
 const COPIES_MAX: u32 = 1000;
-/// Attempts to find a free name while other processes take them.
+/// Maximum attempts to find a free name when racing with other processes.
 const TRIES: u32 = 16;
 
-/// Moves what is at `path` to the first free name of `PATH.replaced`, `PATH.replaced-2` … and returns that name. If there
-/// are nine unprotected copies, the oldest is removed first.
+/// Moves `path` to the first free name among `PATH.replaced`, `PATH.replaced-2` … and returns that name. If there are
+/// nine unprotected copies, the oldest is removed first.
 ///
-/// Returns `None` if nothing is there. An empty folder counts as nothing and is removed. The change is durable on
-/// return. If the process is killed, everything is at the old name or at the new one.
+/// Returns `None` if `path` does not exist, or is an empty directory, which is removed. The change is durable on
+/// return. If the process is killed, the content is complete under either the old or the new name.
 ///
 /// # Errors
 /// `path` cannot be moved, for example because a file system is mounted there.
@@ -58,21 +58,21 @@ pub fn put_aside(path: &Path) -> Result<Option<PathBuf>, FileFault> {
     move_aside(path, free_replaced)
 }
 
-/// Does the same as [`put_aside`], and protects the copy: it is never removed automatically.
+/// Works like [`put_aside`], but protects the copy from automatic removal.
 ///
 /// # Errors
 /// As for [`put_aside`].
 pub fn keep_aside(path: &Path) -> Result<Option<PathBuf>, FileFault> {
     move_aside(path, |path| {
         let free = free_name(path)?;
-        // Before the copy is there, so that it is never without.
+        // Create the marker first, so that the copy is never unprotected.
         File::create(protection(&free)?)?.sync_all()?;
         Ok(free)
     })
 }
 
-/// Removes unprotected copies of `path`, the oldest first, while its file system has less than `bytes` free. Removes none if
-/// that would not be enough. Returns the removed ones.
+/// Removes unprotected copies of `path`, oldest first, until its file system has `bytes` free. Removes nothing if
+/// that cannot free enough space. Returns the removed copies.
 ///
 /// # Errors
 /// The free space is unknown, or a copy cannot be removed.
@@ -89,7 +89,7 @@ pub fn make_room(path: &Path, bytes: u64) -> Result<Vec<PathBuf>, FileFault> {
         return Ok(Vec::new());
     }
     remove_oldest(path, bytes, &|| {
-        // Some file systems release the space of removed files only then.
+        // Some file systems release the space of removed files only after a sync.
         syncfs(&opened).map_err(|error| failed(error.into()))?;
         free()
     })
@@ -126,22 +126,21 @@ pub(crate) fn free_replaced(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Moves the files of an SQLite database to the name of a copy, also if the database itself is missing, and returns that
-/// name. The copy may be the tenth, because most callers remove it soon.
+/// Moves the files of an SQLite database to a backup name, even if the main file is missing, and returns that name.
+/// Allows a tenth copy, because most callers remove it soon.
 pub(crate) fn move_database(path: &Path) -> io::Result<PathBuf> {
     let aside = if replaced(path).len() > REPLACED_MAX { free_replaced(path)? } else { free_name(path)? };
     move_all(path, &aside, &database::beside(path))?;
     Ok(aside)
 }
 
-/// Moves a file or a folder to the name that `choose` returns.
+/// Moves a file or directory to the name that `choose` returns.
 fn move_aside(path: &Path, choose: impl Fn(&Path) -> io::Result<PathBuf>) -> Result<Option<PathBuf>, FileFault> {
-    // Without a slash at its end, which would lead through a link.
+    // Strip a trailing slash, which would follow a symbolic link.
     let path: &Path = &path.components().collect::<PathBuf>();
-    let failed = |error: io::Error| {
-        FileFault::new("put aside", path, &error).hint("move it away by hand, or choose another path")
-    };
-    // This call removes empty folders only.
+    let failed =
+        |error: io::Error| FileFault::new("put aside", path, &error).hint("move it manually, or choose another path");
+    // This call removes only empty directories.
     if fs::remove_dir(path).is_ok() {
         return sync_folder_of(path).map(|()| None);
     }
@@ -157,13 +156,14 @@ fn move_aside(path: &Path, choose: impl Fn(&Path) -> io::Result<PathBuf>) -> Res
             moved => return moved.map_err(failed).map(|()| Some(aside)),
         }
     }
-    Err(failed(io::Error::other("other processes take every free name")))
+    Err(failed(io::Error::other("other processes keep taking the free names")))
 }
 
-/// Moves what is at `from`, and the files `beside` it, to names that are free. Durable on return.
+/// Durably moves `from` and its sidecars, whose suffixes are in `beside`, to unused names.
 ///
-/// Several files cannot be renamed in one step. So the files beside a database get second names first, and the rename of the
-/// database itself decides. After that, old names that remain do no harm: SQLite ignores a journal without a database.
+/// Several files cannot be renamed atomically. The sidecars are therefore hard-linked to their new names first, and
+/// renaming the database is the commit point. Old names that remain after it are harmless: SQLite ignores a journal
+/// without a database.
 fn move_all(from: &Path, to: &Path, beside: &[&str]) -> io::Result<()> {
     let sync = || sync_folder_of(to).map_err(|fault| io::Error::other(fault.message));
     let rename_main = || match rename_new(from, to) {
@@ -207,7 +207,7 @@ fn disk_bytes(copy: &Path) -> u64 {
 
 /// Returns the unprotected copies of a path, the oldest first.
 fn replaced(path: &Path) -> Vec<PathBuf> {
-    // A rename and a new link change this time.
+    // A rename or a new hard link updates the ctime.
     let age = |there: &Metadata| (there.ctime(), there.ctime_nsec());
     let is_protected = |copy: &PathBuf| protection(copy).is_ok_and(|file| fs::symlink_metadata(file).is_ok());
     let all = copies(path).into_iter().filter(|copy| !is_protected(copy));
@@ -222,17 +222,18 @@ pub(crate) fn remove_copy(copy: &Path) -> io::Result<()> {
     files_of(copy).iter().try_for_each(|(file, _)| discard(file))
 }
 
-/// Returns what belongs to a copy: the file or folder itself, and the files of a database beside it.
+/// Returns the files of a copy: the file or directory itself, and any database sidecars.
 fn files_of(copy: &Path) -> Vec<(PathBuf, Metadata)> {
     let names =
         std::iter::once(copy.to_owned()).chain(database::SIDECARS.iter().map(|end| database::with_end(copy, end)));
     names.filter_map(|name| fs::symlink_metadata(&name).ok().map(|there| (name, there))).collect()
 }
 
-/// Returns the first free name for a copy, without a protection that an earlier copy had there.
+/// Returns the first free name for a copy, and removes any protection marker that an earlier copy left there.
 fn free_name(path: &Path) -> io::Result<PathBuf> {
     let free = (1..=COPIES_MAX).map(|number| named(path, number)).find(|name| files_of(name).is_empty());
-    let free = free.ok_or_else(|| io::Error::other(format!("there are {COPIES_MAX} copies of it already")))?;
+    let free =
+        free.ok_or_else(|| io::Error::other(format!("the limit of {COPIES_MAX} replaced copies has been reached")))?;
     match fs::remove_file(protection(&free)?) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(free),
@@ -261,7 +262,7 @@ fn protection(copy: &Path) -> io::Result<PathBuf> {
     Ok(copy.with_file_name(hidden))
 }
 
-/// Returns the name of a copy: the first has no number.
+/// Returns the name of a copy. The first copy has no number.
 fn named(path: &Path, number: u32) -> PathBuf {
     let mut name = OsString::from(path.file_name().unwrap_or_default());
     name.push(REPLACED);

@@ -1,4 +1,4 @@
-//! A cluster's metadata as a file, and back into another cluster.
+//! Backing up a cluster's metadata to a file, and restoring it into another cluster.
 
 use std::fs::File;
 use std::io::{BufReader, Write};
@@ -17,24 +17,24 @@ use crate::poll::Stop;
 use crate::retry::{Failure, Retry};
 use crate::wire::{self, AskBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
 
-/// How long a node may look through what lies in the global tier: some hundred manifests a second.
+/// Time that a node is given to scan global storage. It reads a few hundred manifests per second.
 const SALVAGE_MAX: Duration = Duration::from_secs(1800);
 
 impl Client {
-    /// Writes a backup of the cluster's metadata to `path`, which appears whole and durable or not at all; over what
-    /// is there only with `force`. It holds everything that was committed before the call, and is read through before
-    /// it appears.
+    /// Writes a backup of the cluster's metadata to `path`, atomically and durably. An existing file is replaced only
+    /// with `force`. The backup contains everything that was committed before the call, and is verified before it
+    /// appears at `path`.
     ///
     /// # Errors
-    /// The request's, or the file's.
+    /// The request failed, or the file could not be written.
     pub async fn backup(&self, path: &Path, force: bool) -> Result<Backup, Fault> {
         self.backup_of(BackupOf::Cluster, path, force).await
     }
 
-    /// The same of what lies in the global tier.
+    /// Works like [`Client::backup`], but `of` selects the source: the cluster or the contents of global storage.
     ///
     /// # Errors
-    /// The request's, or the file's.
+    /// The request failed, or the file could not be written.
     pub async fn backup_of(&self, of: BackupOf, path: &Path, force: bool) -> Result<Backup, Fault> {
         if !force && path.symlink_metadata().is_ok() {
             return Err(taken(path));
@@ -60,12 +60,12 @@ impl Client {
         }
     }
 
-    /// One try.
+    /// Makes one attempt to download the backup into `part`.
     async fn receive_backup(&self, retry: &mut Retry, of: BackupOf, part: &Part) -> Result<(), Stop> {
         let session = self.session(retry.left()).await?;
         let hello = self.greet(&session, retry).await?;
         let broke = |error: String| {
-            Failure::unanswered(Error::unavailable(format!("no backup from {}: {error}", hello.node)))
+            Failure::unanswered(Error::unavailable(format!("cannot get a backup from {}: {error}", hello.node)))
         };
         let limit = self.share().min(retry.left());
         let mut stream = dial(self.connector(), &hello.data, limit).await.map_err(|e| broke(e.to_string()))?;
@@ -74,9 +74,9 @@ impl Client {
             wire::send(&mut stream, &AskBackup { wait, of }).await?;
             wire::receive::<BackupAnswer>(&mut stream).await
         };
-        // What lies in the tier is looked through first.
+        // For a backup of global storage, the node scans it before it replies.
         let first = if of == BackupOf::Cluster { retry.left() } else { self.timeout().max(SALVAGE_MAX) };
-        let late = || broke("it does not answer".into());
+        let late = || broke("the node did not reply in time".into());
         let BackupAnswer(answer) =
             timeout(first, asked).await.map_err(|_| late())?.map_err(|e| broke(e.to_string()))?;
         answer.map_err(|refusal| match refusal.code {
@@ -95,12 +95,12 @@ impl Client {
         }
     }
 
-    /// Has a cluster without segments begin with what a backup holds. May be repeated: what was done stays done.
-    /// `tell` hears how many segments were taken over so far.
+    /// Restores a backup into a cluster that has no segments. Can be repeated safely after an interruption.
+    /// `on_progress` receives the number of segments restored so far.
     ///
     /// # Errors
-    /// Conflict if the cluster has segments of its own, or began with another backup.
-    pub async fn restore(&self, backup: &Backup, tell: impl Fn(u64)) -> Result<(), Error> {
+    /// [`Code::Conflict`] if the cluster has segments of its own or was restored from a different backup.
+    pub async fn restore(&self, backup: &Backup, on_progress: impl Fn(u64)) -> Result<(), Error> {
         let steps = backup.steps().ok_or_else(|| Error::new(Code::Corrupt, BackupError::NotFounded.to_string()))?;
         let (mut done, mut begun) = (0, false);
         for step in steps {
@@ -108,16 +108,16 @@ impl Client {
             self.restore_step(step).await.map_err(|error| if begun { error.unknown() } else { error })?;
             begun = true;
             done += u64::try_from(segments).unwrap_or(u64::MAX);
-            tell(done);
+            on_progress(done);
         }
         Ok(())
     }
 }
 
-/// Reads a backup's file.
+/// Reads a backup file.
 ///
 /// # Errors
-/// Corrupt if it is damaged or no backup at all.
+/// [`Code::Corrupt`] if the file is damaged or is not a backup.
 pub fn read_backup(path: &Path) -> Result<Backup, Fault> {
     let file = File::open(path).map_err(|error| FileFault::new("read", path, &error))?;
     Backup::read(&mut BufReader::new(file)).map_err(|error| unusable(path, error))
@@ -126,8 +126,8 @@ pub fn read_backup(path: &Path) -> Result<Backup, Fault> {
 fn unusable(path: &Path, error: BackupError) -> Fault {
     let hint = match &error {
         BackupError::Io(error) => return FileFault::new("read", path, error).into(),
-        BackupError::Stranger | BackupError::NotFounded => "give a file that `cairn meta backup` wrote",
-        BackupError::Newer(_) => "use the cairn that made it, or a newer one",
+        BackupError::Stranger | BackupError::NotFounded => "use a file written by `cairn meta backup`",
+        BackupError::Newer(_) => "use the version of cairn that wrote the backup, or a newer one",
         BackupError::Damaged(_) => "use another backup; nothing was changed",
     };
     let code = if matches!(error, BackupError::Newer(_)) { Code::Invalid } else { Code::Corrupt };

@@ -1,4 +1,4 @@
-//! Work that blocks, and is not to outlive whoever waits for it.
+//! Blocking work that must not outlive its caller.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use crate::api::{Code, Error};
 use crate::fault::Fault;
 
-/// Tells blocking work to stop when nobody waits for it any more.
+/// Sets a flag when dropped, so that blocking work stops once its caller is cancelled.
 #[derive(Default)]
 pub(crate) struct StopOnDrop(pub(crate) Arc<AtomicBool>);
 
@@ -18,7 +18,7 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// Runs what blocks where it may.
+/// Runs `work` on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Fault> {
     let panicked = |error: JoinError| Error::new(Code::Internal, format!("the client failed: {error}"));
     Ok(spawn_blocking(work).await.map_err(panicked)?)

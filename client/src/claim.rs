@@ -1,4 +1,4 @@
-//! Claiming: the node that answers becomes the owner of a segment, without its bytes.
+//! Claims: taking ownership of a segment without loading it.
 
 use std::time::Duration;
 
@@ -11,33 +11,33 @@ use crate::dial::Client;
 use crate::request;
 use crate::retry::{Failure, Retry};
 
-/// A claim.
+/// Options of [`Client::claim`].
 #[derive(Clone, Debug)]
 pub struct ClaimOptions {
-    /// What to own.
+    /// The name to claim.
     pub name: Name,
-    /// For how long nobody else takes it over, if it is not renewed; none: no lease.
+    /// Lease duration. Other nodes cannot claim the name until the lease expires. `None` requests no lease.
     pub lease: Option<Duration>,
-    /// The epoch that must stand now: of several that saw the same one only the first gets it.
+    /// Claim only if this is the current epoch. Of several claims with the same epoch, only the first succeeds.
     pub if_epoch: Option<Epoch>,
-    /// Registers a name that is new, for such bytes.
+    /// Register the name with this kind if it does not exist.
     pub create: Option<Kind>,
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
 }
 
 impl ClaimOptions {
-    /// Without a lease, of a name that exists, whatever its epoch.
+    /// Creates options that claim an existing name in any epoch, without a lease.
     pub fn new(name: Name) -> Self {
         Self { name, lease: None, if_epoch: None, create: None, request: request::new_id() }
     }
 }
 
 impl Client {
-    /// Makes the node that answers the owner.
+    /// Makes the node that replies the owner of a segment.
     ///
-    /// The request means something else on every node, so each is asked under an id of its own, derived from
-    /// the request's.
+    /// The effect of a claim depends on the node that receives it, so each node gets its own request id, derived from
+    /// the one in `options`.
     ///
     /// ```no_run
     /// # async fn example(client: cairn_client::dial::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -1,7 +1,7 @@
-//! The codec of every tarpc connection: bincode in frames, both bounded by [`FRAME_BYTES_MAX`].
+//! The codec of tarpc connections: bincode in length-delimited frames, both limited to [`FRAME_BYTES_MAX`].
 //!
-//! [`transport`] is for either side of a service. The side that answers takes [`answering`]: tarpc adds the time that a
-//! caller still waits to its own clock while it decodes, and panics if there is no such time.
+//! [`transport`] works for either side of a service. Servers should use [`answering`]: while decoding, tarpc adds the
+//! caller's time-out to its own clock, and panics if the sum overflows.
 
 use std::io;
 use std::pin::Pin;
@@ -24,31 +24,31 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::api::FRAME_BYTES_MAX;
 
-/// The longest that a caller may say it waits. Beyond some two years tarpc's own timers panic.
+/// Maximum time-out that a caller may send. tarpc's timers panic beyond about two years.
 pub const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// tarpc's own deadline of a call. It only has to be longer than any of ours: the time-outs here are tokio's.
+/// tarpc's deadline for a call. It only has to exceed our own time-outs, which use tokio's timers.
 const CALL_MAX: Duration = Duration::from_secs(3600);
-/// By how much each call's deadline is later than that of the call before.
-const LATER: Duration = Duration::from_secs(1);
-/// After so many calls the deadlines begin anew.
-const LATER_CALLS_MAX: u32 = 100_000;
+/// Amount by which each call's deadline exceeds that of the previous call.
+const DEADLINE_STEP: Duration = Duration::from_secs(1);
+/// Number of calls after which the deadline offset wraps around.
+const DEADLINE_STEPS_MAX: u32 = 100_000;
 
-/// The context of a call.
+/// Returns the context for a new call.
 ///
-/// tarpc counts deadlines by the real clock, and wakes a task for one that is earlier than those that wait already. In
-/// the simulation the order of the tasks would then depend on how busy the machine is: so each deadline is later than
-/// the one before.
+/// tarpc measures deadlines with the real clock, and wakes a task when a new deadline is earlier than the pending
+/// ones. In the simulation, task order would then depend on the machine's load. Each deadline is therefore later than
+/// the previous one.
 pub fn context() -> Context {
     static CALLS: AtomicU32 = AtomicU32::new(0);
     let mut context = context::current();
-    context.deadline += CALL_MAX + LATER * (CALLS.fetch_add(1, Ordering::Relaxed) % LATER_CALLS_MAX);
+    context.deadline += CALL_MAX + DEADLINE_STEP * (CALLS.fetch_add(1, Ordering::Relaxed) % DEADLINE_STEPS_MAX);
     context
 }
 
-/// Bincode with variable-length integers, bounded.
+/// Bincode with variable-length integers and a size limit.
 pub type Codec<Item, SinkItem> = Bincode<Item, SinkItem, WithOtherLimit<bincode::DefaultOptions, Bounded>>;
 
-/// tarpc's transport over a stream that was greeted already, for either side and any service.
+/// Creates a tarpc transport over a stream that has completed the greeting. Works for either side of any service.
 pub fn transport<S, Item, SinkItem>(stream: S) -> Transport<S, Item, SinkItem, Codec<Item, SinkItem>>
 where
     S: AsyncRead + AsyncWrite,
@@ -58,7 +58,7 @@ where
     serde_transport::new(framed(stream), Bincode::from(options()))
 }
 
-/// The same for the side that answers: a message that would make tarpc panic is an error.
+/// Creates the server side of a [`transport`]. A message that would make tarpc panic yields an error instead.
 pub fn answering<S, Req, Resp>(stream: S) -> Transport<S, ClientMessage<Req>, Response<Resp>, Answering>
 where
     S: AsyncRead + AsyncWrite,
@@ -68,7 +68,7 @@ where
     serde_transport::new(framed(stream), Answering)
 }
 
-/// The same for a service whose messages are JSON, for either side.
+/// Creates a transport for either side of a service with JSON messages.
 pub fn json<S, Item, SinkItem>(stream: S) -> Transport<S, Item, SinkItem, Json>
 where
     S: AsyncRead + AsyncWrite,
@@ -86,11 +86,11 @@ fn options() -> WithOtherLimit<bincode::DefaultOptions, Bounded> {
     bincode::DefaultOptions::new().with_limit(FRAME_BYTES_MAX as u64)
 }
 
-/// [`Codec`], with a look at how long a caller says it waits.
+/// A [`Codec`] that also validates the caller's time-out.
 #[derive(Clone, Copy, Debug)]
 pub struct Answering;
 
-/// How a [`ClientMessage`] begins.
+/// The leading fields of a [`ClientMessage`].
 #[derive(Deserialize)]
 enum Begin {
     Request(Duration),
@@ -102,8 +102,8 @@ impl<T: DeserializeOwned> Deserializer<ClientMessage<T>> for Answering {
 
     fn deserialize(self: Pin<&mut Self>, message: &BytesMut) -> io::Result<ClientMessage<T>> {
         match options().allow_trailing_bytes().deserialize(message).map_err(invalid)? {
-            Begin::Request(patience) if patience > PATIENCE_MAX => {
-                Err(invalid(format!("a caller says that it waits {} seconds", patience.as_secs())))
+            Begin::Request(timeout) if timeout > PATIENCE_MAX => {
+                Err(invalid(format!("the caller's time-out of {} seconds is too long", timeout.as_secs())))
             }
             Begin::Request(_) | Begin::Cancel => options().deserialize(message).map_err(invalid),
         }
@@ -118,7 +118,7 @@ impl<T: Serialize> Serializer<T> for Answering {
     }
 }
 
-/// Messages as JSON. Like [`Answering`], it refuses a waiting time that would make tarpc panic.
+/// The JSON codec. Like [`Answering`], it rejects a time-out that would make tarpc panic.
 #[derive(Clone, Copy, Debug)]
 pub struct Json;
 
@@ -127,9 +127,9 @@ impl<T: DeserializeOwned> Deserializer<T> for Json {
 
     fn deserialize(self: Pin<&mut Self>, message: &BytesMut) -> io::Result<T> {
         let message: Value = serde_json::from_slice(message).map_err(invalid)?;
-        let patience = message.pointer("/Request/context/deadline/secs").and_then(Value::as_u64);
-        if let Some(secs) = patience.filter(|secs| *secs >= PATIENCE_MAX.as_secs()) {
-            return Err(invalid(format!("a caller says that it waits {secs} seconds")));
+        let timeout = message.pointer("/Request/context/deadline/secs").and_then(Value::as_u64);
+        if let Some(secs) = timeout.filter(|secs| *secs >= PATIENCE_MAX.as_secs()) {
+            return Err(invalid(format!("the caller's time-out of {secs} seconds is too long")));
         }
         serde_json::from_value(message).map_err(invalid)
     }
@@ -161,14 +161,14 @@ mod tests {
         answering::<_, String, String>(stream).next().await
     }
 
-    /// As [`Request`], but with the time as it travels.
-    fn asked(patience: Duration) -> Vec<u8> {
+    /// Encodes a [`Request`] with this time-out in its wire format.
+    fn asked(timeout: Duration) -> Vec<u8> {
         let trace = context::current().trace_context;
-        options().serialize(&(0_u32, (patience, trace), 7_u64, "question")).unwrap()
+        options().serialize(&(0_u32, (timeout, trace), 7_u64, "question")).unwrap()
     }
 
     #[tokio::test]
-    async fn what_a_client_sends_is_taken() {
+    async fn valid_request_is_accepted() {
         let request = Request { context: context::current(), id: 7, message: "question".to_owned() };
         let sent = options().serialize(&ClientMessage::Request(request)).unwrap();
         for bytes in [sent, asked(PATIENCE_MAX)] {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn json_is_bounded_in_the_same_way() {
+    async fn json_request_with_excessive_timeout_is_rejected() {
         let request = ClientMessage::Request(Request { context: context::current(), id: 7, message: "question" });
         let good = serde_json::to_value(&request).unwrap();
         let mut late = good.clone();
@@ -194,15 +194,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_time_that_does_not_exist_is_an_error() {
-        for patience in [PATIENCE_MAX + Duration::from_nanos(1), Duration::MAX] {
-            let refused = received(&asked(patience)).await.unwrap().unwrap_err();
-            assert!(refused.to_string().contains("a caller says that it waits"), "{refused}");
+    async fn excessive_timeout_is_rejected() {
+        for timeout in [PATIENCE_MAX + Duration::from_nanos(1), Duration::MAX] {
+            let refused = received(&asked(timeout)).await.unwrap().unwrap_err();
+            assert!(refused.to_string().contains("seconds is too long"), "{refused}");
         }
     }
 
     #[tokio::test]
-    async fn a_frame_beyond_the_bound_is_an_error() {
+    async fn oversized_frame_is_rejected() {
         let length = u32::try_from(FRAME_BYTES_MAX + 1).unwrap().to_be_bytes();
         let stream = tokio::io::join(&length[..], tokio::io::sink());
         assert!(answering::<_, String, String>(stream).next().await.unwrap().is_err());

@@ -1,5 +1,5 @@
-//! SQLite databases among other files: how they are recognised, and which files belong to them. Those files belong to that
-//! very database: applied to another one, they damage it.
+//! Recognises SQLite databases and their sidecar files. A sidecar belongs to one specific database, and corrupts any
+//! other database that it is applied to.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -8,20 +8,21 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
-/// First bytes of a database, and of its rollback journal once the database's file is written to.
+/// Magic bytes of a database, and of its rollback journal once the database file is being modified.
 const MAGIC: [u8; 16] = *b"SQLite format 3\0";
 const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
-/// Ends of the names of the files beside a database: its rollback journal, its write-ahead log, and the log's index.
+/// File name suffixes of a database's sidecars: the rollback journal, the write-ahead log and the log's index.
 pub(crate) const SIDECARS: [&str; 3] = ["-journal", "-wal", INDEX];
-/// End of the name of the index of a write-ahead log, which SQLite can always rebuild.
+/// Suffix of the index of a write-ahead log, which SQLite can always rebuild.
 pub(crate) const INDEX: &str = "-shm";
-/// End of the name of a file that several databases share during a commit, before nine more characters.
+/// Suffix of a super-journal, which several databases share during a commit. Nine more characters follow it.
 const SUPER_JOURNAL: &[u8] = b"-mj";
 const SUPER_JOURNAL_CHARS: usize = 9;
 
-/// Whether a file is an SQLite database, or one that is being created. A file with several names counts as none: SQLite
-/// cannot find the journal that it has under another name. Without the feature `sqlite`, nothing is a database, because
-/// no snapshot can be taken.
+/// Returns whether a file is an SQLite database, or one that is being created.
+///
+/// Returns false for a file with several hard links, because SQLite cannot find a journal that was created under
+/// another name. Always returns false without the `sqlite` feature, because no snapshot can be taken.
 pub fn is_database(path: &Path, file: &File) -> bool {
     if !cfg!(feature = "sqlite") || !file.metadata().is_ok_and(|there| there.is_file() && there.nlink() == 1) {
         return false;
@@ -30,16 +31,17 @@ pub fn is_database(path: &Path, file: &File) -> bool {
     begins_with(file, MAGIC) || begins_with(file, [0; MAGIC.len()]) && has_journal(path)
 }
 
-/// Whether a database is at `path`, also one of which no snapshot can be taken. A link is none, and neither is a file that
-/// cannot be read.
+/// Returns whether `path` is a database, even if it cannot be snapshotted. Returns false for symbolic links and
+/// unreadable files.
 pub(crate) fn is_database_at(path: &Path) -> bool {
-    // A pipe must not block.
+    // Opening a FIFO must not block.
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
     let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
     opened.is_ok_and(|file| begins_with(&file, MAGIC))
 }
 
-/// Whether SQLite made the file that has the name of the rollback journal. SQLite would delete any other.
+/// Returns whether the rollback journal exists and was written by SQLite. SQLite would delete any other file of that
+/// name.
 fn has_journal(path: &Path) -> bool {
     let [journal, ..] = sidecars(path);
     let is_file = journal.symlink_metadata().is_ok_and(|there| there.is_file());
@@ -51,29 +53,29 @@ fn begins_with<const N: usize>(file: &File, magic: [u8; N]) -> bool {
     file.read_exact_at(&mut start, 0).is_ok() && start == magic
 }
 
-/// Returns the names of the files that SQLite may keep beside a database: its rollback journal, its write-ahead log, and
-/// the log's index. After a crash, the first two hold a part of the content.
+/// Returns the paths of a database's possible sidecars: the rollback journal, the write-ahead log and the log's
+/// index. After a crash, the first two hold part of the content.
 pub fn sidecars(database: &Path) -> [PathBuf; SIDECARS.len()] {
     SIDECARS.map(|end| with_end(database, end))
 }
 
-/// Returns which of [`SIDECARS`] there are beside a database.
+/// Returns the [`SIDECARS`] that exist for a database.
 pub(crate) fn beside(database: &Path) -> Vec<&'static str> {
     SIDECARS.into_iter().filter(|end| fs::symlink_metadata(with_end(database, end)).is_ok()).collect()
 }
 
-/// Returns the name of the file beside `path` with this end.
+/// Returns `path` with `end` appended to its file name.
 pub(crate) fn with_end(path: &Path, end: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(end);
     path.with_file_name(name)
 }
 
-/// The databases found in a folder, by their paths below it.
+/// The databases found in a directory tree, by relative path.
 #[derive(Debug, Default)]
 pub struct Databases {
     paths: BTreeSet<Vec<u8>>,
-    /// The folders that contain them directly.
+    /// The parent directories of the databases.
     folders: BTreeSet<Vec<u8>>,
 }
 
@@ -90,7 +92,7 @@ impl Databases {
         self.paths.contains(path)
     }
 
-    /// Returns whether a file belongs to a database. In the order of the names, databases come before their sidecars.
+    /// Returns whether a file is a sidecar of a known database. In name order, databases come before their sidecars.
     pub fn own(&self, path: &[u8]) -> bool {
         let mut owners = SIDECARS.iter().filter_map(|end| path.strip_suffix(end.as_bytes()));
         let shared = path.len().checked_sub(SUPER_JOURNAL_CHARS).and_then(|end| path.get(..end));
@@ -98,7 +100,8 @@ impl Databases {
         owners.any(|owner| self.contains(owner)) || shared.is_some_and(|owner| self.contains(owner))
     }
 
-    /// Returns whether a database is directly in `folder`. The folder's times then change when the database is used.
+    /// Returns whether `folder` directly contains a database. If so, using the database changes the directory's
+    /// timestamps.
     pub fn lie_in(&self, folder: &[u8]) -> bool {
         self.folders.contains(folder)
     }
@@ -110,7 +113,7 @@ mod tests {
 
     #[cfg(feature = "sqlite")]
     #[test]
-    fn databases_are_told_from_other_files() {
+    fn databases_are_distinguished_from_other_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         let is = |bytes: &[u8]| {

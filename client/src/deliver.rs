@@ -1,7 +1,8 @@
-//! The last step of a load: from a node's local storage, or over its data plane, to where the caller wants it.
+//! Delivery, the last step of a load: copies a version from a node's local storage or data plane to the caller's
+//! output.
 //!
-//! A file, or a tree's folder, is written beside its final place, verified, synced, and renamed: it appears whole or
-//! not at all.
+//! A file or directory is written next to its destination, verified, synced and then renamed, so it appears
+//! atomically.
 
 mod blocks;
 #[cfg(test)]
@@ -36,57 +37,59 @@ use crate::spool::Spool;
 use crate::tree::check_unmounted;
 use blocks::{Blocks, write};
 
-/// The most blocks that wait between the network and the disk.
+/// Maximum number of blocks buffered between the network and the disk.
 const BLOCKS_WAITING_MAX: usize = 4;
-/// How far above a copy its node's folder can be.
+/// Maximum number of directory levels between a copy and its node's data directory.
 const LEVELS_MAX: usize = 4;
 
-/// Where the bytes of a load go.
+/// The destination of a load.
 #[derive(Clone)]
 pub enum Output {
-    /// A file, or the folder of a tree: it appears whole or not at all.
+    /// A file, or a directory if the segment is a tree. It appears atomically.
     File {
-        /// Where.
+        /// The destination path.
         path: PathBuf,
-        /// Whether to replace what is there. A file is overwritten, a link itself and not what it names. A tree also
-        /// replaces a folder, which is kept as `PATH.replaced` unless it was loaded there and not changed since. An
-        /// empty folder needs no `force`.
+        /// Replace what is at `path`. A file is overwritten, and a symbolic link is replaced, not followed. A tree
+        /// also replaces a directory, which is kept as `PATH.replaced` unless it is the unmodified result of an
+        /// earlier load. An empty directory is replaced even without `force`.
         force: bool,
-        /// Whether to make a hard link to the node's read-only copy, instead of a copy. Not of a tree.
+        /// Create a hard link to the node's read-only copy instead of copying it. Not supported for trees.
         link: bool,
     },
-    /// A stream. It gets verified bytes only, but may get some before an error.
+    /// A stream. It receives only verified bytes, but may have received some when an error occurs.
     Stream(Arc<Mutex<dyn Write + Send>>),
 }
 
 impl Output {
-    /// A stream.
+    /// Creates an output that writes to `stream`.
     pub fn stream(stream: impl Write + Send + 'static) -> Self {
         Self::Stream(Arc::new(Mutex::new(stream)))
     }
 
-    /// Whether it becomes another name of the node's own copy.
+    /// Returns whether the output is a hard link to the node's copy.
     pub(crate) fn is_link(&self) -> bool {
         matches!(self, Self::File { link: true, .. })
     }
 
-    /// Whether it can be written, as far as that can be told beforehand.
+    /// Checks that the output is writable, as far as that is possible in advance.
     pub(crate) fn check(&self, ranged: bool) -> Result<(), Fault> {
         let Self::File { path, force, link } = self else { return Ok(()) };
         if *link && ranged {
             return Err(Fault::invalid(
-                "a link has all of the bytes, not a range of them",
-                "leave one of the two out",
+                "a link cannot be combined with a range",
+                "omit either the link or the range",
             ));
         }
         let folder = folder_of(path);
-        let hint = "make the folder first, or choose another path";
+        let hint = "create the directory first, or choose another path";
         match fs::metadata(folder) {
             Ok(there) if there.is_dir() => {
                 let may = accessat(CWD, folder, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS);
                 may.map_err(|error| FileFault::new("write to", folder, &error.into()))?;
             }
-            Ok(_) => return Err(FileFault::other(format!("{} is not a folder", folder.display())).hint(hint).into()),
+            Ok(_) => {
+                return Err(FileFault::other(format!("{} is not a directory", folder.display())).hint(hint).into());
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(FileFault::new("write to", folder, &error).hint(hint).into());
             }
@@ -99,7 +102,7 @@ impl Output {
                 Err(Fault::invalid(message, "choose another path"))
             }
             Ok(_) => check_unmounted(path).map_err(|error| {
-                let hint = "nothing can take the place of what is mounted: choose a path beside it, or one in it";
+                let hint = "choose a path next to the mount point or inside it; a mount point cannot be replaced";
                 FileFault::new("replace", path, &error).hint(hint).into()
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -107,24 +110,24 @@ impl Output {
         }
     }
 
-    /// Whether it can only be told by the kind of the segment if this can be written.
+    /// Returns whether the validity of the output depends on the segment's kind.
     pub(crate) fn needs_kind(&self, ranged: bool) -> bool {
         matches!(self, Self::File { path, link, .. } if *link || ranged || is_folder(path))
     }
 
-    /// Whether this kind can be written to it.
+    /// Checks that a segment of this kind can be written to the output.
     pub(crate) fn check_kind(&self, kind: Kind, ranged: bool) -> Result<(), Fault> {
         let Self::File { path, link, .. } = self else { return Ok(()) };
         match kind {
             Kind::Tree if *link => {
-                Err(Fault::invalid("a tree cannot be a link", "leave --link out to get its folder"))
+                Err(Fault::invalid("a tree cannot be loaded as a link", "omit --link to load it as a directory"))
             }
             Kind::Tree if ranged => {
-                let hint = "leave --range out to get its folder, or give --out - to get bytes of its tar stream";
-                Err(Fault::invalid("a folder is not a range of bytes", hint))
+                let hint = "omit --range to load it as a directory, or use --out - to get a range of its tar stream";
+                Err(Fault::invalid("a range of a tree cannot be loaded into a directory", hint))
             }
             Kind::File if is_folder(path) => {
-                let message = format!("{} is a folder, and no place for a file", path.display());
+                let message = format!("{} is a directory, but the segment is a file", path.display());
                 Err(Fault::invalid(message, "choose another path"))
             }
             _ => Ok(()),
@@ -132,27 +135,27 @@ impl Output {
     }
 }
 
-/// Whether a folder is there, or only a folder can be.
+/// Returns whether `path` is a directory or ends with a slash.
 fn is_folder(path: &Path) -> bool {
     path.as_os_str().as_bytes().ends_with(b"/") || fs::symlink_metadata(path).is_ok_and(|there| there.is_dir())
 }
 
-/// Whether nothing is in a folder.
+/// Returns whether a directory is empty.
 fn is_empty(folder: &Path) -> bool {
     fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none())
 }
 
-/// Why nothing was delivered.
+/// The reason why a delivery failed.
 pub(crate) enum Undelivered {
-    /// The copy is not what it should be. Another load may bring a better one.
+    /// The copy is corrupt or missing. Another load may find a good one.
     BadCopy(Fault),
-    /// Something else.
+    /// Any other failure.
     Fault(Fault),
 }
 
 impl Undelivered {
-    /// A stream got some bytes already: beginning again would give them twice.
-    fn finally(self) -> Self {
+    /// Makes the failure final. Used once a stream has received data, which a retry would write again.
+    fn into_final(self) -> Self {
         Self::Fault(self.into_fault())
     }
 
@@ -169,7 +172,7 @@ impl<E: Into<Fault>> From<E> for Undelivered {
     }
 }
 
-/// One copy on its way to one output.
+/// The delivery of one copy to one output.
 #[derive(Clone)]
 pub(crate) struct Delivery {
     name: Name,
@@ -187,11 +190,15 @@ pub(crate) struct Delivery {
     observer: Option<Observer>,
 }
 
-/// Whether a segment of this size has the bytes that are wanted.
+/// Checks that `range` is within a version of this size.
 pub(crate) fn check_range(range: Option<Range>, name: &Name, size: u64) -> Result<(), Fault> {
     let Some(range) = range.filter(|range| range.end() > size) else { return Ok(()) };
-    let message = format!("bytes {} to {} were asked for, and {name} has {size}", range.offset, range.end());
-    Err(Fault::invalid(message, "ask for a range within the size"))
+    let message = format!(
+        "the range from byte {} to {} exceeds the size of {name}, which is {size} bytes",
+        range.offset,
+        range.end()
+    );
+    Err(Fault::invalid(message, "request a range within that size"))
 }
 
 impl Delivery {
@@ -223,8 +230,8 @@ impl Delivery {
         })
     }
 
-    /// Delivers, from the nearest place.
-    pub(crate) async fn carry_out(self, client: &Client) -> Result<(), Undelivered> {
+    /// Delivers the copy from local storage if possible, and otherwise over the data plane.
+    pub(crate) async fn run(self, client: &Client) -> Result<(), Undelivered> {
         let stopped = StopOnDrop::default();
         let (here, stop) = (self.clone(), Arc::clone(&stopped.0));
         if blocking(move || here.deliver_local(&stop)).await?? {
@@ -233,14 +240,14 @@ impl Delivery {
         self.deliver_remote(client).await
     }
 
-    /// From the node's local storage; false if that is not within reach.
+    /// Delivers from the node's local storage. Returns false if this process cannot access it.
     fn deliver_local(&self, stop: &AtomicBool) -> Result<bool, Undelivered> {
         let here = is_storage_of(&self.path, self.incarnation);
-        // A stale load's file in the spool is the caller's to remove, whatever becomes of the delivery.
+        // After a stale load, the caller must remove the file from the spool whether or not the delivery succeeds.
         let _leftover = (here && self.stale).then(|| Leftover(&self.path));
         let source = if here { File::open(&self.path).ok() } else { None };
         if let Some(source) = source.as_ref().filter(|_| self.stale) {
-            // The node removes from its spool what nobody uses.
+            // The node removes spool files that are not locked.
             let _ = source.try_lock_shared();
         }
         match (&self.output, source) {
@@ -248,8 +255,8 @@ impl Delivery {
                 Part::link(&self.path, path)?.publish_version(*force, &self.replaced)?;
             }
             (Output::File { link: true, .. }, None) => {
-                let message = format!("{} is not within reach here: it cannot be linked to", self.path.display());
-                return Err(Fault::invalid(message, "leave --link out to get a copy").into());
+                let message = format!("cannot link to {}: it is not accessible from here", self.path.display());
+                return Err(Fault::invalid(message, "omit --link to get a copy").into());
             }
             (Output::File { .. }, Some(source)) if self.kind == Kind::Tree => {
                 self.unpack(&source, stop)?;
@@ -272,7 +279,7 @@ impl Delivery {
     fn copy_to_file(&self, source: File, part: &Part, stop: &AtomicBool) -> Result<(), Undelivered> {
         let cloned = !self.ranged && self.wanted.size > 0 && ioctl_ficlone(part.file()?, &source).is_ok();
         if cloned {
-            // What was written is what counts: it is read again.
+            // Verify the clone rather than its source.
             let file = File::open(part.path()).map_err(|error| part.failed(&error))?;
             self.copy(&file, &mut io::sink(), part.path(), stop, self.observer.as_ref())?;
         } else {
@@ -282,38 +289,40 @@ impl Delivery {
         Ok(())
     }
 
-    /// Unpacks a tree while it is verified: it appears only if it is what it should be.
+    /// Unpacks a tree while verifying it. The directory appears only if verification succeeds.
     fn unpack(&self, source: &File, stop: &AtomicBool) -> Result<(), Undelivered> {
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| write(&self.output, &self.replaced, self.kind, self.range.length, waiting));
             self.copy(source, &mut Blocks(&blocks), Path::new("-"), stop, self.observer.as_ref())?;
-            // Only now is it known to be whole. If nobody takes the end, the writer says why.
+            // Send the end marker only after verification. If the send fails, the writer reports the cause.
             let _ = blocks.blocking_send(Vec::new());
             drop(blocks);
-            Ok(writer.join().unwrap_or_else(|_| Err(FileFault::other("the tree's writer failed").into()))?)
+            Ok(writer
+                .join()
+                .unwrap_or_else(|_| Err(FileFault::other("the thread that unpacks the tree failed").into()))?)
         })
     }
 
-    /// A stream cannot be taken back: all is verified before the first byte goes out, and each block once more, for a disk
-    /// may read otherwise the second time.
+    /// Writes the copy to a stream. Such writes cannot be undone, so the whole copy is verified first. Each block is
+    /// verified again before it is written, because a disk may return different data on the second read.
     fn stream(&self, source: &File, sink: &mut dyn Write, stop: &AtomicBool) -> Result<(), Undelivered> {
         let table = self.copy(source, &mut io::sink(), Path::new("-"), stop, None)?;
         let failed = |error: io::Error| FileFault::new("write to", Path::new("the output"), &error);
         let write = |at: u64, block: &[u8]| {
-            table.verify(at / BLOCK_BYTES as u64, block).map_err(|_| self.other_bytes())?;
+            table.verify(at / BLOCK_BYTES as u64, block).map_err(|_| self.digest_mismatch())?;
             sink.write_all(self.range.cut(at, block)).map_err(failed)?;
             self.observe(self.observer.as_ref(), at.saturating_add(block.len() as u64));
             Ok(())
         };
-        let read = self.read(source, stop, write).map_err(Undelivered::finally)?;
+        let read = self.read(source, stop, write).map_err(Undelivered::into_final)?;
         if read != self.wanted.size {
-            return Err(self.other_bytes().finally());
+            return Err(self.digest_mismatch().into_final());
         }
         Ok(sink.flush().map_err(failed)?)
     }
 
-    /// Reads all from the start, writes what is in the range, and compares the digest of all. Tells those of its blocks.
+    /// Reads the whole copy, writes the requested range to `sink` and verifies the digest. Returns the block table.
     fn copy(
         &self,
         source: &File,
@@ -330,11 +339,11 @@ impl Delivery {
             self.observe(observer, at.saturating_add(block.len() as u64));
             Ok(())
         })?;
-        table.finish().filter(|table| table.digest() == self.wanted.digest).ok_or_else(|| self.other_bytes())
+        table.finish().filter(|table| table.digest() == self.wanted.digest).ok_or_else(|| self.digest_mismatch())
     }
 
-    /// Hands on each block of the copy with its offset, and at most one more than there should be. Tells how many bytes
-    /// they had.
+    /// Passes each block of the copy to `take` with its offset, reading at most one block past the expected size.
+    /// Returns the number of bytes read.
     fn read(
         &self,
         source: &File,
@@ -354,21 +363,21 @@ impl Delivery {
         Ok(at)
     }
 
-    fn other_bytes(&self) -> Undelivered {
-        let why = format!("{} has other bytes", self.path.display());
+    fn digest_mismatch(&self) -> Undelivered {
+        let why = format!("the content of {} does not match the digest", self.path.display());
         Undelivered::BadCopy(corrupt(&self.name, self.version, &why))
     }
 
-    /// What is wrong with a copy that a node does not give, or not with the right bytes.
-    fn useless(&self, error: &FetchError) -> Fault {
+    /// Returns the error for a copy that the node no longer has or that is corrupt.
+    fn bad_copy_fault(&self, error: &FetchError) -> Fault {
         if !error.is_gone() {
             return corrupt(&self.name, self.version, &error.to_string());
         }
-        let message = format!("version {} of {} was let go of while it was loaded", self.version, self.name);
-        Error::unavailable(message).hint("load it again; `cairn save --keep` says how many versions stay").into()
+        let message = format!("version {} of {} was removed while it was being loaded", self.version, self.name);
+        Error::unavailable(message).hint("load it again; use `cairn save --keep` to keep more versions").into()
     }
 
-    /// Over the data plane, going on from the same block after a broken connection.
+    /// Delivers over the data plane. After a broken connection, resumes at the same block.
     async fn deliver_remote(&self, client: &Client) -> Result<(), Undelivered> {
         let (output, replaced, kind) = (self.output.clone(), self.replaced.clone(), self.kind);
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
@@ -381,9 +390,9 @@ impl Delivery {
                 match self.fetch(client, &blocks, &mut next, &mut retry).await {
                     Ok(()) => break,
                     Err(error) if error.bad_copy() => {
-                        let bad = Undelivered::BadCopy(self.useless(&error));
+                        let bad = Undelivered::BadCopy(self.bad_copy_fault(&error));
                         let begun = matches!(self.output, Output::Stream(_)) && next > self.range.first_block();
-                        return Err(if begun { bad.finally() } else { bad });
+                        return Err(if begun { bad.into_final() } else { bad });
                     }
                     Err(error) => {
                         let passing = error.passing();
@@ -392,13 +401,13 @@ impl Delivery {
                     }
                 }
             }
-            // The end of the channel alone does not say that all is there.
+            // An empty block marks success. A closed channel alone could also mean failure.
             let _ = blocks.send(Vec::new()).await;
             drop(blocks);
             Ok(())
         };
         let (written, read) = futures::join!(writer, reader);
-        // If writing failed, reading only ended because of it.
+        // A failed writer also ends the reader, which then reports success.
         match (written?, read) {
             (Err(fault), Ok(())) => Err(fault.into()),
             (_, read) => read,
@@ -417,7 +426,7 @@ impl Delivery {
         while start(*next) < self.range.end() {
             let Some(block) = fetch.next().await? else { break };
             let wanted = self.range.cut(start(*next), &block).to_vec();
-            // The writer is gone only if it failed, and then it says why.
+            // The send fails only if the writer has failed, and the writer reports the cause.
             if !wanted.is_empty() && blocks.send(wanted).await.is_err() {
                 break;
             }
@@ -435,7 +444,7 @@ impl Delivery {
     }
 }
 
-/// Fills the buffer from an offset on, or as far as the file goes; tells how far that was.
+/// Reads from offset `at` until the buffer is full or the file ends. Returns the number of bytes read.
 fn read_block(source: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
     let mut done = 0;
     while let Some(rest) = buffer.get_mut(done..).filter(|rest| !rest.is_empty()) {
@@ -449,13 +458,14 @@ fn read_block(source: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
     Ok(done)
 }
 
-/// Whether `path` lies in the folder of that very node: its spool, somewhere above or beside it, holds the mark.
+/// Returns whether `path` is in the data directory of this incarnation. Checks the marker file of a spool in or next
+/// to one of its ancestors.
 fn is_storage_of(path: &Path, incarnation: Incarnation) -> bool {
     let marked = |dir: &Path| matches!(Spool::recognise(dir, incarnation), Ok(Some(_)));
     path.ancestors().skip(1).take(LEVELS_MAX).any(|dir| marked(dir) || marked(&dir.join("spool")))
 }
 
-/// A file that goes away in the end.
+/// Removes a file when dropped.
 struct Leftover<'a>(&'a Path);
 
 impl Drop for Leftover<'_> {

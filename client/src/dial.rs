@@ -1,8 +1,8 @@
-//! Reaching a node: endpoints tried in turn, the greeting, one connection for many calls.
+//! Connecting to nodes: endpoint failover, the greeting, and one shared connection for many calls.
 //!
-//! [`Client::call`] sends the same request again until it is answered for good or the time is over: a broken
-//! connection and a node that cannot answer now both lead to the next endpoint. Time is tokio's, so the same code
-//! runs in a simulation, with a [`Connect`] of its own.
+//! [`Client::call`] repeats a request until it gets a final reply or the time-out expires. After a broken connection
+//! or a retryable error it moves on to the next endpoint. All timers are tokio's, so the same code runs in a
+//! simulation that supplies its own [`Connect`].
 
 use std::fmt;
 use std::io;
@@ -26,24 +26,24 @@ use crate::introduction::{First, Introduction};
 use crate::retry::{Failure, Retry};
 use crate::wire::{self, Greeting, Pull, PullAnswer, Refusal, RefusalCode, Welcome, WireError};
 
-/// How long connecting and the greeting may take, unless less time is left.
+/// Maximum time for connecting and greeting. Less is allowed if the request has less time left.
 pub const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// The longest time-out of a client: more would only overflow.
+/// Maximum time-out of a client. Longer ones would overflow.
 pub const TIMEOUT_MAX: Duration = PATIENCE_MAX;
 
-/// How long it may take to find out whether an endpoint is a data port.
+/// Time-out of the check whether an endpoint is a data port.
 const PROBE_MAX: Duration = Duration::from_secs(1);
 
-/// The least time that one attempt on a connection gets before the next endpoint is tried.
+/// Minimum time for one attempt on a connection before the next endpoint is tried.
 const SHARE_MIN: Duration = Duration::from_secs(1);
 
-/// Anything that bytes go through both ways.
+/// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// How connections are made: sockets, or a simulation's.
+/// A way to open connections, over real sockets or a simulated network.
 pub trait Connect: Send + Sync {
     /// Connects to `HOST:PORT` or `unix:PATH`.
     fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
@@ -69,10 +69,11 @@ impl Connect for SocketConnect {
     }
 }
 
-/// Connects to whichever of a host's addresses answers first: another one may be silent for minutes.
+/// Connects to all addresses of a host concurrently and returns the first connection. An unreachable address could
+/// otherwise block for minutes.
 ///
 /// # Errors
-/// `AddrNotAvailable` if there is none; else what the last one said.
+/// `AddrNotAvailable` if there are no addresses, and otherwise the error of the last attempt to fail.
 pub async fn connect_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
     let tries: Vec<_> = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address))).collect();
     if tries.is_empty() {
@@ -81,33 +82,34 @@ pub async fn connect_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io:
     select_ok(tries).await.map(|(stream, _)| stream)
 }
 
-/// A client of the public service over a stream that was greeted already. The connection ends with its last clone.
+/// Creates an RPC client over a stream that has completed the greeting. The connection closes when the last clone is
+/// dropped.
 pub fn channel<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(stream: S) -> CairnClient {
     CairnClient::new(tarpc::client::Config::default(), transport(stream)).spawn()
 }
 
-/// Why a node was not reached.
+/// The reason why a node could not be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// No connection.
+    /// The connection could not be established.
     #[error("{}", Cause(.0))]
     Connect(io::Error),
-    /// Not in time.
-    #[error("no answer within {}", in_words(*.0))]
+    /// Connecting and greeting timed out.
+    #[error("no reply within {}", format_millis(*.0))]
     Timeout(Duration),
-    /// The greeting went wrong.
+    /// The greeting failed.
     #[error("{0}")]
     Greeting(#[from] WireError),
-    /// The node does not want us.
+    /// The node refused the connection.
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    /// Not an address.
-    #[error("not an address: write HOST:PORT or unix:PATH")]
+    /// The endpoint is not a valid address.
+    #[error("invalid address: expected HOST:PORT or unix:PATH")]
     Address,
 }
 
 impl DialError {
-    /// Whether trying again may help.
+    /// Returns whether the error is transient, so that a retry may succeed.
     pub fn passing(&self) -> bool {
         match self {
             Self::Connect(_) | Self::Timeout(_) | Self::Greeting(WireError::Io(_)) => true,
@@ -129,7 +131,7 @@ impl DialError {
     }
 }
 
-/// Connects to an endpoint and greets it as a client: the service's port or the data port.
+/// Connects to a node's RPC port or data port and greets it as a client.
 pub async fn dial(connect: &dyn Connect, endpoint: &str, limit: Duration) -> Result<Box<dyn Stream>, DialError> {
     dial_as(connect, endpoint, limit, &First::Greeting(Greeting::Client)).await
 }
@@ -163,18 +165,18 @@ async fn dial_as(
     timeout(limit, greeted).await.unwrap_or(Err(DialError::Timeout(limit)))
 }
 
-/// How it goes with the nodes, for whoever waits for the answer.
+/// A change in the client's contact with the nodes, for progress displays.
 #[derive(Clone, Copy, Debug)]
 pub enum Contact<'a> {
-    /// This endpoint is asked.
+    /// The client is contacting this endpoint.
     Asking(&'a str),
-    /// It answered.
+    /// The node replied.
     Answered,
-    /// It did not, or could not answer now; the next attempt follows.
+    /// The node did not reply, or replied with a retryable error. Another attempt follows.
     Failed(&'a Error),
 }
 
-/// Told how it goes with the nodes.
+/// A callback that receives each [`Contact`].
 pub type OnContact = Arc<dyn Fn(Contact<'_>) + Send + Sync>;
 
 /// A connection to one node.
@@ -188,14 +190,14 @@ pub(crate) struct Session {
 #[derive(Debug, Default)]
 struct State {
     session: Option<Session>,
-    /// Which endpoint to try first.
+    /// Index of the endpoint to try first.
     first: usize,
     serial: u64,
-    /// Whether a request was ever answered, or an endpoint was checked for being a data port: that is done once.
+    /// Whether a request has ever received a reply or the data port check has run. The check runs at most once.
     probed: bool,
 }
 
-/// Asks the nodes of a cluster. Cheap to clone; clones share one connection.
+/// A client of a cluster. Clones are cheap and share one connection.
 #[derive(Clone)]
 pub struct Client {
     connect: Arc<dyn Connect>,
@@ -212,58 +214,58 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client of the nodes at `endpoints`, tried in turn. Nothing is connected yet.
+    /// Creates a client that tries `endpoints` in order. It connects on the first request.
     ///
-    /// `timeout` bounds every call with all its retries; of a save or a load, the time without progress.
+    /// `timeout` limits each call including its retries. For a save or a load, it limits the time without progress.
     pub fn new(endpoints: Vec<String>, timeout: Duration) -> Self {
         Self::with_connect(Arc::new(SocketConnect), endpoints, timeout)
     }
 
-    /// The same, with another way to connect.
+    /// Works like [`Client::new`], but opens connections with `connect`.
     pub fn with_connect(connect: Arc<dyn Connect>, endpoints: Vec<String>, timeout: Duration) -> Self {
         let timeout = timeout.min(TIMEOUT_MAX);
         Self { connect, endpoints: endpoints.into(), timeout, state: Arc::default(), contact: None }
     }
 
-    /// The same client, that tells how it goes with the nodes.
+    /// Sets a callback that is notified of each attempt to contact a node and of its result.
     #[must_use]
     pub fn telling(self, contact: OnContact) -> Self {
         Self { contact: Some(contact), ..self }
     }
 
-    /// The bound of every call.
+    /// Returns the time-out of each call.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Whom it asks.
+    /// Returns the endpoints that the client tries.
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
 
-    /// The way to connect.
+    /// Returns the connector that opens the client's connections.
     pub fn connector(&self) -> &dyn Connect {
         self.connect.as_ref()
     }
 
-    /// How long a node should wait for a quorum before it answers a question: a little less than this client waits
-    /// for that node, so that the node's reason arrives.
+    /// Returns the `wait` for a read-only request. It is slightly shorter than the client's time-out for one node, so
+    /// that the node's own error arrives in time.
     pub fn wait(&self) -> Duration {
         shortened(self.share())
     }
 
-    /// The `wait` of a request that changes something: as long as this client goes on asking, on whatever node, so
-    /// that the answer is remembered for all retries.
+    /// Returns the `wait` for a mutating request. It covers the client's retries on all nodes, so that the cluster
+    /// remembers the reply for all of them.
     pub fn wait_in_all(&self) -> Duration {
         shortened(self.timeout)
     }
 
-    /// Sends one request until it is answered for good, or the time is over: then the error is the last one, with
-    /// `Code::Unavailable`.
+    /// Repeats a request until it gets a final reply or the time-out expires. On a time-out, returns the last error
+    /// with `Code::Unavailable`.
     ///
-    /// `ask` makes the same request at every attempt. `mutating` says whether it changes anything: if so, and an
-    /// attempt may have reached a node and was not answered, the error's outcome is unknown. May be dropped at any
-    /// point.
+    /// `ask` must send the same request on every attempt. `mutating` states whether the request changes anything. If
+    /// it does, and an attempt may have reached a node without getting a reply, the error's outcome is unknown. The
+    /// future can be dropped at any point.
     pub async fn call<T, F>(&self, mutating: bool, ask: impl Fn(CairnClient, Context) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Result<T, Error>, RpcError>>,
@@ -271,7 +273,7 @@ impl Client {
         self.call_within(self.share(), mutating, ask).await
     }
 
-    /// The same, where one attempt may take so long.
+    /// Works like [`Client::call`], with a time-out of `limit` for each attempt.
     pub(crate) async fn call_within<T, F>(
         &self,
         limit: Duration,
@@ -287,7 +289,7 @@ impl Client {
                 let session = self.session(retry.left()).await?;
                 let answer = self.ask(&session, limit.min(retry.left()), &ask).await;
                 if self.endpoints.len() > 1 && answer.as_ref().is_err_and(|failure| failure.error.retryable) {
-                    // Another node may have the leader that this one misses.
+                    // Another node may be able to reach the leader.
                     self.leave(&session);
                 }
                 answer
@@ -299,7 +301,7 @@ impl Client {
         }
     }
 
-    /// The connection in use, or a new one to the first endpoint that answers.
+    /// Returns the current connection, or connects to the first endpoint that replies.
     pub(crate) async fn session(&self, left: Duration) -> Result<Session, Failure> {
         let first = {
             let state = self.state();
@@ -312,11 +314,11 @@ impl Client {
         for turn in 0..self.endpoints.len() {
             let index = (first + turn) % self.endpoints.len();
             let Some(endpoint) = self.endpoints.get(index) else { continue };
-            // As much for each that is left: a machine without power takes all that it gets.
+            // Split the time evenly among the remaining endpoints: a powered-off machine uses up its whole share.
             let left = deadline.saturating_duration_since(Instant::now());
-            let still = u32::try_from(self.endpoints.len() - turn).unwrap_or(u32::MAX);
-            self.tell(Contact::Asking(endpoint));
-            match dial(self.connector(), endpoint, (left / still).min(CONNECT_MAX)).await {
+            let remaining = u32::try_from(self.endpoints.len() - turn).unwrap_or(u32::MAX);
+            self.notify(Contact::Asking(endpoint));
+            match dial(self.connector(), endpoint, (left / remaining).min(CONNECT_MAX)).await {
                 Ok(stream) => {
                     let mut state = self.state();
                     state.serial += 1;
@@ -331,11 +333,11 @@ impl Client {
         }
         self.state().first = (first + 1) % self.endpoints.len().max(1);
         let error = unreached(&causes);
-        self.tell(Contact::Failed(&error));
+        self.notify(Contact::Failed(&error));
         Err(Failure::unreached(error))
     }
 
-    /// One attempt on one connection. A connection that did not answer is left.
+    /// Makes one attempt on one connection. Abandons the connection if there is no reply.
     pub(crate) async fn ask<T, F>(
         &self,
         session: &Session,
@@ -345,11 +347,11 @@ impl Client {
     where
         F: Future<Output = Result<Result<T, Error>, RpcError>>,
     {
-        self.tell(Contact::Asking(&session.endpoint));
+        self.notify(Contact::Asking(&session.endpoint));
         let asked = self.ask_once(session, limit, ask).await;
         match &asked {
-            Err(failure) if failure.error.retryable => self.tell(Contact::Failed(&failure.error)),
-            _ => self.tell(Contact::Answered),
+            Err(failure) if failure.error.retryable => self.notify(Contact::Failed(&failure.error)),
+            _ => self.notify(Contact::Answered),
         }
         asked
     }
@@ -372,23 +374,27 @@ impl Client {
             Ok(Err(RpcError::Send(cause))) => {
                 Failure::unreached(Error::unavailable(format!("cannot send to {endpoint}: {cause}")))
             }
-            // tarpc's answer when a connection has too many requests in flight, and its only one: not begun. It says
-            // `WouldBlock`, but writes the kind as a signed number and reads it as an unsigned one: another arrives.
+            // tarpc sends this error only when a connection has too many requests in flight, so the request was not
+            // started. The kind cannot be matched: tarpc writes `WouldBlock` as a signed number and reads it as an
+            // unsigned one.
             Ok(Err(RpcError::Server(error))) => {
                 return Err(Failure::unreached(Error::unavailable(format!("{endpoint} is busy: {}", error.detail))));
             }
             Ok(Err(_)) if self.is_data_port(endpoint, limit).await => Failure::unreached(self.data_port(endpoint)),
-            Ok(Err(error)) => Failure::unanswered(Error::unavailable(format!("lost {endpoint}: {error}"))),
+            Ok(Err(error)) => {
+                Failure::unanswered(Error::unavailable(format!("lost the connection to {endpoint}: {error}")))
+            }
             Err(_) => {
-                let limit = in_words(limit);
-                Failure::unanswered(Error::unavailable(format!("no answer from {endpoint} within {limit}")))
+                let limit = format_millis(limit);
+                Failure::unanswered(Error::unavailable(format!("no reply from {endpoint} within {limit}")))
             }
         };
         self.leave(session);
         Err(failure)
     }
 
-    /// Whether an endpoint that never answered is a node's data port: it answers what no service does. Looked at once.
+    /// Returns whether an endpoint that has never replied is a node's data port, by sending it a data plane request.
+    /// Checks at most once.
     pub(crate) async fn is_data_port(&self, endpoint: &str, limit: Duration) -> bool {
         if std::mem::replace(&mut self.state().probed, true) {
             return false;
@@ -402,23 +408,23 @@ impl Client {
         timeout(PROBE_MAX.min(limit), asked).await.ok().flatten().is_some()
     }
 
-    /// Trying it again is of no use; another endpoint may be.
+    /// Returns the error for an endpoint that is a data port. It is retryable only if there are other endpoints.
     pub(crate) fn data_port(&self, endpoint: &str) -> Error {
-        let message = format!("{endpoint} is the data port of a node (listen.data), which takes no commands");
+        let message = format!("{endpoint} is the data port of a node (listen.data), which does not accept commands");
         let error = match self.endpoints.len() {
             1 => Error::new(Code::Invalid, message),
             _ => Error::unavailable(message),
         };
-        error.hint("give the node's listen.rpc address: ENDPOINT in `cairn node ls`, port 7420 by default")
+        error.hint("use the node's listen.rpc address: ENDPOINT in `cairn node ls`, port 7420 by default")
     }
 
-    fn tell(&self, contact: Contact<'_>) {
-        if let Some(tell) = &self.contact {
-            tell(contact);
+    fn notify(&self, contact: Contact<'_>) {
+        if let Some(notify) = &self.contact {
+            notify(contact);
         }
     }
 
-    /// Leaves a connection; the next one goes to the next endpoint.
+    /// Abandons a connection, so that the next attempt uses the next endpoint.
     pub(crate) fn leave(&self, session: &Session) {
         let mut state = self.state();
         if state.session.as_ref().is_some_and(|s| s.serial == session.serial) {
@@ -427,7 +433,7 @@ impl Client {
         }
     }
 
-    /// What one endpoint gets of the time.
+    /// Returns one endpoint's share of the time-out.
     pub(crate) fn share(&self) -> Duration {
         let endpoints = u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX).max(1);
         (self.timeout / endpoints).max(SHARE_MIN).min(self.timeout)
@@ -438,8 +444,8 @@ impl Client {
     }
 }
 
-/// To the millisecond: what is finer says nothing.
-fn in_words(span: Duration) -> humantime::FormattedDuration {
+/// Formats a duration, truncated to milliseconds.
+fn format_millis(span: Duration) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
 }
 
@@ -451,11 +457,11 @@ fn unreached(causes: &[(&String, DialError)]) -> Error {
     let is_denied = |error: &DialError| error.code() == Code::Denied;
     let denied = !causes.is_empty() && causes.iter().all(|(_, error)| is_denied(error));
     let hint = match denied {
-        true => "this user has no access: see the group of the node's socket",
-        false => "is cairnd running there? see --endpoint and CAIRN_ENDPOINTS",
+        true => "check that this user belongs to the group of the node's socket",
+        false => "check that cairnd is running there, and check --endpoint and CAIRN_ENDPOINTS",
     };
     let message = match causes {
-        [] => return Error::new(Code::Invalid, "no endpoint to ask").hint(hint),
+        [] => return Error::new(Code::Invalid, "no endpoint is configured").hint(hint),
         [(endpoint, error)] => format!("cannot reach a node at {endpoint}: {error}"),
         many => {
             let each: Vec<String> = many.iter().map(|(endpoint, error)| format!("{endpoint}: {error}")).collect();
@@ -463,7 +469,7 @@ fn unreached(causes: &[(&String, DialError)]) -> Error {
         }
     };
     if causes.iter().any(|(_, error)| error.passing()) {
-        // A socket gets its permissions a moment after it is there.
+        // Retry even if access was denied: a socket gets its permissions shortly after it is created.
         let code = if denied { Code::Denied } else { Code::Unavailable };
         Error { code, ..Error::unavailable(message) }.hint(hint)
     } else {
@@ -477,11 +483,11 @@ mod tests {
 
     use super::*;
 
-    /// Only the last endpoint lets anybody in; the others are machines without power: nothing comes back from them.
+    /// Only the last endpoint accepts connections. The others never respond, like powered-off machines.
     #[derive(Default)]
-    struct Dark(AtomicUsize);
+    struct Unresponsive(AtomicUsize);
 
-    impl Connect for Dark {
+    impl Connect for Unresponsive {
         fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
             self.0.fetch_add(1, Ordering::Relaxed);
             Box::pin(async move {
@@ -499,17 +505,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn machines_without_power_leave_time_for_the_others() {
+    async fn unresponsive_endpoints_leave_time_for_the_others() {
         let endpoints = ["first:1", "second:1", "last:1"].map(str::to_owned).to_vec();
-        let client = Client::with_connect(Arc::new(Dark::default()), endpoints, Duration::from_millis(600));
+        let client = Client::with_connect(Arc::new(Unresponsive::default()), endpoints, Duration::from_millis(600));
         let session = client.session(client.timeout()).await;
         assert_eq!(session.map(|session| session.endpoint.to_string()).map_err(|f| f.error), Ok("last:1".into()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_did_not_answer_is_not_asked_first_again() {
+    async fn failed_round_rotates_the_first_endpoint() {
         let endpoints = ["first:1", "second:1"].map(str::to_owned).to_vec();
-        let client = Client::with_connect(Arc::new(Dark::default()), endpoints, Duration::from_millis(600));
+        let client = Client::with_connect(Arc::new(Unresponsive::default()), endpoints, Duration::from_millis(600));
         assert!(client.session(client.timeout()).await.is_err());
         assert_eq!(client.state().first, 1);
     }

@@ -1,4 +1,4 @@
-//! Why it failed: a node said no, or a file of this machine did.
+//! Errors of operations that involve both a request and local files.
 
 use std::fmt;
 use std::io;
@@ -6,37 +6,37 @@ use std::path::Path;
 
 use crate::api::{Code, Error, Outcome};
 
-/// Why a save or a load failed.
+/// The reason why a save or a load failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The request failed, on a node or on the way to one.
+    /// The request failed on a node or in transit.
     #[error(transparent)]
     Request(#[from] Error),
-    /// A file of this machine could not be read or written.
+    /// A local file could not be read or written.
     #[error(transparent)]
     File(#[from] FileFault),
 }
 
-/// A file that could not be read or written.
+/// A failure to read or write a local file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct FileFault {
-    /// What failed, on which path, and why.
+    /// Description of the failed operation, its path and the cause.
     pub message: String,
-    /// What to try next.
+    /// Suggested next step, if there is one.
     pub hint: Option<String>,
-    /// Whether something happened all the same, in the cluster.
+    /// Whether the operation may still have changed the cluster.
     pub outcome: Outcome,
 }
 
 impl FileFault {
-    /// `doing` ("read", "write to") went wrong at `path`.
+    /// Creates the error for a failed operation on `path`. `doing` is a verb such as "read" or "write to".
     pub fn new(doing: &str, path: &Path, error: &io::Error) -> Self {
         let hint = match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some("make room, then try again"),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some("free some disk space, then try again"),
             io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Some("check the path"),
             io::ErrorKind::PermissionDenied => {
-                Some("this user has no access to it: check its permissions, and those of its folder")
+                Some("check that this user has access to the path and to its directory")
             }
             _ => None,
         };
@@ -45,24 +45,24 @@ impl FileFault {
         Self { message, hint, outcome: Outcome::None }
     }
 
-    /// Something else about a file.
+    /// Creates an error with a custom message.
     pub fn other(message: impl Into<String>) -> Self {
         Self { message: message.into(), hint: None, outcome: Outcome::None }
     }
 
-    /// With what to try next.
+    /// Sets the suggested next step.
     #[must_use]
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }
 
-    /// In one line.
+    /// Returns the message and the hint as one line.
     pub(crate) fn with_hint(&self) -> String {
         self.hint.as_ref().map_or_else(|| self.message.clone(), |hint| format!("{}; {hint}", self.message))
     }
 }
 
-/// An IO error in words, without the operating system's number.
+/// Displays an IO error without the operating system's error number.
 pub struct Cause<'a>(pub &'a io::Error);
 
 impl fmt::Display for Cause<'_> {
@@ -73,12 +73,12 @@ impl fmt::Display for Cause<'_> {
 }
 
 impl Fault {
-    /// A request that makes no sense: refused before anything was done.
+    /// Creates the error for an invalid request that was rejected before it had any effect.
     pub(crate) fn invalid(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Request(Error::new(Code::Invalid, message).hint(hint))
     }
 
-    /// The kind, as the command line's JSON has it.
+    /// Returns the error code as it appears in the CLI's JSON output.
     pub fn code(&self) -> String {
         match self {
             Self::Request(error) => error.code.to_string(),
@@ -86,7 +86,7 @@ impl Fault {
         }
     }
 
-    /// The exit code of the command line.
+    /// Returns the exit code of the CLI.
     pub fn exit(&self) -> u8 {
         match self {
             Self::Request(error) => error.code.exit(),
@@ -94,7 +94,7 @@ impl Fault {
         }
     }
 
-    /// What to try next.
+    /// Returns the suggested next step, if there is one.
     pub fn hint(&self) -> Option<&str> {
         match self {
             Self::Request(error) => error.hint.as_deref(),
@@ -102,12 +102,12 @@ impl Fault {
         }
     }
 
-    /// Whether the same request may succeed later.
+    /// Returns whether the same request may succeed later.
     pub fn retryable(&self) -> bool {
         matches!(self, Self::Request(error) if error.retryable)
     }
 
-    /// Whether it may have happened.
+    /// Returns whether the operation may have taken effect.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Request(error) => error.outcome,
@@ -115,7 +115,7 @@ impl Fault {
         }
     }
 
-    /// One more thing to know, after what to try next.
+    /// Appends a note to the hint.
     #[must_use]
     pub(crate) fn and(self, more: &str) -> Self {
         let hint = self.hint().map_or_else(|| more.to_owned(), |hint| format!("{hint}; {more}"));
@@ -125,7 +125,7 @@ impl Fault {
         }
     }
 
-    /// It may have happened, or a part of it has.
+    /// Marks the outcome as unknown: the operation may have taken effect, in whole or in part.
     #[must_use]
     pub(crate) fn unknown(self) -> Self {
         match self {

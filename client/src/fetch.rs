@@ -1,4 +1,4 @@
-//! Fetching a copy over a node's data plane, block by block, each verified before it is handed on.
+//! Fetching a copy over a node's data plane. Each block is verified before it is returned.
 
 use std::time::Duration;
 
@@ -11,31 +11,32 @@ use tokio::time::timeout;
 use crate::dial::{Connect, DialError, Stream, dial};
 use crate::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 
-/// Why a fetch failed.
+/// The reason why a fetch failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// The node was not reached.
+    /// The node could not be reached.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// The conversation broke.
+    /// The connection broke, or the node sent an invalid message.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// The node does not give it.
+    /// The node refused to send the copy.
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    /// Bytes that are not those of the digest.
+    /// The received data does not match the digest.
     #[error(transparent)]
     Mismatch(#[from] Mismatch),
-    /// The node offers something else.
-    #[error("the node offers {0} bytes with digest {1}, which is not what was asked for")]
+    /// The node offered a copy with a different size or digest.
+    #[error("the node offers {0} bytes with digest {1}, which is not the requested copy")]
     Other(u64, Digest),
-    /// Nothing came for too long.
-    #[error("nothing came for {}", humantime::format_duration(*.0))]
+    /// No data arrived within the idle time-out.
+    #[error("no data received for {}", humantime::format_duration(*.0))]
     Idle(Duration),
 }
 
 impl FetchError {
-    /// Whether the bytes are wrong or gone: another load may find better ones, the same copy will not.
+    /// Returns whether the copy is corrupt or missing. Retrying it is pointless, but another load may find a good
+    /// one.
     pub fn bad_copy(&self) -> bool {
         match self {
             Self::Mismatch(_) | Self::Other(..) => true,
@@ -44,12 +45,12 @@ impl FetchError {
         }
     }
 
-    /// Whether the node has the copy no more.
+    /// Returns whether the node no longer has the copy.
     pub fn is_gone(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.code == RefusalCode::Gone)
     }
 
-    /// Whether going on from the same block may help.
+    /// Returns whether the error is transient, so that resuming at the same block may succeed.
     pub fn passing(&self) -> bool {
         match self {
             Self::Dial(error) => error.passing(),
@@ -61,14 +62,14 @@ impl FetchError {
     }
 }
 
-/// What to fetch.
+/// The copy to fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// The request that this is for.
+    /// The id of the request that needs the copy.
     pub request: RequestId,
-    /// The copy.
+    /// The copy's id.
     pub copy: CopyId,
-    /// Its size, in bytes.
+    /// The expected size, in bytes.
     pub size: u64,
     /// The digest that the cluster agreed on.
     pub digest: Digest,
@@ -83,7 +84,8 @@ pub struct Fetch {
 }
 
 impl Fetch {
-    /// Asks the data plane at `address` for a copy, from a block on. `idle` bounds each step.
+    /// Requests a copy from the data plane at `address`, starting at `from_block`. `idle` is the time-out of each
+    /// step.
     pub async fn open(
         connect: &dyn Connect,
         address: &str,
@@ -97,7 +99,7 @@ impl Fetch {
             let PullAnswer(answer) = wire::receive(&mut stream).await?;
             let offer = answer?;
             check(&offer, &wanted)?;
-            // Bounded: the size is, and the table's length follows from it.
+            // The allocation is bounded: `check` limits the size, which determines the table's length.
             let mut table = vec![0; usize::try_from(offer.table).unwrap_or(usize::MAX)];
             stream.read_exact(&mut table).await.map_err(WireError::Io)?;
             Ok::<_, FetchError>(BlockTable::checked(wanted.size, &table, wanted.digest)?)
@@ -106,7 +108,7 @@ impl Fetch {
         Ok(Self { stream, table, next: from_block, idle })
     }
 
-    /// The next block, verified; none after the last.
+    /// Returns the next verified block, or `None` after the last one.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, FetchError> {
         if self.next >= block_count(self.table.size()) {
             return Ok(None);
@@ -126,32 +128,32 @@ fn check(offer: &Offer, wanted: &Wanted) -> Result<(), FetchError> {
     if same && wanted.size <= SIZE_MAX { Ok(()) } else { Err(FetchError::Other(offer.size, offer.digest)) }
 }
 
-/// Some of the bytes.
+/// A range of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// The first byte.
+    /// Offset of the first byte.
     pub offset: u64,
-    /// How many.
+    /// Number of bytes.
     pub length: u64,
 }
 
 impl Range {
-    /// All of `size` bytes.
+    /// Returns the range that covers all of `size` bytes.
     pub fn all(size: u64) -> Self {
         Self { offset: 0, length: size }
     }
 
-    /// The byte after the last one.
+    /// Returns the offset just past the last byte.
     pub fn end(&self) -> u64 {
         self.offset.saturating_add(self.length)
     }
 
-    /// The block that the first byte is in.
+    /// Returns the index of the block that contains the first byte.
     pub fn first_block(&self) -> u64 {
         self.offset / BLOCK_BYTES as u64
     }
 
-    /// What of `bytes`, which begin at `start`, is in the range.
+    /// Returns the part of `bytes` that is in the range. `start` is the offset of `bytes`.
     pub fn cut<'a>(&self, start: u64, bytes: &'a [u8]) -> &'a [u8] {
         let inside = |at: u64| usize::try_from(at.saturating_sub(start)).unwrap_or(usize::MAX).min(bytes.len());
         bytes.get(inside(self.offset)..inside(self.end())).unwrap_or_default()
@@ -163,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_cuts_what_is_in_it() {
+    fn cut_returns_the_bytes_inside_the_range() {
         let range = Range { offset: 3, length: 4 };
         assert_eq!(range.cut(0, b"0123456789"), b"3456");
         assert_eq!(range.cut(5, b"56789"), b"56");

@@ -1,9 +1,10 @@
-//! The first frame of a connection between programs of 0.2.0 and newer. Its body is JSON, so it can grow: unknown fields are
-//! ignored.
+//! The first frame of a connection between programs of release 0.2.0 or newer. Its body is extensible JSON: unknown
+//! fields are ignored.
 //!
-//! A client introduces itself to use [`CairnJson`](crate::api::json::CairnJson). A member does so once the cluster's level
-//! is 3 or higher, so that a node whose program is too old is refused with a reason. Everything else still begins with a
-//! [`Greeting`]. The answer to either is a [`Welcome`](crate::wire::Welcome). Nodes of 0.1.0 end the connection instead.
+//! A client sends an introduction to use [`CairnJson`](crate::api::json::CairnJson). A member sends one once the
+//! cluster's level is 3 or higher, so that a node whose program is too old is refused with a reason. All other
+//! connections still start with a [`Greeting`]. The reply to either is a [`Welcome`](crate::wire::Welcome). A 0.1.0
+//! node closes the connection when it receives an introduction.
 
 use cairn_store::id::{ClusterId, Incarnation, NodeId};
 use cairn_store::level::Level;
@@ -12,18 +13,18 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use crate::wire::{self, Body, Greeting, WireError};
 
-/// Number of this kind of frame. See [`wire::Kind`] for the others.
+/// The frame kind of an introduction. See [`wire::Kind`] for the other kinds.
 pub const KIND: u16 = 15;
 
-/// The sender of the first frame.
+/// A description of the sender, sent as the first frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Introduction {
-    /// Version of its program.
+    /// The version of the sender's program.
     pub program: String,
-    /// Highest level that its program supports.
+    /// The highest level that the sender supports.
     pub supports: Level,
-    /// Its membership. `None`: it is a client.
+    /// The sender's membership. `None` for a client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Membership>,
 }
@@ -32,23 +33,23 @@ pub struct Introduction {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Membership {
-    /// Its cluster.
+    /// The sender's cluster.
     pub cluster: ClusterId,
-    /// The level of the cluster, as far as it knows.
+    /// The cluster's level, as known to the sender.
     pub level: Level,
     /// The sender.
     pub from: (NodeId, Incarnation),
-    /// The node that it means to reach.
+    /// The intended recipient.
     pub to: (NodeId, Incarnation),
 }
 
 impl Introduction {
-    /// The introduction of this program as a client.
+    /// Returns this program's introduction as a client.
     pub fn client() -> Self {
         Self { program: env!("CARGO_PKG_VERSION").into(), supports: Level::NEWEST, member: None }
     }
 
-    /// The introduction of this program as a member.
+    /// Returns this program's introduction as a member.
     pub fn member(cluster: ClusterId, level: Level, from: (NodeId, Incarnation), to: (NodeId, Incarnation)) -> Self {
         Self { member: Some(Membership { cluster, level, from, to }), ..Self::client() }
     }
@@ -64,14 +65,14 @@ impl Introduction {
 /// The first frame of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum First {
-    /// As in 0.1.0.
+    /// The first frame used by 0.1.0.
     Greeting(Greeting),
-    /// Since 0.2.0.
+    /// The first frame added in 0.2.0.
     Introduction(Introduction),
 }
 
 impl First {
-    /// Sends it.
+    /// Sends the frame.
     ///
     /// # Errors
     /// The connection broke.
@@ -85,7 +86,7 @@ impl First {
     /// Receives the first frame.
     ///
     /// # Errors
-    /// The connection broke, or something else came.
+    /// The connection broke, or the frame is not a valid first frame.
     pub async fn receive(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -> Result<Self, WireError> {
         let (kind, body) = wire::receive_bytes(stream).await?;
         Self::decode(kind, &body)
@@ -94,7 +95,7 @@ impl First {
     /// Decodes the body of a frame of this kind.
     ///
     /// # Errors
-    /// It is no first frame.
+    /// The frame is not a valid first frame.
     pub fn decode(kind: u16, body: &[u8]) -> Result<Self, WireError> {
         if kind == KIND {
             let introduction = serde_json::from_slice(body).map_err(|error| WireError::Body(error.to_string()))?;
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_later_program_may_say_more() {
+    async fn unknown_fields_in_an_introduction_are_ignored() {
         let member = (NodeId(1), Incarnation(Uuid::from_u128(1)));
         let sent = Introduction::member(ClusterId(Uuid::from_u128(2)), Level(3), member, member);
         let mut bytes = Vec::new();
@@ -122,7 +123,9 @@ mod tests {
         assert_eq!(First::receive(&mut bytes.as_slice()).await.unwrap(), First::Introduction(sent));
 
         let newer = br#"{"program":"0.9.0","supports":9,"region":"eu"}"#;
-        let First::Introduction(read) = First::decode(KIND, newer).unwrap() else { panic!("another frame") };
+        let First::Introduction(read) = First::decode(KIND, newer).unwrap() else {
+            panic!("expected an introduction")
+        };
         assert_eq!((read.program.as_str(), read.supports, read.member), ("0.9.0", Level(9), None));
     }
 

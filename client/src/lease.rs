@@ -1,8 +1,8 @@
-//! The holder's side of a lease (R5): by which clock it counts, and until when its work must have ended.
+//! The holder's side of a lease (R5): its clock, and the deadlines for stopping work.
 //!
-//! The cluster counts from when it applied the claim or the renewal, by log time. The holder counts from before it
-//! asked, by a clock of its own that goes on while the machine sleeps: so its time is over first, whatever the
-//! network does.
+//! The cluster measures a lease in log time, from when it applied the claim or renewal. The holder measures it from
+//! before it sent the request, with a local clock that keeps running while the machine is suspended. The lease
+//! therefore expires at the holder first, regardless of network delays.
 //!
 //! ```text
 //! asked  renew               stop (SIGTERM)      kill        span
@@ -22,41 +22,41 @@ use rustix::time::{
 use serde::{Deserialize, Serialize};
 use tokio::net::unix::pipe::Receiver;
 
-/// A moment of this machine since its start, sleep included (`CLOCK_BOOTTIME`).
+/// A point in time, measured from the boot of this machine and including suspension (`CLOCK_BOOTTIME`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Moment(Duration);
 
 impl Moment {
-    /// Now.
+    /// Returns the current time.
     pub fn now() -> Self {
         let now = clock_gettime(ClockId::Boottime);
         let (seconds, nanos) = (u64::try_from(now.tv_sec), u32::try_from(now.tv_nsec));
         Self(Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)))
     }
 
-    /// The moment this long after the start of the machine, which a simulation sets itself.
+    /// Returns the moment at `since_boot`. Used by simulations, which supply their own clock.
     #[doc(hidden)]
     pub fn at(since_boot: Duration) -> Self {
         Self(since_boot)
     }
 
-    /// The time since the machine was started.
+    /// Returns the time since the machine booted.
     pub fn since_boot(self) -> Duration {
         self.0
     }
 
-    /// So much later; saturates.
+    /// Returns the moment `span` later. Saturates on overflow.
     pub fn after(self, span: Duration) -> Self {
         Self(self.0.saturating_add(span))
     }
 
-    /// How long it is until then; zero if it has been.
+    /// Returns the time until this moment, or zero if it has passed.
     pub fn left(self) -> Duration {
         self.0.saturating_sub(Self::now().0)
     }
 }
 
-/// A lease, as its holder counts it.
+/// The period of a lease, as measured by its holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Term {
     asked: Moment,
@@ -64,65 +64,66 @@ pub struct Term {
 }
 
 impl Term {
-    /// A lease of `span` that was asked for at `asked`, or later.
+    /// Creates the term of a lease of duration `span` that was requested no earlier than `asked`.
     pub fn new(asked: Moment, span: Duration) -> Self {
         Self { asked, span }
     }
 
-    /// When to renew it.
+    /// Returns when to renew the lease.
     pub fn renew_at(&self) -> Moment {
         self.asked.after(self.span / RENEWALS)
     }
 
-    /// When the work has to be asked to end, if it was not renewed.
+    /// Returns when to ask the work to stop if the lease has not been renewed.
     pub fn stop_at(&self) -> Moment {
         self.asked.after(self.span / 3 * 2)
     }
 
-    /// When the work has to be killed: what is left of the span, a tenth and 100 ms at least, is for that to be done.
+    /// Returns when to kill the work. This leaves a tenth of the lease, and at least 100 ms, for the kill to take
+    /// effect.
     pub fn kill_at(&self) -> Moment {
         self.asked.after(self.span.saturating_sub((self.span / 10).max(KILL_MIN)))
     }
 
-    /// When another node may own the name, if the lease was not renewed.
+    /// Returns when another node may own the name if the lease has not been renewed.
     pub fn end(&self) -> Moment {
         self.asked.after(self.span)
     }
 
-    /// How long it lasts in all.
+    /// Returns the total duration of the lease.
     pub fn span(&self) -> Duration {
         self.span
     }
 }
 
-/// How often a lease is renewed in its span: half of the span is left for the cluster to find a new leader before the
-/// work has to end.
+/// Number of renewals per lease duration. This leaves half of the duration for the cluster to elect a new leader
+/// before the work has to stop.
 pub const RENEWALS: u32 = 6;
-/// The least time that is left for killing (R5).
+/// Minimum time reserved for killing the work (R5).
 const KILL_MIN: Duration = Duration::from_millis(100);
 
-/// Wakes up at moments.
+/// A timer that fires at a [`Moment`].
 #[derive(Debug)]
 pub struct Alarm(Receiver);
 
 impl Alarm {
-    /// One that never wakes anybody. Must be called within a runtime.
+    /// Creates an alarm that is not set. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// No descriptor is left.
+    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Boottime, flags)?;
-        // It is read like a pipe; tokio's own way for any descriptor is not safe.
+        // A timerfd can be read like a pipe, which avoids tokio's unsafe API for arbitrary descriptors.
         Ok(Self(Receiver::from_file_unchecked(File::from(timer))?))
     }
 
-    /// From now on it wakes up at this moment, or at once if that has been; not at any one before.
+    /// Sets the alarm to `at`, replacing any previous setting. It fires immediately if `at` has passed.
     ///
     /// # Errors
-    /// The kernel knows no such moment.
+    /// The kernel rejected the time.
     pub fn set(&self, at: Moment) -> io::Result<()> {
-        // Zero would switch it off.
+        // Zero would disarm the timer.
         let at = at.0.max(Duration::from_nanos(1));
         let timespec = |span: Duration| Timespec {
             tv_sec: i64::try_from(span.as_secs()).unwrap_or(i64::MAX),
@@ -133,16 +134,16 @@ impl Alarm {
         Ok(())
     }
 
-    /// Waits for the moment that is set. May be dropped at any point.
+    /// Waits until the alarm fires. The future can be dropped at any point.
     ///
     /// # Errors
-    /// The runtime is ending.
+    /// The runtime is shutting down.
     pub async fn ring(&self) -> io::Result<()> {
         loop {
             self.0.readable().await?;
             match self.0.try_read(&mut [0; 8]) {
                 Ok(_) => return Ok(()),
-                // It was set anew meanwhile.
+                // The alarm was set again in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
@@ -158,7 +159,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn work_ends_before_the_span_does(asked in 0_u64..1 << 40, millis in 1000_u64..3_600_000) {
+        fn work_is_killed_before_the_lease_expires(asked in 0_u64..1 << 40, millis in 1000_u64..3_600_000) {
             let (asked, span) = (Moment(Duration::from_millis(asked)), Duration::from_millis(millis));
             let term = Term::new(asked, span);
             prop_assert!(asked < term.renew_at());

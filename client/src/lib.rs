@@ -1,30 +1,29 @@
-//! How to ask a Cairn cluster.
+//! The client library for a Cairn cluster.
 //!
-//! - [`api`]: the public contract: the tarpc service, its requests, replies and errors;
-//! - [`wire`]: the first frames of every connection, and those of the data plane; [`introduction`]: the first frame since
-//!   0.2.0;
-//! - [`codec`]: tarpc's messages as bytes, bounded;
-//! - [`dial`]: reaching a node: endpoints tried in turn, the greeting, one connection for many calls;
-//! - [`retry`]: until when, and after which pause, the same request is sent again;
-//! - [`ask`]: the short requests, one method each; `growing`: those since 0.2.0;
-//! - [`request`]: request ids;
-//! - [`spool`], [`source`]: a node's local storage, seen from an application on the same machine, and the files that
-//!   are put into it;
-//! - [`save`], [`load`], [`fetch`], [`deliver`]: the main job; [`observe`]: how far it is;
-//! - `poll`, `blocking`: work that takes its time, of a node and of this machine;
-//! - [`claim`], [`lease`]: ownership, and by which clock the holder of a lease counts;
-//! - [`watch`], [`standby`]: changes, as they are committed; and a node's copy that follows them;
-//! - [`backup`]: a cluster's metadata as a file, and back into another cluster;
-//! - `part`: a file or a folder that appears whole or not at all; `aside`: what it replaces, under a name beside it;
-//! - [`tree`]: a folder as a tar stream, and back;
-//! - `status`: how a failover agent shows its node what is not saved;
-//! - `database`: SQLite databases among other files; `writers`: whether a process has a file open for writing;
-//! - [`fault`]: why it failed: a node said no, or a file of this machine did;
-//! - [`hangup`]: a terminal that is closed.
+//! To save, an application writes a file into the spool of its local node and asks that node to save it. The request
+//! carries only the file's name, not its content. A load puts a verified copy into the node's local storage and
+//! delivers it to the application. Start with [`dial::Client`].
 //!
-//! An application writes into the spool of its own node, then asks that node to save the file: the call names it,
-//! the bytes do not travel through it. A load ends with a verified copy in the node's local storage, and a file for
-//! the application.
+//! - [`api`]: the public contract: the tarpc service with its requests, replies and errors.
+//! - [`wire`]: the opening frames of every connection, and the frames of the data plane. [`introduction`]: the
+//!   opening frame added in 0.2.0.
+//! - [`codec`]: size-limited encoding of tarpc messages.
+//! - [`dial`]: connecting to nodes, with endpoint failover and one shared connection.
+//! - [`retry`]: deadlines and back-off for retries.
+//! - [`ask`]: the short requests, one method each. `growing`: the requests added since 0.2.0.
+//! - [`request`]: request ids.
+//! - [`spool`], [`source`]: the directory into which local applications write, and the inputs that are placed in it.
+//! - [`save`], [`load`], [`fetch`], [`deliver`]: saving and loading versions. [`observe`]: their progress.
+//! - `poll`, `blocking`: long-running work on a node and on this machine.
+//! - [`claim`], [`lease`]: ownership, and the lease holder's clock.
+//! - [`watch`]: following committed changes. [`standby`]: keeping a node's copy up to date with them.
+//! - [`backup`]: backing up a cluster's metadata and restoring it into another cluster.
+//! - `part`: atomic creation of files and directories. `aside`: backup copies of what they replace.
+//! - [`tree`]: packing a directory into a tar stream and unpacking it.
+//! - `status`: the file through which a failover agent reports unsaved state to its node.
+//! - `database`: recognising SQLite databases. `writers`: detecting files that are open for writing.
+//! - [`fault`]: errors from requests and from local files.
+//! - [`hangup`]: handling of SIGHUP.
 
 #[doc(hidden)]
 pub mod agent;
@@ -42,9 +41,9 @@ pub mod deliver;
 pub mod dial;
 pub mod fault;
 pub mod fetch;
-mod growing;
 pub mod hangup;
 pub mod introduction;
+mod json_calls;
 pub mod lease;
 pub mod load;
 pub mod observe;
@@ -67,11 +66,11 @@ pub mod writers;
 /// Version of this build, with its commit if that is known.
 #[doc(hidden)]
 pub const BUILD: &str = env!("CAIRN_BUILD");
-/// Commit of this build. Empty: unknown.
+/// Commit of this build. Empty if unknown.
 #[doc(hidden)]
 pub const COMMIT: &str = env!("CAIRN_BUILD_COMMIT");
 
-/// The README's program compiles.
+/// Compiles the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 pub struct Readme;

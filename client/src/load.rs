@@ -1,8 +1,8 @@
-//! Loading: a node brings a verified copy into its local storage, and the caller gets a file.
+//! Loading: a node fetches a verified copy into its local storage, and the client delivers it to the caller.
 //!
-//! [`load`](crate::api::Cairn::load) is asked again and again until it is done. If an output was asked for,
-//! [`deliver`](crate::deliver) then copies from the node's local storage when that is on this machine, and else
-//! fetches over its data plane. A copy that does not verify while it is delivered is loaded once more, anew.
+//! The client polls [`load`](crate::api::Cairn::load) until it is done. If an output was requested,
+//! [`deliver`](crate::deliver) then copies from the node's local storage if that is on this machine, and otherwise
+//! fetches over the node's data plane. If the copy fails verification during delivery, the load is repeated.
 
 use std::time::Duration;
 
@@ -23,34 +23,34 @@ use crate::poll::{Stop, follow};
 use crate::request;
 use crate::retry::{Failure, Retry};
 
-/// A load.
+/// Options of [`Client::load`].
 pub struct LoadOptions {
-    /// What to load.
+    /// The name to load.
     pub name: Name,
-    /// Which version; none: the newest.
+    /// The version to load. `None` loads the newest.
     pub version: Option<Version>,
-    /// Where to load it; none: on the node asked.
+    /// The node to load on. `None` means the node that receives the request.
     pub on: Option<NodeName>,
-    /// Become the owner too.
+    /// Also take ownership of the segment.
     pub claim: bool,
-    /// With a claim: for how long nobody else takes it over, if it is not renewed.
+    /// Lease duration, if `claim` is set. Other nodes cannot claim the name until the lease expires.
     pub lease: Option<Duration>,
-    /// Without a quorum: it may be old, and gives no ownership.
+    /// Load without a quorum. The result may be out of date and never grants ownership.
     pub stale: bool,
-    /// Only from the global tier.
+    /// Load only from global storage.
     pub from_tier: bool,
-    /// Where the bytes go; none: they stay in the node's local storage, at [`Loaded::path`].
+    /// The destination. With `None`, the content stays in the node's local storage at [`Loaded::path`].
     pub output: Option<Output>,
-    /// Only these bytes.
+    /// The bytes to deliver. `None` delivers all of them.
     pub range: Option<Range>,
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// Is told how far it is.
+    /// Callback for progress reports.
     pub observer: Option<Observer>,
 }
 
 impl LoadOptions {
-    /// The newest version, on the node asked, to stay in its local storage.
+    /// Creates options that load the newest version into the local storage of the node that replies.
     pub fn new(name: Name) -> Self {
         Self {
             name,
@@ -68,15 +68,17 @@ impl LoadOptions {
     }
 }
 
-/// How many copies are tried for one output: a copy can be bad, or its version retired before it was opened.
+/// Maximum number of delivery attempts for one output. A copy can be corrupt, or its version can be removed before it
+/// is opened.
 const DELIVERIES_MAX: u32 = 4;
 
 impl Client {
     /// Loads a version, and delivers it if an output is given.
     ///
-    /// The client's time-out is time without progress. May be dropped at any point: what was begun at the output is
-    /// taken away, and the node may go on with its part. An output file appears whole and durable, or not at all. If
-    /// the load claimed and the delivery failed, the claim stands: the error's outcome is unknown.
+    /// The client's time-out limits the time without progress. The future can be dropped at any point: partial output
+    /// is removed, although the node may finish its part of the load. An output file appears atomically and durably.
+    /// If the claim succeeded but the delivery failed, the claim remains in effect and the error's outcome is
+    /// unknown.
     ///
     /// ```no_run
     /// # async fn example(client: cairn_client::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -93,32 +95,32 @@ impl Client {
         let replaced = Replaced::default();
         let loaded = self.load_over(options, &replaced).await;
         if let Some(stays) = replaced.take() {
-            tracing::warn!(path = %stays.display(), "the former content of the output is kept");
+            tracing::warn!(path = %stays.display(), "kept the previous content of the output");
         }
         loaded
     }
 
-    /// Does the same as [`Client::load`]. `replaced` receives where the former content of the output stays.
+    /// Works like [`Client::load`], and records in `replaced` where the previous content of the output was kept.
     #[doc(hidden)]
     pub async fn load_over(&self, options: LoadOptions, replaced: &Replaced) -> Result<Loaded, Fault> {
         let LoadOptions { name, version, on, claim, lease, stale, from_tier, output, range, request, observer } =
             options;
         if let Some(output) = output.clone() {
-            // Before any node is asked: nothing is claimed for an output that cannot be written.
+            // Check the output first, so that nothing is claimed if it cannot be written.
             let (checked, ranged) = (output.clone(), range.is_some());
             let needs_kind = blocking(move || checked.check(ranged).map(|()| checked.needs_kind(ranged))).await??;
-            // Without a claim it is early enough when the load tells what it is.
+            // Without a claim, these checks can wait for the result of the load.
             if claim && (needs_kind || ranged) {
                 let shown = self.show(&name).await?;
                 output.check_kind(shown.summary.kind, ranged)?;
                 let meant = version.or(shown.summary.head);
-                // Which versions there are the node says.
+                // If the version does not exist, leave the error to the node.
                 if let Some(meant) = shown.versions.iter().find(|one| Some(one.version) == meant) {
                     check_range(range, &name, meant.size)?;
                 }
             }
         }
-        // What is copied to an output may come through any node. A claim stays where it may have been granted.
+        // A load that is copied to an output can use any node. A claim stays on the node that may have granted it.
         let anywhere = !claim && output.as_ref().is_some_and(|output| !output.is_link());
         let wait = if anywhere { self.wait() } else { self.wait_in_all() };
         let mut asked = LoadRequest { request, wait, name, version, on, claim, lease, stale, from_tier };
@@ -127,7 +129,8 @@ impl Client {
         let mut deliveries = 1;
         loop {
             match self.deliver(&asked, &loaded, (&output, replaced), range, observer.as_ref()).await {
-                // Bad, or retired meanwhile: from elsewhere, or the newest again; what was claimed is claimed.
+                // The copy is corrupt or was removed. Load again, from another source or the newest version, without
+                // repeating the claim.
                 Err(Undelivered::BadCopy(_)) if deliveries < DELIVERIES_MAX => {
                     deliveries += 1;
                     let version = if loaded.claimed { Some(loaded.version) } else { asked.version };
@@ -153,10 +156,10 @@ impl Client {
         observer: Option<&Observer>,
     ) -> Result<(), Undelivered> {
         let (request, output, replaced) = (id_at(asked, loaded.incarnation), output.clone(), replaced.clone());
-        Delivery::new(request, loaded, output, replaced, range, observer.cloned())?.carry_out(self).await
+        Delivery::new(request, loaded, output, replaced, range, observer.cloned())?.run(self).await
     }
 
-    /// Asks until the copy is in the node's local storage; `anywhere`: in that of any node.
+    /// Polls until the copy is in the node's local storage. With `anywhere`, any node may load it.
     async fn bring(
         &self,
         request: &LoadRequest,
@@ -183,15 +186,15 @@ impl Client {
         let session = self.session(retry.left()).await?;
         let mut request = request.clone();
         if request.claim {
-            // What is given up here must not take over later, from somebody else.
+            // A claim that the client has abandoned must not take ownership from another node later.
             request.wait = request.wait.min(shortened(retry.left()));
         }
         if request.on.is_none() {
             let hello = self.greet(&session, retry).await?;
-            if anywhere && hello.role == Role::Storage && retry.is_told() {
-                // Nothing is loaded there. What another node said may pass.
+            if anywhere && hello.role == Role::Storage && retry.has_reply() {
+                // Storage-only nodes cannot load. Keep retrying, because another node's error may be transient.
                 self.leave(&session);
-                let message = format!("{} is a storage-only node: nothing is loaded there", hello.node);
+                let message = format!("{} is a storage-only node and cannot load segments", hello.node);
                 return Err(Failure::unreached(Error::unavailable(message)).into());
             }
             retry.at(hello.incarnation);
@@ -207,15 +210,16 @@ impl Client {
             async move { rpc.load(context, request).await }
         })
         .await;
-        if anywhere && self.endpoints().len() > 1 && brought.as_ref().is_err_and(Stop::passes) {
-            // Another node may have the leader that this one misses.
+        if anywhere && self.endpoints().len() > 1 && brought.as_ref().is_err_and(Stop::is_retryable) {
+            // Another node may be able to reach the leader.
             self.leave(&session);
         }
         brought
     }
 }
 
-/// The id under which a node is asked. "Here" is another place on every node, so each has an id of its own.
+/// Returns the request id to send to `node`. A load without `on` has a different effect on each node, so each gets
+/// its own id.
 fn id_at(request: &LoadRequest, node: Incarnation) -> RequestId {
     match request.on {
         Some(_) => request.request,
@@ -223,20 +227,22 @@ fn id_at(request: &LoadRequest, node: Incarnation) -> RequestId {
     }
 }
 
-/// What was taken over is another node's by now, or the name stands for something else, whose versions have the same
-/// numbers.
+/// Returns the error for a claimed segment that has since changed owner, or whose name now refers to another segment
+/// with the same version numbers.
 fn lost(loaded: &Loaded) -> Fault {
     let Loaded { name, epoch, .. } = loaded;
-    let message = format!("{name} was taken over in epoch {epoch}, and again or removed before it was delivered");
+    let message =
+        format!("{name} was claimed in epoch {epoch}, but was claimed again or removed before it was delivered");
     Error::new(Code::Conflict, message).hint("load it with a new request").unknown().into()
 }
 
-/// Whether what was taken over is still held, and of the same bytes. An ownership can end without a new epoch.
+/// Returns whether the claimed ownership still holds and the content is unchanged. Ownership can end without a new
+/// epoch.
 fn is_same_ownership(loaded: &Loaded, now: &Loaded) -> bool {
     (now.epoch, &now.owner, now.digest) == (loaded.epoch, &loaded.owner, loaded.digest)
 }
 
-/// What a delivery makes of a load.
+/// Combines a load and the result of its delivery.
 fn delivery_of(loaded: Loaded, delivered: Result<(), Undelivered>) -> Result<Loaded, Fault> {
     match delivered.map_err(Undelivered::into_fault) {
         Ok(()) => Ok(loaded),
@@ -248,9 +254,9 @@ fn delivery_of(loaded: Loaded, delivered: Result<(), Undelivered>) -> Result<Loa
     }
 }
 
-/// No copy gave the right bytes.
+/// Returns the error for a version that failed verification.
 pub(crate) fn corrupt(name: &Name, version: Version, why: &str) -> Fault {
-    Error::new(Code::Corrupt, format!("version {version} of {name} does not verify: {why}"))
-        .hint("`cairn show` tells which nodes hold copies")
+    Error::new(Code::Corrupt, format!("version {version} of {name} failed verification: {why}"))
+        .hint("run `cairn show` to see which nodes hold copies")
         .into()
 }

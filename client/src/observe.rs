@@ -1,28 +1,28 @@
-//! How far a transfer is, for whoever waits for it.
+//! Progress reports for saves and loads.
 
 use std::sync::Arc;
 
-/// Which part of the work goes on.
+/// The phase of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Into the spool.
+    /// Writing the source into the spool.
     Spooling,
-    /// Between nodes.
+    /// Transferring data between nodes.
     Sending,
-    /// Out of a node's local storage, or over its data plane.
+    /// Copying from a node's local storage or data plane to the output.
     Delivering,
 }
 
-/// How far the work is.
+/// A progress report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Which part.
+    /// The current phase.
     pub phase: Phase,
-    /// Bytes so far.
+    /// Bytes processed so far.
     pub done: u64,
-    /// Bytes in all; 0 while unknown.
+    /// Total bytes; 0 while unknown.
     pub total: u64,
 }
 
-/// Is told how far the work is, often, from any thread.
+/// A callback for progress reports. It is called frequently and from any thread.
 pub type Observer = Arc<dyn Fn(Step) + Send + Sync>;

@@ -1,4 +1,4 @@
-//! Asking for long work again and again until it is done.
+//! Polling a long-running request until it is done.
 
 use std::time::Duration;
 
@@ -9,22 +9,23 @@ use crate::dial::{Client, Session};
 use crate::fault::Fault;
 use crate::retry::{Failure, Retry};
 
-/// How long a hello or a poll may take: a node answers one at once, the other within [`POLL`](crate::api::POLL).
+/// Time-out of a hello or a poll. A node replies to a hello immediately, and to a poll within
+/// [`POLL`](crate::api::POLL).
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// The least time between two polls, for a node that answers at once.
+/// Minimum interval between polls, in case a node replies immediately.
 pub(crate) const POLL_MIN: Duration = Duration::from_millis(20);
 
-/// Why an attempt ended.
+/// The reason why an attempt ended.
 pub(crate) enum Stop {
-    /// The next attempt may do better.
+    /// A request failed. A retry may succeed.
     Failure(Failure),
-    /// None will.
+    /// The error is final.
     Fault(Fault),
 }
 
 impl Stop {
-    /// Whether the same request may do better later, or elsewhere.
-    pub(crate) fn passes(&self) -> bool {
+    /// Returns whether the same request may succeed later or on another node.
+    pub(crate) fn is_retryable(&self) -> bool {
         matches!(self, Self::Failure(failure) if failure.error.retryable)
     }
 }
@@ -41,7 +42,7 @@ impl<E: Into<Fault>> From<E> for Stop {
     }
 }
 
-/// Asks again and again on one connection, until the work is done or the connection is not.
+/// Polls on one connection until the work is done or the connection fails.
 pub(crate) async fn follow<T, F>(
     client: &Client,
     session: &Session,
@@ -52,14 +53,14 @@ pub(crate) async fn follow<T, F>(
 where
     F: Future<Output = Result<Result<Progress<T>, Error>, tarpc::client::RpcError>>,
 {
-    // What the first poll tells was done before: only what is done from then on is progress.
+    // The first poll reports earlier work. Only later changes count as progress.
     let mut joined = false;
     loop {
         let asked = Instant::now();
         let answer = client.ask(session, ANSWER_MAX.min(retry.left()), &ask).await;
         if joined && answer.is_err() && retry.left().is_zero() {
-            // The last poll was only cut short: it is the work that stands still.
-            return Err(Failure::unanswered(stands_still()).into());
+            // The deadline cut the last poll short. The real cause is that the work has stalled.
+            return Err(Failure::unanswered(no_progress()).into());
         }
         match answer? {
             Progress::Done(result) => return Ok(result),
@@ -74,13 +75,13 @@ where
             }
         }
         if retry.left().is_zero() {
-            return Err(Failure::unanswered(stands_still()).into());
+            return Err(Failure::unanswered(no_progress()).into());
         }
         sleep_until(asked + POLL_MIN).await;
     }
 }
 
-fn stands_still() -> Error {
+fn no_progress() -> Error {
     Error::unavailable("the node is working on the request, but makes no progress")
-        .hint("a node that it needs may be down or stuck: see `cairn node ls`, or give more --timeout")
+        .hint("check `cairn node ls` for a node that is down or stuck, or increase --timeout")
 }

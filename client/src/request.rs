@@ -1,22 +1,22 @@
-//! Request ids: the same id gets the same result.
+//! Request ids. A retry with the same id returns the same result.
 
 use cairn_store::id::RequestId;
 use uuid::Uuid;
 
-/// The longest text that an id is made of, in bytes.
+/// Maximum length of a text from which an id is derived, in bytes.
 pub const TEXT_BYTES_MAX: usize = 255;
 
-/// A text that no request id is made of.
+/// The error for a text that is empty or too long to be a request id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a request id is a UUID or a text of 1 to {TEXT_BYTES_MAX} bytes")]
+#[error("a request id must be a UUID or a text of 1 to {TEXT_BYTES_MAX} bytes")]
 pub struct InvalidRequestId;
 
-/// A new id, never used before.
+/// Returns a new, unique id.
 pub fn new_id() -> RequestId {
     RequestId(Uuid::now_v7())
 }
 
-/// The id that a user's text stands for: a UUID is taken as it is, any other text is hashed.
+/// Converts user input to an id. A UUID is used as is, and any other text is hashed.
 pub fn id_of(text: &str) -> Result<RequestId, InvalidRequestId> {
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
         return Err(InvalidRequestId);
@@ -35,13 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uuid_is_taken_as_it_is() {
+    fn uuid_is_used_as_is() {
         let text = "0198c0de-0000-7000-8000-000000000001";
         assert_eq!(id_of(text).map(|id| id.to_string()), Ok(text.to_owned()));
     }
 
     #[test]
-    fn a_text_is_hashed_the_same_way_for_ever() {
+    fn text_is_hashed_deterministically() {
         assert_eq!(id_of("nightly-2026-01-01"), id_of("nightly-2026-01-01"));
         assert_ne!(id_of("a"), id_of("b"));
         assert_ne!(id_of("a"), id_of("a "));

@@ -1,4 +1,4 @@
-//! Until when, and after which pause, the same request is sent again.
+//! Deadlines and back-off for retrying a request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,106 +9,107 @@ use tokio::time::{Instant, sleep};
 use crate::api::{Code, Error, Outcome, WAIT_MAX};
 use crate::fault::Fault;
 
-/// The pause before the first retry.
+/// Back-off before the first retry.
 pub const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause between two retries; each is twice the one before.
+/// Maximum back-off between retries. The back-off doubles after each retry.
 pub const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// How often work may begin anew and still count as progress from its first byte on.
-const BEGINNINGS_MAX: u32 = 5;
+/// Number of times that work may restart and still have its repeated part count as progress.
+const RESTARTS_MAX: u32 = 5;
 
-/// An attempt that failed.
+/// A failed attempt.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
-    /// What to say if it was the last one.
+    /// The error to report if this was the last attempt.
     pub(crate) error: Error,
-    /// Whether the request may have been carried out all the same.
+    /// Whether the request may have taken effect.
     pub(crate) sent: bool,
-    /// Whether `error` is a node's answer to the request itself.
+    /// Whether `error` is a node's reply to the request itself.
     pub(crate) answered: bool,
 }
 
 impl Failure {
-    /// No node was reached.
+    /// Creates the failure of an attempt that reached no node.
     pub(crate) fn unreached(error: Error) -> Self {
         Self { error, sent: false, answered: false }
     }
 
-    /// A node was asked, and no answer came.
+    /// Creates the failure of an attempt that was sent but got no reply.
     pub(crate) fn unanswered(error: Error) -> Self {
         Self { error, sent: true, answered: false }
     }
 
-    /// A node answered.
+    /// Creates the failure of an attempt that got an error reply.
     pub(crate) fn answered(error: Error) -> Self {
         Self { sent: error.outcome == Outcome::Unknown, error, answered: true }
     }
 }
 
-/// One request's patience.
+/// The retry state of one request.
 #[derive(Debug)]
 pub(crate) struct Retry {
     span: Duration,
     deadline: Instant,
-    pause: Duration,
+    backoff: Duration,
     mutating: bool,
-    /// The node of this attempt, if the request means something else on every node.
+    /// The node of the current attempt, if the request's effect depends on the node.
     node: Option<Incarnation>,
-    /// Where an attempt may have been carried out.
+    /// The nodes on which an attempt may have taken effect.
     maybe: BTreeSet<Option<Incarnation>>,
-    /// When this attempt began, and the first that may have been carried out.
+    /// Start of the current attempt.
     begun: Instant,
-    doubted: Option<Instant>,
-    /// How far the work was at its furthest, and how often it began anew.
+    /// Start of the first attempt that may have taken effect.
+    uncertain_since: Option<Instant>,
+    /// The furthest progress of the work.
     mark: u64,
-    beginnings: u32,
-    /// What a node answered last. It says more than the silence of an attempt that was cut short.
-    told: Option<Error>,
+    restarts: u32,
+    /// The last error that a node replied with. It is more informative than the time-out of a later attempt.
+    last_reply: Option<Error>,
 }
 
 impl Retry {
-    /// Patience for `span` from now on, renewed by [`Retry::progress`].
+    /// Creates the state with a deadline `span` from now. [`Retry::progress`] resets the deadline.
     pub(crate) fn new(span: Duration, mutating: bool) -> Self {
         let deadline = Instant::now() + span;
         Self {
             span,
             deadline,
-            pause: PAUSE_MIN,
+            backoff: PAUSE_MIN,
             mutating,
             node: None,
             maybe: BTreeSet::new(),
             begun: Instant::now(),
-            doubted: None,
+            uncertain_since: None,
             mark: 0,
-            beginnings: 0,
-            told: None,
+            restarts: 0,
+            last_reply: None,
         }
     }
 
-    /// From now on this very node is asked, for something that it alone would do.
+    /// Records the node of the following attempts, for a request whose effect depends on the node.
     pub(crate) fn at(&mut self, node: Incarnation) {
         self.node = Some(node);
     }
 
-    /// How long is left.
+    /// Returns the time until the deadline.
     pub(crate) fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Work begins, or an earlier attempt's work is joined, and stands at `mark`. After a few beginnings only what goes
-    /// beyond the furthest mark of all is progress: else work that fails at the same place again and again, such as an
-    /// unreadable sector, would never be given up.
+    /// Records that work started, or that earlier work was joined, at `mark`. After [`RESTARTS_MAX`] restarts, only
+    /// passing the furthest mark counts as progress. Otherwise work that always fails at the same point, such as an
+    /// unreadable sector, would be retried forever.
     pub(crate) fn begins_at(&mut self, mark: u64) {
         if mark < self.mark {
-            if self.beginnings >= BEGINNINGS_MAX {
+            if self.restarts >= RESTARTS_MAX {
                 return;
             }
-            self.beginnings += 1;
+            self.restarts += 1;
         }
         self.mark = mark;
     }
 
-    /// The work stands at `mark`: if that is further than before, the whole span begins anew.
+    /// Records that the work has reached `mark`, and resets the deadline if that is further than before.
     pub(crate) fn stands_at(&mut self, mark: u64) {
         if mark > self.mark {
             self.mark = mark;
@@ -116,57 +117,57 @@ impl Retry {
         }
     }
 
-    /// The work goes on: the whole span begins anew.
+    /// Resets the deadline and the back-off after progress.
     pub(crate) fn progress(&mut self) {
         self.deadline = Instant::now() + self.span;
-        self.pause = PAUSE_MIN;
-        // What was in the way is over.
-        self.told = None;
-        self.doubted = None;
+        self.backoff = PAUSE_MIN;
+        // Earlier errors no longer apply.
+        self.last_reply = None;
+        self.uncertain_since = None;
     }
 
-    /// Whether a node gave a reason that may pass.
-    pub(crate) fn is_told(&self) -> bool {
-        self.told.is_some()
+    /// Returns whether a node has replied with a retryable error since the last progress.
+    pub(crate) fn has_reply(&self) -> bool {
+        self.last_reply.is_some()
     }
 
-    /// So long it was this machine that worked: that does not count.
+    /// Extends the deadline by time that was spent on local work.
     pub(crate) fn extend(&mut self, span: Duration) {
         self.deadline += span;
     }
 
-    /// Waits for the next attempt, or says what the last one came to.
+    /// Waits for the back-off before the next attempt, or returns the final error.
     pub(crate) async fn again(&mut self, failure: Failure) -> Result<(), Error> {
         if self.mutating && failure.sent {
             self.maybe.insert(self.node);
-            self.doubted.get_or_insert(self.begun);
+            self.uncertain_since.get_or_insert(self.begun);
         }
         if !failure.error.retryable {
-            // An answer to the same request id speaks for every earlier attempt there; any other error does not.
-            let speaks = failure.answered && self.maybe.iter().all(|node| *node == self.node);
-            return Err(if speaks { failure.error } else { self.with_outcome(failure.error) });
+            // A reply to the same request id settles all earlier attempts on that node. Other errors do not.
+            let is_settled = failure.answered && self.maybe.iter().all(|node| *node == self.node);
+            return Err(if is_settled { failure.error } else { self.with_outcome(failure.error) });
         }
         if failure.answered {
-            self.told = Some(failure.error.clone());
+            self.last_reply = Some(failure.error.clone());
         }
-        sleep(self.pause.min(self.left())).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        sleep(self.backoff.min(self.left())).await;
+        self.backoff = (self.backoff * 2).min(PAUSE_MAX);
         self.begun = Instant::now();
-        // Nobody remembers the answer any more: it would be done a second time.
-        let forgotten = self.doubted.is_some_and(|begun| begun.elapsed() >= WAIT_MAX);
+        // Once the cluster has forgotten the reply, a retry could apply the request twice.
+        let forgotten = self.uncertain_since.is_some_and(|begun| begun.elapsed() >= WAIT_MAX);
         if forgotten || self.left().is_zero() { Err(self.give_up(failure.error)) } else { Ok(()) }
     }
 
-    /// The error once the time is over: a node's own reason, if there is one.
+    /// Returns the error after the deadline. Prefers a node's own error, if there is one.
     fn give_up(&self, last: Error) -> Error {
-        let last = self.told.clone().unwrap_or(last);
+        let last = self.last_reply.clone().unwrap_or(last);
         let span = humantime::format_duration(if self.left().is_zero() { self.span } else { WAIT_MAX });
         let message = format!("{} (gave up after {span})", last.message);
         let code = if last.code == Code::Denied { Code::Denied } else { Code::Unavailable };
         self.with_outcome(Error { code, message, retryable: true, ..last })
     }
 
-    /// What went wrong here says nothing of the attempts before.
+    /// Marks the outcome of a local fault as unknown if an earlier attempt may have taken effect.
     pub(crate) fn fault(&self, fault: Fault) -> Fault {
         if self.maybe.is_empty() { fault } else { fault.unknown() }
     }
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_may_have_been_done_is_not_asked_for_when_its_answer_is_forgotten() {
+    async fn uncertain_request_is_not_retried_after_the_cluster_forgets_its_reply() {
         for (failure, after) in [
             (Failure::unanswered(Error::unavailable("broken")), WAIT_MAX),
             (Failure::unreached(Error::unavailable("gone")), 2 * WAIT_MAX),
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_attempt_that_broke_makes_the_outcome_unknown_if_it_changes_something() {
+    async fn unanswered_attempt_makes_the_outcome_of_a_mutation_unknown() {
         for (mutating, outcome) in [(true, Outcome::Unknown), (false, Outcome::None)] {
             let mut retry = Retry::new(Duration::from_millis(60), mutating);
             assert_eq!(retry.again(Failure::unanswered(Error::unavailable("broken"))).await, Ok(()));
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_final_answer_stands_whatever_came_before() {
+    async fn final_reply_settles_earlier_attempts() {
         let mut retry = Retry::new(Duration::from_secs(1), true);
         assert_eq!(retry.again(Failure::unanswered(Error::unavailable("broken"))).await, Ok(()));
         let answer = Error::new(Code::Conflict, "taken");
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_s_own_reason_is_told_though_the_last_attempt_was_cut_short() {
+    async fn node_error_is_reported_even_if_the_last_attempt_timed_out() {
         for (progress, message) in [(false, "no leader (gave up after 60ms)"), (true, "silent (gave up after 60ms)")]
         {
             let mut retry = Retry::new(Duration::from_millis(60), true);
@@ -242,12 +243,12 @@ mod tests {
             }
             let error = retry.again(Failure::unanswered(Error::unavailable("silent"))).await.unwrap_err();
             assert_eq!((error.message.as_str(), error.hint.is_some()), (message, !progress));
-            assert_eq!(error.outcome, Outcome::Unknown, "the last attempt may have been carried out");
+            assert_eq!(error.outcome, Outcome::Unknown, "the last attempt may have taken effect");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_final_answer_of_another_node_does_not_speak_for_the_first() {
+    async fn final_reply_of_another_node_leaves_the_outcome_unknown() {
         let [first, second] = [1, 2].map(|number| Incarnation(uuid::Uuid::from_u128(number)));
         let answer = Error::new(Code::Conflict, "the first owns it");
         let cases = [
@@ -263,16 +264,20 @@ mod tests {
             assert_eq!(retry.again(failure.clone()).await, Ok(()));
             retry.at(next);
             let fault = retry.fault(Fault::from(answer.clone()));
-            assert_eq!(fault.outcome() == Outcome::Unknown, failure.sent, "a fault of this machine knows no more");
+            assert_eq!(
+                fault.outcome() == Outcome::Unknown,
+                failure.sent,
+                "a local fault does not settle earlier attempts"
+            );
             let error = retry.again(Failure::answered(answer.clone())).await.unwrap_err();
             assert_eq!((error.code, error.outcome), (Code::Conflict, outcome), "{failure:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_that_stops_at_the_same_place_again_and_again_is_given_up() {
+    async fn work_that_keeps_failing_at_the_same_point_times_out() {
         let mut retry = Retry::new(Duration::from_secs(10), false);
-        for _ in 0..=BEGINNINGS_MAX {
+        for _ in 0..=RESTARTS_MAX {
             retry.begins_at(0);
             tokio::time::advance(Duration::from_secs(9)).await;
             retry.stands_at(100);
@@ -287,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn progress_pushes_the_deadline_on() {
+    async fn progress_resets_the_deadline() {
         let mut retry = Retry::new(Duration::from_secs(1), true);
         tokio::time::advance(Duration::from_millis(900)).await;
         retry.progress();

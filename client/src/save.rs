@@ -1,12 +1,12 @@
-//! Saving: a file, a stream or a tree goes into the spool of the node on this machine, and the node is asked until it
-//! is done.
+//! Saving: the client puts a file, stream or tree into the local node's spool, then polls the node until the save is
+//! done.
 //!
-//! An attempt is: connect, hello, the file in *that* node's spool, then [`save`](crate::api::Cairn::save) again and
-//! again. A lost connection begins a new attempt with the same request id; only what lies in another node's
-//! spool is put again. Whatever was put into a spool is taken out of it in the end, however it ends.
+//! An attempt connects, sends a hello, puts the file into *that* node's spool and polls
+//! [`save`](crate::api::Cairn::save). After a lost connection, a new attempt uses the same request id. It spools the
+//! file again only if it reaches a different node. All spooled files are removed at the end, whatever the outcome.
 //!
-//! - `job`: the bytes of a save, and its attempts; `supply`: bytes that can be read only once;
-//! - `degrade`: what to do if the copies cannot be made because a node is down.
+//! - `job`: the state of a save and its attempts. `supply`: sources that can be read only once.
+//! - `degrade`: saving with fewer copies while a node is down.
 
 mod degrade;
 mod job;
@@ -32,25 +32,25 @@ use job::Job;
 
 pub use degrade::Degraded;
 
-/// What to save.
+/// The content to save.
 pub enum Source {
     /// A regular file.
     File {
-        /// Where it is.
+        /// The file's path.
         path: PathBuf,
-        /// Whether to take it instead of copying it. If the save fails it is put back.
+        /// Move the file instead of copying it. It is restored if the save fails.
         take: bool,
     },
     /// A file that the application wrote into the spool, with [`Spool::writer`](crate::spool::Spool::writer).
     Spooled(Spooled),
-    /// All that can be read, to its end: it goes into the spool first.
+    /// A stream, which is read to its end and written to the spool first.
     Stream(Box<dyn Read + Send>),
-    /// A folder with all that is in it: as a tar stream, which goes into the spool first.
+    /// A directory tree, which is written to the spool as a tar stream first.
     Tree(PathBuf),
 }
 
 impl Source {
-    /// A stream.
+    /// Creates a source that reads from `stream`.
     pub fn stream(stream: impl Read + Send + 'static) -> Self {
         Self::Stream(Box::new(stream))
     }
@@ -67,37 +67,37 @@ impl fmt::Debug for Source {
     }
 }
 
-/// A save, with the command line's defaults.
+/// Options of [`Client::save`]. The defaults are those of the CLI.
 pub struct SaveOptions {
-    /// The name to save under; registered if it is new.
+    /// The name to save under. A new name is registered.
     pub name: Name,
-    /// What to save.
+    /// The content to save.
     pub source: Source,
-    /// Durable copies on how many other nodes.
+    /// Number of other nodes that must hold a durable copy.
     pub replicas: u8,
-    /// When it is done.
+    /// The durable copies to wait for before the save returns.
     pub ack: Ack,
-    /// How many versions to keep.
+    /// Number of versions to keep.
     pub keep: u32,
-    /// The head that must stand now: `Version::NONE` for "must be new".
+    /// Save only if this is the newest version. `Version::NONE` means that the name must be new.
     pub if_version: Option<Version>,
-    /// The epoch that must stand now.
+    /// Save only if this is the current epoch.
     pub epoch: Option<Epoch>,
     /// Labels to set.
     pub labels: BTreeMap<String, String>,
-    /// Which versions go into the global tier from now on; none: as before.
+    /// The policy that selects versions for global storage from now on. `None` keeps the current policy.
     pub archive: Option<Policy>,
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// Whether an earlier save may have had this id, as one that the user chose: its result is this one's too, even
-    /// if its file is gone by now, but only if it saved the same bytes.
+    /// Whether an earlier save may have used the same request id, for example because the user chose it. The earlier
+    /// result is then returned even if the source file no longer exists. The save fails if the content differs.
     pub repeats: bool,
-    /// Is told how far it is.
+    /// Callback for progress reports.
     pub observer: Option<Observer>,
 }
 
 impl SaveOptions {
-    /// Two other nodes, all of them durable, two versions kept, a new request.
+    /// Creates options with a new request id that wait for durable copies on two other nodes and keep two versions.
     pub fn new(name: Name, source: Source) -> Self {
         Self {
             name,
@@ -117,10 +117,10 @@ impl SaveOptions {
 }
 
 impl Client {
-    /// Saves a file through the node on this machine.
+    /// Saves a file, stream or directory through the node on this machine.
     ///
-    /// The client's time-out is time without progress. Needs a tokio runtime with threads for blocking work. If the
-    /// future is dropped, the node may go on with the save; the spool is tidied all the same.
+    /// The client's time-out limits the time without progress. Needs a tokio runtime with a blocking thread pool. If
+    /// the future is dropped, the spool is still cleaned up, but the node may complete the save.
     ///
     /// ```no_run
     /// # async fn example(client: cairn_client::dial::Client) -> Result<(), Box<dyn std::error::Error>> {

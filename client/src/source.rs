@@ -1,4 +1,4 @@
-//! A file that is to be saved: opened once, refused if it is not a regular one, and watched for changes.
+//! A file to be saved. It is opened once, must be a regular file, and is checked for changes while it is read.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;
@@ -12,13 +12,13 @@ use rustix::fs::{OFlags, ioctl_ficlone};
 use crate::fault::{Fault, FileFault};
 use crate::part::check_room;
 
-/// How much is copied at once, in bytes.
+/// Size of the copy buffer, in bytes.
 pub const BUFFER_BYTES: usize = 1 << 20;
 
-/// What is told of a copy: the bytes so far. An error of it ends the copy.
+/// A progress callback that receives the number of bytes copied so far. Returning an error aborts the copy.
 pub type Report<'a> = dyn FnMut(u64) -> io::Result<()> + 'a;
 
-/// What tells one state of a file from another.
+/// The metadata by which a change to a file is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
     device: u64,
@@ -47,64 +47,65 @@ pub struct SourceFile {
 }
 
 impl SourceFile {
-    /// Opens a regular file. Never waits: a FIFO is refused, not read.
+    /// Opens a regular file. Never blocks: a FIFO is rejected instead of read.
     pub fn open(path: &Path) -> Result<Self, Fault> {
         let fault = |error| FileFault::new("read", path, &error);
-        // A socket cannot be opened at all: name it before the system's puzzling "no such device" does.
+        // Check the type first: opening a socket fails with a confusing "no such device".
         let seen = std::fs::metadata(path).map_err(fault)?;
         regular(path, &seen)?;
         let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
         let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(fault)?;
-        // What is open now counts, whatever was there a moment ago.
+        // Check the open file too, because the path may have been replaced in between.
         let opened = file.metadata().map_err(fault)?;
         regular(path, &opened)?;
         Ok(Self { path: path.into(), file, stamp: Stamp::of(&opened) })
     }
 
-    /// Where it is.
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The open file.
+    /// Returns the open file.
     #[doc(hidden)]
     pub fn file(&self) -> &File {
         &self.file
     }
 
-    /// The size when it was opened, in bytes.
+    /// Returns the size in bytes at the time the file was opened.
     pub fn size(&self) -> u64 {
         self.stamp.size
     }
 
-    /// Whether the open file is as it was when it was opened.
+    /// Returns whether the file is unchanged since it was opened.
     pub fn unchanged(&self) -> io::Result<bool> {
         Ok(Stamp::of(&self.file.metadata()?) == self.stamp)
     }
 
-    /// Waits until the bytes are on the disk. An error that the disk had since this file was opened, or that nobody has
-    /// heard of yet, is told here once, whoever had written them: Linux keeps it for each open file (errseq_t).
+    /// Syncs the file to disk. Also returns, once, any write-back error that occurred since the file was opened or
+    /// that has not been reported yet, whichever process wrote the data. Linux tracks this for each open file
+    /// (`errseq_t`).
     pub(crate) fn sync(&self) -> Result<(), FileFault> {
         self.file.sync_all().map_err(|error| {
             FileFault::new("write", &self.path, &error).hint(
-                "the disk failed during the save, and may have lost bytes of the file: write it anew, and save that",
+                "write the file again and save it; the disk failed during the save and may have lost part of it",
             )
         })
     }
 
-    /// Whether `path` names this very file, in whatever state. A link to it does not.
+    /// Returns whether `path` is this inode, even if it was modified. Does not follow symbolic links.
     pub(crate) fn is_named(&self, path: &Path) -> bool {
         let same = |there: Stamp| (there.device, there.inode) == (self.stamp.device, self.stamp.inode);
         std::fs::symlink_metadata(path).is_ok_and(|metadata| same(Stamp::of(&metadata)))
     }
 
-    /// Whether `path` is this very file, in the state in which it was opened. A link to it is not.
+    /// Returns whether `path` is this inode and is unchanged since it was opened. Does not follow symbolic links.
     pub(crate) fn is_at(&self, path: &Path) -> bool {
         std::fs::symlink_metadata(path).is_ok_and(|metadata| Stamp::of(&metadata) == self.stamp)
     }
 
-    /// Copies the bytes to `target`: shared blocks where the file system has them, else
-    /// through a buffer. Fails if the file changed meanwhile.
+    /// Copies the content to `target`, as a reflink if the file system supports it and otherwise through a buffer.
+    /// Fails if the file changes meanwhile.
     pub(crate) fn copy_to(&self, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
         if self.size() > 0 && ioctl_ficlone(target, &self.file).is_ok() {
             report(self.size()).map_err(|error| self.failed(&error))?;
@@ -118,7 +119,7 @@ impl SourceFile {
         Err(self.changed().into())
     }
 
-    /// BLAKE3 of the bytes. Fails if the file changed since it was opened.
+    /// Returns the BLAKE3 digest of the content. Fails if the file has changed since it was opened.
     pub(crate) fn digest(&self) -> Result<Digest, FileFault> {
         let mut hasher = blake3::Hasher::new();
         self.read_all(|bytes| {
@@ -131,8 +132,7 @@ impl SourceFile {
         Err(self.changed())
     }
 
-    /// Copies through a buffer, as far as the size at the opening: a file that grows without end must not fill the
-    /// disk.
+    /// Copies through a buffer, up to the original size, so that an ever-growing file cannot fill the disk.
     fn copy_bytes(&self, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
         let write = |error: io::Error| FileFault::new("write to", target_path, &error);
         check_room(target, self.size()).map_err(write)?;
@@ -147,7 +147,8 @@ impl SourceFile {
         Ok(())
     }
 
-    /// Hands on the bytes up to the size at the opening, always from the first one: a file may be read twice.
+    /// Passes the content to `take`, up to the original size. Always starts at offset 0, because a file may be read
+    /// twice.
     fn read_all(&self, mut take: impl FnMut(&[u8]) -> Result<(), FileFault>) -> Result<(), FileFault> {
         let (mut buffer, mut at) = (vec![0; BUFFER_BYTES], 0);
         while at < self.size() {
@@ -162,18 +163,18 @@ impl SourceFile {
             take(bytes)?;
             at += bytes.len() as u64;
         }
-        // In /proc, and where a file system makes files up as they are read, a size says nothing.
+        // The size is meaningless in /proc and other file systems that generate content on read.
         let more = self.file.read_at(&mut [0], self.size()).map_err(|error| self.failed(&error))?;
         if more > 0 && self.unchanged().map_err(|error| self.failed(&error))? {
-            let message = format!("{} has more bytes than its size says", self.path.display());
-            return Err(FileFault::other(message).hint("save what it says: `cat FILE | cairn save NAME -`"));
+            let message = format!("{} contains more bytes than its reported size", self.path.display());
+            return Err(FileFault::other(message).hint("save it as a stream: `cat FILE | cairn save NAME -`"));
         }
         Ok(())
     }
 
     fn changed(&self) -> FileFault {
         let message = format!("{} changed while it was read", self.path.display());
-        FileFault::other(message).hint("save it when nothing writes to it")
+        FileFault::other(message).hint("save it while nothing is writing to it")
     }
 
     fn failed(&self, error: &io::Error) -> FileFault {
@@ -190,5 +191,8 @@ fn regular(path: &Path, metadata: &Metadata) -> Result<(), Fault> {
         _ if kind.is_socket() => "a socket",
         _ => "a device",
     };
-    Err(Fault::invalid(format!("{} is {what}: only regular files can be saved", path.display()), "name a file"))
+    Err(Fault::invalid(
+        format!("{} is {what}: only regular files can be saved", path.display()),
+        "specify a regular file",
+    ))
 }

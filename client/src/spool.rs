@@ -1,9 +1,9 @@
-//! A node's local storage, seen from an application on the same machine.
+//! The spool: the directory through which applications on the same machine hand files to their node.
 //!
-//! A spool is recognised by the mark in it: the same incarnation that the node itself tells. What is put into it has
-//! a name that is used once, and goes away when its owner here is dropped. A file that is to be moved gets a second
-//! name here and keeps its own until it is saved; if it is not, a copy takes its place where a node may have kept the
-//! file itself.
+//! A spool is recognised by its marker file, which holds the incarnation that the node reports. Each spooled file has
+//! a unique name and is removed when its handle is dropped. A file that is moved is hard-linked into the spool and
+//! keeps its original name until it is saved. If the save fails and a node may have kept the file, a copy replaces
+//! the original.
 
 mod home;
 
@@ -24,7 +24,7 @@ use crate::fault::{Fault, FileFault};
 use crate::source::{Report, SourceFile};
 use home::Home;
 
-/// The longest mark that is read, in bytes.
+/// Maximum number of bytes read from the marker file.
 const MARK_BYTES_MAX: u64 = 256;
 
 /// The spool of a node on this machine.
@@ -35,9 +35,9 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// The spool at `dir`, if it is on this machine and belongs to that very node.
+    /// Returns the spool at `dir` if it exists on this machine and belongs to this incarnation.
     pub fn recognise(dir: &Path, incarnation: Incarnation) -> io::Result<Option<Self>> {
-        // Applications write here: whatever stands in place of the mark must not make us wait.
+        // Applications can write here, so opening must not block even if the marker was replaced.
         let flags = i32::try_from((OFlags::NONBLOCK | OFlags::NOFOLLOW).bits()).unwrap_or(0);
         let mark = match OpenOptions::new().read(true).custom_flags(flags).open(dir.join(SPOOL_MARK)) {
             Ok(file) => io::read_to_string(io::Read::take(file, MARK_BYTES_MAX))?,
@@ -50,25 +50,25 @@ impl Spool {
         Ok(same.then(|| Self { dir: dir.into(), incarnation }))
     }
 
-    /// The spool of the node that said hello, if it is on this machine.
+    /// Returns the spool of the node described by `hello`, if it is on this machine.
     pub(crate) fn of(hello: &Hello) -> Result<Option<Self>, Fault> {
         Self::recognise(&hello.spool, hello.incarnation).map_err(|error| {
-            let hint = format!("this user needs access to the spool of {}", hello.node);
+            let hint = format!("give this user access to the spool of {}", hello.node);
             refused(&error, FileFault::new("recognise the spool", &hello.spool, &error).hint(hint))
         })
     }
 
-    /// The folder.
+    /// Returns the spool's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The node that it belongs to.
+    /// Returns the incarnation of the node that the spool belongs to.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// A new file in the spool, for an application to write what it wants to save.
+    /// Creates a file in the spool for the application to write its content to.
     pub fn writer(&self) -> Result<SpoolFile, Fault> {
         let name = format!("cairn-{}.part", Uuid::now_v7().simple());
         let path = self.dir.join(&name);
@@ -92,42 +92,42 @@ impl Spool {
         Ok(writer.commit())
     }
 
-    /// Gives a file a name in the spool, if it can be linked and has no other name; `None` if not. Where it was it
-    /// stays until the save is over.
+    /// Hard-links a file into the spool. Returns `None` if it cannot be linked or has other hard links. The original
+    /// name remains until the save ends.
     pub(crate) fn take(&self, source: &SourceFile) -> Result<Option<Spooled>, Fault> {
         let fault = |error: &io::Error| self.denied(error, FileFault::new("move", source.path(), error));
         if !source.is_named(source.path()) {
-            let message = format!("{} is a link, or was replaced just now", source.path().display());
-            return Err(Fault::invalid(message, "move takes the file itself; leave --move out to copy it"));
+            let message = format!("{} is a symbolic link, or has just been replaced", source.path().display());
+            return Err(Fault::invalid(message, "omit --move to copy it; --move needs the file itself"));
         }
         let changed = || {
             let message = format!("{} changed while it was moved", source.path().display());
-            FileFault::other(message).hint("save it when nothing writes to it")
+            FileFault::other(message).hint("save it while nothing is writing to it")
         };
         if !source.is_at(source.path()) {
             return Err(changed().into());
         }
         let home = Home::of(source.path()).map_err(|error| fault(&error))?;
         if home.has_other_names() {
-            // Through another name the node's own copy could be written to.
+            // The node's copy could be modified through the other hard links.
             return Ok(None);
         }
-        if !home.may_be_left() {
-            // It could not be taken away afterwards, and whoever writes to it there would write to the node's copy.
+        if !home.may_be_removed() {
+            // The original name could not be removed later, and writes to it would change the node's copy.
             return Ok(None);
         }
         let name = format!("cairn-{}.part", Uuid::now_v7().simple());
         let path = self.dir.join(&name);
-        // A second name, not another place: whoever is killed in between has lost nothing.
+        // Link instead of renaming, so that nothing is lost if the process is killed.
         match fs::hard_link(home.path(), &path) {
             Ok(()) => {}
-            // Another file system; another user's file; no links at all, or no more of them.
+            // Another file system, another user's file, no support for hard links, or too many links.
             Err(error) if cannot_link(&error) => return Ok(None),
             Err(error) => return Err(fault(&error).into()),
         }
         let (used, home) = (in_use(File::open(&path)), Some(Box::new(home)));
         let spooled = self.spooled(name, home, used);
-        // Dropped on an error, it goes back.
+        // On an error, dropping `spooled` restores the file.
         File::open(&spooled.path).and_then(|file| share(&file, &self.dir)).map_err(|error| fault(&error))?;
         if !source.is_at(&spooled.path) {
             return Err(changed().into());
@@ -142,15 +142,15 @@ impl Spool {
 
     fn denied(&self, error: &io::Error, fault: FileFault) -> FileFault {
         if error.kind() == io::ErrorKind::PermissionDenied {
-            return fault.hint(format!("this user needs write access to the spool {}", self.dir.display()));
+            return fault.hint(format!("give this user write access to the spool {}", self.dir.display()));
         }
         fault
     }
 }
 
 impl Client {
-    /// The spool of the node that answers, for an application that writes what it saves straight into local storage:
-    /// the very file becomes the owner's copy.
+    /// Returns the spool of the node that replies. An application can write its content directly into the spool, and
+    /// that file becomes the owner's copy.
     ///
     /// ```no_run
     /// # async fn example(client: cairn_client::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -166,14 +166,14 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// No node answers; it is on another machine; this user has no access.
+    /// No node replied, the node is on another machine, or this user has no access to the spool.
     pub async fn spool(&self) -> Result<Spool, Fault> {
         let hello = self.hello().await?;
         Spool::of(&hello)?.ok_or_else(|| elsewhere(&hello).into())
     }
 }
 
-/// Without access to the spool it is the node that denies it, and no file of the user's is at fault.
+/// Reports a permission error on the spool as a denial by the node, not as a fault of the user's file.
 fn refused(error: &io::Error, fault: FileFault) -> Fault {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
@@ -183,11 +183,11 @@ fn refused(error: &io::Error, fault: FileFault) -> Fault {
     }
 }
 
-/// The node is on another machine, and so is its spool.
+/// Returns the error for a node whose spool is on another machine.
 pub(crate) fn elsewhere(hello: &Hello) -> Error {
     let (node, spool) = (&hello.node, hello.spool.display());
-    Error::new(Code::Invalid, format!("{node} is not on this machine: its spool {spool} is not here"))
-        .hint("save through the node of this machine: see --endpoint and CAIRN_ENDPOINTS")
+    Error::new(Code::Invalid, format!("{node} is not on this machine: its spool {spool} was not found here"))
+        .hint("use --endpoint or CAIRN_ENDPOINTS to save through the node on this machine")
 }
 
 fn cannot_link(error: &io::Error) -> bool {
@@ -200,21 +200,21 @@ fn cannot_link(error: &io::Error) -> bool {
     )
 }
 
-/// A lock that shows the node that a client uses the file. It ends with the process. Without it, the node removes the file 2 s
-/// after its last write; on a file system without locks, after a day.
+/// Takes a lock that shows the node that a client is using the file. The lock ends with the process. The node removes
+/// an unlocked file 2 s after its last write, or after a day on a file system without locks.
 fn in_use(file: io::Result<File>) -> Option<File> {
     file.ok().filter(|file| file.try_lock_shared().is_ok())
 }
 
-/// Lets the node read the file, whoever wrote it: through the spool's group.
+/// Makes the file readable by the node through the spool's group, whichever user wrote it.
 fn share(file: &File, dir: &Path) -> io::Result<()> {
     let (group, metadata) = (fs::metadata(dir)?.gid(), file.metadata()?);
     let shared = metadata.gid() == group || fchown(file, None, Some(group)).is_ok();
-    // Without the group, others of this user's own group get no more than reading.
+    // If the group could not be changed, grant this user's own group only read access.
     let bits = if shared { 0o660 } else { 0o640 };
     let mode = metadata.mode() & 0o7777;
     match file.set_permissions(Permissions::from_mode(mode | bits)) {
-        // Not our file, and readable as it is: the node will say if it cannot read it.
+        // The file belongs to another user. The node reports an error if it cannot read it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         done => done,
     }
@@ -228,17 +228,17 @@ pub struct SpoolFile {
 }
 
 impl SpoolFile {
-    /// Where it is.
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         self.spooled.path()
     }
 
-    /// All is written: a file that can be saved.
+    /// Finishes writing and returns a file that can be saved.
     pub fn commit(self) -> Spooled {
         self.spooled
     }
 
-    /// The same for a tar stream that [`pack`](crate::tree::pack) wrote: it is saved as a folder.
+    /// Like [`SpoolFile::commit`], for a tar stream written by [`pack`](crate::tree::pack). It is saved as a tree.
     #[doc(hidden)]
     pub fn commit_tree(self) -> Spooled {
         let mut spooled = self.spooled;
@@ -246,13 +246,13 @@ impl SpoolFile {
         spooled
     }
 
-    /// The open file.
+    /// Returns the open file.
     #[doc(hidden)]
     pub fn file(&self) -> &File {
         &self.file
     }
 
-    /// What is written to, and the owner, without whom it goes away.
+    /// Returns the open file and the handle that removes it when dropped.
     pub(crate) fn into_parts(self) -> (File, Spooled) {
         (self.file, self.spooled)
     }
@@ -274,7 +274,7 @@ impl Seek for SpoolFile {
     }
 }
 
-/// A file in a spool that can be saved. Dropped, it is removed; or given back, if it was moved in.
+/// A file in a spool that is ready to be saved. Dropping it removes the file, or restores it if it was moved in.
 #[derive(Debug)]
 pub struct Spooled {
     kind: Kind,
@@ -282,45 +282,45 @@ pub struct Spooled {
     path: PathBuf,
     name: String,
     home: Option<Box<Home>>,
-    /// A node was told of it, and may keep the file itself as its copy.
+    /// Whether a node has been asked to save the file, and may have kept it as its copy.
     handed_over: bool,
-    /// Held for its lock: the node leaves alone what is locked.
+    /// Holds the lock that keeps the node from removing the file.
     _used: Option<File>,
 }
 
 impl Spooled {
-    /// The node whose spool it is in.
+    /// Returns the incarnation of the node whose spool holds the file.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// Where it is.
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Its plain name in the spool.
+    /// Returns the file's name within the spool.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether its bytes are a file or a packed folder.
+    /// Returns whether the content is a file or a packed tree.
     pub(crate) fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// It is saved: it does not go back where it came from.
+    /// Drops the handle after a successful save, without restoring a moved file.
     pub(crate) fn keep(mut self) {
         self.home = None;
     }
 
-    /// A node is told of it: the file itself may become that node's copy.
+    /// Records that a node is being asked to save the file, and may keep it as its copy.
     pub(crate) fn hand_over(&mut self) {
         self.handed_over = true;
     }
 
-    /// Gives it back where it came from: itself if nothing came of the save, else a copy. If that fails it
-    /// stays where it is, and the error says so.
+    /// Restores a moved file to its original path: the file itself if the save had no effect, and otherwise a copy.
+    /// If that fails, the file stays in the spool and the error gives its path.
     pub(crate) fn give_back(mut self, outcome: Outcome) -> Result<(), FileFault> {
         self.handed_over &= outcome == Outcome::Unknown;
         self.restore()

@@ -1,13 +1,14 @@
-//! A warm standby: the newest version of a segment comes to this node, and to a path, as soon as it is committed.
+//! A warm standby: loads each new version of a segment to this node, and optionally to a path, as soon as it is
+//! committed.
 //!
 //! ```text
 //! Standby::next ──show──► head? owner? lease?
-//!      │                  newer than what is received ──load──► received ──deliver──► applied
-//!      └──watch──► something changed: look again
+//!      │                  newer than the received version ──load──► received ──deliver──► applied
+//!      └──watch──► something changed: show again
 //! ```
 //!
-//! What is received lies in the node's local storage, verified; what is applied, at the path, where an application
-//! can begin with it. Both only go forward while the name keeps its registration.
+//! A *received* version is verified and in the node's local storage. An *applied* version is at the path, where an
+//! application can start from it. Both only increase while the name keeps its registration.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -29,52 +30,52 @@ use crate::load::LoadOptions;
 use crate::observe::Observer;
 use crate::watch::{News, Watch};
 
-/// How often a copy that no cluster refers to is asked for again, so that the node keeps it: less than the hour after
-/// which it would be collected (R1).
+/// Interval at which an unreferenced copy is requested again so that the node keeps it. Must be less than the hour
+/// after which the node would delete it (R1).
 const REFRESH: Duration = Duration::from_secs(20 * 60);
-/// How long after a lease's expected end the segment is looked at, if nothing was told of it by then.
+/// Delay after a lease's expected end before the segment is checked, if no event has arrived by then.
 const LAPSE_MARGIN: Duration = Duration::from_secs(1);
-/// How often to look for a name that does not exist yet.
-const LOOK: Duration = Duration::from_secs(2);
+/// Polling interval for a name that does not exist yet.
+const MISSING_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What a standby knows of its segment, and has of it.
+/// A standby's view of its segment, and the versions that it has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The registration.
+    /// The id of the name's current registration.
     pub segment: SegmentId,
-    /// What the bytes are.
+    /// Whether the segment holds a file or a tree.
     pub kind: Kind,
-    /// The owner.
+    /// The current owner, if there is one.
     pub owner: Option<NodeName>,
-    /// The epoch.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// How long the owner's lease would last from when it was looked at; none if it has none.
+    /// Remaining time of the owner's lease at the last check. `None` if there is no lease.
     pub lease: Option<Duration>,
-    /// The newest version; none before the first.
+    /// The newest version. `None` before the first save.
     pub head: Option<Version>,
-    /// Of the newest version.
+    /// Digest of the newest version, if there is one.
     pub digest: Option<Digest>,
-    /// Of the newest version, in bytes.
+    /// Size of the newest version in bytes, if there is one.
     pub size: Option<u64>,
-    /// The newest that came to this node's local storage.
+    /// The newest version received into this node's local storage, if any.
     pub received: Option<Version>,
-    /// The newest that came to the path.
+    /// The newest version written to the path, if any.
     pub applied: Option<Version>,
-    /// At which revision of the cluster.
+    /// The revision of the segment's last change.
     pub revision: u64,
 }
 
 impl Standing {
-    /// Whether nothing newer is to come.
+    /// Returns whether the newest version has been received.
     pub fn is_fresh(&self) -> bool {
         self.received >= self.head
     }
 }
 
-/// Returns whether a standby should wait and retry after an error: it can pass without a change of the request, as a full
-/// disk, a missing folder, or a copy that is being repaired.
+/// Returns whether a standby should wait and retry after an error. That is the case for errors that can clear without
+/// a change to the request, such as a full disk, a missing directory or a copy that is being repaired.
 ///
-/// An error of the very first [`Standby::next`] may also be a mistake of the caller, such as a path without write access.
+/// An error from the first [`Standby::next`] may also be the caller's mistake, such as a path without write access.
 pub fn may_pass(fault: &Fault) -> bool {
     match fault {
         Fault::File(_) => true,
@@ -82,7 +83,7 @@ pub fn may_pass(fault: &Fault) -> bool {
     }
 }
 
-/// Follows a segment.
+/// A follower that keeps the newest version of a segment on a node.
 pub struct Standby {
     client: Client,
     name: Name,
@@ -92,16 +93,17 @@ pub struct Standby {
     known: Option<Standing>,
     pins: BTreeSet<Version>,
     watch: Option<Watch>,
-    /// When to look again, whether or not anything is told.
-    look_at: Instant,
-    /// When to ask for the copy again.
+    /// Time of the next check, even if no event arrives.
+    check_at: Instant,
+    /// Time at which the copy is requested again.
     refresh_at: Instant,
-    /// A change was told that was not looked at.
+    /// Whether a change may have occurred since the last check.
     stale: bool,
 }
 
 impl Standby {
-    /// One that brings every new version to the node that answers, and to `output` too, over what is there.
+    /// Creates a standby that loads every new version to the node that replies. It also writes each version to
+    /// `output`, if given, replacing the previous content.
     pub fn new(client: Client, name: Name, output: Option<Output>) -> Self {
         let now = Instant::now();
         Self {
@@ -113,18 +115,18 @@ impl Standby {
             known: None,
             pins: BTreeSet::new(),
             watch: None,
-            look_at: now,
+            check_at: now,
             refresh_at: now + REFRESH,
             stale: true,
         }
     }
 
-    /// From now on this is told how far a version is on its way.
+    /// Sets the callback for progress reports of later loads.
     pub fn observe(&mut self, observer: Option<Observer>) {
         self.observer = observer;
     }
 
-    /// From now on versions come to this place too; or, with `None`, to this node only.
+    /// Sets the output for later versions. With `None`, they are only loaded to the node.
     pub fn set_output(&mut self, output: Option<Output>) {
         self.output = output;
     }
@@ -134,18 +136,19 @@ impl Standby {
         &self.pins
     }
 
-    /// Returns where the former content of the output stays, if a version replaced something that had not been loaded
-    /// there. The next call returns `None`.
+    /// Takes the path at which the output's previous content was kept, if a version replaced content that had not
+    /// been loaded there. The next call returns `None`.
     pub fn take_replaced(&mut self) -> Option<PathBuf> {
         self.replaced.take()
     }
 
-    /// What is known by now.
+    /// Returns the segment's state as of the last check.
     pub fn known(&self) -> Option<&Standing> {
         self.known.as_ref()
     }
 
-    /// Says that a version is at the path already; or, with none, that what is there is not to be counted on any more.
+    /// Records that `version` is already at the path. `None` means that the path's content can no longer be relied
+    /// on.
     pub fn set_applied(&mut self, version: Option<Version>) {
         if let Some(known) = &mut self.known {
             known.applied = version;
@@ -153,15 +156,15 @@ impl Standby {
         self.stale = true;
     }
 
-    /// Has [`Standby::changed`] return at once.
+    /// Makes [`Standby::changed`] return immediately.
     pub fn set_stale(&mut self) {
         self.stale = true;
     }
 
-    /// Looks at the segment, without waiting for anything; none if there is no such name.
+    /// Fetches the segment's current state without waiting for a change. Returns `None` if the name does not exist.
     ///
     /// # Errors
-    /// No node answered in the client's time; or one refused.
+    /// No node replied within the client's time-out, or a node refused the request.
     pub async fn look(&mut self) -> Result<Option<&Standing>, Fault> {
         let shown = match self.client.show(&self.name).await {
             Ok(shown) => Some(shown),
@@ -170,25 +173,25 @@ impl Standby {
         };
         self.stale = false;
         let lease = shown.as_ref().map(|shown| shown.lease.map_or(REFRESH, |lease| lease + LAPSE_MARGIN));
-        self.look_at = Instant::now() + lease.unwrap_or(LOOK);
+        self.check_at = Instant::now() + lease.unwrap_or(MISSING_POLL_INTERVAL);
         let versions = shown.iter().flat_map(|shown| &shown.versions);
         self.pins = versions.filter(|detail| detail.pinned).map(|detail| detail.version).collect();
         let before = self.known.take();
         self.known = shown.map(|shown| standing(&shown, before.as_ref()));
         if self.watch.is_none() {
-            // What was seen just now need not be told once more.
+            // Start after the revision that was just read.
             let from = self.known.as_ref().map(|known| known.revision.saturating_add(1));
             self.watch = Some(self.client.watch(self.name.as_str(), from));
         }
         Ok(self.known.as_ref())
     }
 
-    /// Waits for the next thing to know: another owner, the end of a lease, a new version, which is here by then.
-    /// None if there is no such name. May be dropped at any point.
+    /// Waits for the next change: a new owner, the end of a lease, or a new version, which is loaded before the call
+    /// returns. Returns `None` if the name does not exist. The future can be dropped at any point.
     ///
     /// # Errors
-    /// As for [`Client::load`] and [`Client::show`]. The next call continues from here; [`may_pass`] says whether it is
-    /// worth a try.
+    /// As for [`Client::load`] and [`Client::show`]. The next call resumes where this one failed. Use [`may_pass`] to
+    /// decide whether to retry.
     pub async fn next(&mut self) -> Result<Option<&Standing>, Fault> {
         self.changed().await?;
         self.look().await?;
@@ -196,7 +199,7 @@ impl Standby {
         Ok(self.known.as_ref())
     }
 
-    /// Whether the newest version is not here, or not at the path.
+    /// Returns whether the newest version is missing from the node or from the path.
     fn lacks(&self) -> bool {
         self.known.as_ref().is_some_and(|known| !known.is_fresh() || self.lacks_at_path(known))
     }
@@ -205,7 +208,7 @@ impl Standby {
         self.output.is_some() && known.applied < known.head
     }
 
-    /// Brings the newest version here, if it is not.
+    /// Loads the newest version if it is missing from the node or from the output.
     ///
     /// # Errors
     /// As for [`Client::load`].
@@ -219,7 +222,7 @@ impl Standby {
         let options = LoadOptions { output, observer, ..LoadOptions::new(self.name.clone()) };
         let loaded = match self.client.load_over(options, &self.replaced).await {
             Ok(loaded) => loaded,
-            // It goes or went: looked at again.
+            // The segment or version was removed. Check again.
             Err(Fault::Request(error)) if error.code == Code::NotFound => {
                 self.stale = true;
                 return Ok(());
@@ -238,19 +241,19 @@ impl Standby {
         Ok(())
     }
 
-    /// Waits until something is told of the segment, or it is time to look; not at all if something is lacking here.
-    /// May be dropped at any point.
+    /// Waits until the segment changes or the next check is due. Returns immediately if the newest version is
+    /// missing. The future can be dropped at any point.
     ///
     /// # Errors
-    /// No node answered in the client's time.
+    /// No node replied within the client's time-out.
     pub async fn changed(&mut self) -> Result<(), Fault> {
         if self.stale || self.lacks() {
             return Ok(());
         }
         let Some(watch) = &mut self.watch else { return Ok(()) };
         loop {
-            match timeout_at(self.look_at.min(self.refresh_at), watch.next()).await {
-                // Names that only begin like ours are told too.
+            match timeout_at(self.check_at.min(self.refresh_at), watch.next()).await {
+                // The watch also reports other names with this prefix.
                 Ok(Ok(News::Event(event))) if event.name != self.name => {}
                 Ok(Ok(_)) => break,
                 Ok(Err(error)) => return Err(error.into()),
@@ -262,7 +265,7 @@ impl Standby {
         Ok(())
     }
 
-    /// Has the copy asked for again, if it is time to. It is not time again at once, whether or not there is one.
+    /// Schedules the copy to be requested again if a refresh is due. Restarts the interval even if there is no copy.
     fn refresh(&mut self, now: Instant) {
         if now < self.refresh_at {
             return;
@@ -274,8 +277,8 @@ impl Standby {
     }
 }
 
-/// What is known now. Of another registration nothing is here yet; nor of one that was restored, where the same
-/// numbers may stand for other bytes.
+/// Returns the new state. The received and applied versions are reset for a new registration, and after a restore,
+/// where the same version numbers may refer to different content.
 fn standing(shown: &SegmentDetail, before: Option<&Standing>) -> Standing {
     let now = (shown.segment, shown.summary.epoch.generation());
     let same = before.filter(|before| (before.segment, before.epoch.generation()) == now);
@@ -307,7 +310,7 @@ mod tests {
     use crate::fault::FileFault;
 
     #[test]
-    fn what_came_before_a_restore_is_not_counted_on() {
+    fn received_versions_are_reset_after_a_restore() {
         let shown = |epoch| SegmentDetail {
             summary: SegmentSummary {
                 name: "app".parse().unwrap(),
@@ -333,13 +336,13 @@ mod tests {
         let before = Standing { received, applied, ..standing(&shown(Epoch(5)), None) };
         let claimed = standing(&shown(Epoch(6)), Some(&before));
         assert_eq!((claimed.received, claimed.applied), (received, applied));
-        // Version 2 of the restored segment may have other bytes.
+        // Version 2 of the restored segment may have different content.
         let restored = standing(&shown(Epoch(5).next_generation()), Some(&before));
         assert_eq!((restored.received, restored.applied), (None, None));
     }
 
     #[test]
-    fn a_full_disk_may_pass_and_a_wrong_kind_does_not() {
+    fn full_disk_is_retried_and_invalid_request_is_not() {
         let full = io::Error::from(io::ErrorKind::StorageFull);
         assert!(may_pass(&FileFault::new("write to", Path::new("copy"), &full).into()));
         for (code, passes) in

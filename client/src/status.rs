@@ -1,15 +1,15 @@
-//! Status files: how a failover agent shows its node that the state of its application is not saved.
+//! Status files, through which a failover agent reports unsaved application state to its node.
 //!
-//! An agent (`cairn run`) creates one [`StatusFile`] in the spool of its node and holds an exclusive lock on it, which ends
-//! with the process. The node calls [`read_all`]: a file without a lock belongs to a dead agent and is ignored. Applications
-//! can write to the spool, so a node treats every file as untrusted input.
+//! An agent (`cairn run`) creates one [`StatusFile`] in its node's spool and holds an exclusive lock on it until the
+//! process ends. The node calls [`read_all`], which ignores unlocked files because their agents are dead.
+//! Applications can write to the spool, so the node treats every file as untrusted input.
 //!
 //! ```text
 //! cairn-<32 hex>.status    "cairn-status 1 <CRC32C of the JSON line, 8 hex>\n", one line of JSON, spaces up to 4096 bytes
 //! ```
 //!
-//! The size never changes: a write replaces bytes in place, so it also succeeds on a full disk. A reader that sees half of a
-//! write notices it by the checksum and reads again.
+//! The size never changes. Writes happen in place, so they succeed even on a full disk. A reader detects a partial
+//! write by the checksum and reads again.
 
 #[cfg(test)]
 mod tests;
@@ -30,11 +30,12 @@ use uuid::Uuid;
 
 /// Size of a status file, in bytes.
 pub const FILE_BYTES: usize = 4096;
-/// Longest reason, in bytes. [`AgentStatus::encode`] cuts longer ones; [`AgentStatus::decode`] refuses them.
+/// Maximum length of a reason, in bytes. [`AgentStatus::encode`] truncates longer ones and [`AgentStatus::decode`]
+/// rejects them.
 pub const REASON_BYTES_MAX: usize = 1024;
 /// Maximum number of status files that [`read_all`] reads.
 pub const AGENTS_MAX: usize = 1024;
-/// Maximum number of directory entries that [`read_all`] looks at. Applications have files of their own in the spool.
+/// Maximum number of directory entries that [`read_all`] scans. The spool also holds the files of applications.
 const ENTRIES_MAX: usize = 100_000;
 /// Number of attempts to read a file whose agent is writing to it.
 const READ_TRIES: u32 = 3;
@@ -43,9 +44,9 @@ const READ_TRIES: u32 = 3;
 pub const CODES: [&str; 9] =
     ["conflict", "corrupt", "denied", "durability", "internal", "invalid", "io", "not_found", "unavailable"];
 
-/// A changed state is overdue after this number of save intervals,
+/// Number of save intervals after which an unsaved change is overdue.
 const OVERDUE_INTERVALS: u32 = 3;
-/// but not before this time.
+/// Minimum time before an unsaved change is overdue.
 const OVERDUE_MIN: Duration = Duration::from_secs(30);
 
 /// First word of a status file.
@@ -53,7 +54,7 @@ const MAGIC: &str = "cairn-status";
 /// Version of the format. Keys can be added to the JSON without a new version.
 const VERSION: &str = "1";
 
-/// Status of one agent: which state it saves, and whether it is saved.
+/// Status of one agent: the segment that it saves to, and whether all changes are saved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentStatus {
     /// Segment under which the state is saved.
@@ -64,19 +65,19 @@ pub struct AgentStatus {
     pub saved_at: Option<WallTime>,
     /// Time at which the agent noticed the oldest change that is not saved. `None` if every change is saved.
     pub unsaved_since: Option<WallTime>,
-    /// Number of failed saves since the agent started, by one of the [`CODES`].
+    /// Number of failed saves since the agent started, keyed by one of the [`CODES`].
     pub failed_saves: BTreeMap<String, u64>,
     /// Error of the last save. `None` if it succeeded.
     pub reason: Option<String>,
 }
 
 impl AgentStatus {
-    /// Status of an agent that has not saved anything and knows of no change.
+    /// Creates the status of an agent that has neither saved anything nor seen a change.
     pub fn new(name: Name, every: Option<Duration>) -> Self {
         Self { name, every, saved_at: None, unsaved_since: None, failed_saves: BTreeMap::new(), reason: None }
     }
 
-    /// Returns for how long a changed state has not been saved; zero if every change is saved.
+    /// Returns how long a change has been unsaved, or zero if every change is saved.
     pub fn unsaved_for(&self, now: WallTime) -> Duration {
         Duration::from_millis(self.unsaved_since.map_or(0, |since| now.0.saturating_sub(since.0)))
     }
@@ -113,8 +114,8 @@ impl AgentStatus {
         Ok(bytes)
     }
 
-    /// Reads the content of a status file. Returns `None` if it is damaged, half written, of another version, or beyond a
-    /// limit. Unknown error codes are left out.
+    /// Parses the content of a status file. Returns `None` if it is damaged, partially written, of another format
+    /// version, or exceeds a limit. Unknown error codes are dropped.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() != FILE_BYTES {
             return None;
@@ -141,7 +142,7 @@ impl AgentStatus {
     }
 }
 
-/// The time after which an unsaved change is overdue, if the state is saved at this interval.
+/// Returns the time after which an unsaved change is overdue, for this save interval.
 pub fn overdue_after(every: Duration) -> Duration {
     every.saturating_mul(OVERDUE_INTERVALS).max(OVERDUE_MIN)
 }
@@ -158,7 +159,7 @@ struct Fields {
     reason: Option<String>,
 }
 
-/// Replaces control characters, which would change a terminal or add lines to a log, and cuts the text to
+/// Replaces control characters, which could affect a terminal or add lines to a log, and truncates the text to
 /// [`REASON_BYTES_MAX`].
 fn one_line(text: &str) -> String {
     let plain = |c: char| if c.is_control() { ' ' } else { c };
@@ -167,7 +168,7 @@ fn one_line(text: &str) -> String {
     line
 }
 
-/// The status file of this process. It is locked until it is dropped, and removed then.
+/// The status file of this process. It stays locked until it is dropped, which removes it.
 #[derive(Debug)]
 pub struct StatusFile {
     file: File,
@@ -178,11 +179,11 @@ impl StatusFile {
     /// Creates a status file for an agent of `name` in `spool`, the spool of its node.
     ///
     /// # Errors
-    /// The file cannot be created or locked. An agent can do its work without it.
+    /// The file cannot be created or locked. An agent can work without it.
     pub fn create(spool: &Path, name: &Name) -> io::Result<Self> {
         let id = Uuid::now_v7().simple();
-        // Under its final name the file is always locked and complete. A draft is removed by the node like the file of a
-        // killed save.
+        // The file is always locked and complete under its final name. The node removes an abandoned draft like the
+        // file of a killed save.
         let draft = spool.join(format!("cairn-{id}.part"));
         let file = OpenOptions::new().write(true).create_new(true).mode(0o644).open(&draft)?;
         let mut status = Self { file, path: draft };
@@ -196,7 +197,7 @@ impl StatusFile {
         Ok(status)
     }
 
-    /// Replaces the status. It is not synced: after a power cut no agent runs.
+    /// Replaces the status. The file is not synced, since no agent survives a power cut.
     ///
     /// # Errors
     /// The status does not fit, or the disk failed.
@@ -207,18 +208,18 @@ impl StatusFile {
 
 impl Drop for StatusFile {
     fn drop(&mut self) {
-        // If it stays, it is without a lock, and the node removes it.
+        // If this fails, the file is unlocked and the node removes it.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-/// Start of the name of a status file.
+/// File name prefix of a status file.
 const PREFIX: &str = "cairn-";
-/// End of the name of a status file.
+/// File name suffix of a status file.
 const SUFFIX: &str = ".status";
 
-/// Reads the status of every agent that runs, by the random id of its file. Blocks for disk access only: links, FIFOs and
-/// devices are not opened, and neither are more than [`AGENTS_MAX`] files.
+/// Returns the status of every running agent, keyed by the random id of its file. Blocks only on disk access: links,
+/// FIFOs and devices are not opened. Reads at most [`AGENTS_MAX`] files.
 ///
 /// # Errors
 /// The spool cannot be listed.
@@ -229,7 +230,7 @@ pub fn read_all(spool: &Path) -> io::Result<BTreeMap<Uuid, AgentStatus>> {
     Ok(files.take(AGENTS_MAX).filter_map(|(id, path)| Some((id, read(&path).ok()??))).collect())
 }
 
-/// The id in the name of a status file. `None` for any other name.
+/// Returns the id in the name of a status file, or `None` for any other name.
 fn id_of(name: &str) -> Option<Uuid> {
     let text = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
     Uuid::try_parse(text).ok().filter(|id| id.simple().to_string() == text)
@@ -237,7 +238,7 @@ fn id_of(name: &str) -> Option<Uuid> {
 
 /// Reads one file. Returns `None` if its agent is dead or the content is invalid.
 fn read(path: &Path) -> io::Result<Option<AgentStatus>> {
-    // Something else may have taken the place of the file that was listed.
+    // The file may have been replaced since it was listed.
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY).bits()).unwrap_or(0);
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     let metadata = file.metadata()?;

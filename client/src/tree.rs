@@ -1,21 +1,23 @@
-//! Trees: a folder as a tar stream, and back.
+//! Trees: packing a directory into a tar stream and unpacking it.
 //!
-//! - `pack`: walks a folder depth first, in the order of the names, and writes its stream;
-//! - `unpack`: makes a folder of a stream, and nothing outside it;
-//! - `entry`: one entry of a stream as it is read, every part of it checked and bounded;
-//! - `walk`: a folder's entries, by open folders;
-//! - `extent`: where a sparse file has data;
-//! - `mounts`: file systems that are mounted in a folder; `remove`: the end of one;
-//! - `time`: times to the nanosecond, as pax writes them.
+//! - `pack`: walks a directory depth first in name order and writes the stream.
+//! - `unpack`: creates a directory from a stream, and never writes outside it.
+//! - `entry`: parses one entry of a stream, with validation and size limits.
+//! - `walk`: walks a directory through directory descriptors.
+//! - `extent`: the data extents of a sparse file.
+//! - `mounts`: detects mount points in a directory. `remove`: removes a tree.
+//! - `time`: nanosecond timestamps in pax format.
 //!
-//! The stream is GNU tar, readable by the usual programs: long names in `L` and `K` entries, bytes as they are; times
-//! that GNU's header cannot hold and the map of a sparse file (GNU's format 1.0) in pax records. A folder comes before
-//! what is in it, the tree itself first, as `./`.
+//! The stream is GNU tar, which standard tools can read. Names are raw bytes, and long names use `L` and `K` entries.
+//! Pax records hold timestamps that do not fit the GNU header and describe sparse files (GNU sparse format 1.0). A
+//! directory precedes its contents, and the root comes first as `./`.
 //!
-//! Both ways go by open folders, never by paths, so no link is ever followed. Memory: one folder's names at a time for
-//! each level, and a path for each inode with several names whose others are still to come. Not kept: owners
-//! (what is unpacked is the user's, so set-user-id and set-group-id of files are dropped), access times, extended
-//! attributes.
+//! Packing and unpacking use directory descriptors instead of paths, so symbolic links are never followed. Memory use
+//! is one directory listing for each level, plus one path for each hard-linked inode whose other names have not been
+//! reached yet.
+//!
+//! Owners, access times and extended attributes are not preserved. Unpacked files belong to the current user, so
+//! their set-user-id and set-group-id bits are dropped.
 
 mod entry;
 mod extent;
@@ -33,28 +35,28 @@ pub use pack::{Snapshot, pack_with};
 pub use remove::remove;
 pub use unpack::unpack;
 
-/// How deep folders may lie in each other: each level is an open file here.
+/// Maximum nesting depth of directories. Each level needs an open descriptor.
 const DEPTH_MAX: usize = 256;
-/// What is kept of a mode: of a file's no more than this, as it gets another owner.
+/// Mode bits that are preserved. Files lose set-user-id and set-group-id, because their owner changes.
 const FILE_BITS: u32 = 0o1777;
 const FOLDER_BITS: u32 = 0o3777;
-/// The longest path in a stream, or target of a link, in bytes.
+/// Maximum length of a path or link target in a stream, in bytes.
 const PATH_BYTES_MAX: u64 = 1 << 16;
-/// The most pax records of an entry, in bytes.
+/// Maximum size of an entry's pax records, in bytes.
 const PAX_BYTES_MAX: u64 = 1 << 12;
-/// The most pieces of a sparse file that are told apart.
+/// Maximum number of extents recorded for a sparse file.
 const EXTENTS_MAX: usize = 1 << 16;
-/// The unit of a stream, in bytes.
+/// Size of a tar block, in bytes.
 const BLOCK_BYTES: u64 = 512;
 
-/// In pax records: the time of the last change.
+/// Pax key of the modification time.
 const PAX_MTIME: &str = "mtime";
-/// In pax records: the version of the sparse map, and the size with the holes.
+/// Pax keys of the sparse map's format version and of the file size including holes.
 const PAX_SPARSE_MAJOR: &str = "GNU.sparse.major";
 const PAX_SPARSE_MINOR: &str = "GNU.sparse.minor";
 const PAX_SPARSE_SIZE: &str = "GNU.sparse.realsize";
 
-/// How many bytes fill the last block of `length`.
+/// Returns the number of bytes that pad `length` to a whole block.
 fn padding(length: u64) -> u64 {
     (BLOCK_BYTES - length % BLOCK_BYTES) % BLOCK_BYTES
 }

@@ -1,12 +1,12 @@
-//! Following the changes of segments, on whatever node answers.
+//! Following changes to segments, through any node that replies.
 //!
 //! ```text
-//! Client::watch ──ask from──► a node: changes, or "none so far", and where to go on ──► Watch::next
+//! Client::watch ──from revision──► a node: the changes, if any, and the next revision ──► Watch::next
 //! ```
 //!
-//! Every change is told at least once and in order: after a lost connection the next node is asked from the same
-//! revision. Nothing is kept for a watcher on a node, so a slow one costs nothing there; one that falls so far behind
-//! that the history is gone is told to list the segments anew.
+//! Every change is delivered at least once and in order. After a lost connection, the next node is asked from the
+//! same revision. Nodes keep no state for a watcher, so a slow watcher costs them nothing. A watcher that falls
+//! behind the retained history must list the segments again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,19 +16,20 @@ use cairn_store::id::ClusterId;
 use crate::api::{CairnClient, Error, Event, WatchRequest, Watched};
 use crate::dial::{Client, shortened};
 
-/// How long a node may take for an answer, be it that nothing changed. After it the next one is asked.
+/// Maximum time for a node to reply, even if nothing has changed. After that, the next node is tried.
 pub const WATCH_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// What a watcher is told next.
+/// An item returned by [`Watch::next`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
-    /// A change.
+    /// A committed change.
     Event(Event),
-    /// Changes before this revision may have been missed: list the segments anew. The changes from it on follow.
+    /// Changes before this revision may have been missed, so the segments must be listed again. Changes from this
+    /// revision on follow.
     Relist(u64),
 }
 
-/// A place in the history of a cluster's segments.
+/// A cursor in the history of a cluster's segments.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -39,8 +40,8 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Follows the changes of all segments whose names start with `prefix`: from now on, or again from a revision
-    /// that an event or [`Client::show`] gave; what happened at that revision is told once more.
+    /// Watches all segments whose names start with `prefix`. Starts now, or at the revision `from`, taken from an
+    /// event or from [`Client::show`]. The changes at that revision are delivered again.
     ///
     /// ```no_run
     /// # async fn example(client: cairn_client::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -61,11 +62,11 @@ impl Client {
 }
 
 impl Watch {
-    /// The next change, for which it waits as long as it takes. May be dropped at any point: nothing is lost.
+    /// Waits indefinitely for the next change. The future can be dropped at any point without losing a change.
     ///
     /// # Errors
-    /// No node answered within the client's time-out, be it that nothing changed; or one refused. Asking again goes on
-    /// at the same place.
+    /// No node replied within the client's time-out, not even to report no changes, or a node refused the request.
+    /// The next call resumes at the same position.
     pub async fn next(&mut self) -> Result<News, Error> {
         loop {
             if let Some(news) = self.pending.pop_front() {

@@ -1,12 +1,13 @@
-//! The first words on every connection, and the frames of the data plane.
+//! The handshake of every connection, and the frames of the data plane.
 //!
-//! Every connection, to the service's port and to the data port, begins with one [`Greeting`] frame from the side
-//! that connects and one [`Welcome`] frame back. A stranger, a removed node or another protocol is refused before
-//! anything else is decoded. On the service's port tarpc follows; on the data port, more frames, each a request or an
-//! answer, and after some of them the payload as plain bytes of a length that the frame tells.
+//! Every connection to the RPC port or the data port starts with a [`Greeting`] frame from the connecting side and a
+//! [`Welcome`] frame in reply. An unknown node, a removed node or another protocol is refused before anything else is
+//! decoded. On the RPC port, tarpc messages follow. On the data port, request and reply frames follow. Some of them
+//! precede a raw payload whose length they specify.
 //!
-//! A frame: `"CRN1" | protocol u16 | kind u16 | length u32 | crc32c u32 | body`, little-endian. The length is at most
-//! [`BODY_BYTES_MAX`]; the checksum covers the header before it and the body; the body is bincode, bounded.
+//! The frame format is `"CRN1" | protocol u16 | kind u16 | length u32 | crc32c u32 | body`, little-endian. The length
+//! is at most [`BODY_BYTES_MAX`]. The checksum covers the preceding header fields and the body. The body is
+//! size-limited bincode.
 
 use std::time::Duration;
 
@@ -22,14 +23,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The first bytes of every frame.
 pub const MAGIC: [u8; 4] = *b"CRN1";
-/// Raised when old and new nodes can no longer talk.
+/// The protocol version. It is raised when old and new nodes become incompatible.
 pub const PROTOCOL: u16 = 2;
-/// The bytes before a frame's body.
+/// Size of a frame's header, in bytes.
 pub const HEADER_BYTES: usize = 16;
-/// The longest body of a frame, in bytes.
+/// Maximum size of a frame's body, in bytes.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// What a frame is. Numbers are never reused.
+/// The type of a frame. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Kind {
@@ -49,23 +50,23 @@ pub enum Kind {
     Pull = 7,
     /// [`PullAnswer`].
     PullAnswer = 8,
-    /// A snapshot of the replicated state: node to node only.
+    /// A snapshot of the replicated state. Sent only between nodes.
     Snapshot = 9,
-    /// A piece of a snapshot.
+    /// A chunk of a snapshot.
     SnapshotPiece = 10,
-    /// The answer to a snapshot.
+    /// The reply to a snapshot.
     SnapshotDone = 11,
     /// [`AskBackup`].
     AskBackup = 12,
     /// [`BackupAnswer`].
     BackupAnswer = 13,
-    /// A piece of a backup; an empty one ends it.
+    /// A chunk of a backup. An empty chunk marks the end.
     BackupPiece = 14,
 }
 
-/// A body that knows its kind of frame.
+/// A message that is sent as the body of a frame.
 pub trait Body: Serialize + DeserializeOwned {
-    /// The kind.
+    /// The kind of frame that carries the message.
     const KIND: Kind;
 }
 
@@ -74,62 +75,62 @@ macro_rules! bodies {
 }
 bodies!(Greeting, Welcome, Push, PushAnswer, Sealed, PushDone, Pull, PullAnswer, AskBackup, BackupAnswer);
 
-/// Who connects, and to whom it means to.
+/// The first frame of a connection, which identifies the sender and the intended recipient.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Greeting {
-    /// An application, an operator, a node that wants to join.
+    /// An application, an operator, or a node that is about to join.
     Client,
     /// A member.
     Node {
-        /// Its cluster.
+        /// The sender's cluster.
         cluster: ClusterId,
-        /// Who it is.
+        /// The sender.
         from: (NodeId, Incarnation),
-        /// Whom it means to reach.
+        /// The intended recipient.
         to: (NodeId, Incarnation),
     },
 }
 
-/// The answer to a greeting.
+/// The result of a greeting.
 pub type WelcomeResult = Result<(), Refusal>;
 
-/// Whether one may go on.
+/// The reply to a greeting, which accepts or refuses the connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome(pub WelcomeResult);
 
-/// Sends a version's bytes to a new holder. The answer decides whether the payload follows.
+/// A request to store a copy of a version. The payload follows if the reply accepts it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Push {
-    /// The client's request that this is for, so that one save can be followed over all nodes.
+    /// The id of the client's request, for tracing one save across nodes.
     pub request: RequestId,
-    /// The segment.
+    /// The segment's id.
     pub segment: SegmentId,
-    /// Its name.
+    /// The segment's name.
     pub name: Name,
-    /// The version that the bytes are, or are to become.
+    /// The version that the content belongs to or will become.
     pub version: Version,
-    /// The ownership under which they are saved; a holder that knows a newer one refuses a save.
+    /// The epoch of the save. A holder that knows a newer epoch refuses a save.
     pub epoch: Epoch,
-    /// Whether this is a save (and not a repair).
+    /// Whether this is a save rather than a repair.
     pub save: bool,
-    /// The copy to make.
+    /// The id of the new copy.
     pub copy: CopyId,
-    /// In bytes.
+    /// Size of the payload, in bytes.
     pub size: u64,
 }
 
-/// Whether the holder takes the bytes.
+/// The reply to a [`Push`], which accepts or refuses the payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushAnswer(pub Result<(), Refusal>);
 
-/// Follows the payload of a push, and is followed by the block table as plain bytes.
+/// The frame after the payload of a push. The raw block table follows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
-    /// The digest of what was sent.
+    /// The digest of the payload.
     pub digest: Digest,
     /// The length of the table that follows, in bytes.
     pub table: u64,
-    /// The sender's log time: a holder that is behind with its log must not give a receipt that has run out already.
+    /// The sender's log time. It keeps a holder whose log lags from issuing a receipt that has already expired.
     pub time: LogTime,
 }
 
@@ -137,117 +138,119 @@ pub struct Sealed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushDone(pub Result<Receipt, Refusal>);
 
-/// Asks for a copy's bytes. On a good answer the block table follows, then the payload from `from_block` on.
+/// A request for a copy. A successful reply is followed by the block table, and then by the payload starting at
+/// `from_block`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pull {
-    /// The client's request that this is for.
+    /// The id of the client's request.
     pub request: RequestId,
-    /// The copy.
+    /// The copy's id.
     pub copy: CopyId,
     /// The first block to send.
     pub from_block: u64,
 }
 
-/// What the copy is.
+/// The reply to a [`Pull`], which describes the copy or refuses to send it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullAnswer(pub Result<Offer, Refusal>);
 
 /// A copy that is about to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// In bytes.
+    /// Size of the copy, in bytes.
     pub size: u64,
-    /// Of the bytes.
+    /// Digest of the copy's content.
     pub digest: Digest,
     /// The length of the table that follows, in bytes.
     pub table: u64,
 }
 
-/// Asks for a backup of a cluster's metadata ([`cairn_store::meta::Backup`]); of this one, as new as the moment of
-/// asking. On a good answer its records follow, cut into pieces of any length.
+/// A request for a backup of a cluster's metadata ([`cairn_store::meta::Backup`]). A backup of this cluster is
+/// current as of the request. A successful reply is followed by the backup's records, in chunks of any length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AskBackup {
-    /// How long to wait for a quorum.
+    /// Maximum time to wait for a quorum.
     pub wait: Duration,
-    /// Of what.
+    /// The source of the backup.
     pub of: BackupOf,
 }
 
-/// What a backup is asked of.
+/// The source of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupOf {
-    /// This cluster, as it is now.
+    /// The current state of this cluster.
     Cluster,
-    /// The newest that a cluster has put into the global tier: this one, or the only other one that has.
+    /// The newest backup that a cluster has uploaded to global storage. `None` means this cluster, or else the only
+    /// other one that has uploaded a backup.
     Stored(Option<ClusterId>),
-    /// What a cluster's manifests in the global tier tell.
+    /// A backup reconstructed from a cluster's manifests in global storage.
     Manifests(Option<ClusterId>),
 }
 
-/// Whether a backup follows.
+/// The reply to an [`AskBackup`]. The backup follows if it is `Ok`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupAnswer(pub Result<(), Refusal>);
 
-/// Why the other side says no.
+/// The reason why the peer refused a connection or a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
-    /// The kind.
+    /// The category of the refusal.
     pub code: RefusalCode,
-    /// In words.
+    /// Human-readable description.
     pub message: String,
 }
 
-/// The kinds of refusal. Grows at the end only.
+/// The category of a refusal. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefusalCode {
-    /// Another cluster, another node, or another life of it.
+    /// The cluster, node id or incarnation does not match.
     Stranger,
-    /// Another protocol version.
+    /// The protocol version differs.
     Protocol,
-    /// As many connections or transfers as it takes.
+    /// The node has reached its limit of connections or transfers.
     Busy,
-    /// No room.
+    /// The node has no free space.
     Full,
-    /// A newer epoch is known.
+    /// The node knows a newer epoch.
     StaleEpoch,
-    /// No such copy.
+    /// The copy does not exist.
     Gone,
-    /// The bytes do not match.
+    /// The data does not match its digest.
     Corrupt,
-    /// Something else.
+    /// Any other reason.
     Other,
-    /// The node was a member, and was removed.
+    /// The connecting node has been removed from the cluster.
     Removed,
 }
 
-/// What can go wrong with a frame.
+/// An error in sending or receiving a frame.
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
     /// The connection broke.
     #[error("the connection broke: {0}")]
     Io(#[from] std::io::Error),
-    /// Not our protocol at all.
+    /// The peer does not use Cairn's protocol.
     #[error("the other side does not speak Cairn's protocol")]
     Magic,
-    /// Another version of it.
+    /// The peer uses another protocol version.
     #[error("the other side speaks protocol {0}, this one speaks {PROTOCOL}")]
     Protocol(u16),
-    /// A frame that does not belong here.
-    #[error("a frame of kind {found} came where {wanted} was due")]
+    /// The frame has an unexpected kind.
+    #[error("expected a frame of kind {wanted}, but received kind {found}")]
     Kind {
-        /// What came.
+        /// The kind that was received.
         found: u16,
-        /// What was due.
+        /// The kind that was expected.
         wanted: u16,
     },
-    /// A frame that claims more than any frame has.
-    #[error("a frame claims {0} bytes, more than the {BODY_BYTES_MAX} allowed")]
+    /// The frame's length exceeds [`BODY_BYTES_MAX`].
+    #[error("a frame of {0} bytes exceeds the limit of {BODY_BYTES_MAX}")]
     TooLong(u32),
-    /// Damage on the way.
+    /// The frame was corrupted in transit.
     #[error("a frame's checksum does not match")]
     Checksum,
-    /// A body that cannot be decoded.
+    /// The body cannot be decoded.
     #[error("a frame's body cannot be decoded: {0}")]
     Body(String),
 }
@@ -256,12 +259,12 @@ fn options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(BODY_BYTES_MAX as u64)
 }
 
-/// A frame's bytes.
+/// Encodes a frame with this kind and body.
 pub fn encode(kind: Kind, body: &[u8]) -> Result<Vec<u8>, WireError> {
     encode_as(kind as u16, body)
 }
 
-/// Returns a frame of a kind by its number. Kinds since 0.2.0 have no [`Kind`].
+/// Encodes a frame with a numeric kind. Kinds added since 0.2.0 have no [`Kind`] variant.
 pub(crate) fn encode_as(kind: u16, body: &[u8]) -> Result<Vec<u8>, WireError> {
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
     if body.len() > BODY_BYTES_MAX {
@@ -281,16 +284,16 @@ pub(crate) fn encode_as(kind: u16, body: &[u8]) -> Result<Vec<u8>, WireError> {
 /// A frame's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The kind's number.
+    /// The frame's kind, as a number.
     pub kind: u16,
-    /// The body's length, within bounds.
+    /// Length of the body in bytes, at most [`BODY_BYTES_MAX`].
     pub length: usize,
     seed: u32,
     crc: u32,
 }
 
 impl Header {
-    /// Decodes and checks everything but the body's checksum.
+    /// Decodes and validates a header. The checksum is verified separately by [`Header::check`].
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, WireError> {
         let [m0, m1, m2, m3, p0, p1, k0, k1, l0, l1, l2, l3, c0, c1, c2, c3] = *bytes;
         if [m0, m1, m2, m3] != MAGIC {
@@ -312,7 +315,7 @@ impl Header {
         })
     }
 
-    /// Whether `body` is the one that was sent.
+    /// Verifies the checksum of the header and `body`.
     pub fn check(&self, body: &[u8]) -> Result<(), WireError> {
         if crc32c::crc32c_append(self.seed, body) == self.crc { Ok(()) } else { Err(WireError::Checksum) }
     }
@@ -324,7 +327,7 @@ pub async fn send<B: Body>(stream: &mut (impl AsyncWrite + Unpin + ?Sized), body
     send_bytes(stream, B::KIND, &body).await
 }
 
-/// Sends one frame with a body that is encoded already.
+/// Sends one frame whose body is already encoded.
 pub async fn send_bytes(
     stream: &mut (impl AsyncWrite + Unpin + ?Sized),
     kind: Kind,
@@ -335,7 +338,7 @@ pub async fn send_bytes(
     Ok(())
 }
 
-/// Receives the frame that is due.
+/// Receives one frame, which must be of the kind of `B`.
 pub async fn receive<B: Body>(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -> Result<B, WireError> {
     let (kind, body) = receive_bytes(stream).await?;
     if kind != B::KIND as u16 {
@@ -344,7 +347,7 @@ pub async fn receive<B: Body>(stream: &mut (impl AsyncRead + Unpin + ?Sized)) ->
     decode(&body)
 }
 
-/// Receives any frame: its kind's number and its body, the checksum verified.
+/// Receives a frame of any kind and verifies its checksum. Returns the numeric kind and the body.
 pub async fn receive_bytes(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -> Result<(u16, Vec<u8>), WireError> {
     let mut header = [0; HEADER_BYTES];
     stream.read_exact(&mut header).await?;

@@ -1,8 +1,8 @@
-//! Whether a process has a file open for writing.
+//! Detects whether any process has a file open for writing.
 //!
-//! The kernel grants a read lease on a file only while no process has it open, or mapped, for writing. [`of`] takes such
-//! a lease and gives it back at once. A process that opens the file for writing in between waits for these few
-//! microseconds; one that opens it with `O_NONBLOCK` fails with `EWOULDBLOCK`.
+//! The kernel grants a read lease on a file only while no process has it open or mapped for writing. [`of`] takes
+//! such a lease and releases it immediately. A process that opens the file for writing in between blocks for a few
+//! microseconds, or fails with `EWOULDBLOCK` if it uses `O_NONBLOCK`.
 
 use std::ffi::{OsStr, c_int};
 use std::fs::File;
@@ -16,28 +16,28 @@ use rustix::fs::FileType;
 
 use crate::tree::walk::{open_file, walk};
 
-/// Maximum number of files in a folder that are tested. With more, the answer is at least [`Writers::Unknown`].
+/// Maximum number of files tested in a directory. With more, the result is at least [`Writers::Unknown`].
 const FILES_MAX: usize = 100_000;
-/// Linux's command that chooses the signal for a broken lease.
+/// Linux's `fcntl` command that selects the signal for a broken lease.
 const F_SETSIG: c_int = 10;
 
-/// Whether a process has a file open for writing. Of several answers, the greatest holds for all of them.
+/// Whether any process has a file open for writing. The result for several files is the maximum of their results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Writers {
-    /// No process has.
+    /// No process has the file open for writing.
     Absent,
-    /// The kernel gives no answer: the file is another user's, or its file system has no leases.
+    /// The kernel cannot say: the file belongs to another user, or its file system has no leases.
     Unknown,
-    /// At least one process has.
+    /// At least one process has the file open for writing.
     Present,
 }
 
-/// Whether a process has this file open for writing. `file` must be open for reading only.
+/// Returns whether any process has this file open for writing. `file` must be open read-only.
 pub fn of(file: impl AsFd) -> Writers {
     let file = file.as_fd();
     match take_lease(file) {
         Ok(()) => {
-            // It cannot fail for a lease that is held; if it did, the lease would end with the descriptor.
+            // This cannot fail for a held lease. If it did, the lease would end when the descriptor is closed.
             let _ = control(file, libc::F_SETLEASE, libc::F_UNLCK);
             Writers::Absent
         }
@@ -46,11 +46,11 @@ pub fn of(file: impl AsFd) -> Writers {
     }
 }
 
-/// Whether a process has any regular file in a folder open for writing. Links are not followed. `skip` is called with
-/// each file and its path below the folder, in the order of the names, and returns true for a file that does not count. The
-/// walk ends when the answer is known.
+/// Returns whether any regular file below `folder` is open for writing. Links are not followed. `skip` receives each
+/// file and its relative path in name order, and returns true to ignore the file. The walk stops once the result is
+/// known.
 ///
-/// Opens and closes every file, which ends the POSIX locks that this process has on them.
+/// Opens and closes every file, which releases this process's POSIX locks on them.
 pub fn in_folder(folder: &Path, skip: &mut dyn FnMut(&Path, &File) -> bool) -> Writers {
     let (mut found, mut asked) = (Writers::Absent, 0);
     let walked = walk(folder, &mut |entry| {
@@ -72,9 +72,9 @@ pub fn in_folder(folder: &Path, skip: &mut dyn FnMut(&Path, &File) -> bool) -> W
     if walked.is_ok() { found } else { found.max(Writers::Unknown) }
 }
 
-/// A process that opens the file for writing breaks the lease, which sends SIGIO and would kill this process. SIGURG is
-/// ignored unless a program handles it, and needs no handler that child processes would inherit. The choice ends with
-/// the lease.
+/// Takes a read lease. A writer that opens the file breaks the lease, which by default sends SIGIO and would kill
+/// this process. SIGURG is used instead: it is ignored by default, and needs no handler that child processes would
+/// inherit. The choice of signal ends with the lease.
 fn take_lease(file: BorrowedFd<'_>) -> io::Result<()> {
     control(file, F_SETSIG, libc::SIGURG)?;
     control(file, libc::F_SETLEASE, libc::F_RDLCK)
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(of(&file), Writers::Absent);
         take_lease(file.as_fd()).unwrap();
         let writer = thread::spawn(move || File::options().append(true).open(path).map(drop));
-        // The kernel asks for the lease back, by the signal, before the writer's file is open.
+        // The kernel signals the lease break before the writer's open returns.
         while lease_of(&file) != libc::F_UNLCK {
             thread::yield_now();
         }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_in_a_folder_is_found_and_not_behind_a_link() {
+    fn writer_in_a_directory_is_found_but_links_are_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (folder, outside) = (dir.path().join("folder"), dir.path().join("outside"));
         fs::create_dir_all(folder.join("a/b")).unwrap();

@@ -1,6 +1,6 @@
-//! The `cairn` command, as a process.
+//! Tests that run `cairn` as a process.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test that panics has failed, as it should")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
 
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
 
-/// The error on stderr, with nothing on stdout.
+/// Returns the JSON error on stderr, and checks that stdout is empty.
 fn error(output: &Output) -> Value {
     assert_eq!(text(&output.stdout), "");
     let value: Value = serde_json::from_slice(&output.stderr).unwrap();
@@ -29,7 +29,7 @@ fn error(output: &Output) -> Value {
 }
 
 #[test]
-fn help_lists_exactly_what_is_built() {
+fn help_lists_exactly_the_implemented_commands() {
     let listed = |args: &[&str]| -> Vec<String> {
         let output = cairn(args);
         assert_eq!(output.status.code(), Some(0));
@@ -75,7 +75,7 @@ fn help_lists_exactly_what_is_built() {
 }
 
 #[test]
-fn an_invalid_name_is_a_usage_error() {
+fn invalid_name_is_a_usage_error() {
     for args in [["show", "../etc", "-o", "json"], ["-o", "json", "show", "a//b"]] {
         let output = cairn(&args);
         assert_eq!(output.status.code(), Some(2));
@@ -88,17 +88,17 @@ fn an_invalid_name_is_a_usage_error() {
 }
 
 #[test]
-fn what_a_variable_gives_need_not_be_typed() {
+fn usage_does_not_require_options_set_by_the_environment() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cairn"));
     command.args(["save", "a"]).env("CAIRN_ENDPOINTS", "a:1").env("CAIRN_EPOCH", "1");
     let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(2));
-    let told = text(&output.stderr);
-    assert!(told.contains("Usage: cairn save [OPTIONS] <NAME> <FILE|DIR|->\n"), "{told}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("Usage: cairn save [OPTIONS] <NAME> <FILE|DIR|->\n"), "{stderr}");
 }
 
 #[test]
-fn a_prefix_that_no_name_has_is_a_usage_error() {
+fn invalid_prefix_is_a_usage_error() {
     for prefix in ["/x", "a\nb", "a//", &"n".repeat(256)] {
         let output = cairn(&["-o", "json", "ls", prefix]);
         assert_eq!(output.status.code(), Some(2), "{prefix:?}");
@@ -108,7 +108,7 @@ fn a_prefix_that_no_name_has_is_a_usage_error() {
 }
 
 #[test]
-fn without_a_node_it_tries_until_the_time_is_over() {
+fn unreachable_node_is_retried_until_the_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let nobody = format!("unix:{}", dir.path().join("nobody").display());
     let file = dir.path().join("state");
@@ -123,12 +123,12 @@ fn without_a_node_it_tries_until_the_time_is_over() {
         let error = error(&output);
         assert_eq!((&error["code"], &error["outcome"]), (&Value::from("unavailable"), &Value::from("none")));
         assert!(error["message"].as_str().unwrap().contains(&nobody));
-        assert!(error["hint"].as_str().unwrap().contains("is cairnd running"));
+        assert!(error["hint"].as_str().unwrap().contains("cairnd is running"));
     }
 }
 
 #[test]
-fn what_cannot_be_saved_is_said_before_any_node_is_asked() {
+fn invalid_source_is_rejected_before_any_request() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().to_str().unwrap();
     for (file, code, exit) in [("-", "invalid", 2), (folder, "invalid", 2), ("/no/such/file", "io", 1)] {
@@ -142,7 +142,7 @@ fn what_cannot_be_saved_is_said_before_any_node_is_asked() {
 }
 
 #[test]
-fn an_existing_output_is_refused_before_any_node_is_asked() {
+fn existing_output_is_rejected_before_any_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     std::fs::write(&path, "old").unwrap();
@@ -153,7 +153,7 @@ fn an_existing_output_is_refused_before_any_node_is_asked() {
 }
 
 #[test]
-fn removing_needs_yes_where_nobody_can_be_asked() {
+fn rm_without_a_terminal_requires_yes() {
     let output = cairn(&["-o", "json", "rm", "a"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(error(&output)["hint"].as_str().unwrap().contains("--yes"));
@@ -172,7 +172,7 @@ fn completions_are_printed_for_every_shell() {
 }
 
 #[test]
-fn the_manual_has_a_page_for_each_command() {
+fn man_writes_a_page_for_each_visible_command() {
     let dir = tempfile::tempdir().unwrap();
     let output = cairn(&["man", dir.path().to_str().unwrap()]);
     assert_eq!((output.status.code(), text(&output.stderr)), (Some(0), ""));
@@ -180,7 +180,7 @@ fn the_manual_has_a_page_for_each_command() {
         let page = std::fs::read_to_string(dir.path().join(page)).unwrap();
         assert!(page.contains(".TH") && page.contains(word), "{page}");
     }
-    assert!(!dir.path().join("cairn-man.1").exists(), "what is hidden has no page");
+    assert!(!dir.path().join("cairn-man.1").exists(), "hidden commands must have no page");
     let output = cairn(&["-o", "json", "man", "/no/such/folder"]);
     assert_eq!((output.status.code(), &error(&output)["code"]), (Some(1), &Value::from("io")));
 }

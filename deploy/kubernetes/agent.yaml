@@ -1,8 +1,9 @@
-# The same application under the failover agent, which does all of workload.yaml in one process: it claims under a lease,
-# restores, starts the application, saves, renews, and ends the application before the lease does. Two pods: one runs it,
-# the other follows with the state on its own disk, and takes over when the lease is over.
+# The application from workload.yaml under the failover agent. One process claims the name under a lease, restores the
+# state, starts the application, saves, renews the lease, and stops the application before the lease expires. One of
+# the two pods runs the application. The other is a standby: it keeps the state on its own disk and takes over when
+# the lease expires.
 #
-# The agent starts the application, so the program `cairn` has to be in the application's image:
+# The agent starts the application, so the application's image must contain `cairn`:
 #
 #   COPY --from=example.com/cairn:0.2.0 /usr/local/bin/cairn /usr/local/bin/
 apiVersion: v1
@@ -13,9 +14,9 @@ metadata:
   labels:
     app.kubernetes.io/name: agent
 data:
-  # exec: signals of Kubernetes go to the agent itself. With the slash the state is a folder. The lease is renewed through
-  # the node of this host, which may be away for half of it: shorter, and every restart of that node would move the
-  # application; longer, and a takeover takes longer.
+  # With exec, the agent receives signals from Kubernetes directly. The trailing slash makes the state a directory.
+  # The lease is renewed through this host's node, which may be down for half of the lease duration. With a shorter
+  # lease, every restart of that node would move the application. A longer lease delays takeovers.
   run.sh: |
     exec cairn run "$NAME" --state "$STATE/" --standby --lease 30s --every 10s --replicas 2 --ack quorum --keep 3 \
         --grace 10s -- /bin/sh /scripts/counter.sh
@@ -25,7 +26,7 @@ data:
     trap 'exit 0' TERM
     while :; do
         count=$(cat "$CAIRN_STATE/count" 2> /dev/null || echo 0)
-        # Written beside the folder and put in place at once, so that no half of it is ever saved.
+        # Write outside the directory, then rename, so that a partial file is never saved.
         echo "$((count + 1))" > "$CAIRN_STATE.new"
         mv "$CAIRN_STATE.new" "$CAIRN_STATE/count"
         sleep 1 &
@@ -41,7 +42,7 @@ metadata:
     app.kubernetes.io/name: agent
 spec:
   replicas: 2
-  # One after the other, and none beside: each needs a host of its own.
+  # Replace one pod at a time, without surge: each pod needs its own host.
   strategy:
     type: RollingUpdate
     rollingUpdate:
@@ -56,7 +57,7 @@ spec:
         app.kubernetes.io/name: agent
     spec:
       automountServiceAccountToken: false
-      # --grace, and the last save.
+      # Covers --grace and the final save.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -68,7 +69,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       affinity:
-        # Only where an executor is, and never both on one host.
+        # Run only on hosts with an executor, and never put both pods on one host.
         podAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
@@ -84,8 +85,8 @@ spec:
                 matchLabels:
                   app.kubernetes.io/name: agent
       containers:
-        # Without probes both pods are ready. If the application serves others, give it a readinessProbe on its own port:
-        # a standby, in which it does not run, then gets no requests.
+        # Without probes, both pods are ready. If the application serves requests, add a readinessProbe on its port.
+        # The standby does not run the application, so it then receives no requests.
         - name: app
           image: example.com/cairn:0.2.0
           command: [/bin/sh, /scripts/run.sh]
@@ -113,7 +114,7 @@ spec:
               readOnly: true
             - name: state
               mountPath: /state
-            # The same paths as in the node's pod: it tells them.
+            # Mount these at the same paths as in the node's pod: the node sends its own paths to clients.
             - name: run
               mountPath: /var/lib/cairn/run
               readOnly: true
@@ -142,7 +143,7 @@ spec:
             path: /var/lib/cairn/segments
             type: Directory
 ---
-# A drain of hosts takes one of the two at a time.
+# Draining hosts evicts only one of the two pods at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# What all nodes have in common.
+# Resources shared by all nodes.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -7,7 +7,7 @@ metadata:
   labels:
     app.kubernetes.io/name: cairn
 data:
-  # What differs from pod to pod comes in the variables CAIRN_NODE_…, which count more than this file.
+  # Per-pod settings come from the CAIRN_NODE_* variables, which override this file.
   cairnd.toml: |
     [node]
     dir = "/var/lib/cairn"
@@ -16,33 +16,33 @@ data:
     rpc = "0.0.0.0:7420"
     data = "0.0.0.0:7421"
     http = "0.0.0.0:7422"
-    # In a folder of its own, which applications mount. If they mounted the socket itself, they would keep a dead one
-    # when the node starts again.
+    # The socket has its own directory, which applications mount. A mount of the socket itself would go stale when the
+    # node restarts.
     unix = "run/cairnd.sock"
-    # Others must reach a pod, so it cannot listen on loopback. The links are not authenticated: whoever reaches these
-    # ports can read and change everything. The NetworkPolicy below is what keeps others away.
+    # Other pods must reach this one, so it cannot listen on loopback. Connections are not authenticated: anyone who
+    # reaches these ports can read and change everything. Only the NetworkPolicy below restricts access.
     insecure = true
 
     [log]
     format = "json"
 
-  # Makes the folder one of a member's, once.
+  # Joins the cluster, unless the data directory already belongs to a member.
   member.sh: |
     set -eu
-    # The first process of a container gets no signal that it does not ask for.
+    # PID 1 of a container receives only the signals for which it has a handler.
     trap 'exit 143' TERM
-    # Applications of the group may write into the spool and use the socket; others may do nothing.
+    # Applications in the group may write to the spool and use the socket. Other users have no access.
     umask 007
     dir=/var/lib/cairn
     mkdir -p "$dir/run"
-    # The first node is founded by the job in found.yaml, which works on this very folder.
+    # The first node does not join: the job in found.yaml initialises its data directory.
     until [ -e "$dir/node.toml" ]; do
         code=0
         cairnd join --config /etc/cairn/cairnd.toml --seed "$SEEDS" || code=$?
         case $code in
             0) ;;
-            # 5: nobody answers yet. 4: most likely a member has this name, because the disk is a new one: it goes on
-            # when somebody has removed that member.
+            # 5: no seed is reachable yet. 4: most likely the disk was replaced and a member still has this name. The
+            # join succeeds once an operator has removed that member.
             4 | 5) sleep 3 ;;
             *) exit "$code" ;;
         esac
@@ -50,28 +50,28 @@ data:
 
   start.sh: |
     set -eu
-    # As in member.sh: the socket is made here.
+    # Same umask as in member.sh. It applies to the socket, which is created here.
     umask 007
     exec cairnd start --config /etc/cairn/cairnd.toml
 
-  # Makes the folder that of the first node, unless there is a cluster.
+  # Creates the cluster in the first node's data directory, unless a cluster already exists.
   found.sh: |
     set -eu
     umask 007
     if [ -e /var/lib/cairn/node.toml ]; then
-        echo "this folder has its node already"
+        echo "the data directory is already initialised"
         exit 0
     fi
     code=0
     cairn --endpoint "$SEEDS" --timeout 10s cluster peers || code=$?
     if [ "$code" -ne 5 ]; then
-        # With an empty disk the first node comes back like any other: it joins.
-        echo "members answer, so there is a cluster: nothing is founded" >&2
+        # If the first node has lost its disk, it rejoins like any other node.
+        echo "not creating a cluster: members of an existing cluster are reachable" >&2
         exit 1
     fi
     exec cairnd init --config /etc/cairn/cairnd.toml
 ---
-# Gives each pod a name that stays, whatever its address is: executor-0.nodes.cairn.svc.
+# Gives each pod a stable DNS name, such as executor-0.nodes.cairn.svc.
 apiVersion: v1
 kind: Service
 metadata:
@@ -81,7 +81,7 @@ metadata:
     app.kubernetes.io/name: cairn
 spec:
   clusterIP: None
-  # A node is ready when a leader answers it. They must find each other before that.
+  # A node becomes ready when it reaches a leader, so nodes must resolve each other before they are ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: cairn
@@ -96,8 +96,8 @@ spec:
       port: 7422
       targetPort: http
 ---
-# The only fence around the nodes: see listen.insecure. It needs a network plugin that enforces policies; find out
-# whether yours does.
+# The only access control for the nodes: see listen.insecure. Check that your network plugin enforces network
+# policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -109,7 +109,7 @@ spec:
       app.kubernetes.io/name: cairn
   policyTypes: [Ingress]
   ingress:
-    # Each other. Applications do not come over the network.
+    # Traffic between nodes. Applications use the Unix socket.
     - from:
         - podSelector:
             matchLabels:
@@ -117,7 +117,7 @@ spec:
       ports:
         - port: 7420
         - port: 7421
-    # Health and metrics, which can only be read. Probes come from the pod's own host, which policies let through.
+    # Health and metrics, which are read-only. Probes come from the pod's own host, which policies always allow.
     - from:
         - namespaceSelector:
             matchLabels:
@@ -125,7 +125,7 @@ spec:
       ports:
         - port: 7422
 ---
-# One node at a time, of both kinds together: a save waits for copies on two other nodes.
+# Evict one node at a time, counting executors and storage nodes together: a save waits for copies on two other nodes.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -136,7 +136,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: cairn
-    # Not the job that founds the cluster.
+    # Exclude the job that creates the cluster.
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In

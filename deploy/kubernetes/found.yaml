@@ -1,6 +1,6 @@
-# Founds the cluster: `cairnd init` in the folder of executor-0. Once, by hand. The StatefulSet does not do it by itself:
-# an executor-0 that comes back with an empty disk would begin a second cluster, in which nothing was ever saved. Keep
-# the job when it is done: then nothing that applies all files runs it again.
+# Creates the cluster by running `cairnd init` in the data directory of executor-0. Apply it once, by hand. The
+# StatefulSet does not do this itself, because an executor-0 that restarts with an empty disk would create a second,
+# empty cluster. Keep the completed job, so that applying all files does not run it again.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -20,7 +20,7 @@ spec:
       restartPolicy: Never
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # As the executors have it.
+      # Same as for the executors.
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -61,7 +61,7 @@ spec:
         - name: config
           configMap:
             name: cairn
-        # The claim that the StatefulSet has made. Its volume brings this pod to the host of executor-0.
+        # The claim created by the StatefulSet. Its volume schedules this pod on the host of executor-0.
         - name: data
           persistentVolumeClaim:
             claimName: data-executor-0

@@ -1,5 +1,5 @@
-# The nodes' own namespace holds to the strictest rules that Kubernetes has. The applications' cannot: they reach their
-# node through folders of the host, which only "privileged" allows. Let nobody else put pods there.
+# The nodes' namespace enforces the strictest Pod Security level. The applications' namespace cannot: they reach their
+# node through hostPath volumes, which only "privileged" allows. Restrict who may create pods in it.
 apiVersion: v1
 kind: Namespace
 metadata:

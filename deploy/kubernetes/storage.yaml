@@ -1,4 +1,5 @@
-# Nodes that only hold copies. No application comes near them, so any class of volumes serves: here the default one.
+# Storage-only nodes. Applications never access their files, so any storage class works. This file uses the default
+# class.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -10,13 +11,14 @@ metadata:
 spec:
   serviceName: nodes
   replicas: 2
-  # As the executors: after an outage all have to come at once.
+  # Start all pods in parallel, like the executors: after an outage they must come up together.
   podManagementPolicy: Parallel
   minReadySeconds: 10
-  # Whoever updates asks before each node whether it may go (README.md): deletes its pod, and waits for the new one.
+  # Update by hand, one node at a time (see README.md): check that the node can be stopped, delete its pod, and wait
+  # for the new pod.
   updateStrategy:
     type: OnDelete
-  # A node's folder is never deleted by the way.
+  # Never delete a data directory as a side effect.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -31,14 +33,14 @@ spec:
         app.kubernetes.io/component: storage
     spec:
       automountServiceAccountToken: false
-      # Kubernetes's own variables about services are for nobody here.
+      # Nothing here uses the service variables that Kubernetes injects.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
-        # The disk is given to the group once, while it is empty. Later the permissions of copies stay as they are.
+        # Set the volume's group only once, while it is empty, so that the permissions of copies never change.
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
@@ -51,7 +53,7 @@ spec:
                 matchLabels:
                   app.kubernetes.io/name: cairn
                   app.kubernetes.io/component: storage
-          # Away from the executors too, if there are hosts enough.
+          # Also avoid the executors' hosts, if there are enough hosts.
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
@@ -75,7 +77,8 @@ spec:
               value: $(CAIRN_NODE_NAME).nodes.cairn.svc
             - name: CAIRN_NODE_ROLE
               value: storage
-            # So copies go to different hosts while there are enough, even if an executor runs there too.
+            # Each host is a zone, so copies are placed on different hosts if there are enough, even when this node
+            # shares its host with an executor.
             - name: CAIRN_NODE_ZONE
               valueFrom:
                 fieldRef:
@@ -109,7 +112,8 @@ spec:
               containerPort: 7421
             - name: http
               containerPort: 7422
-          # It listens when it has read its log, and sometimes all that it has on disk. It would only begin anew: an hour.
+          # A node listens only after reading its log, and sometimes everything on its disk. A restart would repeat
+          # that work, so allow an hour.
           startupProbe:
             httpGet:
               path: /livez
@@ -117,7 +121,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 1800
-          # Of process and disk only: a node that lacks a quorum is not restarted.
+          # Checks only the process and the disk: a node without a quorum is not restarted.
           livenessProbe:
             httpGet:
               path: /livez
@@ -125,7 +129,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
-          # It waits two seconds for a leader.
+          # /readyz waits up to two seconds for a leader.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -138,8 +142,8 @@ spec:
             requests:
               cpu: 250m
               memory: 256Mi
-            # No limit of the processor: a leader that is throttled is not heard in time, and loses the lead. A million
-            # names take some 900 MiB.
+            # No CPU limit: a throttled leader sends its heartbeats late and loses leadership. A million names need
+            # about 900 MiB.
             limits:
               memory: 2Gi
           volumeMounts: *mounts

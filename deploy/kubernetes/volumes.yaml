@@ -1,11 +1,11 @@
-# The executors' disks: one a host, with a file system of its own, mounted at /var/lib/cairn before the kubelet starts.
-# Edit the hosts, and add a volume for each further one.
+# The executors' disks: one per host, each with its own file system, mounted at /var/lib/cairn before the kubelet
+# starts. Edit the host names, and add a volume for each additional host.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: cairn-local
 provisioner: kubernetes.io/no-provisioner
-# Not before a pod wants it: then the scheduler chooses the host.
+# Bind a volume only when a pod needs it, so that the scheduler chooses the host.
 volumeBindingMode: WaitForFirstConsumer
 reclaimPolicy: Retain
 ---
@@ -17,12 +17,12 @@ spec:
   storageClassName: cairn-local
   capacity:
     storage: 100Gi
-  # Read and written by all pods of one host.
+  # All pods on one host can read and write it.
   accessModes: [ReadWriteOnce]
   persistentVolumeReclaimPolicy: Retain
   local:
     path: /var/lib/cairn
-  # This is what brings a pod back to its disk.
+  # Schedules a replacement pod on the host that has its disk.
   nodeAffinity:
     required:
       nodeSelectorTerms:

@@ -1,12 +1,12 @@
-# An application whose state is restored before it starts and saved beside it. It counts; put your own in its place.
+# An application whose state is restored before it starts and saved by a sidecar. Replace this counter with your own.
 #
-#   restore (init container)   claims the name under a lease, brings the newest version, writes the epoch down
-#   saver   (native sidecar)   renews and saves every so often in that epoch; and saves once more and releases the name
-#                              when the application has ended
-#   app                        runs as long as the epoch is there
+#   restore (init container)   claims the name under a lease, loads the newest version, writes the epoch to a file
+#   saver   (native sidecar)   periodically renews the lease and saves in that epoch; after the application has exited,
+#                              saves once more and releases the name
+#   app                        runs while the epoch file exists
 #
-# Whoever lost the name is refused at its next save, and stopped then, not before: for a while two may run. If that must
-# not be, or a standby is wanted, see agent.yaml.
+# A pod that has lost the name is stopped only when its next save is rejected, so two instances may run for a while. If
+# that is not acceptable, or you need a standby, use agent.yaml.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -15,10 +15,10 @@ metadata:
   labels:
     app.kubernetes.io/name: counter
 data:
-  # May be repeated: after a failure, and when the host was restarted. What counts is what was saved, not what lies here.
+  # May run again after a failure or a host restart. The saved version always replaces the local state.
   restore.sh: |
     set -eu
-    # The first process of a container gets no signal that it does not ask for.
+    # PID 1 of a container receives only the signals for which it has a handler.
     trap 'exit 143' TERM
     while :; do
         code=0
@@ -26,22 +26,22 @@ data:
         case $code in
             0) break ;;
             3)
-                # There is no such name: the first start. An empty folder becomes version 1, and is then loaded like any
-                # other.
+                # The name does not exist, so this is the first start. Save an empty directory as version 1, then load
+                # it as usual.
                 mkdir -p "$STATE"
                 code=0
                 cairn save "$NAME" "$STATE" --if-version 0 --replicas 2 --ack quorum || code=$?
                 case $code in
                     0) ;;
-                    # Another pod was quicker, which is as good; or one registered the name, and its host was lost before
-                    # there was a version.
+                    # Either another pod saved first, which is fine, or a pod registered the name and lost its host
+                    # before saving a version.
                     4) sleep 3; cairn claim "$NAME" || true ;;
                     *) exit "$code" ;;
                 esac
                 ;;
-            # Another node has it under a lease: the pod before this one has still to save, or its host is lost.
+            # Another node holds the lease: the previous pod has not finished saving, or its host is lost.
             4) sleep 3 ;;
-            # Anything else is no first start: whoever began anew now would lose what was saved.
+            # Any other error is not a first start. Starting with an empty state would lose the saved one.
             *) exit "$code" ;;
         esac
     done
@@ -52,8 +52,8 @@ data:
   saver.sh: |
     set -eu
 
-    # Without the epoch the application is stopped and does not start again. A new pod restores; this one does not, or
-    # two of them would take the name from each other for ever.
+    # Removing the epoch file stops the application and keeps it from restarting. Only a new pod restores the state.
+    # If this pod did, two pods would take the name from each other forever.
     lost() {
         echo "the ownership is lost: delete this pod" >&2
         rm -f /own/epoch
@@ -66,13 +66,13 @@ data:
         case $code in
             0) return 0 ;;
             3) lost ;;
-            # The lease was over before: for so long there was no quorum, or no node here. If nobody came in between,
-            # which the epoch tells, it is claimed anew.
+            # The lease has expired because the quorum or the local node was unavailable. Claim the name again if the
+            # epoch shows that no other node has owned it since.
             4) ;;
             *) return 1 ;;
         esac
         code=0
-        # The same request, however often it is tried: its answer may be lost.
+        # Every retry uses the same request id, because the reply may be lost.
         told=$(cairn -o json claim "$NAME" --lease "$LEASE" --if-epoch "$epoch" --request-id "$HOSTNAME-$epoch") || code=$?
         case $code in
             0)
@@ -82,28 +82,29 @@ data:
                 epoch=$(cat /own/epoch)
                 ;;
             3 | 4) lost ;;
-            # Perhaps it is claimed, and only the answer is missing: nothing is saved before that is known.
+            # The claim may have succeeded and only the reply was lost. Do not save until the outcome is known.
             *) return 1 ;;
         esac
     }
 
     save() {
-        # It is not there if an earlier life of this container lost the ownership.
+        # The file is missing if an earlier run of this container lost ownership.
         epoch=$(cat /own/epoch) || exit 1
-        renew || { echo "who owns $NAME is not known; it is asked again" >&2; return 1; }
+        renew || { echo "cannot confirm ownership of $NAME; will retry" >&2; return 1; }
         code=0
         cairn save "$NAME" "$STATE" --epoch "$epoch" --replicas 2 --ack quorum --keep 3 || code=$?
         case $code in
             0) ;;
-            # Another one has taken over, or the name was removed: what runs here is of the past.
+            # Another node has taken over, or the name was removed. This instance is stale.
             3 | 4) lost ;;
-            # A file changed while it was read, too few nodes are up, there is no quorum: the next one may be better.
-            *) echo "not saved (exit $code); it is tried again" >&2; return 1 ;;
+            # A file changed while it was read, too few nodes are up, or there is no quorum. The next save may
+            # succeed.
+            *) echo "save failed with exit code $code; will retry" >&2; return 1 ;;
         esac
     }
 
-    # Kubernetes ends this container after the application: nothing that it wrote is left out. The next pod waits for
-    # the release.
+    # Kubernetes stops this container after the application, so the final save includes all of its writes. The next
+    # pod waits for the release.
     last() {
         for _ in 1 2 3 4 5; do
             save && break
@@ -115,7 +116,7 @@ data:
 
     trap last TERM
     while :; do
-        # In the background: a shell that waits hears of a signal at once.
+        # Sleep in the background: a signal interrupts `wait` immediately.
         sleep "$EVERY" &
         wait "$!" || true
         save || true
@@ -127,7 +128,7 @@ data:
     trap 'exit 0' TERM
     while :; do
         count=$(cat "$STATE/count" 2> /dev/null || echo 0)
-        # Written beside the folder and put in place at once, so that no half of it is ever saved.
+        # Write outside the directory, then rename, so that a partial file is never saved.
         echo "$((count + 1))" > "$STATE.new"
         mv "$STATE.new" "$STATE/count"
         sleep 1 &
@@ -143,8 +144,8 @@ metadata:
     app.kubernetes.io/name: counter
 spec:
   replicas: 1
-  # An update ends the old pod first. When a pod is deleted or its host is drained, Kubernetes does not wait like that:
-  # then the new one waits for the lease.
+  # An update stops the old pod first. When a pod is deleted or its host is drained, Kubernetes starts the new pod
+  # immediately, and that pod waits for the lease.
   strategy:
     type: Recreate
   selector:
@@ -156,9 +157,9 @@ spec:
         app.kubernetes.io/name: counter
     spec:
       automountServiceAccountToken: false
-      # For the application and the last save together.
+      # Covers the application's shutdown and the final save.
       terminationGracePeriodSeconds: 60
-      # From a host that is lost the pod goes after half a minute instead of five.
+      # Evict the pod from a lost host after 30 seconds instead of five minutes.
       tolerations:
         - key: node.kubernetes.io/unreachable
           operator: Exists
@@ -170,8 +171,9 @@ spec:
           tolerationSeconds: 30
       securityContext:
         runAsNonRoot: true
-        # Another user than the node's, of its group: copies cannot be written to. A node copies what it is given by
-        # another user; of its own it would keep the file itself.
+        # Run in the node's group but as a different user, so that the application cannot write to copies. A node
+        # copies a file that belongs to another user. If the file belonged to its own user, it would keep that file
+        # itself.
         runAsUser: 10002
         runAsGroup: 10002
         supplementalGroups: [10001]
@@ -179,7 +181,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       affinity:
-        # Only where an executor is.
+        # Run only on hosts with an executor.
         podAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
@@ -188,7 +190,8 @@ spec:
                 matchLabels:
                   app.kubernetes.io/name: cairn
                   app.kubernetes.io/component: executor
-        # Not on the host of one that is still ending: a lease keeps off other nodes, and there it would be the same one.
+        # Avoid the host of a pod that is still terminating. A lease excludes only other nodes, and both pods would
+        # use the same node.
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
@@ -204,7 +207,7 @@ spec:
               value: apps/counter
             - name: STATE
               value: /state/data
-            # A third of the lease, so that two renewals may fail.
+            # A third of the lease duration, so that two renewals may fail.
             - name: EVERY
               value: 10s
             - name: LEASE
@@ -230,7 +233,7 @@ spec:
               mountPath: /own
             - name: state
               mountPath: /state
-            # The same paths as in the node's pod: it tells them.
+            # Mount these at the same paths as in the node's pod: the node sends its own paths to clients.
             - name: run
               mountPath: /var/lib/cairn/run
               readOnly: true
@@ -241,7 +244,8 @@ spec:
               readOnly: true
         - name: saver
           image: example.com/cairn:0.2.0
-          # This makes it a sidecar: it runs until the application has ended. Kubernetes 1.29 or newer.
+          # Makes this container a sidecar, which runs until the application has exited. Requires Kubernetes 1.29 or
+          # newer.
           restartPolicy: Always
           command: [/bin/sh, /scripts/saver.sh]
           env: *cairn
@@ -250,18 +254,18 @@ spec:
           volumeMounts: *mounts
       containers:
         - name: app
-          # Your image. It knows nothing of Cairn, and reaches neither the socket nor the copies.
+          # Your image. It needs no knowledge of Cairn and has no access to the socket or the copies.
           image: example.com/cairn:0.2.0
           command: [/bin/sh, /scripts/counter.sh]
           env:
             - name: STATE
               value: /state/data
-          # It ends within seconds when the ownership is found to be lost.
+          # Stops the application within seconds after the saver detects the loss of ownership.
           livenessProbe:
             exec:
               command: [test, -e, /own/epoch]
             periodSeconds: 2
-            # A busy host is no loss.
+            # Do not mistake a busy host for a loss of ownership.
             timeoutSeconds: 10
             failureThreshold: 1
             terminationGracePeriodSeconds: 5
@@ -287,7 +291,8 @@ spec:
         - name: state
           emptyDir:
             sizeLimit: 1Gi
-        # Directory: made by the node, never by the kubelet, to which only root could write.
+        # With type Directory, the node creates these directories. If the kubelet created them, only root could write
+        # to them.
         - name: run
           hostPath:
             path: /var/lib/cairn/run

@@ -1,4 +1,4 @@
-//! Who may speak on a port: decided from the first frame, before anything else is decoded.
+//! Admission of connections. The decision uses only the first frame, before anything else is decoded.
 
 use cairn_client::introduction::{First, Introduction, Membership};
 use cairn_client::wire::{Greeting, Refusal, RefusalCode};
@@ -8,19 +8,19 @@ use cairn_store::level::Level;
 use crate::identity::Identity;
 use crate::raft::View;
 
-/// Who speaks.
+/// The kind of peer on an admitted connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Speaker {
-    /// An application, an operator, a node that wants to join.
+    /// An application, an operator, or a node that is joining.
     Client,
     /// A client that uses the JSON service.
     Json,
-    /// A member.
+    /// A member of the cluster.
     Node(NodeId),
 }
 
-/// Decides about the first frame of a connection. A node whose program is too old for the cluster is refused with the
-/// release that it needs.
+/// Admits or refuses a connection by its first frame. If a node's program is too old for the cluster, the refusal
+/// names the required release.
 pub fn admit_first(first: &First, me: &Identity, view: &View) -> Result<Speaker, Refusal> {
     let level = view.state.level;
     let refuse = |message: String| Err(Refusal { code: RefusalCode::Protocol, message });
@@ -47,8 +47,10 @@ pub fn admit_first(first: &First, me: &Identity, view: &View) -> Result<Speaker,
     Ok(speaker)
 }
 
-/// Decides. A node is its id *and* its incarnation (R14); this node may be behind and not know a newer member yet.
-/// One that was removed is heard for as long as Raft counts on it: without its vote that could not be ended.
+/// Admits or refuses a greeting. A node is identified by its id *and* its incarnation (R14).
+///
+/// An id that this node does not know yet is admitted, because this node may lag behind. A removed node is admitted
+/// while it is still in Raft's membership, because leaving the membership may need its vote.
 pub fn admit(greeting: &Greeting, me: &Identity, view: &View) -> Result<Speaker, Refusal> {
     let (state, membership) = (&view.state, view.membership.membership());
     let refuse = |message: String| Err(Refusal { code: RefusalCode::Stranger, message });
@@ -58,11 +60,11 @@ pub fn admit(greeting: &Greeting, me: &Identity, view: &View) -> Result<Speaker,
             refuse(format!("this node belongs to cluster {}, not to {cluster}", me.cluster))
         }
         Greeting::Node { to, .. } if *to != (me.node, me.incarnation) => {
-            refuse(format!("this is node {} in its life {}, not the one that was meant", me.node, me.incarnation))
+            refuse(format!("this is node {} with incarnation {}, not the requested node", me.node, me.incarnation))
         }
         Greeting::Node { from: (node, incarnation), .. } => match state.members.get(node) {
             Some(member) if member.incarnation == *incarnation => Ok(Speaker::Node(*node)),
-            Some(_) => refuse(format!("node {node} lives another life: its folder was replaced")),
+            Some(_) => refuse(format!("node {node} has a different incarnation: its data directory was replaced")),
             None if node.0 >= state.next_node => Ok(Speaker::Node(*node)),
             None if membership.get_node(&node.0).is_some_and(|peer| peer.incarnation == Some(*incarnation)) => {
                 Ok(Speaker::Node(*node))
@@ -94,7 +96,7 @@ mod tests {
         ClusterId(Uuid::from_u128(n))
     }
 
-    fn life(n: u128) -> Incarnation {
+    fn incarnation(n: u128) -> Incarnation {
         Incarnation(Uuid::from_u128(n))
     }
 
@@ -108,12 +110,12 @@ mod tests {
             http: String::new(),
             capacity: 1,
         };
-        let command = Command::Found { cluster: cluster(1), incarnation: life(1), profile };
+        let command = Command::Found { cluster: cluster(1), incarnation: incarnation(1), profile };
         let entry = Entry { stamp: Stamp::default(), at: WallTime(0), command };
         let mut state = State::default();
         state.apply(Position { term: 1, index: 1 }, &entry).unwrap();
-        let peer = |life| Peer { rpc: String::new(), data: String::new(), incarnation: Some(life) };
-        let nodes = BTreeMap::from([(0, peer(life(1))), (1, peer(life(1)))]);
+        let peer = |id| Peer { rpc: String::new(), data: String::new(), incarnation: Some(id) };
+        let nodes = BTreeMap::from([(0, peer(incarnation(1))), (1, peer(incarnation(1)))]);
         let membership = Membership::new(vec![BTreeSet::from([1])], nodes).unwrap();
         let mut view = View::default();
         (view.state, view.membership) = (state, StoredMembership::new(None, membership));
@@ -121,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_is_too_old_is_refused_with_the_release_that_it_needs() {
-        let me = Identity { cluster: cluster(1), node: NodeId(2), incarnation: life(2), founder: false };
-        let (from, to) = ((NodeId(1), life(1)), (NodeId(2), life(2)));
+    fn outdated_program_is_refused_with_the_required_release() {
+        let me = Identity { cluster: cluster(1), node: NodeId(2), incarnation: incarnation(2), founder: false };
+        let (from, to) = ((NodeId(1), incarnation(1)), (NodeId(2), incarnation(2)));
         let old = First::Greeting(Greeting::Node { cluster: cluster(1), from, to });
         let new = |level| First::Introduction(Introduction::member(cluster(1), level, from, to));
         let mut view = founded();
         for first in [&old, &new(Level::FIRST), &new(Level::NEWEST)] {
-            assert_eq!(admit_first(first, &me, &view), Ok(Speaker::Node(NodeId(1))), "before the cluster is raised");
+            assert_eq!(admit_first(first, &me, &view), Ok(Speaker::Node(NodeId(1))), "before the level is raised");
         }
         view.state.level = Level::NEWEST;
         assert_eq!(admit_first(&new(Level::FIRST), &me, &view), Ok(Speaker::Node(NodeId(1))));
@@ -144,12 +146,12 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_refused() {
-        let me = Identity { cluster: cluster(1), node: NodeId(2), incarnation: life(2), founder: false };
+    fn wrong_cluster_node_or_incarnation_is_refused() {
+        let me = Identity { cluster: cluster(1), node: NodeId(2), incarnation: incarnation(2), founder: false };
         let greet = |c, from: (u64, u128), to: (u64, u128)| Greeting::Node {
             cluster: cluster(c),
-            from: (NodeId(from.0), life(from.1)),
-            to: (NodeId(to.0), life(to.1)),
+            from: (NodeId(from.0), incarnation(from.1)),
+            to: (NodeId(to.0), incarnation(to.1)),
         };
         let view = founded();
         let admitted = |greeting| admit(&greeting, &me, &view).is_ok();
@@ -157,14 +159,14 @@ mod tests {
         assert!(admitted(greet(1, (1, 1), (2, 2))));
         assert!(admitted(greet(1, (3, 9), (2, 2))), "a member that this node does not know yet");
         assert!(!admitted(greet(2, (1, 1), (2, 2))), "another cluster");
-        assert!(!admitted(greet(1, (1, 7), (2, 2))), "another life");
-        assert!(admitted(greet(1, (0, 1), (2, 2))), "a removed node that Raft still counts on");
-        assert!(!admitted(greet(1, (0, 2), (2, 2))), "another life of it");
+        assert!(!admitted(greet(1, (1, 7), (2, 2))), "another incarnation");
+        assert!(admitted(greet(1, (0, 1), (2, 2))), "a removed node that is still in Raft's membership");
+        assert!(!admitted(greet(1, (0, 2), (2, 2))), "another incarnation of the removed node");
         let mut gone = view.clone();
         gone.membership = Default::default();
         let refused = admit(&greet(1, (0, 1), (2, 2)), &me, &gone).unwrap_err();
         assert_eq!(refused.code, RefusalCode::Removed, "a removed node");
-        assert!(!admitted(greet(1, (1, 1), (3, 2))), "another node was meant");
-        assert!(!admitted(greet(1, (1, 1), (2, 3))), "another life was meant");
+        assert!(!admitted(greet(1, (1, 1), (3, 2))), "addressed to another node");
+        assert!(!admitted(greet(1, (1, 1), (2, 3))), "addressed to another incarnation");
     }
 }

@@ -1,6 +1,7 @@
-//! The failover agents on this machine, as their status files show them: which of them cannot save, for health and metrics.
+//! Status of the failover agents on this machine. Health checks and metrics use it to report agents that cannot save.
 //!
-//! `cairnd` reads the files ([`cairn_client::status`]) and calls [`Agents::replace`]. Other nodes know nothing of them.
+//! `cairnd` reads the status files ([`cairn_client::status`]) and calls [`Agents::replace`]. The status is not shared
+//! with other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,10 +11,10 @@ use cairn_client::status::AgentStatus;
 use cairn_store::time::WallTime;
 use uuid::Uuid;
 
-/// Status of each agent that runs, by the id of its file.
+/// Status of each running agent, by the id of its status file.
 pub type Statuses = BTreeMap<Uuid, AgentStatus>;
 
-/// Maximum number of agents that health names. It counts the others.
+/// Maximum number of agents that a health report names. The rest are only counted.
 const NAMED_MAX: usize = 3;
 
 /// The agents on this machine.
@@ -22,22 +23,22 @@ pub struct Agents(Mutex<Seen>);
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// `None` until the files were read for the first time.
+    /// `None` until the files have been read once.
     statuses: Option<Statuses>,
     /// Failed saves since this node started, by error code.
     failed_saves: BTreeMap<String, u64>,
 }
 
-/// The agents in numbers.
+/// Aggregate figures of all agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Agents that run.
+    /// Number of running agents.
     pub running: u64,
-    /// Agents whose changed state is overdue.
+    /// Number of agents whose save is overdue.
     pub overdue: u64,
     /// The longest time for which a changed state has not been saved. Zero if every change is saved.
     pub unsaved: Duration,
-    /// Failed saves since this node started, by error code. Agents that have ended still count.
+    /// Failed saves since this node started, by error code. Includes agents that have exited.
     pub failed_saves: BTreeMap<String, u64>,
 }
 
@@ -45,7 +46,7 @@ impl Agents {
     /// Replaces the status of all agents.
     pub fn replace(&self, statuses: Statuses) {
         let mut seen = self.lock();
-        // Failures that were there before the first look are older than this node's process.
+        // Failures found by the first read predate this process and are not counted.
         if let Some(known) = &seen.statuses {
             for (code, count) in new_failures(known, &statuses) {
                 let total = seen.failed_saves.entry(code).or_default();
@@ -55,8 +56,7 @@ impl Agents {
         seen.statuses = Some(statuses);
     }
 
-    /// Returns a reason for each agent whose changed state is overdue, as `cluster health` shows it. `node` is this node's
-    /// name.
+    /// Returns a `cluster health` reason for each agent whose save is overdue. `node` is this node's name.
     pub fn reasons(&self, node: &str, now: WallTime) -> Vec<String> {
         let seen = self.lock();
         let mut overdue: Vec<&AgentStatus> =
@@ -69,7 +69,7 @@ impl Agents {
         reasons
     }
 
-    /// Returns the agents in numbers.
+    /// Returns the aggregate figures.
     pub fn totals(&self, now: WallTime) -> Totals {
         let seen = self.lock();
         let agents = || seen.statuses.iter().flat_map(BTreeMap::values);
@@ -88,14 +88,14 @@ impl Agents {
 }
 
 fn reason(agent: &AgentStatus, node: &str, now: WallTime) -> String {
-    // A state that is overdue has changed before now: the time is one that the calendar has.
+    // Clamped to `now`, so that the time is always in the range that can be formatted.
     let since = Duration::from_millis(agent.unsaved_since.unwrap_or(now).0.min(now.0));
     let since = humantime::format_rfc3339_seconds(UNIX_EPOCH + since);
-    let why = agent.reason.as_deref().unwrap_or("no save has ended since then");
+    let why = agent.reason.as_deref().unwrap_or("no save has finished since then");
     format!("the state of {} on {node} has changed and has not been saved since {since}: {why}", agent.name)
 }
 
-/// Returns the failed saves that `now` has and `before` has not, by error code.
+/// Returns the number of saves that failed between `before` and `now`, by error code.
 fn new_failures(before: &Statuses, now: &Statuses) -> BTreeMap<String, u64> {
     let mut new = BTreeMap::new();
     for (id, agent) in now {
@@ -138,7 +138,7 @@ mod tests {
         let reasons = agents.reasons("n1", now);
         let first = "the state of f on n1 has changed and has not been saved since 1970-01-01T00:00:40Z: no quorum";
         assert_eq!((reasons.len(), reasons[0].as_str()), (4, first));
-        assert!(reasons[1].starts_with("the state of a ") && reasons[1].ends_with("no save has ended since then"));
+        assert!(reasons[1].starts_with("the state of a ") && reasons[1].ends_with("no save has finished since then"));
         assert_eq!(reasons[3], "the state of 3 more applications on n1 has not been saved");
         let totals = agents.totals(now);
         assert_eq!((totals.running, totals.overdue, totals.unsaved), (6, 6, Duration::from_secs(60)));
@@ -150,7 +150,7 @@ mod tests {
         let count = || agents.totals(WallTime(0)).failed_saves.into_iter().collect::<Vec<_>>();
         let of = |io| agent("a", None, &[("io", io)]);
         agents.replace(statuses([of(5)]));
-        assert_eq!(count(), [], "they are older than this node's process");
+        assert_eq!(count(), [], "the failures predate this process");
         agents.replace(statuses([of(7), of(1)]));
         agents.replace(statuses([of(7), of(1)]));
         assert_eq!(count(), [("io".to_owned(), 3)]);

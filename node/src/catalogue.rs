@@ -1,7 +1,7 @@
-//! What lies on this node: a cache of what the `.toc` files say, kept in sled.
+//! Index of the copies on this node: a cache of the `.toc` files, kept in sled.
 //!
-//! It can be lost: the `.toc` files rebuild it ([`Catalogue::replace`]). It is never the truth about a copy's
-//! existence in the cluster; that is the replicated state.
+//! If the catalogue is lost, it is rebuilt from the `.toc` files ([`Catalogue::replace`]). Only the replicated state
+//! decides whether a copy exists for the cluster.
 
 mod sled_catalogue;
 
@@ -14,29 +14,29 @@ use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::LogTime;
 use serde::{Deserialize, Serialize};
 
-pub use sled_catalogue::{Look, SledCatalogue, Trust};
+pub use sled_catalogue::{Inspection, SledCatalogue, Trust};
 
 /// One copy on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// The copy.
+    /// Id of the copy.
     pub copy: CopyId,
-    /// Its segment.
+    /// Segment that the copy belongs to.
     pub segment: SegmentId,
-    /// The version that its bytes are, or were to become.
+    /// Version that the copy holds, or would have held if its save had committed.
     pub version: Version,
-    /// The ownership under which it was saved.
+    /// Epoch in which the copy was saved.
     pub epoch: Epoch,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Of the bytes.
+    /// Digest of the contents.
     pub digest: Digest,
-    /// Until when it may become referenced.
+    /// Log time until which the copy may become referenced.
     pub until: LogTime,
 }
 
 impl Held {
-    /// Where it stands in the order.
+    /// Returns the key by which the catalogue is sorted.
     pub fn key(&self) -> (SegmentId, Version, CopyId) {
         (self.segment, self.version, self.copy)
     }
@@ -56,22 +56,22 @@ impl From<&Toc> for Held {
     }
 }
 
-/// The copies on this node, in the order of segment, version and copy. Every function may block.
+/// The copies on this node, sorted by segment, version and copy id. Every method may block.
 pub trait Catalogue: Send + Sync {
-    /// Adds or replaces one.
+    /// Adds or replaces an entry.
     fn insert(&self, held: Held) -> io::Result<()>;
-    /// Takes one out.
+    /// Removes an entry.
     fn remove(&self, held: &Held) -> io::Result<()>;
-    /// The copies of one version.
+    /// Returns the copies of one version.
     fn find(&self, segment: SegmentId, version: Version) -> io::Result<Vec<Held>>;
-    /// At most `limit` copies after `after`.
+    /// Returns at most `limit` copies that sort after `after`.
     fn page(&self, after: Option<&Held>, limit: usize) -> io::Result<Vec<Held>>;
-    /// The last copy that was read through in this round; none if the round begins.
+    /// Returns the last copy that was scrubbed in this round, or `None` at the start of a round.
     fn scrubbed(&self) -> io::Result<Option<Held>>;
-    /// So far is the round.
+    /// Records the progress of the scrub round.
     fn set_scrubbed(&self, last: Option<&Held>) -> io::Result<()>;
-    /// Forgets everything and holds exactly these.
+    /// Replaces all entries with `all`.
     fn replace(&self, all: &[Held]) -> io::Result<()>;
-    /// A checkpoint: what was written before is durable.
+    /// Makes all earlier writes durable.
     fn flush(&self) -> io::Result<()>;
 }

@@ -1,14 +1,15 @@
-//! Configuration: what a node is told, by a flag, a `CAIRN_…` variable, a TOML file, or a default; the first counts.
+//! Node configuration. In order of precedence, a value comes from a flag, a `CAIRN_…` variable, the TOML file, or the
+//! default.
 //!
-//! - `keys`: every key, with its default;
-//! - `values`: where each value came from, before anybody looks at what it means;
-//! - `address`: what may be listened on, and what others are told;
-//! - `place`: the file system of `node.dir`;
-//! - `size`: bytes, as people write them.
+//! - `keys`: all keys and their defaults;
+//! - `values`: the unparsed values and their origins;
+//! - `address`: listen addresses and advertised addresses;
+//! - `file_system`: the file system of `node.dir`;
+//! - `size`: sizes with units.
 
 mod address;
+mod file_system;
 mod keys;
-mod place;
 mod size;
 #[cfg(test)]
 mod tests;
@@ -34,18 +35,18 @@ use crate::env::Objects;
 use crate::env::real::StoredObjects;
 use crate::node::{RaftTimes, Settings};
 
-/// A commented default: every key, its default and what it is for. Byte for byte `deploy/config.example.toml`.
+/// The contents of `deploy/config.example.toml`: every key with its default and a description.
 pub const EXAMPLE: &str = include_str!("../../deploy/config.example.toml");
 
-/// What the command line calls the global tier where it names nodes.
+/// Reserved node name. On the command line, it stands for global storage.
 const GLOBAL: &str = "global";
-/// The longest path of a Unix socket, in bytes.
+/// Maximum length of a Unix socket's path, in bytes.
 const SOCKET_PATH_MAX: usize = 107;
 
-/// What a node is told.
+/// The validated configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The file that it was read from.
+    /// Path of the configuration file.
     pub file: PathBuf,
     /// `node.name`.
     pub name: NodeName,
@@ -55,7 +56,7 @@ pub struct Config {
     pub zone: String,
     /// `node.dir`, absolute.
     pub dir: PathBuf,
-    /// `node.capacity`, in bytes; none: all of the file system.
+    /// `node.capacity`, in bytes. `None` means the size of the file system.
     pub capacity: Option<u64>,
     /// `listen.*`.
     pub listen: Listen,
@@ -65,15 +66,15 @@ pub struct Config {
     pub raft: RaftTimes,
     /// `limits.*`.
     pub limits: Limits,
-    /// `global.url`; none: no global tier.
+    /// `global.url`. `None` if the node has no global storage.
     pub global: Option<String>,
-    /// Every key's text, and where it came from.
+    /// Text and origin of every value.
     pub values: Values,
-    /// What is allowed and should be known.
+    /// Warnings about settings that are valid but questionable.
     pub warnings: Vec<String>,
 }
 
-/// Where a node listens, and what others are told.
+/// A node's listen addresses and advertised addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listen {
     /// `HOST:PORT` of the service.
@@ -82,37 +83,37 @@ pub struct Listen {
     pub data: String,
     /// `HOST:PORT` of health and metrics over HTTP.
     pub http: String,
-    /// The socket of the service; none if it has none.
+    /// Path of the service's Unix socket. `None` if it is disabled.
     pub unix: Option<PathBuf>,
-    /// `HOST:PORT` of each, as others reach them: service, data plane, HTTP.
+    /// Advertised `HOST:PORT` of the service, the data plane and HTTP, in that order.
     pub advertised: [String; 3],
 }
 
-/// How a node tells what it does.
+/// Logging settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
-    /// What is told: a level, or directives such as `info,cairn_node=debug`.
+    /// A level, or filter directives such as `info,cairn_node=debug`.
     pub level: String,
-    /// How.
+    /// Output format.
     pub format: LogFormat,
 }
 
-/// How log lines look.
+/// Format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// A configuration that cannot be used.
+/// An invalid configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ConfigError {
-    /// What is wrong, and where.
+    /// The problem and its location.
     pub message: String,
-    /// What to do.
+    /// How to fix the problem.
     pub hint: String,
 }
 
@@ -123,40 +124,38 @@ impl ConfigError {
 }
 
 impl Config {
-    /// Reads `file`, with this process's variables and `flags` (`key=value`) above it.
+    /// Reads `file` and overrides it with the environment variables and `flags` (`key=value`).
     ///
     /// # Errors
-    /// A file that cannot be read, a key that is unknown, missing, or has a value that makes no sense.
+    /// The file cannot be read, or a key is unknown, is missing or has an invalid value.
     pub fn read(file: &Path, flags: &[String]) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(file).map_err(|error| {
-            let hint = "name a TOML file with --config; `cairnd config default` shows every key";
+            let hint = "pass a TOML file to --config; `cairnd config default` shows every key";
             ConfigError::new(format!("cannot read the configuration {}: {}", file.display(), Cause(&error)), hint)
         })?;
-        // A variable that is not UTF-8 is none of ours.
+        // Variables that are not UTF-8 cannot be Cairn settings.
         let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
         Self::parse(&text, file, flags, variables)
     }
 
-    /// What is likely to keep the global tier from being of use here. Looks for its folder, which can take as long as
-    /// a file server that is gone.
-    pub fn doubt_tier(&self) -> Option<String> {
-        let doubt = self.global.as_deref().and_then(StoredObjects::doubt);
-        doubt.map(|why| format!("global.url: {why}"))
+    /// Returns a warning if global storage is likely to be unusable on this machine. Accesses a `file://` directory,
+    /// so it can block on an unreachable file server.
+    pub fn tier_warning(&self) -> Option<String> {
+        let warning = self.global.as_deref().and_then(StoredObjects::warning);
+        warning.map(|why| format!("global.url: {why}"))
     }
 
-    /// Returns a warning if `node.dir` is on a file system in memory.
-    pub fn doubt_dir(&self) -> Option<String> {
-        let file_system = place::in_memory(&self.dir)?;
+    /// Returns a warning if `node.dir` is on an in-memory file system.
+    pub fn dir_warning(&self) -> Option<String> {
+        let file_system = file_system::in_memory(&self.dir)?;
         let dir = self.dir.display();
-        Some(format!(
-            "node.dir: {dir} is in memory ({file_system}): a restart of the machine loses the node and its copies"
-        ))
+        Some(format!("node.dir: {dir} is in memory ({file_system}): a reboot will lose the node and its copies"))
     }
 
-    /// As [`Config::read`], from a file's text and these variables.
+    /// Parses a configuration like [`Config::read`], from the given text and variables.
     ///
     /// # Errors
-    /// The same.
+    /// A key is unknown, is missing or has an invalid value.
     pub fn parse(
         text: &str,
         file: &Path,
@@ -167,8 +166,8 @@ impl Config {
         let values = Values::gather(text, file, flags, variables, &mut warnings)?;
         let name: NodeName = values.parse("node.name", str::parse)?;
         if name.as_str() == GLOBAL {
-            let hint = "choose another one: as a source of bytes it stands for the global tier";
-            return Err(values.wrong("node.name", &format!("\"{GLOBAL}\" cannot be used"), hint));
+            let hint = "choose another name: this one is reserved for global storage";
+            return Err(values.wrong("node.name", &format!("invalid value \"{GLOBAL}\""), hint));
         }
         let dir = node_dir(file, values.text("node.dir")?)?;
         let zone = match values.text("node.zone")? {
@@ -183,55 +182,55 @@ impl Config {
         let log = log(&values)?;
         let (raft, limits) = (raft(&values)?, limits(&values)?);
         if limits.down_after < raft.heartbeat * 2 {
-            let hint = "a healthy node would be marked down between two heartbeats";
+            let hint = "raise it: otherwise a healthy node is marked down between two heartbeats";
             return Err(values.wrong("limits.down_after", "is less than twice raft.heartbeat", hint));
         }
         let role = values.parse("node.role", role)?;
         let global = Some(values.text("global.url")?).filter(|url| !url.is_empty()).map(str::to_owned);
         if let Some(url) = &global {
-            // What is wrong with it is told here, and not when a copy is to go there.
+            // Report a bad URL now instead of at the first upload.
             StoredObjects::check(url).map_err(|why| {
-                let hint = "docs/global.md shows what can be written; \"\" for none";
-                values.wrong("global.url", &format!("it cannot be used: {why}"), hint)
+                let hint = "see docs/global.md for the supported URLs, or use \"\" for no global storage";
+                values.wrong("global.url", &format!("invalid value: {why}"), hint)
             })?;
         }
         let file = file.to_path_buf();
         Ok(Self { file, name, role, zone, dir, capacity, listen, log, raft, limits, global, values, warnings })
     }
 
-    /// What the node says of itself.
+    /// Returns the profile that the node registers with the cluster.
     ///
     /// # Errors
-    /// The file system cannot be asked how large it is.
+    /// The size of the file system cannot be determined.
     pub fn profile(&self) -> io::Result<Profile> {
         let [rpc, data, http] = self.listen.advertised.clone();
         let capacity = match self.capacity {
             Some(capacity) => capacity,
-            None => place::file_system_bytes(&self.dir)?,
+            None => file_system::file_system_bytes(&self.dir)?,
         };
         Ok(Profile { name: self.name.clone(), role: self.role, zone: self.zone.clone(), rpc, data, http, capacity })
     }
 
-    /// The object store of [`Config::global`], with the credentials that are in this process's variables.
+    /// Opens the object store at [`Config::global`] with the credentials in the environment.
     ///
     /// # Errors
-    /// A variable makes no sense to the store.
+    /// The store rejects the value of a variable.
     pub fn objects(&self) -> Result<Option<Arc<dyn Objects>>, ConfigError> {
         let Some(url) = &self.global else { return Ok(None) };
         let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
         let opened = StoredObjects::open(url, variables).map_err(|why| {
             ConfigError::new(
-                format!("the global tier cannot be used: {why}"),
-                "look at the variables AWS_…, AZURE_… and GOOGLE_…",
+                format!("cannot open global storage: {why}"),
+                "check the variables AWS_…, AZURE_… and GOOGLE_…",
             )
         });
         Ok(Some(Arc::new(opened?)))
     }
 
-    /// What the node is started with.
+    /// Returns the settings for starting the node.
     ///
     /// # Errors
-    /// As [`Config::profile`].
+    /// See [`Config::profile`].
     pub fn settings(&self) -> io::Result<Settings> {
         let unix = self.listen.unix.iter().map(|path| format!("unix:{}", path.display()));
         Ok(Settings {
@@ -246,11 +245,11 @@ impl Config {
     }
 }
 
-/// Relative to the file; without `.` in it, because people read it.
+/// Resolves `dir` relative to the configuration file. Removes `.` components, because the path appears in messages.
 fn node_dir(file: &Path, dir: &str) -> Result<PathBuf, ConfigError> {
     let dir = file.parent().unwrap_or(Path::new("")).join(dir);
     let absolute = std::path::absolute(&dir)
-        .map_err(|error| ConfigError::new(format!("node.dir {}: {error}", dir.display()), "give an absolute path"))?;
+        .map_err(|error| ConfigError::new(format!("node.dir {}: {error}", dir.display()), "use an absolute path"))?;
     Ok(absolute.components().collect())
 }
 
@@ -266,7 +265,7 @@ fn socket(values: &Values, dir: &Path, warnings: &mut Vec<String>) -> Result<Opt
     }
     let long = format!("the path of the Unix socket is longer than {SOCKET_PATH_MAX} bytes: {}", path.display());
     if value.origin == Origin::Default {
-        warnings.push(format!("{long}; the node listens without it (listen.unix sets a shorter one)"));
+        warnings.push(format!("{long}; the socket is disabled (set listen.unix to a shorter path)"));
         return Ok(None);
     }
     Err(values.wrong("listen.unix", &long, "choose a shorter path, or \"\" for no socket"))
@@ -282,7 +281,8 @@ fn log(values: &Values) -> Result<Log, ConfigError> {
     Ok(Log { level, format })
 }
 
-/// Alone, a word that is no level would name a crate, and everything else would be silent.
+/// Validates `log.level`. Rejects a bare word that is not a level: the filter would treat it as a crate name and
+/// silence everything else.
 fn level(text: &str) -> Result<&str, String> {
     let hint = "write off, error, warn, info, debug or trace; or directives such as info,cairn_node=debug";
     let is_level = |word: &str| !word.is_empty() && word.parse::<LevelFilter>().is_ok();
@@ -293,15 +293,17 @@ fn level(text: &str) -> Result<&str, String> {
     log_filter(text).map(|_| text).map_err(|error| format!("{error}; {hint}"))
 }
 
-/// What a node tells, as directives: targets and spans. Fields are not among them: their values are patterns, and a
-/// short one can take minutes and gigabytes to be understood. What is no letter of ours can make the parser panic.
+/// Parses log filter directives for targets and spans.
+///
+/// Field filters are rejected because their values are regular expressions, and a short one can take minutes and
+/// gigabytes to compile. Non-ASCII characters are rejected because they can make the parser panic.
 ///
 /// # Errors
-/// What is wrong with them.
+/// A description of the invalid directive.
 pub fn log_filter(directives: &str) -> Result<EnvFilter, String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_:-.,=[] ".contains(&byte);
     if !directives.bytes().all(plain) {
-        return Err("targets and spans can be told apart, by their plain names".into());
+        return Err("directives can select only targets and spans, by their plain names".into());
     }
     EnvFilter::builder().parse(directives).map_err(|error| error.to_string())
 }
@@ -315,12 +317,12 @@ fn raft(values: &Values) -> Result<RaftTimes, ConfigError> {
         ..RaftTimes::default()
     };
     if times.election_min < times.heartbeat * 2 {
-        let hint = "a follower must miss two heartbeats at least before it stands for election";
+        let hint = "raise it: a follower must miss at least two heartbeats before it starts an election";
         return Err(values.wrong("raft.election_min", "is less than twice raft.heartbeat", hint));
     }
     if times.election_max <= times.election_min {
-        let hint = "followers draw their time-outs between the two, so that they do not stand all at once";
-        return Err(values.wrong("raft.election_max", "is not more than raft.election_min", hint));
+        let hint = "raise it: followers pick random time-outs in this range to avoid simultaneous elections";
+        return Err(values.wrong("raft.election_max", "is not greater than raft.election_min", hint));
     }
     Ok(times)
 }
@@ -331,8 +333,13 @@ fn limits(values: &Values) -> Result<Limits, ConfigError> {
         (values.parse("repair.rate", rate)?, usize_of(values.parse("repair.transfers", count)?));
     let least = REPAIR_RATE_MIN.saturating_mul(u64::try_from(repair_transfers).unwrap_or(u64::MAX));
     if repair_rate < least {
-        let hint = format!("write {least} bytes or more, or lower repair.transfers: slower transfers are given up");
-        return Err(values.wrong("repair.rate", "is too little for so many transfers", &hint));
+        let hint =
+            format!("write at least {least} bytes, or lower repair.transfers: slower transfers would time out");
+        return Err(values.wrong(
+            "repair.rate",
+            &format!("is too low for {repair_transfers} concurrent transfers"),
+            &hint,
+        ));
     }
     Ok(Limits {
         transfers: usize_of(values.parse("limits.transfers", count)?),
@@ -356,11 +363,11 @@ fn limits(values: &Values) -> Result<Limits, ConfigError> {
     })
 }
 
-/// The least that one transfer of a repair may take, in bytes a second: a block. One that takes it more slowly is
-/// silent for longer than its sender waits.
+/// Minimum rate of one repair transfer, in bytes per second: one block. At a lower rate, the sender would time out
+/// while the receiver is throttling.
 const REPAIR_RATE_MIN: u64 = 1 << 20;
 
-/// The most of anything that is counted.
+/// Upper bound of every configured count.
 const PERMITS_MAX: usize = 1 << 20;
 
 fn role(text: &str) -> Result<Role, &'static str> {
@@ -373,26 +380,26 @@ fn role(text: &str) -> Result<Role, &'static str> {
 
 fn span(text: &str) -> Result<Duration, String> {
     match long_span(text)? {
-        span if span > SPAN_MAX => Err("it is longer than a day".into()),
+        span if span > SPAN_MAX => Err("write a duration of at most one day".into()),
         span => Ok(span),
     }
 }
 
 fn long_span(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text) {
-        Ok(span) if span < Duration::from_millis(1) => Err("it is shorter than 1ms".into()),
-        Ok(span) if span > LONG_SPAN_MAX => Err("it is longer than a year".into()),
+        Ok(span) if span < Duration::from_millis(1) => Err("write a duration of at least 1ms".into()),
+        Ok(span) if span > LONG_SPAN_MAX => Err("write a duration of at most one year".into()),
         Ok(span) => Ok(span),
         Err(_) => Err("write a duration with its unit, such as 150ms or 3s".into()),
     }
 }
 
-/// The longest time that makes sense where somebody waits.
+/// Maximum of a time-out or delay.
 const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The longest time that makes sense anywhere.
+/// Maximum of any configured duration.
 const LONG_SPAN_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// Bytes a second.
+/// Parses a rate in bytes per second.
 fn rate(text: &str) -> Result<u64, String> {
     match size::parse(text) {
         Ok(0) => Err("write a size above 0, such as 64MiB".into()),

@@ -1,7 +1,8 @@
 //! Records which members answer at the addresses that this node knows, and explains why there is no quorum.
 //!
-//! Addresses are part of the replicated state. If all nodes get new ones at once, no node can reach another one to
-//! register them, and no leader is elected. [`explain`] reports this state, [`work::seek`](crate::work::seek) ends it.
+//! Addresses are part of the replicated state. If all addresses change together, no node can reach another one to
+//! register the change, and no leader is elected. [`explain`] reports this condition and
+//! [`work::seek`](crate::work::seek) resolves it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,10 +16,10 @@ use openraft::async_runtime::WatchReceiver;
 use crate::core::Core;
 use crate::links::LinkError;
 
-/// Time for which a failed attempt counts. While there is no quorum, Raft tries again every second or two.
+/// Time for which a failed attempt is reported. Without a quorum, Raft retries every second or two.
 const RECENT: Duration = Duration::from_secs(10);
 
-/// Advice to the operator if a majority of the voters does not answer.
+/// Hint for the operator when a majority of the voters is unreachable.
 pub const ADVICE: &str = "see `cairn cluster health`, and start the nodes that are down; if addresses have changed, start the \
                           nodes with `cairnd start --peer HOST:PORT`, one --peer for each new address";
 
@@ -35,13 +36,13 @@ struct Attempt {
 }
 
 impl Contacts {
-    /// Records an attempt at `now`, by the node's clock.
+    /// Records a connection attempt. `now` is a reading of the node's clock.
     pub fn record(&self, node: NodeId, address: &str, failed: Option<&LinkError>, now: Duration) {
-        let failed = failed.and_then(why);
+        let failed = failed.and_then(unreachable_reason);
         self.lock().insert(node, Attempt { at: now, address: address.to_owned(), failed });
     }
 
-    /// Returns the address of a member that did not answer lately, and why.
+    /// Returns the address and the error of the last attempt, if it was recent and failed.
     fn failed(&self, node: NodeId, now: Duration) -> Option<(String, String)> {
         let attempts = self.lock();
         let attempt = attempts.get(&node).filter(|attempt| now.saturating_sub(attempt.at) <= RECENT)?;
@@ -53,12 +54,12 @@ impl Contacts {
     }
 }
 
-/// Returns why a member was not reached. `None` if it was, and has another reason to refuse.
-fn why(error: &LinkError) -> Option<String> {
+/// Returns why a member is unreachable. `None` if the error does not show that it is.
+fn unreachable_reason(error: &LinkError) -> Option<String> {
     match error {
         LinkError::Io(_, error) => Some(Cause(error).to_string()),
-        LinkError::Timeout(_) => Some("no answer in time".into()),
-        LinkError::Wire(..) => Some("no node answers there".into()),
+        LinkError::Timeout(_) => Some("no reply in time".into()),
+        LinkError::Wire(..) => Some("the address does not belong to a node".into()),
         LinkError::Refused(_, refusal) if refusal.code == RefusalCode::Stranger => {
             Some(format!("refused: {refusal}"))
         }
@@ -66,27 +67,27 @@ fn why(error: &LinkError) -> Option<String> {
     }
 }
 
-/// A voter that did not answer.
+/// A voter that is unreachable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreachable {
-    /// Its name.
+    /// Name of the voter.
     pub name: String,
-    /// The address at which it was tried.
+    /// Address that was tried.
     pub address: String,
-    /// The error.
+    /// Error of the last attempt.
     pub why: String,
 }
 
-/// Returns why `voters` voters have no quorum. `None` if a majority of them may be reachable: then the cause is another one.
+/// Explains why a cluster with `voters` voters has no quorum. `None` if a majority of them may be reachable.
 ///
-/// `moved` is the registered address of this node and its own one, if they differ.
+/// `moved` holds this node's registered address and its current address, if they differ.
 pub fn explain(voters: usize, unreachable: &[Unreachable], moved: Option<(&str, &str)>) -> Option<String> {
     if unreachable.is_empty() || voters.saturating_sub(unreachable.len()) > voters / 2 {
         return None;
     }
     let each = unreachable.iter().map(|Unreachable { name, address, why }| format!("{name} at {address} ({why})"));
     let (count, each) = (unreachable.len(), each.collect::<Vec<_>>().join(", "));
-    let own = moved.map(|(old, new)| format!("; this node itself is at {new} now, and registered at {old}"));
+    let own = moved.map(|(old, new)| format!("; this node is now at {new} but is registered at {old}"));
     Some(format!(
         "{count} of {voters} voters do not answer at their known addresses: {each}{}",
         own.unwrap_or_default()
@@ -129,20 +130,20 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_that_does_not_answer_is_named_and_a_minority_is_not() {
+    fn explain_lists_unreachable_voters_only_if_quorum_is_lost() {
         assert_eq!(explain(3, &unreachable(&["n2"]), None), None);
         assert_eq!(explain(5, &unreachable(&["n2", "n3"]), Some(("a:1", "b:1"))), None);
         assert_eq!(explain(1, &[], None), None);
-        let told = explain(3, &unreachable(&["n2", "n3"]), None).unwrap();
+        let text = explain(3, &unreachable(&["n2", "n3"]), None).unwrap();
         let expected = "2 of 3 voters do not answer at their known addresses: n2 at n2:7420 (Connection refused), n3 at \
                         n3:7420 (Connection refused)";
-        assert_eq!(told, expected);
-        let told = explain(2, &unreachable(&["n2"]), Some(("a:1", "b:1"))).unwrap();
-        assert!(told.ends_with("; this node itself is at b:1 now, and registered at a:1"), "{told}");
+        assert_eq!(text, expected);
+        let text = explain(2, &unreachable(&["n2"]), Some(("a:1", "b:1"))).unwrap();
+        assert!(text.ends_with("; this node is now at b:1 but is registered at a:1"), "{text}");
     }
 
     #[test]
-    fn only_recent_failures_of_the_address_count() {
+    fn only_recent_connection_failures_mark_a_member_unreachable() {
         let (contacts, node) = (Contacts::default(), NodeId(2));
         let refused = |code| LinkError::Refused(node, Refusal { code, message: "this is node #3".into() });
         let gone = LinkError::Io(node, io::ErrorKind::ConnectionRefused.into());

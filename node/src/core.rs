@@ -1,4 +1,4 @@
-//! What every part of a running node shares.
+//! State and limits that all parts of a running node share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,71 +20,72 @@ use crate::identity::Identity;
 use crate::jobs::Jobs;
 use crate::links::Links;
 use crate::metrics::Metrics;
+use crate::name_locks::Turns;
 use crate::raft::{Raft, Types, View};
 use crate::stop::Stop;
 use crate::storage::Storage;
 use crate::tier::Tier;
-use crate::turns::Turns;
 use crate::versions::Versions;
 use crate::work::adopt::ForeignCopies;
 use crate::work::repair::RepairJobs;
 use crate::work::space::Space;
 use crate::work::verify::Verifications;
 
-/// Bounds and times of a node.
+/// Limits, time-outs and intervals of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Payloads at once that others ask for, as many that this node pushes, and as many saves and loads.
+    /// Maximum number of concurrent transfers. Applies separately to transfers that peers start, to this node's
+    /// pushes, to saves, and to loads.
     pub transfers: usize,
-    /// Connections at once, on each port.
+    /// Maximum number of client connections per port.
     pub connections: usize,
-    /// Requests at once on one connection.
+    /// Maximum number of concurrent requests per connection.
     pub requests: usize,
-    /// How long a greeting may take.
+    /// Time-out of a connection's handshake.
     pub handshake: Duration,
-    /// A transfer that moves nothing for so long is given up.
+    /// Time without progress after which a transfer is aborted.
     pub idle: Duration,
-    /// So is one that moves fewer bytes a second, all in all.
+    /// Minimum average rate of a transfer, in bytes per second. Slower transfers are aborted.
     pub rate_min: u64,
-    /// Bytes of disk that saves leave free (R17).
+    /// Disk space that saves leave free, in bytes (R17).
     pub reserve: u64,
-    /// A node that the leader did not hear for so long is marked down.
+    /// Time without a heartbeat reply after which the leader marks a node down.
     pub down_after: Duration,
-    /// Copies on a node that is down for so long, in log time, are made again elsewhere.
+    /// Log time for which a node must be down before its copies are re-replicated.
     pub repair_after: Duration,
-    /// Bytes a second that a node takes for repairs.
+    /// Maximum rate of repair transfers to a node, in bytes per second.
     pub repair_rate: u64,
-    /// Copies at once that a node takes for repairs.
+    /// Maximum number of concurrent repair transfers to a node.
     pub repair_transfers: usize,
-    /// Every copy of this node is read through once in so long.
+    /// Period in which every copy on this node is scrubbed once.
     pub scrub_period: Duration,
-    /// Bytes a second that are read for it at most.
+    /// Maximum rate of scrubbing, in bytes per second.
     pub scrub_rate: u64,
-    /// Which versions go into the global tier, of segments for which nobody said.
+    /// Archive policy of segments that have none of their own.
     pub archive: Policy,
-    /// Versions at once that this node puts there in the background.
+    /// Maximum number of concurrent background uploads to global storage.
     pub archive_transfers: usize,
-    /// Bytes a second that it sends there for that.
+    /// Maximum rate of background uploads, in bytes per second.
     pub archive_rate: u64,
-    /// What nothing refers to is looked for there so often.
+    /// Interval between scans of global storage for unreferenced objects.
     pub sweep_every: Duration,
-    /// The metadata are put there so often.
+    /// Interval between metadata backups to global storage.
     pub backup_every: Duration,
-    /// So many of these are kept.
+    /// Number of metadata backups to keep.
     pub backups: usize,
-    /// An idle leader stamps an empty entry so often (R4).
+    /// Interval at which an idle leader appends an empty entry to advance log time (R4).
     pub tick: Duration,
-    /// How often the workers look.
+    /// Polling interval of the background workers.
     pub work: Duration,
 }
 
 impl Limits {
-    /// Of one payload.
+    /// Returns the limits of one transfer.
     pub fn payload(&self) -> PayloadLimits {
         PayloadLimits { idle: self.idle, rate_min: self.rate_min, rate_max: 0 }
     }
 
-    /// Of one payload of a repair: its share of what a node takes.
+    /// Returns the limits of one repair transfer, which gets an equal share of the repair rate.
     pub fn repair_payload(&self) -> PayloadLimits {
         let transfers = u64::try_from(self.repair_transfers).unwrap_or(u64::MAX).max(1);
         PayloadLimits { rate_max: (self.repair_rate / transfers).max(1), ..self.payload() }
@@ -119,87 +120,88 @@ impl Default for Limits {
     }
 }
 
-/// What every part of a running node shares.
+/// State that all parts of a running node share.
 pub struct Core {
-    /// The seams.
+    /// Access to the clock, network, disk and other external resources.
     pub env: Env,
-    /// Who this node is.
+    /// Identity of this node.
     pub identity: Identity,
-    /// The life of its process.
+    /// Id of this process, new at every start.
     pub process: Uuid,
-    /// What it says of itself.
+    /// The profile that this node registers with the cluster.
     pub profile: Profile,
     /// The highest level that this program supports.
     pub supports: Level,
-    /// Bounds and times.
+    /// Limits, time-outs and intervals.
     pub limits: Limits,
-    /// Raft.
+    /// Handle of the Raft instance.
     pub raft: Raft,
-    /// Raft's own view of itself.
+    /// Raft's current status: term, leader and log positions.
     pub raft_metrics: WatchReceiverOf<Types, openraft::RaftMetrics<Types>>,
     /// The newest applied state.
     pub view: watch::Receiver<View>,
     /// Connections to other members.
     pub links: Arc<Links>,
-    /// Ends the node.
+    /// The node's shutdown signal.
     pub stop: Stop,
-    /// Payloads that may still be taken in, or given to loaders.
+    /// Permits for transfers that peers start: incoming pushes and outgoing loads.
     pub serving: Arc<Semaphore>,
-    /// Payloads that may still be pushed. Apart from `serving`: two nodes that push to each other must not wait for
-    /// each other's places while they hold their own.
+    /// Permits for outgoing pushes. They are separate from `serving`, because two nodes that push to each other could
+    /// otherwise deadlock.
     pub pushing: Arc<Semaphore>,
-    /// Saves at once, until all their copies are made: each takes threads of the pool for blocking work.
+    /// Permits for saves, held until all copies are written. They bound the use of the blocking thread pool.
     pub saving: Arc<Semaphore>,
-    /// Loads at once, for the same reason.
+    /// Permits for loads, which also use the blocking thread pool.
     pub loading: Semaphore,
-    /// Turns for whoever looks through all segments.
+    /// Permits for requests that scan all segments.
     pub scanning: Arc<Semaphore>,
-    /// What this node's storage is busy with.
+    /// Operations in progress on local storage.
     pub storage: Storage,
-    /// The copies of former clusters that lie here.
+    /// Local copies that belong to former clusters.
     pub foreign_copies: ForeignCopies,
-    /// Copies that are being looked at.
+    /// Copies that are being verified.
     pub verifications: Verifications,
-    /// What the disk said last of its free space.
+    /// The latest measurement of free disk space.
     pub space: Space,
-    /// The global tier.
+    /// This node's access to global storage.
     pub tier: Arc<Tier>,
     /// The failover agents on this machine.
     pub agents: Agents,
-    /// What this node counts while it works.
+    /// Counters and histograms for `/metrics`.
     pub metrics: Metrics,
-    /// Saves that go on or ended lately.
+    /// Running and recently finished saves.
     pub saves: Arc<Jobs<Saved>>,
-    /// Loads that go on or ended lately.
+    /// Running and recently finished loads.
     pub loads: Arc<Jobs<Loaded>>,
-    /// What leaders asked of this node for repairs, that goes on or ended lately.
+    /// Running and recently finished tasks that leaders assigned to this node for repairs.
     pub errands: Arc<Jobs<Report>>,
-    /// What this node has others do, while it leads.
+    /// Repair tasks that this node has assigned to members while it is the leader.
     pub repair_jobs: RepairJobs,
-    /// Copies that are made here at once: whoever leads, and however often that changes.
+    /// Permits for repair transfers to this node. The limit holds across changes of leader.
     pub repairing: Semaphore,
-    /// The same of copies that are read through before another one goes: no new copy waits for them.
+    /// Permits for verifying a copy before a surplus copy is deleted. They are separate from `repairing`, so that
+    /// verification never delays a repair.
     pub verifying: Semaphore,
-    /// Versions of which a copy is being made here for a repair.
+    /// Versions that this node is fetching for a repair.
     pub fetched: Versions,
-    /// Versions whose last copies are still being pushed, though they were acknowledged.
+    /// Acknowledged versions whose remaining copies are still being pushed.
     pub pushed: Versions,
-    /// One save of a name at a time.
+    /// Per-name locks that allow one save at a time.
     pub names: Turns,
-    /// Held by a leader while it appends a command that changes the members, or names them.
+    /// Lock that the leader holds while it appends a command that changes or lists the members.
     pub members: Mutex<()>,
 }
 
 impl Core {
-    /// The newest applied state. It may be old.
+    /// Returns the newest locally applied state, which may be stale.
     pub fn now(&self) -> View {
         self.view.borrow().clone()
     }
 
-    /// Waits until a version is let go of that was committed; for ever, if this node stops before.
-    pub async fn until_let_go(&self, segment: SegmentId, version: Version) {
+    /// Waits until a committed version is deleted. Never returns if this node stops first.
+    pub async fn until_deleted(&self, segment: SegmentId, version: Version) {
         let went = |view: &View| match view.state.segments.get(&segment) {
-            // This node may not have applied its commit yet.
+            // This node may not have applied the version's commit yet.
             Some(segment) => segment.head >= version && !segment.versions.contains_key(&version),
             None => view.state.gone.contains_key(&segment),
         };
@@ -208,12 +210,12 @@ impl Core {
         }
     }
 
-    /// This node's id.
+    /// Returns this node's id.
     pub fn me(&self) -> NodeId {
         self.identity.node
     }
 
-    /// A node's name, for people.
+    /// Returns a node's name for messages, or its id if the name is unknown.
     pub fn name_of(&self, node: NodeId) -> String {
         let view = self.view.borrow();
         view.state.name_of(node).map_or_else(|| node.to_string(), ToString::to_string)

@@ -1,4 +1,4 @@
-//! The data plane: bytes go point to point, never through Raft.
+//! The data plane: payloads travel directly between nodes, never through Raft.
 //!
 //! ```text
 //! push   owner ──Push──► holder          pull   loader ──Pull──► holder
@@ -7,14 +7,15 @@
 //!        owner ◄─PushDone (receipt)─ holder
 //! ```
 //!
-//! - [`port`]: the listener: greeting, then one request after the other;
-//! - [`push`] and [`receive`]: a save's bytes on their way to a new holder;
-//! - `draft`: a copy that is being written, at the end of either way;
-//! - [`pull`] and [`serve`]: a load's bytes on their way to the loader, resumable at any block;
-//! - [`digest`]: table and digest of a source, in one pass;
-//! - [`stream`]: payloads over any async stream, for connections without a faster way;
-//! - [`snapshot`]: the replicated state on its way to a member that is far behind; [`backup`]: to a client; `pieces`:
-//!   its records as frames.
+//! - [`port`]: serves the requests of a connection in sequence, after the handshake;
+//! - [`push`] and [`receive`]: the two sides of sending a new version to a holder;
+//! - `draft`: a copy that a push or a pull is writing;
+//! - [`pull`] and [`serve`]: the two sides of a load's transfer, which can resume at any block;
+//! - [`digest`]: computes the block table and digest of a source in one pass;
+//! - [`stream`]: transfers payloads over any async stream, for connections without a faster method;
+//! - [`snapshot`]: sends the replicated state to a member that is far behind;
+//! - [`backup`]: sends the replicated state to a client;
+//! - `pieces`: splits the records of a snapshot or backup into frames.
 
 pub mod backup;
 pub mod digest;
@@ -30,7 +31,7 @@ pub mod stream;
 
 use cairn_client::wire::{Refusal, RefusalCode};
 
-/// What is said of a copy that was put aside.
+/// Error text for a quarantined copy.
 pub(crate) const QUARANTINED: &str = "its copy is in quarantine: its bytes failed verification";
 
 pub(crate) fn refusal(code: RefusalCode, message: impl Into<String>) -> Refusal {

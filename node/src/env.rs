@@ -1,17 +1,18 @@
-//! The seams. Everything outside the node's own logic goes through here, so that the simulation runs the real node.
+//! The node's interface to the outside world. All access goes through these traits, so the simulation can run the
+//! real node code.
 //!
-//! | seam | real | simulated |
+//! | interface | real | simulated |
 //! |---|---|---|
-//! | [`Clock`] | tokio's | turmoil's |
-//! | [`Rng`], ids | the kernel's | a seed's |
-//! | [`Spawn`] | tokio's tasks and blocking threads | tasks; blocking work is one of them, a little later |
-//! | [`Net`], [`Stream`] | TCP and Unix sockets, `sendfile` | turmoil's sockets, plain copies |
-//! | [`Disk`] | segment files on the kernel's file system | the same, on one in memory that forgets what was not fsynced |
-//! | [`Catalogue`] | sled | memory |
-//! | [`Objects`] | an object store, if the node has one | one in memory that fails as such stores do |
-//! | the Raft log | `raft-log` | memory that forgets what was not flushed |
+//! | [`Clock`] | tokio's clock | turmoil's clock |
+//! | [`Rng`], ids | the kernel's randomness | derived from a seed |
+//! | [`Spawn`] | tokio's tasks and blocking threads | tasks; blocking work runs as a delayed task |
+//! | [`Net`], [`Stream`] | TCP and Unix sockets, `sendfile` | turmoil's sockets, buffered copies |
+//! | [`Disk`] | segment files on the real file system | segment files on an in-memory file system that loses unsynced data |
+//! | [`Catalogue`] | sled | in memory |
+//! | [`Objects`] | an object store, if configured | an in-memory store with realistic failures |
+//! | the Raft log | `raft-log` | an in-memory log that loses unflushed data |
 //!
-//! `clippy.toml` forbids the direct ways. The real versions are in [`real`].
+//! `clippy.toml` forbids direct access. The real implementations are in [`real`].
 
 mod objects;
 mod pace;
@@ -35,7 +36,7 @@ pub use objects::{Listed, ObjectError, Objects, PART_BYTES, Upload};
 pub use pace::Pace;
 pub use seeded::seeded;
 
-/// Everything that a node gets from outside.
+/// All external resources of a node.
 #[derive(Clone)]
 pub struct Env {
     /// Time.
@@ -48,9 +49,9 @@ pub struct Env {
     pub net: Arc<dyn Net>,
     /// Segment files.
     pub disk: Arc<Disk>,
-    /// What lies on this node.
+    /// Index of the copies on this node.
     pub catalogue: Arc<dyn Catalogue>,
-    /// Where the global tier lies, if this node has one.
+    /// The object store behind global storage. `None` if the node has none.
     pub objects: Option<Arc<dyn Objects>>,
 }
 
@@ -61,7 +62,7 @@ impl fmt::Debug for Env {
 }
 
 impl Env {
-    /// A new id, ordered by wall time (UUIDv7).
+    /// Returns a new id, ordered by wall time (UUIDv7).
     pub fn uuid(&self) -> uuid::Uuid {
         let mut random = [0; 10];
         let (a, b) = (self.rng.next().to_le_bytes(), self.rng.next().to_le_bytes());
@@ -71,22 +72,22 @@ impl Env {
         uuid::Builder::from_unix_timestamp_millis(self.clock.wall().0, &random).into_uuid()
     }
 
-    /// A new copy's id.
+    /// Returns an id for a new copy.
     pub fn copy_id(&self) -> CopyId {
         CopyId(self.uuid())
     }
 
-    /// Runs `work` where it may block, and waits for it.
+    /// Runs `work` on the blocking pool and waits for its result.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let (tx, rx) = tokio::sync::oneshot::channel();
         self.spawn.blocking(Box::new(move || {
-            // Nobody may be waiting any more.
+            // The caller may have been cancelled.
             let _ = tx.send(work());
         }));
         rx.await.map_err(|_| io::Error::other("the blocking work ended without a result"))
     }
 
-    /// Runs `work` on the segment files, where it may block. Its errors are the disk's.
+    /// Runs `work` on the blocking pool with access to the segment files.
     pub async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
@@ -100,9 +101,9 @@ impl Env {
         self.spawn.task(Box::pin(seeded(self.rng.next(), task)));
     }
 
-    /// `work`, or `None` if it takes longer than `limit`.
+    /// Returns the result of `work`, or `None` if it takes longer than `limit`.
     ///
-    /// The work is put on the heap: a future that waits for it within another one would hold it twice, and requests are
+    /// `work` is boxed because a future that awaits another future inline stores it twice, and request futures are
     /// moved several times before they run.
     pub fn timeout<T, F>(&self, limit: Duration, work: F) -> impl Future<Output = Option<T>> + use<T, F>
     where
@@ -119,31 +120,31 @@ impl Env {
     }
 }
 
-/// Time.
+/// A source of time.
 pub trait Clock: Send + Sync {
-    /// Monotonic, since some fixed moment before the node started.
+    /// Returns the monotonic time since a fixed moment before the node started.
     fn now(&self) -> Duration;
-    /// For people.
+    /// Returns the wall-clock time, which is only informational.
     fn wall(&self) -> WallTime;
-    /// Waits.
+    /// Waits for `span`.
     fn sleep(&self, span: Duration) -> BoxFuture<'static, ()>;
 }
 
-/// Randomness.
+/// A source of randomness.
 pub trait Rng: Send + Sync {
-    /// 64 random bits.
+    /// Returns 64 random bits.
     fn next(&self) -> u64;
 }
 
-/// Tasks and threads.
+/// An executor of tasks and blocking work.
 pub trait Spawn: Send + Sync {
     /// Starts a task.
     fn task(&self, task: BoxFuture<'static, ()>);
-    /// Runs blocking work on a thread of its own pool.
+    /// Runs blocking work on a dedicated thread pool.
     fn blocking(&self, work: Box<dyn FnOnce() + Send>);
 }
 
-/// Connections.
+/// A network on which to listen and connect.
 #[async_trait]
 pub trait Net: Send + Sync {
     /// Listens on `HOST:PORT`, or on `unix:PATH`.
@@ -152,39 +153,40 @@ pub trait Net: Send + Sync {
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>>;
 }
 
-/// Where connections arrive.
+/// A listening socket.
 #[async_trait]
 pub trait Listener: Send + Sync {
-    /// The next connection, and whom it is from, for logs.
+    /// Accepts the next connection. Also returns the peer's address, for logs.
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)>;
-    /// The address that it really listens on.
+    /// Returns the address that is actually bound.
     fn address(&self) -> String;
 }
 
-/// Takes blocks of payload, in order. Runs where it may block.
+/// A consumer of payload blocks, in order. It runs on the blocking pool.
 pub trait Sink: Send {
-    /// The next block: [`cairn_store::digest::BLOCK_BYTES`] bytes, the last one fewer. An error ends the transfer.
+    /// Consumes the next block, which has [`cairn_store::digest::BLOCK_BYTES`] bytes unless it is the last. An error
+    /// aborts the transfer.
     fn block(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
-/// Told how many more bytes went through. An error ends the transfer.
+/// Callback that receives the number of newly transferred bytes. An error aborts the transfer.
 pub type Progress = Arc<dyn Fn(u64) -> io::Result<()> + Send + Sync>;
 
-/// Bounds of a payload's way.
+/// Time and rate limits of one transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct PayloadLimits {
-    /// A peer that moves nothing for so long is given up.
+    /// Time without progress after which the transfer is aborted.
     pub idle: Duration,
-    /// And one that moves fewer bytes than this a second, all in all.
+    /// Minimum average rate, in bytes per second. A slower transfer is aborted.
     pub rate_min: u64,
-    /// Whoever receives takes no more bytes a second, all in all; 0: as many as come.
+    /// Maximum average rate at the receiver, in bytes per second. 0 means unlimited.
     pub rate_max: u64,
 }
 
 /// One connection.
 #[async_trait]
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
-    /// Sends `file` from `offset` to its end as plain bytes, then gives the connection back. An error ends it.
+    /// Sends `file` from `offset` to its end as raw bytes and returns the connection. An error closes the connection.
     async fn send_payload(
         self: Box<Self>,
         env: &Env,
@@ -194,7 +196,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
         progress: Progress,
     ) -> io::Result<Box<dyn Stream>>;
 
-    /// Receives `length` plain bytes into `sink`, then gives the connection back. An error ends it.
+    /// Receives `length` raw bytes into `sink` and returns the connection. An error closes the connection.
     async fn receive_payload(
         self: Box<Self>,
         env: &Env,

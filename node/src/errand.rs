@@ -1,5 +1,5 @@
-//! What the leader asks of members for a repair, and a saver for the global tier. An errand is a job: it outlives the
-//! call, and is asked for again.
+//! Tasks that one member runs for another: for the leader during a repair, or for a saving node that needs global
+//! storage. A task runs as a job: it outlives the call, and the requester polls for its result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,41 +20,41 @@ use crate::tier::archive::archive;
 use crate::tier::deposit::deposit;
 use crate::work::verify::{Verdict, verify_slowly};
 
-/// How long a member tries to learn what is agreed on, and to find a source.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How often a member that does not answer is asked again.
+/// Time-out for a linearizable read, and for finding a source.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of consecutive unanswered requests after which a task fails.
 const TRIES: u32 = 3;
-/// The pause before that.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Delay before an unanswered request is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What is asked of a member.
+/// A task for a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Errand {
-    /// Bring a copy of this version into your local storage, and tell the cluster.
+    /// Fetch a copy of a version into local storage and register it with the cluster.
     Fetch {
         /// The segment.
         segment: SegmentId,
         /// The version.
         version: Version,
     },
-    /// Read this copy of yours through.
+    /// Verify a local copy.
     Verify {
         /// The copy.
         copy: CopyId,
     },
-    /// Put the bytes of this copy of yours into the global tier.
+    /// Upload a local copy to global storage.
     Deposit {
         /// The copy.
         copy: CopyId,
     },
-    /// Have this version in the global tier, and tell the cluster.
+    /// Archive a version in global storage and register the object with the cluster.
     Archive {
         /// The segment.
         segment: SegmentId,
         /// The version.
         version: Version,
     },
-    /// As `Fetch`, for a member that does not reach the global tier: you do, and ask no other one for it.
+    /// Like `Fetch`, on behalf of a member that cannot reach global storage. Must not be relayed to a third member.
     Recall {
         /// The segment.
         segment: SegmentId,
@@ -63,42 +63,42 @@ pub enum Errand {
     },
 }
 
-/// What came of it.
+/// The result of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// A verified copy is there, and the cluster counts it.
+    /// The member holds a verified copy that the cluster refers to.
     Fetched,
-    /// So the copy was found.
+    /// The result of verifying the copy.
     Verified(Verdict),
-    /// The tier has confirmed it.
+    /// Global storage has confirmed the upload.
     Deposited(ObjectReceipt),
-    /// The tier has it and says so.
+    /// The object and its manifest are in global storage.
     Archived,
 }
 
 impl Core {
-    /// Does it here, or joins what goes on under this id.
+    /// Runs a task on this node, or joins the running task with the same id.
     ///
     /// # Errors
-    /// It could not be done; the error says whether it may be later.
+    /// The task failed. The error says whether a retry may succeed.
     pub async fn run_errand(self: &Arc<Self>, id: RequestId, errand: Errand) -> Result<Progress<Report>, Error> {
         let core = self.clone();
         let begin = |meter: Arc<Meter>| async move {
-            let turns = match errand {
+            let permits = match errand {
                 Errand::Fetch { .. } => Some(&core.repairing),
                 Errand::Verify { .. } => Some(&core.verifying),
-                // What a save waits for does not stand behind repairs.
-                Errand::Deposit { .. } | Errand::Archive { .. } => Some(&core.tier.waited),
-                // Who asks for it has a turn already, and those here may wait for that member.
+                // Work that a save waits for must not queue behind repairs.
+                Errand::Deposit { .. } | Errand::Archive { .. } => Some(&core.tier.foreground_uploads),
+                // The requester already holds a permit, and the permit holders here may be waiting for the requester.
                 Errand::Recall { .. } => None,
             };
-            let turn = OptionFuture::from(turns.map(|turns| turns.acquire()));
-            let _turn = meter.while_queued(&core.env, turn).await;
-            let failed = |error: TierError| Error::unavailable(format!("the global tier: {error}"));
+            let permit = OptionFuture::from(permits.map(|permits| permits.acquire()));
+            let _permit = meter.while_queued(&core.env, permit).await;
+            let failed = |error: TierError| Error::unavailable(format!("global storage: {error}"));
             match errand {
                 Errand::Deposit { copy } => {
                     let done = deposit(&core, copy, core.limits.payload(), &meter).await;
-                    core.tier.note_waited(done.as_ref().map(drop));
+                    core.tier.record_upload(done.as_ref().map(drop));
                     done.map(Report::Deposited).map_err(failed)
                 }
                 Errand::Archive { segment, version } => {
@@ -121,21 +121,22 @@ impl Core {
         self.errands.run(&self.env, id, format!("{errand:?}"), begin).await
     }
 
-    /// [`Core::send_on`] as a future of a known type: a member's errand may need another member's.
-    pub fn send_on_boxed(
+    /// Calls [`Core::delegate`] through a boxed future. The calls are recursive, because one member's task may need
+    /// another member's.
+    pub fn delegate_boxed(
         self: &Arc<Self>,
         member: NodeId,
         errand: Errand,
     ) -> BoxFuture<'static, Result<Report, Error>> {
         let core = self.clone();
-        Box::pin(async move { core.send_on(member, errand).await })
+        Box::pin(async move { core.delegate(member, errand).await })
     }
 
-    /// Has a member do it, and waits until it is done, for as long as it goes on.
+    /// Runs a task on `member` and waits for the result for as long as the task makes progress.
     ///
     /// # Errors
-    /// The member's own; or it does not answer, or nothing moves any more.
-    pub async fn send_on(self: &Arc<Self>, member: NodeId, errand: Errand) -> Result<Report, Error> {
+    /// The task failed, the member does not reply, or the task makes no progress.
+    pub async fn delegate(self: &Arc<Self>, member: NodeId, errand: Errand) -> Result<Report, Error> {
         let id = RequestId(self.env.uuid());
         let (mut steps, mut moved) = (0, self.env.clock.now());
         let mut tries = 0;
@@ -152,8 +153,11 @@ impl Core {
                 Ok(Ok(Progress::Running { steps: seen, .. })) => {
                     if seen != steps {
                         (steps, moved) = (seen, now);
-                    } else if now.saturating_sub(moved) > self.limits.idle + PATIENCE {
-                        return Err(Error::unavailable(format!("{} does not get on", self.name_of(member))));
+                    } else if now.saturating_sub(moved) > self.limits.idle + LOOKUP_TIMEOUT {
+                        return Err(Error::unavailable(format!(
+                            "node {} is making no progress on this request",
+                            self.name_of(member)
+                        )));
                     }
                     tries = 0;
                 }
@@ -162,17 +166,17 @@ impl Core {
                     tries += 1;
                     if tries >= TRIES || self.stop.is_set() {
                         let name = self.name_of(member);
-                        return Err(Error::unavailable(format!("node {name} did not answer: {error}")));
+                        return Err(Error::unavailable(format!("node {name} did not reply: {error}")));
                     }
-                    self.env.clock.sleep(PAUSE).await;
+                    self.env.clock.sleep(RETRY_DELAY).await;
                 }
             }
         }
     }
 }
 
-/// A copy of a version that is brought here for the global tier: as a future of a known type, for it may come from a
-/// member whose errand needs another one's.
+/// Fetches a copy of a version so that this node can upload it to global storage. The future is boxed because the
+/// calls are recursive: the fetch may need a task on another member.
 pub fn fetch_copy<'a>(
     core: &'a Arc<Core>,
     segment: SegmentId,
@@ -183,10 +187,10 @@ pub fn fetch_copy<'a>(
     Box::pin(async move { fetch(core, request, segment, version, Sources::Any, meter).await })
 }
 
-/// Brings a copy of a version here, and tells the cluster.
+/// Fetches a copy of a version and registers it with the cluster.
 ///
 /// # Errors
-/// Nobody has good bytes, or they could not be brought; the version is gone; the cluster does not count it.
+/// No source delivered a good copy, the version no longer exists, or the cluster did not accept the copy.
 async fn fetch(
     core: &Arc<Core>,
     request: RequestId,
@@ -195,17 +199,17 @@ async fn fetch(
     from: Sources,
     meter: &Arc<Meter>,
 ) -> Result<CopyId, Error> {
-    let deadline = core.env.clock.now() + PATIENCE;
+    let deadline = core.env.clock.now() + LOOKUP_TIMEOUT;
     let view = core.read(deadline).await?;
     let found = view.state.segments.get(&segment);
     let Some((segment, record)) = found.and_then(|segment| Some((segment, segment.versions.get(&version)?))) else {
-        return Err(Error::new(Code::NotFound, "the version that was to be copied is gone"));
+        return Err(Error::new(Code::NotFound, "the version to be copied no longer exists"));
     };
-    // Somebody waits for what is recalled: rather a second copy than none, and at full speed.
+    // A recall has a waiting requester, so it runs at full speed, even if that makes a second copy.
     let recalled = from == Sources::Direct;
-    // An earlier leader may have asked for the same.
+    // A previous leader may have requested the same copy.
     if !recalled && core.fetched.is_held(segment.id, version) {
-        return Err(Error::unavailable("a copy of this version is being made here already"));
+        return Err(Error::unavailable("this node is already fetching a copy of this version"));
     }
     let _fetched = core.fetched.hold(segment.id, version);
     let _kept = core.storage.keep(segment.id, version).await;
@@ -216,12 +220,12 @@ async fn fetch(
     let copy = obtained.copy;
     if let Some(receipt) = obtained.receipt {
         fetch.confirm(receipt).await?;
-        let now = core.read(core.env.clock.now() + PATIENCE).await?.state;
+        let now = core.read(core.env.clock.now() + LOOKUP_TIMEOUT).await?.state;
         let record = now.version(segment.id, version);
         if !record.is_some_and(|record| record.durable().any(|copy| copy.node == core.me())) {
-            return Err(Error::unavailable("the copy was made, and the cluster does not count it"));
+            return Err(Error::unavailable("the copy was fetched, but the cluster has not recorded it"));
         }
     }
-    tracing::info!(name = %segment.name, %version, %request, %copy, "a copy was made again");
+    tracing::info!(name = %segment.name, %version, %request, %copy, "re-replicated a copy");
     Ok(copy)
 }

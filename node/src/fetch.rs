@@ -1,7 +1,7 @@
-//! Getting a verified copy into local storage: the one that lies here, or one from the best source that delivers. For a
-//! load, and for a repair.
+//! Obtains a verified copy in local storage for a load or a repair: an existing local copy, or one pulled from the
+//! best source that delivers.
 //!
-//! - `recall`: from the global tier, if no holder has good bytes.
+//! - `recall`: falls back to global storage if no holder has a good copy.
 
 mod recall;
 
@@ -28,46 +28,47 @@ use crate::jobs::Meter;
 use crate::storage::Renewal;
 use crate::work::verify::{Verdict, verify};
 
-/// How often the whole ranking is gone through without a byte: a source that was busy may deliver the next time.
+/// Maximum number of rounds over all sources while no byte has arrived. A busy source may deliver in a later round.
 const ROUNDS_MAX: u32 = 3;
-/// The first pause between two rounds; each that brought nothing makes it longer by as much.
-const ROUND_PAUSE: Duration = Duration::from_millis(300);
-/// How long a source is waited for that broke off: what it gave would have to be brought again. A node restarts in less.
+/// Back-off between two rounds, multiplied by the number of consecutive rounds without progress.
+const ROUND_BACKOFF: Duration = Duration::from_millis(300);
+/// Time to wait for an interrupted source, because giving up discards the bytes received. A node restarts faster.
 const RESUME_MAX: Duration = Duration::from_secs(30);
 
-/// How long it is tried to learn the log time, for a receipt that ran out. The bytes are here, so it may fail.
-const RENEW_PATIENCE: Duration = Duration::from_secs(5);
+/// Time-out for reading the log time after a receipt has expired. Failure is acceptable: the bytes are already local.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A version that is wanted here.
+/// A request to get one version into local storage.
 pub struct Fetch<'a> {
-    /// The node that wants it.
+    /// The local node.
     pub core: &'a Arc<Core>,
-    /// For whom, as every transfer and every log line says.
+    /// Request id that appears in every transfer and log line.
     pub request: RequestId,
-    /// What was known when it was asked for.
+    /// The state at the time of the request.
     pub state: &'a State,
-    /// Its segment, in that state.
+    /// The segment, as of `state`.
     pub segment: &'a Segment,
-    /// Its number.
+    /// The version to fetch.
     pub version: Version,
-    /// What it is.
+    /// The record of that version.
     pub record: &'a VersionRecord,
-    /// Bounds of each transfer.
+    /// Limits for each transfer.
     pub limits: PayloadLimits,
-    /// Whether the copy must be one that counts, or can: one that lies here and was taken for lost will not do.
+    /// Require a copy that is or can become referenced. This excludes a local copy that is recorded as corrupt or
+    /// missing.
     pub counted: bool,
-    /// Where it may come from.
+    /// The permitted sources.
     pub from: Sources,
 }
 
-/// Where a version may come from.
+/// The sources that a fetch may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sources {
-    /// From here, from any holder, and else from the global tier, through another member if need be.
+    /// Local storage, any holder, and finally global storage, through another member if necessary.
     Any,
-    /// The same, but through no other member: two of them could wait for each other.
+    /// Like `Any`, but never through another member: two members could wait for each other.
     Direct,
-    /// Only from the global tier.
+    /// Global storage only.
     Tier,
 }
 
@@ -76,38 +77,39 @@ pub enum Sources {
 pub struct Obtained {
     /// The copy.
     pub copy: CopyId,
-    /// Of a copy that nothing refers to yet.
+    /// Receipt for the copy. `None` if the cluster already refers to it.
     pub receipt: Option<Receipt>,
-    /// Who gave how many bytes; none is the global tier.
-    pub sources: Vec<Given>,
-    /// Whether a copy that lay here was found bad on the way.
+    /// Bytes delivered by each source.
+    pub sources: Vec<Delivered>,
+    /// Whether the fetch found an existing local copy to be corrupt or missing.
     pub replaces: bool,
 }
 
-/// Who gave how many bytes; none is the global tier.
-pub type Given = (Option<NodeId>, u64);
+/// A source and the number of bytes that it delivered. `None` stands for global storage.
+pub type Delivered = (Option<NodeId>, u64);
 
-/// Where what is lacking may come from.
+/// A source for the remaining blocks.
 enum Source {
     Holder(Holder),
     Tier,
 }
 
-/// What a source gave.
+/// The result of trying one source.
 enum Taken {
-    /// All that was lacking.
+    /// The source delivered all remaining blocks.
     All,
-    /// It has nothing of it.
+    /// The source does not have the version.
     Nothing,
-    /// Less, and why; whether that may pass.
-    Less { why: String, passes: bool },
+    /// The source failed before the copy was complete. `transient` means that a retry may succeed.
+    Less { why: String, transient: bool },
 }
 
 impl Fetch<'_> {
-    /// Brings it here, from whoever has it. The version should be kept meanwhile ([`crate::storage::Storage::keep`]).
+    /// Obtains the copy from any permitted source. The caller should protect the version from collection meanwhile
+    /// ([`crate::storage::Storage::keep`]).
     ///
     /// # Errors
-    /// Nobody has good bytes, or nobody could give them in time; this node's disk is full or failed.
+    /// No source has a good copy or delivered it in time, or the local disk is full or has failed.
     pub async fn obtain(&self, deadline: Duration, meter: &Arc<Meter>) -> Result<Obtained, Error> {
         let record = self.record;
         meter.expect(record.size);
@@ -116,7 +118,7 @@ impl Fetch<'_> {
             Sources::Tier => (None, false),
         };
         if let Some(Held { copy, until, .. }) = local {
-            // One that no reference holds is as good as a new one while its time lasts.
+            // An unreferenced copy is as good as a new one until its receipt expires.
             let receipt = Receipt { copy, node: self.core.me(), until };
             let receipt = Some(receipt).filter(|_| !record.refers_to(copy));
             let sources = vec![(Some(self.core.me()), record.size)];
@@ -135,16 +137,16 @@ impl Fetch<'_> {
         obtained
     }
 
-    /// Tells the cluster of a copy that is new here. Hours of log time may have passed on the way: then with a new receipt
-    /// for it. A refusal, or a cluster that cannot be told, is not an error: the copy is one that nothing refers to.
+    /// Registers a new local copy with the cluster, and renews the receipt if it expired during a long transfer. A
+    /// rejection or an unreachable cluster is not an error: the copy then stays unreferenced.
     ///
     /// # Errors
-    /// The copy is gone again.
+    /// The copy has been deleted.
     pub async fn confirm(&self, receipt: Receipt) -> Result<Receipt, Error> {
         let (core, digest) = (self.core, self.record.digest);
         let confirm = |receipt| core.confirm(self.segment.id, self.version, digest, receipt);
         if confirm(receipt).await == Err(Rejection::ReceiptExpired)
-            && let Ok(view) = core.read(core.env.clock.now() + RENEW_PATIENCE).await
+            && let Ok(view) = core.read(core.env.clock.now() + READ_TIMEOUT).await
         {
             let receipt = self.renewed(receipt, view.state.time).await?;
             let _ = confirm(receipt).await;
@@ -153,10 +155,10 @@ impl Fetch<'_> {
         Ok(receipt)
     }
 
-    /// A new receipt for a copy that nothing refers to yet, at this log time.
+    /// Returns a receipt for an unreferenced copy, renewed at log time `time`.
     ///
     /// # Errors
-    /// The copy is gone again.
+    /// The copy has been deleted.
     pub async fn renewed(&self, receipt: Receipt, time: LogTime) -> Result<Receipt, Error> {
         match self.core.renew(receipt.copy, time).await {
             Renewal::Renewed(receipt) => Ok(receipt),
@@ -165,38 +167,38 @@ impl Fetch<'_> {
             Renewal::Gone if self.is_referenced(receipt.copy) => Ok(receipt),
             Renewal::Gone | Renewal::NotNow => {
                 let name = &self.segment.name;
-                let message =
-                    format!("the copy of {name} that was made here is gone again: it was let go of meanwhile");
+                let message = format!("the new local copy of {name} was deleted before it could be used");
                 Err(Error::unavailable(message).hint("load it again"))
             }
         }
     }
 
-    /// Whether the cluster refers to a copy, as far as this node knows now.
+    /// Returns whether this node's latest applied state refers to `copy`.
     pub fn is_referenced(&self, copy: CopyId) -> bool {
         let state = self.core.now().state;
         state.standing(self.segment.id, self.version, copy) == Standing::Referenced
     }
 
-    /// Whether this node's own newer prefix shows that the version is gone.
+    /// Returns whether the version is absent from this node's latest applied state.
     pub fn is_gone(&self) -> bool {
         self.core.view.borrow().state.version(self.segment.id, self.version).is_none()
     }
 
-    /// The copy that lies here, if it verifies and stays; and whether one was found that does not verify.
+    /// Returns a usable local copy that passes verification, and whether any local copy failed it.
     async fn local(&self, meter: &Arc<Meter>) -> (Option<Held>, bool) {
         let (core, record) = (self.core, self.record);
         let (catalogue, segment, version) = (core.env.catalogue.clone(), self.segment.id, self.version);
         let found = core.env.blocking(move || catalogue.find(segment, version)).await;
         let Ok(found) = found.and_then(|found| found) else { return (None, false) };
-        // The load keeps it from the collector, and renews its time.
+        // The load protects the copy from the collector and renews its receipt.
         let stays = |held: &Held| match self.state.standing(segment, version, held.copy) {
             Standing::Referenced | Standing::Open => true,
             Standing::Lost => !self.counted,
             Standing::Ended => false,
         };
         let mut found: Vec<Held> = found.into_iter().filter(|h| h.digest == record.digest && stays(h)).collect();
-        // A stray may share its bytes with a file that was given back to an application.
+        // Prefer referenced copies: an orphaned one may share its bytes with a file that was returned to an
+        // application.
         found.sort_by_key(|held| !record.refers_to(held.copy));
         let mut bad = false;
         for held in found {
@@ -211,59 +213,64 @@ impl Fetch<'_> {
         (None, bad)
     }
 
-    /// Goes through the sources, best first, from the block where the last one stopped; and through them again as long as
-    /// that may help.
+    /// Tries the sources in order of rank, each from the block where the previous one stopped. Repeats the round for
+    /// as long as a retry may help.
     async fn take_from_any(
         &self,
         incoming: &Incoming,
         bad_here: bool,
         deadline: Duration,
-    ) -> Result<Vec<Given>, Error> {
+    ) -> Result<Vec<Delivered>, Error> {
         let core = self.core;
-        let mut given = Vec::new();
+        let mut delivered = Vec::new();
         let (mut fruitless, mut give_up) = (0, deadline);
         loop {
-            let before = total(&given);
+            let before = total(&delivered);
             let mut reasons = Vec::from_iter(self.own_reason(bad_here));
-            let mut passing = false;
+            let mut any_transient = false;
             for source in self.sources() {
                 let taken = match source {
-                    Source::Holder(holder) => self.pull(&holder, incoming, &mut given).await?,
-                    Source::Tier => self.recall(incoming, &mut given).await?,
+                    Source::Holder(holder) => self.pull(&holder, incoming, &mut delivered).await?,
+                    Source::Tier => self.recall(incoming, &mut delivered).await?,
                 };
                 match taken {
-                    Taken::All => return Ok(given),
+                    Taken::All => return Ok(delivered),
                     Taken::Nothing => {}
-                    Taken::Less { why, passes } => {
+                    Taken::Less { why, transient } => {
                         reasons.push(why);
-                        passing |= passes;
+                        any_transient |= transient;
                     }
                 }
             }
             let now = core.env.clock.now();
-            if total(&given) > before {
+            if total(&delivered) > before {
                 (fruitless, give_up) = (0, deadline.max(now + RESUME_MAX));
             } else {
                 fruitless += 1;
             }
-            let begun = total(&given) > 0;
+            let begun = total(&delivered) > 0;
             let is_over = now >= give_up || core.stop.is_set() || self.is_gone();
-            if !passing || is_over || (fruitless >= ROUNDS_MAX && !begun) {
-                return Err(no_source(self, passing, &reasons));
+            if !any_transient || is_over || (fruitless >= ROUNDS_MAX && !begun) {
+                return Err(no_source(self, any_transient, &reasons));
             }
-            core.env.clock.sleep(ROUND_PAUSE * fruitless.max(1)).await;
+            core.env.clock.sleep(ROUND_BACKOFF * fruitless.max(1)).await;
         }
     }
 
-    /// Takes what is lacking from a holder.
+    /// Pulls the remaining blocks from a holder.
     ///
     /// # Errors
-    /// This node's own disk.
-    async fn pull(&self, source: &Holder, incoming: &Incoming, given: &mut Vec<Given>) -> Result<Taken, Error> {
+    /// The local disk failed.
+    async fn pull(
+        &self,
+        source: &Holder,
+        incoming: &Incoming,
+        delivered: &mut Vec<Delivered>,
+    ) -> Result<Taken, Error> {
         let core = self.core;
         let (bytes, result) = incoming.pull(core, source, self.limits).await;
-        if bytes > 0 || (result.is_ok() && given.is_empty()) {
-            note(given, Some(source.node), bytes);
+        if bytes > 0 || (result.is_ok() && delivered.is_empty()) {
+            add_delivered(delivered, Some(source.node), bytes);
         }
         let error = match result {
             Ok(()) => return Ok(Taken::All),
@@ -271,16 +278,16 @@ impl Fetch<'_> {
             Err(error) => error,
         };
         let node = core.name_of(source.node);
-        tracing::warn!(name = %self.segment.name, request = %self.request, %node, copy = %source.copy, %error, "a source failed");
-        let is_doubted = error.doubts_copy();
-        // Of one that is listed as lost that is no news.
-        if is_doubted && source.durable {
-            core.ask_to_look(source.node, source.copy);
+        tracing::warn!(name = %self.segment.name, request = %self.request, %node, copy = %source.copy, %error, "failed to pull from a source");
+        let is_suspect = error.suggests_bad_copy();
+        // No need to verify a copy that is already recorded as corrupt or missing.
+        if is_suspect && source.durable {
+            core.request_verification(source.node, source.copy);
         }
-        Ok(Taken::Less { why: format!("{node}: {error}"), passes: !is_doubted })
+        Ok(Taken::Less { why: format!("{node}: {error}"), transient: !is_suspect })
     }
 
-    /// Why this node's own copy is none of the sources, if it should be one.
+    /// Explains why this node's copy is unusable, if the version lists one.
     fn own_reason(&self, bad_here: bool) -> Option<String> {
         let own = self.record.copies.iter().find(|copy| copy.node == self.core.me())?;
         let why = match own.state {
@@ -292,7 +299,7 @@ impl Fetch<'_> {
         Some(format!("{}: {why}", self.core.profile.name))
     }
 
-    /// Whoever may have it by now, best first, and the global tier last.
+    /// Returns the current holders, best first, followed by global storage.
     fn sources(&self) -> Vec<Source> {
         let holders = if self.from == Sources::Tier { Vec::new() } else { self.holders() };
         holders.into_iter().map(Source::Holder).chain([Source::Tier]).collect()
@@ -319,7 +326,7 @@ impl Fetch<'_> {
         rank(&holders, self.core.env.rng.next())
     }
 
-    async fn publish(&self, incoming: &Incoming, sources: Vec<Given>) -> Result<Obtained, Error> {
+    async fn publish(&self, incoming: &Incoming, sources: Vec<Delivered>) -> Result<Obtained, Error> {
         let core = self.core;
         crash_point!("load.pulled");
         let table = incoming.sync(core).await.map_err(|e| disk_failed(core, &e))?;
@@ -342,41 +349,42 @@ impl Fetch<'_> {
     }
 }
 
-/// Adds what a source gave.
-fn note(given: &mut Vec<Given>, source: Option<NodeId>, bytes: u64) {
-    match given.iter_mut().find(|(known, _)| *known == source) {
+/// Adds `bytes` to the total of `source`.
+fn add_delivered(delivered: &mut Vec<Delivered>, source: Option<NodeId>, bytes: u64) {
+    match delivered.iter_mut().find(|(known, _)| *known == source) {
         Some((_, sum)) => *sum += bytes,
-        None => given.push((source, bytes)),
+        None => delivered.push((source, bytes)),
     }
 }
 
-fn total(given: &[Given]) -> u64 {
-    given.iter().map(|(_, bytes)| bytes).sum()
+fn total(delivered: &[Delivered]) -> u64 {
+    delivered.iter().map(|(_, bytes)| bytes).sum()
 }
 
 fn disk_failed(core: &Core, error: &io::Error) -> Error {
     core.storage_failed(error, "free space, or load on another node with --on")
 }
 
-/// Corrupt if every source answered and none had good bytes; unavailable if one may still have them.
-fn no_source(fetch: &Fetch<'_>, passing: bool, reasons: &[String]) -> Error {
+/// Builds the error of a failed fetch: `Unavailable` if a source may still have a good copy, otherwise `Corrupt`.
+fn no_source(fetch: &Fetch<'_>, any_transient: bool, reasons: &[String]) -> Error {
     let (name, version) = (&fetch.segment.name, fetch.version);
     let why = if reasons.is_empty() { "it has no holders".to_owned() } else { reasons.join("; ") };
     if fetch.from == Sources::Tier {
-        let code = if passing { Code::Unavailable } else { Code::Corrupt };
-        let message = format!("version {version} of {name} does not come from the global tier: {why}");
-        let error = Error { retryable: passing, ..Error::new(code, message) };
-        return error.hint("see `cairn show` and `cairn global status`; without --from any holder may deliver it");
+        let code = if any_transient { Code::Unavailable } else { Code::Corrupt };
+        let message = format!("cannot load version {version} of {name} from global storage: {why}");
+        let error = Error { retryable: any_transient, ..Error::new(code, message) };
+        return error.hint("see `cairn show` and `cairn global status`, or omit --from to load from any holder");
     }
     if fetch.state.is_recovering() && reasons.is_empty() {
-        let message = format!("no copy of version {version} of {name} was found yet");
-        return Error::unavailable(message).hint("the cluster recovers: see `cairn cluster recovery`");
+        let message = format!("no copy of version {version} of {name} has been found yet");
+        return Error::unavailable(message)
+            .hint("wait for the recovery to find a copy; see `cairn cluster recovery`");
     }
-    if passing {
+    if any_transient {
         let message = format!("no holder of version {version} of {name} could deliver it: {why}");
         return Error::unavailable(message).hint("bring a holder back: `cairn show` lists them");
     }
-    Error::new(Code::Corrupt, format!("no copy of version {version} of {name} verifies: {why}")).hint(format!(
-        "try another version: `cairn history {name}`; bad copies are kept in quarantine/ on their nodes"
-    ))
+    Error::new(Code::Corrupt, format!("no copy of version {version} of {name} passed verification: {why}")).hint(
+        format!("try another version: `cairn history {name}`; bad copies are kept in quarantine/ on their nodes"),
+    )
 }

@@ -1,23 +1,23 @@
-//! The folder of a node that does not run, checked. Nothing in it is changed, and each finding says what the node will
-//! do about it when it runs again.
+//! Read-only check of a stopped node's data directory. Each finding states what the node will do about it at its next
+//! start.
 //!
-//! - `finding`: what is told;
-//! - `state`: identity, Raft log and snapshot, and what they say of the copies of this node;
-//! - `copies`: every block of every copy, what lies in quarantine, and what should lie here and does not;
-//! - `listed`: the catalogue, compared with the files;
-//! - `tier`: what the cluster has in the global tier;
-//! - `beside`: folders that their owners cannot open without a write are copied first.
+//! - `finding`: the reported findings;
+//! - `state`: identity, Raft log and snapshot, and the copies that they expect on this node;
+//! - `copies`: every block of every copy, quarantined copies, and missing copies;
+//! - `listed`: comparison of the catalogue with the files;
+//! - `tier`: the cluster's objects in global storage;
+//! - `temp_copy`: temporary copies of directories that cannot be opened without writing.
 //!
-//! The memory is that of a node's start: the replicated state, and one block. What a finding promises is what
-//! `node::tidy`, `work::collect` and `work::verify` do: who changes them changes these words too.
+//! The check needs as much memory as a start: the replicated state and one block. The findings describe the behaviour
+//! of `node::tidy`, `work::collect` and `work::verify`, so update their texts when that changes.
 
-#![allow(clippy::disallowed_methods, reason = "a check of real files: the simulation never runs it")]
+#![allow(clippy::disallowed_methods, reason = "checks real files and never runs in the simulation")]
 
-mod beside;
 mod copies;
 mod finding;
 mod listed;
 mod state;
+mod temp_copy;
 mod tier;
 
 use std::io;
@@ -30,51 +30,57 @@ use serde::Serialize;
 pub use finding::{Finding, What};
 pub use tier::{TierSummary, check as check_tier};
 
-/// Told of each finding.
-pub type Tell<'a> = dyn FnMut(Finding) + 'a;
+/// Callback that receives each finding.
+pub type OnFinding<'a> = dyn FnMut(Finding) + 'a;
 
-/// What was looked at.
+/// Summary of a checked data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Summary {
-    /// The folder.
+    /// Path of the data directory.
     pub dir: String,
-    /// The node's name, as far as its own state tells it.
+    /// Name of the node. `None` if its state does not contain it.
     pub node: Option<String>,
-    /// Its cluster.
+    /// Id of the node's cluster. `None` if the identity is unreadable.
     pub cluster: Option<String>,
-    /// Copies of its cluster, good or bad.
+    /// Number of copies that belong to the cluster, including damaged ones.
     pub copies: u64,
-    /// Their bytes.
+    /// Total size of those copies, in bytes.
     pub bytes: u64,
 }
 
-/// The newest state that the folder of a node that does not run leads to: that of its snapshot, with every entry of
-/// its log; the last of them may never have been agreed on. With the term of that one: of two nodes the one with the
-/// higher term knows more, and only of one term the one with the higher revision. Nothing is changed.
+/// Returns the newest state of a stopped node and the term of its last entry, without changing anything.
+///
+/// The state is the snapshot plus every log entry, so the last entries may never have been committed. Of two nodes,
+/// the one with the higher term is more up to date. The revision decides only between equal terms.
 ///
 /// # Errors
-/// As of [`fsck`]. What is damaged is told.
-pub fn newest_state(dir: &Path, tell: &mut Tell<'_>) -> io::Result<Option<(State, u64)>> {
-    Ok(state::read(&Disk::unchecked(dir), tell)?.into_newest())
+/// See [`fsck`]. Damage is reported as findings.
+pub fn newest_state(dir: &Path, report: &mut OnFinding<'_>) -> io::Result<Option<(State, u64)>> {
+    Ok(state::read(&Disk::unchecked(dir), report)?.into_newest())
 }
 
-/// Checks everything under `dir`, whose lock the caller holds; `boot_id` is the kernel's. `moved` is told how many more
-/// bytes of copies were read.
+/// Checks everything under `dir`, which the caller must have locked. `boot_id` is the kernel's boot id, and `moved`
+/// receives the number of newly read bytes of copies.
 ///
 /// # Errors
-/// The check itself could not go on: no rights, no room for a copy of the log or of the catalogue. What the disk cannot
-/// read is a finding.
-pub fn fsck(dir: &Path, boot_id: &str, tell: &mut Tell<'_>, moved: &mut dyn FnMut(u64)) -> io::Result<Summary> {
+/// The check itself failed: permission was denied, or there is no space for a copy of the log or the catalogue. A
+/// read error of the disk is a finding, not an error.
+pub fn fsck(
+    dir: &Path,
+    boot_id: &str,
+    report: &mut OnFinding<'_>,
+    moved: &mut dyn FnMut(u64),
+) -> io::Result<Summary> {
     let disk = Disk::unchecked(dir);
-    let known = state::read(&disk, tell)?;
-    // What it would do it will not do: it does not run again.
-    let tell: &mut Tell<'_> = &mut |finding| {
-        tell(if known.removed { Finding { node_will: state::REMOVED.into(), ..finding } } else { finding });
+    let known = state::read(&disk, report)?;
+    // A removed node never starts again, so it takes none of the usual actions.
+    let report: &mut OnFinding<'_> = &mut |finding| {
+        report(if known.removed { Finding { node_will: state::REMOVED.into(), ..finding } } else { finding });
     };
-    let catalogue = listed::Listed::open(&disk, boot_id, tell)?;
-    let (copies, bytes) = copies::check(&disk, &known, &catalogue, tell, moved)?;
-    known.check_log(&disk, copies, tell)?;
-    catalogue.compare(&disk, tell)?;
+    let catalogue = listed::Listed::open(&disk, boot_id, report)?;
+    let (copies, bytes) = copies::check(&disk, &known, &catalogue, report, moved)?;
+    known.check_log(&disk, copies, report)?;
+    catalogue.compare(&disk, report)?;
     Ok(Summary {
         dir: dir.display().to_string(),
         node: known.name(),

@@ -1,11 +1,12 @@
-//! Health and metrics over HTTP, for probes and monitoring. Whoever asks can only read.
+//! Read-only HTTP endpoints for probes and monitoring.
 //!
-//! - [`probe`]: `/livez` and `/readyz`: should this node be restarted, can it serve now;
-//! - `/health/cluster`: what `cairn cluster health` says, as this node sees it;
-//! - [`scrape`]: `/metrics`, of what was counted ([`crate::metrics`]), and of what a look at the node and at the
-//!   replicated state ([`census`]) shows; [`exposition`]: in which of its two texts.
+//! - [`probe`]: `/livez` (does this node need a restart?) and `/readyz` (can it serve now?);
+//! - `/health/cluster`: this node's view of `cairn cluster health`;
+//! - [`scrape`]: `/metrics`, from the counters ([`crate::metrics`]), the node's status and the replicated state
+//!   ([`census`]);
+//! - [`exposition`]: the two text formats of `/metrics`.
 //!
-//! Each connection has one request and one answer, all within one bound.
+//! Each connection carries one request and one reply, under a single time-out.
 
 pub mod census;
 pub mod exposition;
@@ -29,71 +30,71 @@ use crate::core::Core;
 use crate::env::Listener;
 use crate::service::Service;
 
-/// Connections at once. What comes beyond is closed.
+/// Maximum number of concurrent connections. Further connections are closed.
 const CONNECTIONS_MAX: usize = 256;
-/// From a connection's begin to its end: head, answer, and the reading of it. The slowest answer waits for a quorum
-/// for two seconds, and for its turn to look through the segments for five.
+/// Time-out of a whole connection, from the request until the client has read the reply. The slowest reply waits 2 s
+/// for a quorum and 5 s for a permit to scan the segments.
 const CONVERSATION_MAX: Duration = Duration::from_secs(10);
-/// A request's line and headers, in bytes; more is refused. No body is ever read.
+/// Maximum size of the request line and headers, in bytes. Request bodies are never read.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// Answers until the process ends: a node that must not go on says why to the last.
+/// Serves until the process exits, so that a failed node can still report its fault.
 pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let routes = routes(&core);
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(e) => {
-                // Out of descriptors, most likely: others may end meanwhile.
-                tracing::warn!(error = %e, "an HTTP connection could not be accepted");
+                // Most likely out of descriptors. Wait for other connections to close.
+                tracing::warn!(error = %e, "cannot accept an HTTP connection");
                 core.env.clock.sleep(core.limits.work).await;
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else { continue };
+        let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
         let (env, service) = (core.env.clone(), TowerToHyperService::new(routes.clone()));
         core.env.spawn(async move {
-            let _place = place;
+            let _permit = permit;
             let mut http = http1::Builder::new();
             http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
             let conversation = http.serve_connection(TokioIo::new(stream), service);
             match env.timeout(CONVERSATION_MAX, conversation).await {
                 Some(Ok(())) => {}
-                Some(Err(error)) => tracing::debug!(%from, %error, "an HTTP connection ended"),
-                None => tracing::debug!(%from, "an HTTP connection took too long"),
+                Some(Err(error)) => tracing::debug!(%from, %error, "an HTTP connection failed"),
+                None => tracing::debug!(%from, "an HTTP connection timed out"),
             }
         });
     }
 }
 
-/// What the answers need.
+/// State shared by the handlers.
 #[derive(Clone)]
-struct Asked {
+struct Shared {
     core: Arc<Core>,
-    /// One census at a time, however many ask.
+    /// Lock that allows one census at a time.
     counting: Arc<Mutex<()>>,
 }
 
 fn routes(core: &Arc<Core>) -> Router {
-    let asked = Asked { core: core.clone(), counting: Arc::default() };
+    let shared = Shared { core: core.clone(), counting: Arc::default() };
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/health/cluster", get(health))
         .route("/metrics", get(metrics))
-        .with_state(asked)
+        .with_state(shared)
 }
 
-async fn livez(State(asked): State<Asked>) -> Response {
-    match probe::live(&asked.core) {
+async fn livez(State(shared): State<Shared>) -> Response {
+    match probe::live(&shared.core) {
         Ok(()) => "ok\n".into_response(),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
 }
 
-async fn readyz(State(asked): State<Asked>, RawQuery(query): RawQuery) -> Response {
-    let checks = probe::ready(&asked.core).await;
+async fn readyz(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Response {
+    let checks = probe::ready(&shared.core).await;
     let ready = checks.iter().all(|check| check.failed.is_none());
     let verbose = query.unwrap_or_default().split('&').any(|key| key.split('=').next() == Some("verbose"));
     let shown = checks.iter().filter(|check| verbose || check.failed.is_some());
@@ -105,16 +106,16 @@ async fn readyz(State(asked): State<Asked>, RawQuery(query): RawQuery) -> Respon
     }
 }
 
-async fn health(State(asked): State<Asked>) -> Response {
-    let reasons = Service { core: asked.core }.cluster_health().await.reasons;
+async fn health(State(shared): State<Shared>) -> Response {
+    let reasons = Service { core: shared.core }.cluster_health().await.reasons;
     let healthy = reasons.is_empty();
     let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(serde_json::json!({ "healthy": healthy, "reasons": reasons }))).into_response()
 }
 
-async fn metrics(State(asked): State<Asked>, headers: HeaderMap) -> Response {
+async fn metrics(State(shared): State<Shared>, headers: HeaderMap) -> Response {
     let open = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).is_some_and(exposition::is_open);
-    match scrape::scrape(&asked.core, &asked.counting).await {
+    match scrape::scrape(&shared.core, &shared.counting).await {
         Ok(text) if open => ([(header::CONTENT_TYPE, exposition::OPEN)], text).into_response(),
         Ok(text) => ([(header::CONTENT_TYPE, exposition::PLAIN)], exposition::plain(&text)).into_response(),
         Err(why) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{why}\n")).into_response(),

@@ -1,38 +1,38 @@
-//! Who a node is: `node.toml` in its folder, written once, when it founds or joins a cluster.
+//! A node's identity: `node.toml` in its data directory, written when the node creates or joins a cluster.
 
 use cairn_store::id::{ClusterId, Incarnation, NodeId};
 use cairn_store::level::Level;
 use serde::{Deserialize, Serialize};
 
-/// The newest version of the file that this build reads. Version 2 says the same as version 1. It keeps programs of 0.1.0
-/// off a folder whose log or snapshot they cannot read.
+/// Newest version of the file that this build reads. Version 2 has the same fields as version 1. It keeps release
+/// 0.1.0 from opening a data directory whose log or snapshot it cannot read.
 const VERSION: u32 = 2;
-/// The version that every program reads.
+/// The version that every release reads.
 const FIRST_VERSION: u32 = 1;
 
-/// Who a node is.
+/// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Its cluster.
+    /// Id of the node's cluster.
     pub cluster: ClusterId,
-    /// Its id there.
+    /// Id of the node in that cluster.
     pub node: NodeId,
-    /// The life of its folder.
+    /// Incarnation of the node's data directory.
     pub incarnation: Incarnation,
-    /// Whether it founded the cluster.
+    /// Whether this node created the cluster.
     pub founder: bool,
 }
 
-/// A `node.toml` that cannot be used.
+/// An unusable `node.toml`.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// Not TOML, or not these keys.
+    /// The file is not valid TOML or has the wrong keys.
     #[error("node.toml cannot be read: {0}")]
     Damaged(String),
-    /// Written by a newer program.
+    /// A newer release wrote the file.
     #[error("node.toml has version {0}, this build reads up to {VERSION}: a newer cairnd wrote it")]
     Version(u32),
-    /// The bytes were changed.
+    /// The contents do not match the checksum.
     #[error("node.toml does not match its checksum: it was edited or damaged")]
     Checksum,
 }
@@ -49,12 +49,12 @@ struct File {
 }
 
 impl Identity {
-    /// The text of `node.toml`, which every program reads.
+    /// Returns the text of `node.toml` in the version that every release reads.
     pub fn to_toml(&self) -> Result<String, IdentityError> {
         self.to_toml_at(Level::FIRST)
     }
 
-    /// The text of `node.toml` for a member of a cluster at this level.
+    /// Returns the text of `node.toml` for a member of a cluster at `level`.
     pub fn to_toml_at(&self, level: Level) -> Result<String, IdentityError> {
         let Self { cluster, node, incarnation, founder } = self.clone();
         let version = if level > Level::FIRST { VERSION } else { FIRST_VERSION };
@@ -63,7 +63,7 @@ impl Identity {
         Ok(format!("# Who this node is. Written once; never edit or copy it.\n{text}"))
     }
 
-    /// Reads the text of `node.toml`.
+    /// Parses the text of `node.toml`.
     pub fn from_toml(text: &str) -> Result<Self, IdentityError> {
         let File { version, cluster, node, incarnation, founder, crc } =
             toml::from_str(text).map_err(|e| IdentityError::Damaged(e.to_string()))?;
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_frozen() {
+    fn node_toml_matches_its_fixture() {
         let text = identity().to_toml().unwrap();
         assert_eq!(text, include_str!("../fixtures/node-v1.toml"), "a change needs a new version");
         assert_eq!(Identity::from_toml(&text).unwrap(), identity());
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_are_noticed() {
+    fn edited_newer_and_invalid_files_are_refused() {
         let text = identity().to_toml().unwrap();
         let edited = text.replace("node = 3", "node = 4");
         assert!(matches!(Identity::from_toml(&edited), Err(IdentityError::Checksum)));

@@ -1,4 +1,5 @@
-//! Work that outlives the call that began it: a call joins it by the request id, and answers within a bound.
+//! Jobs: work that outlives the call that started it. A call joins a job by its request id and replies within a
+//! bounded time, with the result or the progress.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,45 +12,45 @@ use tokio::sync::watch;
 
 use crate::env::Env;
 
-/// The most jobs at once; more are refused.
+/// Maximum number of concurrent jobs. Further requests are refused.
 const RUNNING_MAX: usize = 4096;
-/// The most ended jobs whose results are kept, for calls that come again.
+/// Maximum number of finished jobs whose results are kept for retried calls.
 const ENDED_MAX: usize = 1024;
 
-/// How far a job is. Written by the job, read by calls.
+/// The progress of a job. The job writes it and calls read it.
 #[derive(Debug, Default)]
 pub struct Meter {
     done: AtomicU64,
     ticks: AtomicU64,
     total: AtomicU64,
-    /// What this is a part of: all of it counts there too.
-    whole: Option<Arc<Meter>>,
+    /// The parent meter, which also counts all progress of this one.
+    parent: Option<Arc<Meter>>,
 }
 
-/// How often a disk at work is told as progress.
+/// Interval at which waiting is reported as progress.
 const TICK: Duration = Duration::from_secs(1);
-/// For how long: a disk that hangs is no progress.
+/// Maximum number of ticks for one operation, so that a hung disk stops counting as progress.
 const TICKS_MAX: u32 = 600;
 
 impl Meter {
-    /// One for a part of the work.
+    /// Returns a child meter for a part of the work.
     pub fn part(self: &Arc<Self>) -> Arc<Self> {
-        Arc::new(Self { whole: Some(self.clone()), ..Self::default() })
+        Arc::new(Self { parent: Some(self.clone()), ..Self::default() })
     }
 
-    /// So many more bytes went through.
+    /// Records `bytes` more transferred bytes.
     pub fn add(&self, bytes: u64) {
         self.done.fetch_add(bytes, Ordering::Relaxed);
-        self.whole.iter().for_each(|whole| whole.add(bytes));
+        self.parent.iter().for_each(|parent| parent.add(bytes));
     }
 
-    /// Something else than bytes moved: whoever waits should go on waiting.
+    /// Records progress other than transferred bytes, so that callers keep waiting.
     pub fn tick(&self, steps: u64) {
         self.ticks.fetch_add(steps, Ordering::Relaxed);
-        self.whole.iter().for_each(|whole| whole.tick(steps));
+        self.parent.iter().for_each(|parent| parent.tick(steps));
     }
 
-    /// Waits for work without bytes of its own, such as an fsync, and tells that it goes on.
+    /// Awaits work that transfers no bytes, such as an fsync, and reports progress for a limited time.
     pub async fn while_ticking<T>(&self, env: &Env, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         for _ in 0..TICKS_MAX {
@@ -61,28 +62,28 @@ impl Meter {
         work.await
     }
 
-    /// Waits for one's turn, and tells that it goes on, however long that takes: whoever goes before is bounded.
-    pub async fn while_queued<T>(&self, env: &Env, turn: impl Future<Output = T>) -> T {
-        let mut turn = std::pin::pin!(turn);
+    /// Awaits a permit or similar, and reports progress without a time limit: the work ahead in the queue is bounded.
+    pub async fn while_queued<T>(&self, env: &Env, queued: impl Future<Output = T>) -> T {
+        let mut queued = std::pin::pin!(queued);
         loop {
-            if let Some(done) = env.timeout(TICK, turn.as_mut()).await {
+            if let Some(done) = env.timeout(TICK, queued.as_mut()).await {
                 return done;
             }
             self.tick(1);
         }
     }
 
-    /// So many bytes are to go through.
+    /// Sets the total number of bytes to transfer.
     pub fn expect(&self, total: u64) {
         self.total.store(total, Ordering::Relaxed);
     }
 
-    fn shown<T>(&self) -> Progress<T> {
+    fn progress<T>(&self) -> Progress<T> {
         let (done, ticks) = (self.done(), self.ticks.load(Ordering::Relaxed));
         Progress::Running { done, total: self.total.load(Ordering::Relaxed), steps: done.saturating_add(ticks) }
     }
 
-    /// Bytes that went through.
+    /// Returns the number of bytes transferred.
     pub fn done(&self) -> u64 {
         self.done.load(Ordering::Relaxed)
     }
@@ -99,7 +100,7 @@ struct Known<T> {
 }
 
 struct Job<T> {
-    /// What was asked, in short: the same id with another request is refused.
+    /// Summary of the request. A different request with the same id is refused.
     fingerprint: String,
     meter: Arc<Meter>,
     result: watch::Receiver<Option<Result<T, Error>>>,
@@ -112,9 +113,9 @@ impl<T> Default for Jobs<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Jobs<T> {
-    /// Begins the job, or joins the one with this id, and waits for its result for at most [`POLL`].
+    /// Starts the job, or joins the one with the same id, and waits at most [`POLL`] for its result.
     ///
-    /// The result is kept for a while, for calls that come again.
+    /// The most recent results are kept for retried calls.
     pub async fn run<F>(
         self: &Arc<Self>,
         env: &Env,
@@ -128,16 +129,16 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
         let (meter, mut result) = self.join_or_begin(env, id, fingerprint, begin)?;
         let waited = env.timeout(POLL, result.wait_for(Option::is_some)).await;
         match waited {
-            None => Ok(meter.shown()),
+            None => Ok(meter.progress()),
             Some(Ok(ended)) => match ended.clone() {
                 Some(result) => result.map(Progress::Done),
-                None => Err(Error::unavailable("the work has no result").unknown()),
+                None => Err(Error::unavailable("the job ended without a result").unknown()),
             },
             Some(Err(_)) => Err(Error::unavailable("the node is stopping").unknown()),
         }
     }
 
-    #[expect(clippy::type_complexity, reason = "named only here")]
+    #[expect(clippy::type_complexity, reason = "the type is used only here")]
     fn join_or_begin<F>(
         self: &Arc<Self>,
         env: &Env,
@@ -151,15 +152,16 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
         let mut known = self.lock();
         if let Some(job) = known.jobs.get(&id) {
             if job.fingerprint != fingerprint {
-                return Err(Error::new(Code::Conflict, "this request id was used for another request")
+                return Err(Error::new(Code::Conflict, "this request id was already used for a different request")
                     .hint("use a new --request-id"));
             }
             return Ok((job.meter.clone(), job.result.clone()));
         }
         if known.jobs.len() - known.ended.len() >= RUNNING_MAX {
-            return Err(Error::unavailable("this node has as much to do as it may").hint("try again later"));
+            let message = format!("this node has reached its limit of {RUNNING_MAX} concurrent requests");
+            return Err(Error::unavailable(message).hint("try again later"));
         }
-        let (tell, result) = watch::channel(None);
+        let (sender, result) = watch::channel(None);
         let meter = Arc::new(Meter::default());
         known.jobs.insert(id, Job { fingerprint, meter: meter.clone(), result: result.clone() });
         drop(known);
@@ -167,17 +169,17 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
         let work = begin(meter.clone());
         env.spawn(async move {
             let ended = work.await;
-            // What is not known may be found out the next time. And of a save whose file could not be used the
-            // cluster knows whether it is over: better than words about a file that may be another one now.
-            let passes = |e: &Error| e.retryable || e.code == Code::Invalid || e.outcome == Outcome::Unknown;
-            end.retry = ended.as_ref().is_err_and(passes);
-            tell.send_replace(Some(ended));
+            // A retry may resolve an unknown outcome. For a save with an unusable file, the cluster knows whether the
+            // save is settled, which is more reliable than a cached error about a file that may have been replaced.
+            let may_retry = |e: &Error| e.retryable || e.code == Code::Invalid || e.outcome == Outcome::Unknown;
+            end.retry = ended.as_ref().is_err_and(may_retry);
+            sender.send_replace(Some(ended));
             drop(end);
         });
         Ok((meter, result))
     }
 
-    /// Keeps the result for a while; what may go better is forgotten, so that the same request can try again.
+    /// Keeps the result of a finished job, or forgets the job if `retry` is set so that the request can run again.
     fn end(&self, id: RequestId, retry: bool) {
         let mut known = self.lock();
         if retry {
@@ -197,7 +199,7 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
     }
 }
 
-/// Ends a job however its task ends: one that panicked is forgotten, and does not count as running for ever.
+/// Ends a job when dropped. A job whose task panicked is forgotten instead of counting as running for ever.
 struct End<T: Clone + Send + Sync + 'static> {
     jobs: Arc<Jobs<T>>,
     id: RequestId,
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_job_runs_once_however_often_it_is_asked_for() {
+    async fn repeated_requests_with_one_id_run_the_job_once() {
         let folder = tempfile::tempdir().unwrap();
         let (env, jobs, begun) =
             (env(folder.path()), Arc::new(Jobs::<u32>::default()), Arc::new(AtomicUsize::new(0)));
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_passing_failure_may_be_tried_again_and_a_final_one_is_kept() {
+    async fn transient_failure_is_retried_and_final_failure_is_cached() {
         let folder = tempfile::tempdir().unwrap();
         let (env, jobs, begun) =
             (env(folder.path()), Arc::new(Jobs::<u32>::default()), Arc::new(AtomicUsize::new(0)));
@@ -289,7 +291,7 @@ mod tests {
                 };
                 let ended = jobs.run(&env, id(number), "save".into(), begin).await;
                 assert!(ended.is_err());
-                // The job's own task forgets it after telling.
+                // The job's task forgets the job after it has sent the result.
                 tokio::task::yield_now().await;
             }
             assert_eq!(begun.load(Ordering::Relaxed), runs, "{error}");

@@ -9,23 +9,25 @@
 //! application ◄──file── service::load ◄──data::pull── data::serve (best source first, block by block)
 //! ```
 //!
-//! - [`node`]: assembly; [`config`] and [`identity`]: what a node is told, and what it is;
-//! - [`mod@env`]: the seams: clock, randomness, ids, tasks, network, disk, catalogue. The simulation replaces them;
-//! - [`mod@core`]: what every part of a running node shares; [`stop`]: how it ends;
-//! - [`listen`], [`admit`]: the ports' front door; [`links`]: connections to other members;
-//!   [`contact`]: which of them answer;
-//! - [`raft`]: agreement; [`data`]: bytes; [`service`]: requests; [`work`]: loops that carry out plans;
-//! - [`planning`]: the replicated state, as planners see it;
-//! - [`tier`]: the global tier, as this node has it;
-//! - [`mod@fsck`]: the folder of a node that does not run, checked;
-//! - [`agents`]: the failover agents on this machine, and what they cannot save;
-//! - [`http`]: health and metrics; [`metrics`]: what is counted for them;
-//! - [`jobs`], [`turns`]: work that outlives its call; one at a time for each name; [`versions`]: those with which
-//!   something goes on;
-//! - [`storage`]: this node's local storage: room, how a copy comes to exist, what an error of the disk means;
-//!   [`catalogue`]: what lies there;
-//! - [`fetch`]: a version brought into local storage, for a load or a repair; [`errand`]: what a leader asks of
-//!   members.
+//! - [`node`]: assembles and starts a node; [`config`]: its configuration; [`identity`]: its cluster, id and
+//!   incarnation;
+//! - [`mod@env`]: clock, randomness, ids, tasks, network, disk and catalogue, all of which the simulation replaces;
+//! - [`mod@core`]: state shared by all parts of a running node; [`stop`]: shutdown and faults;
+//! - [`listen`], [`admit`]: incoming connections; [`links`]: connections to other members; [`contact`]: their
+//!   reachability;
+//! - [`raft`]: consensus; [`data`]: the data plane; [`service`]: request handlers; [`work`]: background loops that
+//!   execute plans;
+//! - [`planning`]: the planners' view of the replicated state;
+//! - [`tier`]: this node's access to global storage;
+//! - [`mod@fsck`]: the check of a stopped node's data directory;
+//! - [`agents`]: status of the failover agents on this machine;
+//! - [`http`]: health and metrics endpoints; [`metrics`]: their counters;
+//! - [`jobs`]: work that outlives its request; [`name_locks`]: per-name locks; [`versions`]: sets of versions with work in
+//!   progress;
+//! - [`storage`]: local storage: free space, creation of copies, and handling of disk errors; [`catalogue`]: the
+//!   index of local copies;
+//! - [`fetch`]: fetches a version into local storage for a load or a repair; [`errand`]: tasks that the leader
+//!   assigns to members.
 
 pub mod admit;
 pub mod agents;
@@ -44,6 +46,7 @@ pub mod jobs;
 pub mod links;
 pub mod listen;
 pub mod metrics;
+pub mod name_locks;
 pub mod node;
 pub mod planning;
 pub mod raft;
@@ -51,6 +54,5 @@ pub mod service;
 pub mod stop;
 pub mod storage;
 pub mod tier;
-pub mod turns;
 pub mod versions;
 pub mod work;

@@ -1,4 +1,4 @@
-//! Connections to other members: dialled, greeted, and kept.
+//! Outgoing connections to other members: dialling, handshake and reuse.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,46 +23,46 @@ use crate::raft::View;
 use crate::raft::rpc::PeerClient;
 use crate::raft::types::Peer;
 
-/// Why a member was not reached.
+/// Reason why connecting to a member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// Its address is not known here.
-    #[error("it is not known here")]
+    /// This node does not know the member's address.
+    #[error("its address is unknown")]
     Unknown(NodeId),
-    /// No answer in time.
-    #[error("it did not answer in time")]
+    /// Connecting or the handshake timed out.
+    #[error("it did not reply in time")]
     Timeout(NodeId),
-    /// No connection.
+    /// The connection could not be established.
     #[error("it cannot be reached: {}", Cause(.1))]
     Io(NodeId, io::Error),
-    /// What came back makes no sense.
+    /// The handshake failed, or its reply was invalid.
     #[error("{1}")]
     Wire(NodeId, WireError),
-    /// It does not want us.
-    #[error("it refuses: {1}")]
+    /// The member refused the connection.
+    #[error("it refused the connection: {1}")]
     Refused(NodeId, Refusal),
 }
 
-/// Why a member's answer did not come.
+/// Reason why a request to a member got no reply.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    /// It was not reached: nothing was asked.
+    /// Connecting failed, so the request was not sent.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The connection broke before the answer.
+    /// The connection broke before the reply arrived.
     #[error("the connection broke: {1}")]
     Broken(NodeId, RpcError),
-    /// No answer in time.
-    #[error("it did not answer in time")]
+    /// The request timed out.
+    #[error("it did not reply in time")]
     Silent(NodeId),
 }
 
-/// Which port.
+/// One of a member's ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// The service's.
+    /// The service port.
     Rpc,
-    /// The data plane's.
+    /// The data plane's port.
     Data,
 }
 
@@ -78,12 +78,12 @@ pub struct Links {
     pub contacts: Contacts,
     /// Addresses of members that have moved and could not register that yet.
     moved: Mutex<BTreeMap<NodeId, Peer>>,
-    /// A member said that this node is none any more, and that Raft does not count on it either.
+    /// Set when a member reports that this node was removed from both the cluster and Raft's membership.
     removed: AtomicBool,
 }
 
 impl Links {
-    /// No connections yet.
+    /// Creates the set without opening any connection.
     pub fn new(
         env: Env,
         identity: Identity,
@@ -104,10 +104,10 @@ impl Links {
         })
     }
 
-    /// Asks a member on its kept connection.
+    /// Sends a request to a member over the cached connection.
     ///
-    /// A connection that broke, or was silent for `limit`, is not used again: after a partition TCP may take a quarter
-    /// of an hour to notice. A new one is waited for no longer than that either.
+    /// A connection that breaks or gives no reply within `limit` is discarded, because TCP can take 15 minutes to
+    /// notice a partition. `limit` also applies to opening a new connection.
     pub async fn ask<T, F>(
         &self,
         to: NodeId,
@@ -127,35 +127,36 @@ impl Links {
         Err(failed)
     }
 
-    /// The next question goes over a new connection: the kept one may be to a machine that is gone.
+    /// Discards the cached connection, which may lead to a dead machine. The next request opens a new one.
     pub fn forget(&self, to: NodeId) {
         self.lock().remove(&to);
     }
 
-    /// A member's connection for short messages: the kept one, or a new one.
+    /// Returns the cached connection for short messages, opening one if necessary.
     async fn peer(&self, to: NodeId) -> Result<PeerClient, LinkError> {
         if let Some(client) = self.lock().get(&to) {
             return Ok(client.clone());
         }
-        // Rare and large: not within the future of everything that is asked.
+        // Boxed, so that this large and rarely used future does not enlarge every request's future.
         let client = Box::pin(self.open(to, None)).await?;
         self.lock().insert(to, client.clone());
         Ok(client)
     }
 
-    /// A new connection for messages of one kind. `known` is what Raft's membership says, before any state is here.
+    /// Opens a dedicated connection. `known` is the member's entry in Raft's membership, used until the replicated
+    /// state lists it.
     pub async fn open(&self, to: NodeId, known: Option<&Peer>) -> Result<PeerClient, LinkError> {
         let stream = self.dial(to, Port::Rpc, known).await?;
         let new = PeerClient::new(tarpc::client::Config::default(), codec::transport(stream));
         let dispatch = new.dispatch;
         self.env.spawn(async move {
-            // Its end is seen by whoever waits for an answer.
+            // A caller that waits for a reply notices when the connection closes.
             let _ = dispatch.await;
         });
         Ok(new.client)
     }
 
-    /// A greeted connection.
+    /// Connects to a member and completes the handshake.
     pub async fn dial(&self, to: NodeId, port: Port, known: Option<&Peer>) -> Result<Box<dyn Stream>, LinkError> {
         let moved = self.moved().get(&to).cloned();
         let (address, incarnation) = match moved.as_ref().and_then(|peer| address_of(peer, port)) {
@@ -169,11 +170,11 @@ impl Links {
         greeted
     }
 
-    /// Connects to `address` and greets the member `to`, which must be there.
+    /// Connects to `address` and completes the handshake, which fails unless the member `to` listens there.
     async fn greet(&self, address: &str, to: (NodeId, Incarnation)) -> Result<Box<dyn Stream>, LinkError> {
         let level = self.view.borrow().state.level;
         match self.greet_at(level, address, to).await {
-            // The cluster's level was raised while this node was away.
+            // The cluster's level was raised while this node was down or unreachable.
             Err(LinkError::Refused(_, refusal)) if level < self.supports && refusal.code == RefusalCode::Protocol => {
                 self.greet_at(self.supports, address, to).await
             }
@@ -181,7 +182,7 @@ impl Links {
         }
     }
 
-    /// The same, as members of a cluster at this level do.
+    /// Connects with the handshake of a cluster at `level`.
     async fn greet_at(
         &self,
         level: Level,
@@ -209,7 +210,7 @@ impl Links {
         self.env.timeout(self.handshake, greeted).await.unwrap_or(Err(LinkError::Timeout(id)))
     }
 
-    /// Asks the service at `address` which node it is. `None` if there is no answer in time.
+    /// Asks the service at `address` which node it is. Returns `None` if it does not reply in time.
     pub async fn hello(&self, address: &str) -> Option<Hello> {
         let asked = async {
             let mut stream = self.env.net.dial(address).await.ok()?;
@@ -219,7 +220,7 @@ impl Links {
             let new = CairnClient::new(tarpc::client::Config::default(), codec::transport(stream));
             let dispatch = new.dispatch;
             self.env.spawn(async move {
-                // The caller that waits for the answer notices the end of the connection.
+                // The caller that waits for the reply notices when the connection closes.
                 let _ = dispatch.await;
             });
             new.client.hello(codec::context()).await.ok()
@@ -227,13 +228,14 @@ impl Links {
         self.env.timeout(self.handshake, asked).await.flatten()
     }
 
-    /// Returns whether a member answers at its registered address.
+    /// Returns whether a member is reachable at its registered address.
     pub async fn is_registered(&self, node: NodeId) -> bool {
         let Some((address, incarnation)) = self.registered(node, Port::Rpc, None) else { return false };
         self.greet(&address, (node, incarnation)).await.is_ok()
     }
 
-    /// Uses another address than the registered one for a member, or the registered one again. Returns whether that is new.
+    /// Overrides a member's registered address, or removes the override if `to` is `None`. Returns whether anything
+    /// changed.
     pub fn redirect(&self, node: NodeId, to: Option<Peer>) -> bool {
         let mut moved = self.moved();
         let before = match to.clone() {
@@ -243,7 +245,7 @@ impl Links {
         before != to
     }
 
-    /// Whether a member said that this node was removed from the cluster.
+    /// Whether a member has reported that this node was removed from the cluster.
     pub fn was_removed(&self) -> bool {
         self.removed.load(Ordering::Relaxed)
     }

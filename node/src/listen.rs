@@ -1,4 +1,5 @@
-//! Both ports' front door: accept, bound, greet, admit; then hand over.
+//! The accept loop of the service and data ports: limits connections, performs the handshake, and hands admitted
+//! connections to their handler.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,68 +16,69 @@ use crate::data::port;
 use crate::env::{Listener, Stream};
 use crate::service::Service;
 
-/// What a connection is for.
+/// The protocol that a listener serves.
 #[derive(Clone)]
 pub enum Purpose {
     /// Requests and Raft's messages.
     Service(Service),
-    /// Bytes.
+    /// Payload transfers.
     Data,
 }
 
-/// Connections of members on each port, beside those of clients: each has a few to each other one. However many
-/// clients there are, Raft gets through.
+/// Connections per port for members, in addition to those for clients. Each member opens a few to every other member.
+/// The separate allowance keeps clients from crowding out Raft.
 const MEMBER_CONNECTIONS_MAX: usize = 4 * NODES_MAX as usize;
 
-/// So often at most it is told that somebody was refused: a node that belongs elsewhere comes again and again.
-const REFUSAL_TOLD_EVERY: Duration = Duration::from_secs(10);
+/// Minimum interval between log lines about refused connections. A node of another cluster retries constantly.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What happens often, and is told seldom.
+/// Rate limiter for a log line: the time it was last logged, and the number of events suppressed since then.
 #[derive(Debug, Default)]
-struct Seldom(Mutex<(Option<Duration>, u64)>);
+struct LogLimiter(Mutex<(Option<Duration>, u64)>);
 
-impl Seldom {
-    /// It happened at `now`: how often it did without being told, if it is to be told now.
-    fn happened(&self, now: Duration) -> Option<u64> {
+impl LogLimiter {
+    /// Records an event at `now`. If it should be logged, returns the number of events suppressed since the last log
+    /// line.
+    fn record(&self, now: Duration) -> Option<u64> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (told, untold) = *last;
-        let due = told.is_none_or(|told| now.saturating_sub(told) >= REFUSAL_TOLD_EVERY);
-        *last = if due { (Some(now), 0) } else { (told, untold.saturating_add(1)) };
-        due.then_some(untold)
+        let (logged_at, suppressed) = *last;
+        let due = logged_at.is_none_or(|at| now.saturating_sub(at) >= REFUSAL_LOG_INTERVAL);
+        *last = if due { (Some(now), 0) } else { (logged_at, suppressed.saturating_add(1)) };
+        due.then_some(suppressed)
     }
 }
 
-/// Accepts connections until the node ends.
+/// Accepts connections until the node stops.
 pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, purpose: Purpose) {
-    let refusals = Arc::new(Seldom::default());
-    let places = Arc::new(Semaphore::new(core.limits.connections + MEMBER_CONNECTIONS_MAX));
+    let refusals = Arc::new(LogLimiter::default());
+    let permits = Arc::new(Semaphore::new(core.limits.connections + MEMBER_CONNECTIONS_MAX));
     let clients = Arc::new(Semaphore::new(core.limits.connections));
     loop {
         let (mut stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(e) => {
-                // Out of descriptors, most likely: others may end meanwhile.
-                tracing::warn!(error = %e, "a connection could not be accepted");
+                // Most likely out of descriptors. Wait for other connections to close.
+                tracing::warn!(error = %e, "cannot accept a connection");
                 core.env.clock.sleep(core.limits.work).await;
                 continue;
             }
         };
         let (task, purpose, clients, refusals) = (core.clone(), purpose.clone(), clients.clone(), refusals.clone());
-        let place = places.clone().try_acquire_owned();
+        let permit = permits.clone().try_acquire_owned();
         core.env.spawn(async move {
             let core = task;
-            let Ok(_place) = place else {
+            let Ok(_permit) = permit else {
                 let welcome = Welcome(Err(port::too_many()));
                 let _ = core.env.timeout(core.limits.handshake, wire::send(&mut stream, &welcome)).await;
                 return;
             };
             let refused = |why: &Refusal| {
-                if let Some(untold) = refusals.happened(core.env.clock.now()) {
-                    tracing::warn!(%from, reason = %why, untold, "a connection was refused");
+                if let Some(suppressed) = refusals.record(core.env.clock.now()) {
+                    tracing::warn!(%from, reason = %why, untold = suppressed, "refused a connection");
                 }
             };
             if let Err(e) = converse(&core, stream, purpose, &clients, &refused).await {
-                tracing::debug!(%from, error = %e, "a connection ended");
+                tracing::debug!(%from, error = %e, "a connection failed");
             }
         });
     }
@@ -90,7 +92,7 @@ async fn converse(
     refused: &(impl Fn(&Refusal) + Sync),
 ) -> Result<(), WireError> {
     let greeted = core.env.timeout(core.limits.handshake, greet(core, &mut stream, clients, refused)).await;
-    let Some((speaker, _place)) =
+    let Some((speaker, _permit)) =
         greeted.unwrap_or_else(|| Err(WireError::Io(std::io::ErrorKind::TimedOut.into())))?
     else {
         return Ok(());
@@ -104,12 +106,12 @@ async fn converse(
     }
 }
 
-/// Who speaks, with the place that a client takes; none if it may not.
+/// Performs the handshake. Returns the peer and, for a client, its permit. Returns `None` if the peer is refused.
 async fn greet<'a>(
     core: &Core,
     stream: &mut Box<dyn Stream>,
     clients: &'a Semaphore,
-    tell: &(impl Fn(&Refusal) + Sync),
+    log_refusal: &(impl Fn(&Refusal) + Sync),
 ) -> Result<Option<(Speaker, Option<SemaphorePermit<'a>>)>, WireError> {
     let first = match First::receive(stream).await {
         Ok(first) => first,
@@ -123,20 +125,20 @@ async fn greet<'a>(
     if let First::Introduction(_) = first
         && core.supports == Level::FIRST
     {
-        // As 0.1.0 does.
+        // Behave like release 0.1.0, which does not know this frame.
         return Err(WireError::Kind { found: introduction::KIND, wanted: Kind::Greeting as u16 });
     }
     let admitted = admit_first(&first, &core.identity, &core.view.borrow());
-    let placed = admitted.and_then(|speaker| match speaker {
+    let permitted = admitted.and_then(|speaker| match speaker {
         Speaker::Node(_) => Ok((speaker, None)),
         Speaker::Client | Speaker::Json => {
-            clients.try_acquire().map(|place| (speaker, Some(place))).map_err(|_| port::too_many())
+            clients.try_acquire().map(|permit| (speaker, Some(permit))).map_err(|_| port::too_many())
         }
     });
-    let (welcome, speaker) = match placed {
+    let (welcome, speaker) = match permitted {
         Ok(speaker) => (Ok(()), Some(speaker)),
         Err(refused) => {
-            tell(&refused);
+            log_refusal(&refused);
             (Err(refused), None)
         }
     };
@@ -149,13 +151,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happens_often_is_told_seldom_and_counted() {
-        let (seldom, seconds) = (Seldom::default(), Duration::from_secs);
-        assert_eq!(seldom.happened(seconds(5)), Some(0));
-        assert_eq!(seldom.happened(seconds(6)), None);
-        assert_eq!(seldom.happened(seconds(14)), None);
-        assert_eq!(seldom.happened(seconds(15)), Some(2));
-        assert_eq!(seldom.happened(seconds(15)), None);
-        assert_eq!(seldom.happened(seconds(60)), Some(1));
+    fn rate_limiter_logs_once_per_interval_and_counts_the_rest() {
+        let (limiter, seconds) = (LogLimiter::default(), Duration::from_secs);
+        assert_eq!(limiter.record(seconds(5)), Some(0));
+        assert_eq!(limiter.record(seconds(6)), None);
+        assert_eq!(limiter.record(seconds(14)), None);
+        assert_eq!(limiter.record(seconds(15)), Some(2));
+        assert_eq!(limiter.record(seconds(15)), None);
+        assert_eq!(limiter.record(seconds(60)), Some(1));
     }
 }

@@ -1,4 +1,5 @@
-//! What a node counts and times while it works. What can be looked up is not counted: `/metrics` reads it when asked.
+//! A node's counters and histograms. Values that can be looked up are not counted here: `/metrics` reads them on
+//! request.
 
 use std::time::Duration;
 
@@ -7,28 +8,28 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// The upper bounds of times: 20 of them, from a millisecond to almost nine minutes, each twice the one before.
+/// Histogram buckets as first bound in seconds, factor and count: from 1 ms to almost nine minutes.
 const BUCKETS: (f64, f64, u16) = (0.001, 2.0, 20);
 
-/// Where a payload goes, seen from this node.
+/// Label for the direction of a transfer, relative to this node.
 type Direction = [(&'static str, &'static str); 1];
 
-/// A node's counts since it was started.
+/// A node's counters since it started.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    /// Payload that was sent, to new holders and to loaders, in bytes.
+    /// Payload bytes sent to new holders and to loaders.
     pub sent: Counter,
-    /// Payload that was received, in bytes.
+    /// Payload bytes received.
     pub received: Counter,
-    /// Copies and payloads whose bytes were not what they should be.
+    /// Number of copies and transfers that failed verification.
     pub checksum_failures: Counter,
-    /// Copies that were read through because their time had come, in bytes.
+    /// Bytes read by scrubbing.
     pub scrubbed: Counter,
-    /// Payload that was sent to the global tier, in bytes.
+    /// Payload bytes uploaded to global storage.
     pub archived: Counter,
-    /// Payload that came from there, in bytes.
+    /// Payload bytes downloaded from global storage.
     pub recalled: Counter,
-    /// Versions that did not get into the global tier when it was their turn.
+    /// Number of failed attempts to archive a version.
     pub archive_failures: Counter,
     transfers: Family<Direction, Counter>,
     saves: Histogram,
@@ -63,30 +64,34 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// A save was committed, so long after it was asked for.
+    /// Records the duration of a committed save.
     pub fn saved(&self, took: Duration) {
         self.saves.observe(took.as_secs_f64());
     }
 
-    /// A load has delivered, so long after it was asked for.
+    /// Records the duration of a successful load.
     pub fn loaded(&self, took: Duration) {
         self.loads.observe(took.as_secs_f64());
     }
 
-    /// Names them for Prometheus. A counter's name gets its `_total` when it is written.
+    /// Registers the metrics. The encoder appends `_total` to the names of counters.
     pub fn register(&self, registry: &mut Registry) {
         let transfers = self.transfers.clone();
-        registry.register("cairn_transfer_bytes", "Bytes of copies that went through this node's ports", transfers);
+        registry.register(
+            "cairn_transfer_bytes",
+            "Bytes of copies that this node transferred, by direction",
+            transfers,
+        );
         let failures = self.checksum_failures.clone();
-        let help = "Copies and transfers whose bytes were not what they should be";
+        let help = "Copies and transfers that failed verification";
         registry.register("cairn_checksum_failures", help, failures);
-        let help = "Versions that did not get into the global tier when it was their turn";
+        let help = "Failed attempts to upload a version to global storage";
         registry.register("cairn_global_failures", help, self.archive_failures.clone());
-        let help = "Bytes of copies that were read through because their time had come";
+        let help = "Bytes of copies read by scrubbing";
         registry.register("cairn_scrub_bytes", help, self.scrubbed.clone());
-        let help = "How long saves through this node took that were committed";
+        let help = "Duration of committed saves through this node";
         registry.register("cairn_save_duration_seconds", help, self.saves.clone());
-        let help = "How long loads on this node took that delivered";
+        let help = "Duration of successful loads on this node";
         registry.register("cairn_load_duration_seconds", help, self.loads.clone());
     }
 }

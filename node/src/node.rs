@@ -1,4 +1,4 @@
-//! Assembly: a node out of its parts.
+//! Assembly, start-up and shutdown of a node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,6 +25,7 @@ use crate::jobs::Jobs;
 use crate::links::Links;
 use crate::listen::{Purpose, listen};
 use crate::metrics::Metrics;
+use crate::name_locks::Turns;
 use crate::raft::machine::Machine;
 use crate::raft::network::Network;
 use crate::raft::types::{LogId, Peer, Vote};
@@ -33,42 +34,41 @@ use crate::service::Service;
 use crate::stop::{Fault, Stop};
 use crate::storage::Storage;
 use crate::tier::Tier;
-use crate::turns::Turns;
 use crate::versions::Versions;
 use crate::work::{self, adopt::ForeignCopies, repair::RepairJobs, space::Space, verify::Verifications};
 
-/// What a node is told.
+/// Settings for starting a node.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// What it says of itself; its addresses are those that others use.
+    /// The profile that the node registers, with its advertised addresses.
     pub profile: Profile,
-    /// Where its service listens: `HOST:PORT`, `unix:PATH`; one of them at least.
+    /// Listen addresses of the service, as `HOST:PORT` or `unix:PATH`. At least one is required.
     pub rpc: Vec<String>,
-    /// Where its data plane listens.
+    /// Listen address of the data plane.
     pub data: String,
-    /// Where it tells its health and metrics over HTTP, if it does.
+    /// Listen address for health and metrics. `None` disables HTTP.
     pub http: Option<String>,
-    /// Bounds and times.
+    /// Limits, time-outs and intervals.
     pub limits: Limits,
-    /// Raft's times.
+    /// Raft's timing and snapshot settings.
     pub raft: RaftTimes,
-    /// The highest level that this program supports. Only the simulation sets a lower one, to play an older program.
+    /// The highest level that this program supports. Only the simulation lowers it, to imitate an older release.
     pub supports: Level,
 }
 
-/// Raft's times.
+/// Raft's timing and snapshot settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimes {
-    /// How often the leader is heard.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// After this silence at the soonest a follower stands for election.
+    /// Minimum election time-out.
     pub election_min: Duration,
-    /// After this silence at the latest.
+    /// Maximum election time-out.
     pub election_max: Duration,
-    /// A snapshot after so many entries.
+    /// Number of entries between snapshots.
     pub snapshot_every: u64,
-    /// Entries that stay in the log behind a snapshot, for members that are behind: as many as come while one of them
-    /// gets a snapshot, or it needs the next one at once.
+    /// Number of entries kept behind a snapshot for lagging members. It must cover the entries that arrive while a
+    /// member receives a snapshot, or that member immediately needs another one.
     pub log_kept: u64,
 }
 
@@ -84,41 +84,41 @@ impl Default for RaftTimes {
     }
 }
 
-/// How long a snapshot's frame, or its installation, may take.
+/// Time-out for sending one frame of a snapshot, and for installing it, in milliseconds.
 const SNAPSHOT_MS: u64 = 60_000;
-/// The most entries in one message.
+/// Maximum number of entries in one message.
 const APPEND_MAX: u64 = 256;
-/// So many requests look through all segments at once: each keeps a processor busy for as long as it takes.
+/// Maximum number of concurrent requests that scan all segments. Each keeps one processor busy.
 const SCANS_MAX: usize = 2;
-/// How long a clean end waits for Raft, and for the catalogue.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
+/// Time that a shutdown waits for Raft, and again for the catalogue.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
-    /// What its parts share.
+    /// State shared by the node's parts.
     pub core: Arc<Core>,
 }
 
-/// What a node is put together from.
+/// The parts from which a node is launched.
 struct Parts {
     raft: Raft,
     view: watch::Receiver<View>,
     links: Arc<Links>,
-    /// Copies of another cluster that lie here.
+    /// Local copies that belong to another cluster.
     foreign: Vec<CopyId>,
-    /// Where its service is asked for,
-    fronts: Vec<Box<dyn Listener>>,
-    /// where its data plane is,
+    /// Listeners of the service.
+    services: Vec<Box<dyn Listener>>,
+    /// Listener of the data plane.
     data: Box<dyn Listener>,
-    /// and where its health is, if it tells that.
+    /// Listener for health and metrics, if enabled.
     http: Option<Box<dyn Listener>>,
 }
 
 impl Node {
-    /// Starts a node: tidies its disk, opens its state, listens, and lets its loops go.
+    /// Starts a node: binds its ports, cleans up its disk, opens its state, and spawns its background loops.
     ///
     /// # Errors
-    /// A disk, a log or a snapshot that cannot be used; an address that cannot be listened on.
+    /// The disk, log or snapshot is unusable, or an address cannot be bound.
     pub async fn start(
         settings: Settings,
         identity: Identity,
@@ -135,10 +135,10 @@ impl Node {
         env: Env,
         mut log: impl RaftLogStorage<Types>,
     ) -> io::Result<Self> {
-        // First the ports: an address in use must not cost a scan.
-        let mut fronts: Vec<Box<dyn Listener>> = Vec::new();
+        // Bind first, so that an address in use fails before the slow disk scan.
+        let mut services: Vec<Box<dyn Listener>> = Vec::new();
         for address in &settings.rpc {
-            fronts.push(bind(&env, address).await?);
+            services.push(bind(&env, address).await?);
         }
         let data = bind(&env, &settings.data).await?;
         let http = match &settings.http {
@@ -157,14 +157,15 @@ impl Node {
         let network = Network { env: env.clone(), links: links.clone(), me: identity.node };
         let config = Arc::new(config(&identity, settings.raft)?);
         let raft = Raft::new(identity.node.0, config, network, log, machine).await.map_err(io::Error::other)?;
-        Ok(Self::launch(settings, identity, env, Parts { raft, view, links, foreign, fronts, data, http }))
+        Ok(Self::launch(settings, identity, env, Parts { raft, view, links, foreign, services, data, http }))
     }
 
-    /// Lets everything go that a node does.
+    /// Builds the [`Core`] and spawns all of the node's tasks.
     ///
-    /// Neither generic nor `async`, so that all of it is compiled with this crate, and not again with each program.
+    /// This function is neither generic nor `async`, so it is compiled once with this crate instead of in each
+    /// binary.
     fn launch(settings: Settings, identity: Identity, env: Env, parts: Parts) -> Self {
-        let Parts { raft, view, links, foreign, fronts, data, http } = parts;
+        let Parts { raft, view, links, foreign, services, data, http } = parts;
         let limits = settings.limits;
         let space = Space::new(env.clock.now(), limits.reserve);
         let tier = Arc::new(Tier::new(env.objects.clone(), limits.archive_transfers));
@@ -203,9 +204,9 @@ impl Node {
             names: Turns::default(),
             members: Mutex::default(),
         });
-        for front in fronts {
+        for listener in services {
             let purpose = Purpose::Service(Service { core: core.clone() });
-            core.env.spawn(listen(core.clone(), front, purpose));
+            core.env.spawn(listen(core.clone(), listener, purpose));
         }
         core.env.spawn(listen(core.clone(), data, Purpose::Data));
         if let Some(http) = http {
@@ -217,18 +218,18 @@ impl Node {
         Self { core }
     }
 
-    /// Runs until it is asked to end, or must not go on.
+    /// Runs until a shutdown is requested or a fault occurs.
     ///
     /// # Errors
-    /// What happened, if it must not go on.
+    /// The fault that stopped the node.
     pub async fn run(&self) -> Result<(), Fault> {
         let reason = self.core.stop.wait().await;
         let core = &self.core;
-        let _ = core.env.timeout(SHUTDOWN_PATIENCE, core.raft.shutdown()).await;
+        let _ = core.env.timeout(SHUTDOWN_TIMEOUT, core.raft.shutdown()).await;
         if reason.is_ok() {
             let catalogue = core.env.catalogue.clone();
-            // Its threads may all wait for others' transfers.
-            let _ = core.env.timeout(SHUTDOWN_PATIENCE, core.env.blocking(move || catalogue.flush())).await;
+            // The time-out is needed because transfers may occupy all blocking threads.
+            let _ = core.env.timeout(SHUTDOWN_TIMEOUT, core.env.blocking(move || catalogue.flush())).await;
         }
         reason
     }
@@ -238,8 +239,9 @@ async fn bind(env: &Env, address: &str) -> io::Result<Box<dyn Listener>> {
     env.net.listen(address).await.map_err(|e| io::Error::new(e.kind(), format!("cannot listen on {address}: {e}")))
 }
 
-/// Entries go only once a snapshot that holds what they did is durable. Where neither is there, the snapshot was
-/// lost, or an older one was put in its place: the node would go on with a state that never was.
+/// Checks that the snapshot covers all purged entries. Entries are purged only behind a durable snapshot, so a gap
+/// means that the snapshot was lost or replaced by an older one. The node would then build a state that never
+/// existed.
 async fn check_span(log: &mut impl RaftLogStorage<Types>, applied: Option<LogId>) -> io::Result<()> {
     let purged = log.get_log_state().await?.last_purged_log_id;
     if purged <= applied {
@@ -247,62 +249,62 @@ async fn check_span(log: &mut impl RaftLogStorage<Types>, applied: Option<LogId>
     }
     let index = |id: Option<LogId>| id.map_or("none".into(), |id| id.index.to_string());
     let lost = format!(
-        "the log's entries up to {} are gone, and the snapshot ends with {}: the snapshot was lost",
+        "the log is purged up to entry {}, but the snapshot ends at {}: the snapshot was lost",
         index(purged),
         index(applied)
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, lost))
 }
 
-/// Begins the log of a node that never ran, and refuses one that ran and lost it: without its vote it could vote twice
-/// in a term, and undo what was committed.
+/// Initialises the log of a node that has never run, and refuses to start a node that has lost its log. Without its
+/// vote, such a node could vote twice in one term and undo committed entries.
 ///
-/// The order is what makes it safe: first a vote that says nothing, then the mark beside the log, both durable, and
-/// only then does Raft begin. So the mark is never there before a vote is, whenever the power goes; and as long as
-/// the mark is not there, nobody was promised anything.
+/// Safety depends on the order: an empty vote is made durable, then the `log-begun` marker, and only then does Raft
+/// start. A power cut therefore never leaves the marker without a vote, and a node without the marker has made no
+/// promises.
 async fn check_log(
     env: &Env,
     identity: &Identity,
     log: &mut impl RaftLogStorage<Types>,
     restored: bool,
 ) -> io::Result<()> {
-    let life = identity.incarnation;
-    let begun = env.on_disk(move |disk| disk.log_was_begun(life)).await?;
+    let incarnation = identity.incarnation;
+    let begun = env.on_disk(move |disk| disk.log_was_begun(incarnation)).await?;
     if log.get_log_reader().await.read_vote().await?.is_none() {
-        // A snapshot or a copy tells of earlier runs too, should the mark have gone with the log.
+        // A snapshot or a copy also proves an earlier run, in case the marker was lost with the log.
         let catalogue = env.catalogue.clone();
         if begun || restored || !env.blocking(move || catalogue.page(None, 1)).await??.is_empty() {
-            let lost = "the log is empty, and this node ran before: the log was lost, and the node's vote with it";
+            let lost = "the log is empty, but this node has run before: the log was lost, including the node's vote";
             return Err(io::Error::new(io::ErrorKind::InvalidData, lost));
         }
-        // What Raft takes a log without a vote for.
+        // Raft treats this vote the same as no vote.
         log.save_vote(&Vote::new(0, identity.node.0)).await?;
     }
     if !begun {
-        env.on_disk(move |disk| disk.mark_log_begun(life)).await?;
+        env.on_disk(move |disk| disk.mark_log_begun(incarnation)).await?;
     }
     Ok(())
 }
 
-/// Removes halves, and makes the catalogue agree with the files. Copies of another cluster are left alone (R1), and
-/// told.
+/// Removes unfinished copies and reconciles the catalogue with the files. Copies of other clusters are kept (R1) and
+/// returned.
 async fn tidy(env: &Env, cluster: ClusterId) -> io::Result<Vec<CopyId>> {
     let catalogue = env.catalogue.clone();
     env.on_disk(move |disk| {
-        // Only to tell of what is new there.
+        // Needed only to log the copies that the scan quarantines.
         let aside = disk.quarantined().unwrap_or_default();
         let (mut ours, mut others) = (Vec::new(), Vec::new());
-        // Without their block tables, which take 32 bytes for each MiB that lies here.
+        // Drop the block tables, which take 32 bytes per stored MiB.
         disk.scan(&mut |toc| match toc.cluster == cluster {
             true => ours.push(Held::from(&toc)),
             false => others.push((toc.copy, toc.cluster)),
         })?;
         for copy in disk.quarantined().unwrap_or_default().difference(&aside) {
-            tracing::warn!(%copy, "a copy whose table is damaged was put into quarantine");
+            tracing::warn!(%copy, "quarantined a copy with a damaged block table");
         }
         if let Some((_, cluster)) = others.first() {
             let copies = others.len();
-            tracing::info!(copies, %cluster, "copies of another cluster lie here; only a cluster that began with its backup takes them");
+            tracing::info!(copies, %cluster, "found copies of another cluster; only a cluster restored from its backup adopts them");
         }
         catalogue.replace(&ours)?;
         Ok(others.into_iter().map(|(copy, _)| copy).collect())
@@ -322,11 +324,12 @@ fn config(identity: &Identity, times: RaftTimes) -> io::Result<Config> {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(times.snapshot_every),
         max_in_snapshot_log_to_keep: times.log_kept,
         enable_pre_vote: Some(true),
-        // A leader may commit by its followers' fsyncs before its own. One that lost such an entry and leads on in the
-        // same term would give its place to another entry: it must be elected anew, by those who have it.
+        // A leader can commit an entry on its followers' fsyncs before its own. If it lost that entry and resumed
+        // leading in the same term, it would reuse the index for another entry. It must therefore win a new election
+        // among the nodes that have the entry.
         enable_leader_restore: Some(false),
-        // A follower's disk may have lost what it said was durable. It gets that again; else the leader would stop over
-        // it, or send it nothing more.
+        // A follower's disk may lose entries that it reported as durable. The leader then resends them, instead of
+        // stopping or abandoning the follower.
         allow_log_reversion: Some(true),
         ..Config::default()
     }
@@ -334,27 +337,27 @@ fn config(identity: &Identity, times: RaftTimes) -> io::Result<Config> {
     .map_err(io::Error::other)
 }
 
-/// Ends the node when Raft cannot go on.
+/// Stops the node when Raft fails.
 async fn watch_raft(core: Arc<Core>) {
     let mut metrics = core.raft_metrics.clone();
     loop {
         let fatal = metrics.borrow_watched().running_state.clone().err();
         if let Some(fatal) = fatal {
             if !core.stop.is_set() {
-                core.stop.fault(format!("raft cannot go on: {fatal}"));
+                core.stop.fault(format!("raft failed: {fatal}"));
             }
             return;
         }
         if metrics.changed().await.is_err() {
             if !core.stop.is_set() {
-                core.stop.fault("raft has ended");
+                core.stop.fault("raft has stopped");
             }
             return;
         }
     }
 }
 
-/// The founder's first steps. Each may be taken again after a crash.
+/// Creates the cluster if this node is its first member. Every step can be repeated after a crash.
 async fn found(core: Arc<Core>) {
     if !core.identity.founder {
         return;
@@ -364,17 +367,17 @@ async fn found(core: Arc<Core>) {
         let me = Peer { rpc, data, incarnation: Some(core.identity.incarnation) };
         let first = BTreeMap::from([(core.me().0, me)]);
         if let Err(e) = core.raft.initialize(first).await {
-            core.stop.fault(format!("the cluster could not be founded: {e}"));
+            core.stop.fault(format!("cannot create the cluster: {e}"));
             return;
         }
     }
     while !core.stop.is_set() && core.now().state.cluster.is_none() {
-        // Before a node can join: a new cluster has no older programs.
+        // Raise the level before any node can join: a new cluster has no members on older releases.
         let newest = Command::Raise { level: core.supports, members: BTreeMap::new() };
         if core.supports > Level::FIRST
             && let Err(e) = core.propose(newest, core.env.clock.now() + core.limits.idle).await
         {
-            tracing::warn!(error = %e, "the cluster is not founded yet");
+            tracing::warn!(error = %e, "creating the cluster failed; retrying");
             continue;
         }
         let command = Command::Found {
@@ -385,10 +388,10 @@ async fn found(core: Arc<Core>) {
         match core.propose(command, core.env.clock.now() + core.limits.idle).await {
             Ok(Ok(_)) => {}
             Ok(Err(rejection)) => {
-                core.stop.fault(format!("a cluster cannot begin with this node's settings: {rejection}"));
+                core.stop.fault(format!("cannot create a cluster with this node's settings: {rejection}"));
                 return;
             }
-            Err(e) => tracing::warn!(error = %e, "the cluster is not founded yet"),
+            Err(e) => tracing::warn!(error = %e, "creating the cluster failed; retrying"),
         }
     }
 }

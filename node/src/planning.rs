@@ -1,7 +1,7 @@
-//! The replicated state, as the planners of [`cairn_store::plan`] see it. For whoever carries a plan out, and for whoever
-//! only tells of it.
+//! Adapts the replicated state for the planners of [`cairn_store::plan`]. Used both to execute plans and to report on
+//! them.
 //!
-//! Surveys and backlogs look at every segment: not where other tasks wait.
+//! Surveys and backlogs scan every segment, so run them on a blocking thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use cairn_store::plan::repair::Step;
 use cairn_store::plan::{archive, repair};
 use cairn_store::segment::Segment;
 
-/// The nodes as placement sees them.
+/// Returns all members as placement candidates.
 pub fn candidates(state: &State) -> Vec<Candidate> {
     let candidate = |m: &Arc<Member>| Candidate {
         node: m.id,
@@ -27,12 +27,12 @@ pub fn candidates(state: &State) -> Vec<Candidate> {
     state.members.values().map(candidate).collect()
 }
 
-/// What is to be repaired, of all that a state has.
+/// Plans the repairs for all segments.
 pub fn survey(state: &State, after: Duration, rule: &repair::Rule) -> repair::Plan {
     survey_where(state, after, rule, |_| true)
 }
 
-/// The part of it that is about versions with a copy on this node.
+/// Plans the repairs for the segments that have a copy on `node`.
 pub fn survey_of(state: &State, after: Duration, rule: &repair::Rule, node: NodeId) -> repair::Plan {
     survey_where(state, after, rule, |segment| {
         segment.versions.values().any(|record| record.copies.iter().any(|copy| copy.node == node))
@@ -50,13 +50,13 @@ fn survey_where(
     repair::plan(&sites(state, after), segments, &rule)
 }
 
-/// All that a state asks for of one segment.
+/// Returns all repair steps for one segment.
 pub fn repairs_of(state: &State, after: Duration, segment: SegmentId) -> Vec<Step> {
     let rule = repair::Rule { most: usize::MAX, archives: state.archives.clone(), ..repair::Rule::default() };
     repair::plan(&sites(state, after), state.segments.get(&segment).map(Arc::as_ref), &rule).steps
 }
 
-/// Whether the newest state asks for the same kind of step.
+/// Returns whether `state` still calls for the same kind of step.
 pub fn is_still_planned(state: &State, after: Duration, step: &Step) -> bool {
     let Some(segment) = state.segments.get(&step.case().segment) else { return false };
     let sites = sites(state, after);
@@ -70,7 +70,7 @@ pub fn is_still_planned(state: &State, after: Duration, step: &Step) -> bool {
             let has_none = record.durable().all(|copy| copy.node != *to);
             of.version == then.version && has_none && sites.iter().any(takes)
         }
-        // Whichever of them goes: that it is not the owner's is looked at once more when it is applied.
+        // Any copy of the version matches. `apply` checks again that the retired copy is not the owner's.
         (Step::Retire { of, .. }, Step::Retire { of: then, .. }) => of.version == then.version,
         _ => false,
     })
@@ -84,7 +84,7 @@ fn sites(state: &State, after: Duration) -> Vec<repair::Site> {
     candidates(state).into_iter().map(site).collect()
 }
 
-/// What waits for the tier, by a state.
+/// Plans the uploads of the versions that are waiting for global storage.
 pub fn backlog(state: &State, rule: &archive::Rule) -> archive::Plan {
     let sites: Vec<archive::Site> = state
         .members

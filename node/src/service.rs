@@ -1,21 +1,23 @@
-//! The service: decode, decide by the plans, call, encode.
+//! The RPC service. A handler decodes a request, consults the planners, acts and encodes the reply.
 //!
-//! - [`save`], [`load`]: the main job;
-//! - [`global`]: the global tier, for operators;
+//! - [`save`], [`load`]: the two main operations;
+//! - [`global`]: the status of global storage, for operators;
 //! - [`names`]: claim, release, pin, remove;
-//! - [`show`]: segments, for people and programs;
-//! - [`watch`]: changes of segments, as they are committed;
-//! - [`cluster`]: members and health; [`peers`]: which members this node reaches itself;
-//! - [`drain`], [`removal`]: members that are emptied, removed, or stopped for a while;
-//! - [`repairs`]: what is being repaired, and what is stuck;
-//! - [`json`]: the requests since 0.2.0; [`upgrade`]: which programs the members run;
-//! - [`recovery`]: beginning with what another cluster knew;
-//! - [`step`]: what the cluster carries out once for each request; [`answer`]: rejections of the state machine in the words
-//!   of the public contract.
+//! - [`show`]: lists and describes segments;
+//! - [`watch`]: reports changes to segments as they are committed;
+//! - [`cluster`]: members and health;
+//! - [`peers`]: which members this node can reach directly;
+//! - [`drain`], [`removal`]: draining, removing or temporarily stopping a member;
+//! - [`repairs`]: running, planned and stuck repairs;
+//! - [`json`]: the requests added since 0.2.0;
+//! - [`upgrade`]: which releases the members run;
+//! - [`recovery`]: restoring another cluster's metadata;
+//! - [`step`]: commands that the cluster applies once per request;
+//! - [`errors`]: translates rejections of the state machine into errors of the public API.
 
-pub mod answer;
 pub mod cluster;
 pub mod drain;
+pub mod errors;
 pub mod global;
 pub mod json;
 pub mod load;
@@ -54,12 +56,12 @@ use crate::env::Stream;
 use crate::raft::rpc::{Peer, PeerServer};
 use json::JsonServer;
 
-/// A client's connection without a new request for so long is closed. Longer than any request may take.
+/// Idle time-out of a client connection. It is longer than any request may take.
 const CLIENT_IDLE: Duration = Duration::from_secs(900);
-/// A member's: its kept connection may have nothing to say for long, and opens again at need.
+/// Idle time-out of a member's connection, which may be unused for a long time and is reopened on demand.
 const MEMBER_IDLE: Duration = Duration::from_secs(3600);
-/// How long a request waits for its turn to look through all segments.
-const TURN_MAX: Duration = Duration::from_secs(5);
+/// Time that a request waits for a permit to scan all segments.
+const SCAN_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The service of one node.
 #[derive(Clone)]
@@ -69,9 +71,9 @@ pub struct Service {
 }
 
 impl Service {
-    /// Serves one greeted connection until the other side ends it.
+    /// Serves a connection after its handshake, until the peer closes it.
     pub async fn converse(self, stream: Box<dyn Stream>, speaker: Speaker) {
-        // Three services on one port: the first frame has said which one is meant.
+        // Three services share the port. The first frame has selected one of them.
         match speaker {
             Speaker::Client => {
                 let channel = BaseChannel::with_defaults(codec::answering(stream));
@@ -102,22 +104,23 @@ impl Service {
         }
     }
 
-    /// Looks at segments, all of them maybe: not where other tasks wait, and not more than some at once.
-    async fn blocking<T: Send + 'static>(&self, look: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    /// Runs a scan of the segments on a blocking thread, under the limit on concurrent scans.
+    async fn blocking<T: Send + 'static>(&self, scan: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let env = &self.core.env;
-        let Some(Ok(turn)) = env.timeout(TURN_MAX, self.core.scanning.clone().acquire_owned()).await else {
-            return Err(Error::unavailable("others look through the segments, and it is not this one's turn yet"));
+        let Some(Ok(permit)) = env.timeout(SCAN_PERMIT_TIMEOUT, self.core.scanning.clone().acquire_owned()).await
+        else {
+            return Err(Error::unavailable("this node has reached its limit of concurrent segment scans"));
         };
-        let look = move || {
-            // Held to the end of the look, whether anybody still waits for it or not.
-            let _turn = turn;
-            look()
+        let scan = move || {
+            // Hold the permit until the scan ends, even if the caller has stopped waiting.
+            let _permit = permit;
+            scan()
         };
-        let looked = env.blocking(look).await;
-        looked.map_err(|e| Error::unavailable(format!("the segments could not be looked at: {e}")))
+        let scanned = env.blocking(scan).await;
+        scanned.map_err(|e| Error::unavailable(format!("failed to scan the segments: {e}")))
     }
 
-    /// When a request that may wait for `wait` must be answered.
+    /// Returns the deadline of a request that may wait for `wait`.
     fn deadline(&self, wait: Duration) -> Duration {
         self.core.env.clock.now() + wait.min(WAIT_MAX)
     }
@@ -214,7 +217,7 @@ impl Cairn for Service {
     }
 
     async fn drained(self, _: Context, node: NodeName, foretell: bool, wait: Duration) -> Result<Drain, Error> {
-        self.how_drained(node, foretell, wait).await
+        self.drain_progress(node, foretell, wait).await
     }
 
     async fn removal(self, _: Context, node: NodeName, force: bool, wait: Duration) -> Result<Removal, Error> {
@@ -230,11 +233,11 @@ impl Cairn for Service {
     }
 
     async fn restore(self, _: Context, request: RestoreRequest) -> Result<(), Error> {
-        self.take_over(request).await
+        self.restore_step(request).await
     }
 
     async fn recovery(self, _: Context, wait: Duration) -> Result<Option<Recovery>, Error> {
-        self.how_recovered(wait).await
+        self.recovery_status(wait).await
     }
 
     async fn global(self, _: Context, wait: Duration) -> Result<GlobalStatus, Error> {

@@ -1,26 +1,26 @@
-//! The end of a node: it is asked to end, or it must not go on.
+//! Stopping a node, on request or because of a fault.
 
 use std::sync::Arc;
 
 use thiserror::Error;
 use tokio::sync::watch;
 
-/// Why a node must not go on.
+/// Reason why a node cannot continue.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Fault {
-    /// Nobody needs it any more. Its folder is marked.
+    /// The node was removed and is no longer needed. Its data directory is marked accordingly.
     #[error("it was removed from the cluster")]
     Removed,
-    /// It was removed, and had a vote as far as it could learn: the others may want it once more.
-    #[error("it is no member any more, but nobody says that it has no vote")]
+    /// The node was removed but may still be a voter, so the others may need it again for a quorum.
+    #[error("it is no longer a member, but no other node has confirmed that it is no longer a voter")]
     StillVotes,
-    /// Its applied entries are not the leader's. openraft takes it for granted that they are.
+    /// The node's applied entries differ from the leader's, which openraft assumes can never happen.
     #[error(
-        "the leader has other entries than those that were applied here: a voter has lost what it had acknowledged (was \
-         an older copy of its folder put back?). Keep this folder: it may be the last one that has it"
+        "the leader's entries differ from those applied on this node: a voter has lost what it had acknowledged (was \
+         its data directory restored from an older copy?). Keep this node's data directory: it may hold the only copy"
     )]
     Forgotten,
-    /// A failed durable write, a damaged record, settings that the cluster does not take.
+    /// A failed durable write, a damaged record, or settings that the cluster rejects.
     #[error("{0}")]
     Local(String),
 }
@@ -31,7 +31,7 @@ impl<T: Into<String>> From<T> for Fault {
     }
 }
 
-/// Ends a node. Clones end the same one.
+/// A handle that stops a node. All clones stop the same node.
 #[derive(Clone, Debug)]
 pub struct Stop(Arc<watch::Sender<Option<Result<(), Fault>>>>);
 
@@ -42,36 +42,36 @@ impl Default for Stop {
 }
 
 impl Stop {
-    /// A clean end.
+    /// Requests a clean shutdown.
     pub fn end(&self) {
-        // A fault before it stays the reason.
+        // An earlier fault remains the reason.
         let _ = self.set(Ok(()));
     }
 
-    /// The node must not go on, and is never helped along by trying again. What fails while it ends, because its parts
-    /// do, is no fault.
+    /// Stops the node because of a fault that retrying cannot fix. Failures during a shutdown are only logged,
+    /// because the shutdown itself causes them.
     pub fn fault(&self, fault: impl Into<Fault>) {
         let fault = fault.into();
         if !self.set(Err(fault.clone())) {
-            tracing::warn!(%fault, "failed while the node ends");
+            tracing::warn!(%fault, "an operation failed during shutdown");
         } else if matches!(fault, Fault::Removed | Fault::StillVotes) {
-            tracing::warn!(why = %fault, "the node ends");
+            tracing::warn!(why = %fault, "the node is stopping");
         } else {
             tracing::error!(%fault, "local fault: the node stops");
         }
     }
 
-    /// Whether the node is to end.
+    /// Whether the node is stopping.
     pub fn is_set(&self) -> bool {
         self.0.borrow().is_some()
     }
 
-    /// Why the node must not go on; none while it may, or if it was only asked to end.
+    /// Returns the fault that stopped the node. `None` while it runs, and after a clean shutdown request.
     pub fn why(&self) -> Option<Fault> {
         self.0.borrow().clone()?.err()
     }
 
-    /// Waits until the node is to end.
+    /// Waits until the node is stopping, and returns the reason.
     pub async fn wait(&self) -> Result<(), Fault> {
         let mut stopped = self.0.subscribe();
         match stopped.wait_for(Option::is_some).await {
@@ -80,7 +80,7 @@ impl Stop {
         }
     }
 
-    /// Whether it is the first reason, which is the one to tell.
+    /// Sets the reason unless there already is one. Returns whether this was the first.
     fn set(&self, reason: Result<(), Fault>) -> bool {
         self.0.send_if_modified(|known| {
             let first = known.is_none();

@@ -1,5 +1,4 @@
-//! This node's local storage, as everything else uses it: whether there is room, how a copy comes to exist, and what
-//! an error of the disk means.
+//! This node's local storage: checks for free space, creates and publishes copies, and classifies disk errors.
 
 use std::io;
 use std::sync::Arc;
@@ -23,34 +22,34 @@ use crate::data::refusal;
 use crate::env::{Disk, SegmentWriter};
 use crate::versions::{Hold, Versions};
 
-/// What this node's storage is busy with.
+/// Operations in progress on this node's local storage.
 #[derive(Debug, Default)]
 pub struct Storage {
     /// Bytes of the copies that are being written.
     arriving: Arc<AtomicU64>,
-    /// Held from asking for room until the room is taken.
+    /// Held from the check for free space until the space is reserved.
     creating: tokio::sync::Mutex<()>,
-    /// Held while it is decided whether a copy goes, and while it goes.
+    /// Held from the decision to delete a copy until the deletion is complete.
     pub deleting: tokio::sync::Mutex<()>,
-    /// What loads are about to tell of.
+    /// Versions whose copies loads are protecting from the collector.
     kept: Versions,
 }
 
 impl Storage {
-    /// Keeps what lies here of a version, and what comes, from the collector.
+    /// Protects all current and future local copies of a version from the collector until the guard is dropped.
     pub async fn keep(&self, segment: SegmentId, version: Version) -> Hold {
-        // Whatever it is about to take is gone after this.
-        let _alone = self.deleting.lock().await;
+        // Wait for any deletion in progress to finish.
+        let _guard = self.deleting.lock().await;
         self.kept.hold(segment, version)
     }
 
-    /// Whether a load keeps what lies here of a version.
+    /// Returns whether a load is protecting the local copies of a version.
     pub fn is_kept(&self, segment: SegmentId, version: Version) -> bool {
         self.kept.is_held(segment, version)
     }
 }
 
-/// Room that a copy takes while it is being written. Given back when dropped.
+/// Space reserved for a copy that is being written. Released when dropped.
 #[derive(Debug)]
 pub struct Room {
     bytes: u64,
@@ -63,34 +62,35 @@ impl Drop for Room {
     }
 }
 
-/// Whether an error says nothing about the disk or about others, and passes: out of descriptors, or of memory.
+/// Returns whether an error is a temporary lack of resources, such as file descriptors or memory. Such an error says
+/// nothing about the disk or about other nodes.
 pub fn is_transient(error: &io::Error) -> bool {
     let no_descriptor = [Errno::MFILE, Errno::NFILE].map(|errno| Some(errno.raw_os_error()));
     matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::OutOfMemory)
         || no_descriptor.contains(&error.raw_os_error())
 }
 
-/// A receipt that runs out so soon, in log time, is renewed: its holder must not take the copy for a stray while a
-/// save or a load goes on, for hours perhaps.
+/// A receipt is renewed when it has less log time left than this. Otherwise the holder would treat the copy as
+/// orphaned during a save or load that takes hours.
 pub const RENEW_BEFORE: Duration = Duration::from_secs(1200);
 
-/// What a holder answers who is asked for a new receipt.
+/// A holder's reply to a request to renew a receipt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Renewal {
-    /// Here it is.
+    /// The new receipt.
     Renewed(Receipt),
-    /// There is no such copy, or it was referred to before.
+    /// The copy does not exist, or has already been referenced.
     Gone,
-    /// Not now; the old receipt stands.
+    /// The renewal failed for now. The old receipt remains valid.
     NotNow,
 }
 
 impl Core {
-    /// Begins a copy of `size` bytes: `StorageFull` if there is no room for it.
+    /// Creates a copy of `size` bytes. Fails with `StorageFull` if there is not enough space.
     pub async fn create(&self, copy: CopyId, size: u64) -> io::Result<(SegmentWriter, Room)> {
-        let _alone = self.storage.creating.lock().await;
+        let _guard = self.storage.creating.lock().await;
         if !self.has_room(size, size).await {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "no room is left on this node"));
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "no space is left on this node"));
         }
         let arriving = self.storage.arriving.clone();
         arriving.fetch_add(size, Ordering::Relaxed);
@@ -99,8 +99,8 @@ impl Core {
         Ok((writer, room))
     }
 
-    /// Whether a copy of `size` bytes, `new` of which are not on the disk yet, fits into this node's capacity and
-    /// leaves the disk's reserve free (R17).
+    /// Returns whether a copy of `size` bytes fits into this node's capacity and leaves the disk's reserve free
+    /// (R17). `new` is the number of its bytes that are not on the disk yet.
     pub async fn has_room(&self, size: u64, new: u64) -> bool {
         let used = self.view.borrow().state.usage_of(self.me()).bytes;
         let used = used.saturating_add(self.storage.arriving.load(Ordering::Relaxed));
@@ -108,33 +108,34 @@ impl Core {
         fits && self.free_for_copies().await.is_some_and(|free| free >= new.saturating_add(self.reserve()))
     }
 
-    /// The space on the disk; none if it does not say.
+    /// Returns the disk's space. `None` if it cannot be determined.
     pub async fn space_left(&self) -> Option<Space> {
         self.env.on_disk(Disk::space).await.ok()
     }
 
-    /// Bytes that are free for copies: zero where the last names are left to the log.
+    /// Returns the bytes available for copies: zero if the remaining inodes are reserved for the log.
     pub async fn free_for_copies(&self) -> Option<u64> {
-        self.space_left().await.map(|space| if space.nameless { 0 } else { space.free })
+        self.space_left().await.map(|space| if space.low_on_inodes { 0 } else { space.free })
     }
 
-    /// Until when a copy that becomes durable now may become referenced (R1): by this node's own applied log time.
+    /// Returns the log time until which a copy that becomes durable now may become referenced (R1), based on this
+    /// node's applied log time.
     pub fn commit_window(&self) -> LogTime {
         self.view.borrow().state.time.after(COMMIT_WINDOW)
     }
 
-    /// Makes a new copy exist, and gives the receipt for it. If it fails for now, nothing is left of it.
+    /// Publishes a new copy and returns its receipt. After a transient error or on a full disk, deletes the copy.
     pub async fn publish(&self, toc: Toc) -> io::Result<Receipt> {
         let copy = toc.copy;
         let published = self.write_toc(toc).await;
         if published.as_ref().is_err_and(|e| is_transient(e) || e.kind() == io::ErrorKind::StorageFull) {
-            // Its `.toc` may be there and the catalogue not know it: then no collector would ever come by.
+            // The `.toc` may exist without a catalogue entry, and the collector would never find it.
             let _ = self.env.on_disk(move |disk| disk.unlink(copy)).await;
         }
         published
     }
 
-    /// Gives a receipt for a copy that exists, or that is about to; whatever fails, its bytes stay.
+    /// Writes the block table of a new or existing copy and returns a receipt. Keeps the bytes on failure.
     pub async fn write_toc(&self, toc: Toc) -> io::Result<Receipt> {
         let catalogue = self.env.catalogue.clone();
         let listed = move |disk: &Disk| {
@@ -147,11 +148,11 @@ impl Core {
         self.env.on_disk(listed).await
     }
 
-    /// Gives a new receipt for a copy that may still become referenced (R1). `time` is the asker's log time: this node may
-    /// be behind with its own.
+    /// Renews the receipt of a copy that may still become referenced (R1). `time` is the requester's log time, which
+    /// may be ahead of this node's.
     pub async fn renew(&self, copy: CopyId, time: LogTime) -> Renewal {
-        // The collector must not take away what is being promised.
-        let _alone = self.storage.deleting.lock().await;
+        // The collector must not delete the copy during the renewal.
+        let _guard = self.storage.deleting.lock().await;
         let toc = match self.env.on_disk(move |disk| disk.read_toc(copy)).await {
             Ok(toc) => toc,
             Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
@@ -160,14 +161,14 @@ impl Core {
             Err(_) => return Renewal::NotNow,
         };
         let state = self.now().state;
-        // As long as it lies here and was never referred to, it is as good as a new one, even if its time is over.
+        // A copy that still exists and was never referenced is as good as a new one, even if its receipt has expired.
         if state.standing(toc.segment, toc.version, copy) != Standing::Open {
             return Renewal::Gone;
         }
         let until = toc.until.max(self.commit_window()).max(time.after(COMMIT_WINDOW));
         match self.write_toc(Toc { until, ..toc }).await {
             Ok(receipt) => Renewal::Renewed(receipt),
-            // Somebody took its bytes away.
+            // The data file has been deleted.
             Err(e) if e.kind() == io::ErrorKind::NotFound => Renewal::Gone,
             Err(e) => {
                 self.refuse_io(&e);
@@ -176,24 +177,24 @@ impl Core {
         }
     }
 
-    /// Gives up a copy that was not published.
+    /// Deletes a copy that was not published.
     pub async fn discard(&self, copy: CopyId) {
-        // A half that stays is removed at the next start.
+        // If this fails, the next start removes the partial file.
         let _ = self.env.on_disk(move |disk| disk.discard(copy)).await;
     }
 
-    /// What the disk's error means for another node. A full disk and a lack of descriptors are refusals; any other
-    /// failed write is a local fault, after which the node must not go on.
+    /// Converts a disk error into a refusal for another node. A full disk or a lack of file descriptors only refuses
+    /// the request. Any other failed write is a local fault and stops this node.
     pub fn refuse_io(&self, error: &io::Error) -> Refusal {
         match error.kind() {
-            io::ErrorKind::StorageFull => refusal(RefusalCode::Full, "no room is left on the node"),
-            io::ErrorKind::AlreadyExists => refusal(RefusalCode::Other, "the copy's id was used before"),
+            io::ErrorKind::StorageFull => refusal(RefusalCode::Full, "no space is left on the node"),
+            io::ErrorKind::AlreadyExists => refusal(RefusalCode::Other, "the copy id has already been used"),
             _ if is_transient(error) => {
-                refusal(RefusalCode::Busy, format!("the node is out of descriptors or memory: {error}"))
+                refusal(RefusalCode::Busy, format!("the node is out of file descriptors or memory: {error}"))
             }
-            // A node that ends closes its parts before its tasks are over.
+            // A stopping node closes its storage before all of its tasks have ended.
             _ if self.stop.is_set() && self.stop.why().is_none() => {
-                tracing::warn!(%error, "local storage failed while the node ends");
+                tracing::warn!(%error, "local storage failed during shutdown");
                 refusal(RefusalCode::Busy, "the node is stopping")
             }
             _ => {
@@ -203,17 +204,17 @@ impl Core {
         }
     }
 
-    /// The same, for the client that asked. `advice` says what to do about a full disk.
+    /// Like [`Core::refuse_io`], but returns an error for a client. `advice` is the hint for a full disk.
     pub fn storage_failed(&self, error: &io::Error, advice: &str) -> Error {
         let Refusal { code, message } = self.refuse_io(error);
         match code {
-            RefusalCode::Full => Error::new(Code::Unavailable, "this node's storage has no room left").hint(advice),
+            RefusalCode::Full => Error::new(Code::Unavailable, "this node's storage has no space left").hint(advice),
             RefusalCode::Busy if self.stop.is_set() => Error::unavailable(message),
             RefusalCode::Busy => {
                 Error::unavailable(message).hint("try again later, or raise the limit of open files")
             }
             _ => Error::new(Code::Internal, format!("this node's local storage failed: {error}"))
-                .hint("see the node's log; it stops, and recovers when it is started again"),
+                .hint("check the node's log; the node stops now and recovers when it is restarted"),
         }
     }
 }

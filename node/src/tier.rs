@@ -1,12 +1,12 @@
-//! The global tier, as this node has it.
+//! This node's access to global storage.
 //!
-//! - [`mark`]: which tier lies there;
-//! - [`deposit`]: a copy that lies here, put there;
-//! - [`archive`]: a version that the cluster knows, put there, with what the tier says of it;
-//! - [`salvage`]: what a former cluster left there, for a new one.
+//! - [`mark`]: identifies the global storage at the configured address;
+//! - [`deposit`]: uploads a local copy;
+//! - [`archive`]: uploads a committed version and publishes its manifest;
+//! - [`salvage`]: reads what a former cluster left in global storage.
 //!
-//! Bytes first, then their table, then the manifest, and only then the cluster is told. Only who asked for it waits
-//! for any of this.
+//! The order of writes is bytes, block table, manifest, and only then the entry in the Raft log. Only requests that
+//! ask for global storage wait for it.
 
 pub mod archive;
 pub mod deposit;
@@ -31,64 +31,65 @@ use crate::core::Core;
 use crate::env::{Env, ObjectError, Objects};
 use crate::storage::RENEW_BEFORE;
 
-/// Each transfer has some parts of [`crate::env::PART_BYTES`] in memory: so many that somebody waits for, in and out.
-const AT_ONCE_MAX: usize = 4;
-/// How long a node that has only just started is given to find its tier.
-const FIRST_LOOK: Duration = Duration::from_secs(5);
-/// The most attempts that are remembered.
+/// Limit on concurrent foreground uploads, and on concurrent downloads. Each transfer holds several parts of
+/// [`crate::env::PART_BYTES`] in memory.
+const TRANSFERS_MAX: usize = 4;
+/// Time that a request waits for the first check of global storage after the node has started.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of upload attempts that are remembered.
 const ATTEMPTS_MAX: usize = 1024;
-/// A version that could not be put there is not tried again for so long.
-const FAILED_FOR: Duration = Duration::from_secs(30);
-/// The most of those that are remembered.
+/// Back-off before a failed upload of a version is retried.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
+/// Maximum number of failed uploads that are remembered.
 const FAILED_MAX: usize = 4096;
-/// How long one request to the store may take, its own tries included.
-const CALL_MAX: Duration = Duration::from_secs(90);
+/// Time-out of one request to the object store, including its internal retries.
+const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Why something did not get into the tier, or out of it.
+/// Reason why an operation on global storage failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TierError {
-    /// This node has no tier, or does not reach it.
+    /// Global storage is unreachable.
     #[error("{0}")]
     Unreached(String),
-    /// The store did not do it.
+    /// The object store returned an error.
     #[error("{0}")]
     Store(#[from] ObjectError),
-    /// It did not answer.
-    #[error("it did not answer in time")]
+    /// The object store did not reply in time.
+    #[error("the request timed out")]
     Silent,
-    /// The copy here is damaged, or gone.
-    #[error("the copy on this node is not good: {0}")]
+    /// The local copy is corrupt or missing.
+    #[error("the local copy is unusable: {0}")]
     Copy(String),
-    /// What is there is not what was put there.
-    #[error("it has other bytes than were put there")]
+    /// The stored object differs from the uploaded data.
+    #[error("the stored object differs from the uploaded data")]
     Differs,
-    /// The store is not there any more, or is another one.
-    #[error("the store that was there is gone, or another one is in its place")]
+    /// The object store has disappeared or been replaced.
+    #[error("the object store has disappeared or been replaced")]
     Changed,
-    /// This node has none.
-    #[error("this node has no global tier")]
+    /// This node has no global storage configured.
+    #[error("this node has no global storage")]
     Absent,
-    /// The cluster does not take it.
-    #[error("the cluster does not count it: {0}")]
+    /// The cluster rejected the object.
+    #[error("the cluster rejected the object: {0}")]
     Rejected(Rejection),
-    /// The cluster could not be asked.
+    /// A request to the cluster failed.
     #[error("{}", .0.message)]
     Cluster(Error),
 }
 
-/// What lies there of an object.
+/// The parts of an object that exist in global storage.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Parts {
-    /// The size of its bytes.
+    /// Size of the data, in bytes. `None` if the data is missing.
     pub bytes: Option<u64>,
-    /// Whether its block table is there.
+    /// Whether the block table exists.
     pub table: bool,
-    /// Whether its manifest is.
+    /// Whether the manifest exists.
     pub manifest: bool,
 }
 
 impl Parts {
-    /// One more was found.
+    /// Records that `part` exists.
     pub fn add(&mut self, part: Part, size: u64) {
         match part {
             Part::Bytes => self.bytes = Some(size),
@@ -98,34 +99,34 @@ impl Parts {
     }
 }
 
-/// What was found where the tier should be.
+/// The result of checking the configured global storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// Nobody has looked.
+    /// No check has finished yet.
     Nothing,
-    /// This tier.
+    /// The global storage with this id is usable.
     Tier(TierId),
-    /// This one, and why nothing can be put there.
+    /// The global storage with this id is read-only, for the given reason.
     Readable(TierId, String),
-    /// Why it is none.
+    /// The check failed with the given error.
     Failure(String),
 }
 
-/// The tier of one node.
+/// One node's handle to global storage, and the state of its uploads.
 pub struct Tier {
     objects: Option<Arc<dyn Objects>>,
     found: watch::Sender<Found>,
     inner: Mutex<Inner>,
-    /// Versions that are put there at once, in the background.
-    pub turns: Arc<Semaphore>,
-    /// Copies that are put there at once because somebody waits for it.
-    pub waited: Semaphore,
-    /// Versions that are brought from there at once.
+    /// Permits for background uploads.
+    pub background_uploads: Arc<Semaphore>,
+    /// Permits for uploads that a request is waiting for.
+    pub foreground_uploads: Semaphore,
+    /// Permits for downloads.
     pub recalls: Semaphore,
-    /// One that was put there in the background has ended.
+    /// Notified when a background upload has ended.
     pub ended: Notify,
-    /// Something has failed there: it is to be looked at.
-    pub doubted: Notify,
+    /// Notified when an operation has failed and global storage should be checked again.
+    pub recheck: Notify,
 }
 
 #[derive(Default)]
@@ -134,152 +135,159 @@ struct Inner {
     busy: BTreeSet<(SegmentId, Version)>,
     failed: BTreeMap<(SegmentId, Version), Duration>,
     last_failure: Option<String>,
-    /// Whether the last thing that was put there failed.
-    unwritten: bool,
+    /// Whether the last write failed.
+    write_failed: bool,
 }
 
-/// One attempt to put a copy there.
+/// One attempt to upload a copy.
 #[derive(Clone, Copy, Debug)]
 struct Attempt {
     object: CopyId,
     tier: TierId,
     begun: LogTime,
-    /// Until when it may be referred to, from before it could be seen: whoever puts it there again has no more time
-    /// (R1).
+    /// Log time until which the object may become referenced. It is fixed before the object becomes visible, and a
+    /// resumed upload does not extend it (R1).
     until: Option<LogTime>,
-    /// Once it is there.
+    /// Set once the upload is complete.
     receipt: Option<ObjectReceipt>,
 }
 
 impl Tier {
-    /// Nothing was looked at yet.
+    /// Creates the handle without checking global storage. `transfers` limits concurrent background uploads.
     pub fn new(objects: Option<Arc<dyn Objects>>, transfers: usize) -> Self {
         let (found, inner) = (watch::channel(Found::Nothing).0, Mutex::default());
         Self {
-            waited: Semaphore::new(AT_ONCE_MAX),
-            recalls: Semaphore::new(AT_ONCE_MAX),
+            foreground_uploads: Semaphore::new(TRANSFERS_MAX),
+            recalls: Semaphore::new(TRANSFERS_MAX),
             objects,
             found,
             inner,
-            turns: Arc::new(Semaphore::new(transfers)),
+            background_uploads: Arc::new(Semaphore::new(transfers)),
             ended: Notify::new(),
-            doubted: Notify::new(),
+            recheck: Notify::new(),
         }
     }
 
-    /// Where it is said to lie; none if this node has none.
+    /// Returns the configured object store. `None` if this node has none.
     pub fn objects(&self) -> Option<Arc<dyn Objects>> {
         self.objects.clone()
     }
 
-    /// What was found there last.
+    /// Returns the result of the last check.
     pub fn found(&self) -> Found {
         self.found.borrow().clone()
     }
 
-    /// Waits until it was looked for, if this node has one.
-    pub async fn looked_for(&self, env: &Env) {
+    /// Waits a limited time for the first check of global storage, if this node has any.
+    pub async fn wait_for_first_check(&self, env: &Env) {
         let mut found = self.found.subscribe();
         if self.objects.is_some() {
-            // Then it is not found.
-            let _ = env.timeout(FIRST_LOOK, found.wait_for(|found| *found != Found::Nothing)).await;
+            // After a time-out, global storage counts as not found.
+            let _ = env.timeout(FIRST_CHECK_TIMEOUT, found.wait_for(|found| *found != Found::Nothing)).await;
         }
     }
 
-    /// Notes what was found there.
+    /// Records the result of a check.
     pub fn set(&self, found: Found) {
         if matches!(found, Found::Tier(_)) {
-            // What failed without it is tried at once.
+            // Retry immediately the uploads that failed during the outage.
             self.lock().failed.clear();
             self.ended.notify_one();
         }
         self.found.send_replace(found);
     }
 
-    /// The tier that this node reaches, to put things there.
+    /// Returns this node's global storage for writing.
     ///
     /// # Errors
-    /// It reaches none, or can only read it.
+    /// Global storage is not configured, unreachable or read-only.
     pub fn reached(&self) -> Result<(Arc<dyn Objects>, TierId), TierError> {
         if let Found::Readable(_, why) = self.found() {
-            return Err(TierError::Unreached(format!("this node cannot write to its global tier: {why}")));
+            return Err(TierError::Unreached(format!("this node cannot write to its global storage: {why}")));
         }
         self.readable()
     }
 
-    /// The tier that this node reaches, for what lies there.
+    /// Returns this node's global storage for reading.
     ///
     /// # Errors
-    /// It reaches none.
+    /// Global storage is not configured or unreachable.
     pub fn readable(&self) -> Result<(Arc<dyn Objects>, TierId), TierError> {
         let Some(objects) = self.objects() else {
             return Err(TierError::Absent);
         };
         match self.found() {
             Found::Tier(tier) | Found::Readable(tier, _) => Ok((objects, tier)),
-            Found::Nothing => Err(TierError::Unreached("this node has not found its global tier yet".into())),
+            Found::Nothing => Err(TierError::Unreached("this node has not reached its global storage yet".into())),
             Found::Failure(why) => {
-                Err(TierError::Unreached(format!("this node does not reach its global tier: {why}")))
+                Err(TierError::Unreached(format!("this node cannot reach its global storage: {why}")))
             }
         }
     }
 
-    /// Why the last thing failed that did; none if nothing has since.
+    /// Returns the most recent error. `None` if an operation has succeeded since.
     pub fn last_failure(&self) -> Option<String> {
         match self.found() {
             Found::Failure(why) => Some(why),
-            Found::Readable(_, why) => Some(format!("it cannot be written to: {why}")),
+            Found::Readable(_, why) => Some(format!("writing failed: {why}")),
             Found::Nothing | Found::Tier(_) => self.lock().last_failure.clone(),
         }
     }
 
-    /// What is being put there, or failed a while ago.
+    /// Returns the versions that are being uploaded or are backing off after a failure.
     pub fn busy(&self, now: Duration) -> BTreeSet<(SegmentId, Version)> {
         let mut inner = self.lock();
         inner.failed.retain(|_, until| *until > now);
         inner.busy.iter().chain(inner.failed.keys()).copied().collect()
     }
 
-    /// Begins a version; none if it was begun.
+    /// Marks a version as being uploaded. `None` if it already is.
     pub fn begin(self: &Arc<Self>, segment: SegmentId, version: Version) -> Option<Begun> {
         let new = self.lock().busy.insert((segment, version));
         new.then(|| Begun { tier: self.clone(), key: (segment, version) })
     }
 
-    /// Notes how it ended.
-    pub fn note(&self, segment: SegmentId, version: Version, ended: Result<(), &TierError>, now: Duration) {
-        self.note_waited(ended);
+    /// Records the result of a background upload, and starts the back-off if it failed.
+    pub fn record_background_upload(
+        &self,
+        segment: SegmentId,
+        version: Version,
+        ended: Result<(), &TierError>,
+        now: Duration,
+    ) {
+        self.record_upload(ended);
         let mut inner = self.lock();
         if ended.is_err() && inner.failed.len() < FAILED_MAX {
-            inner.failed.insert((segment, version), now + FAILED_FOR);
+            inner.failed.insert((segment, version), now + FAILURE_BACKOFF);
         }
     }
 
-    /// The same of what somebody waited for, and tries again or not.
-    pub fn note_waited(&self, ended: Result<(), &TierError>) {
+    /// Records the result of an upload without a back-off. A waiting caller decides for itself whether to retry.
+    pub fn record_upload(&self, ended: Result<(), &TierError>) {
         let mut inner = self.lock();
-        inner.unwritten = ended.is_err();
+        inner.write_failed = ended.is_err();
         inner.last_failure = ended.err().map(ToString::to_string);
         if ended.is_err() {
-            self.doubted.notify_one();
+            self.recheck.notify_one();
         }
     }
 
-    /// Whether something failed there that wrote, and nothing has been written since.
-    pub fn is_unwritten(&self) -> bool {
-        self.lock().unwritten
+    /// Returns whether a write has failed and none has succeeded since.
+    pub fn last_write_failed(&self) -> bool {
+        self.lock().write_failed
     }
 
-    /// It can be written to.
+    /// Records a successful write.
     pub fn wrote(&self) {
-        self.lock().unwritten = false;
+        self.lock().write_failed = false;
     }
 
-    /// The attempt at a copy that goes on, or a new one: an object that lies there for long may be taken for a stray.
+    /// Returns the current upload attempt for `copy`, or starts a new one. An attempt whose receipt is about to
+    /// expire is dropped, because its object may be swept as orphaned.
     fn attempt(&self, core: &Core, copy: CopyId, tier: TierId) -> Attempt {
         let time = core.now().state.time;
         let mut inner = self.lock();
-        // Nobody sees it before it is whole.
+        // An object is invisible until it is complete, so it cannot expire before then.
         let lasts = |attempt: &Attempt| attempt.until.is_none_or(|until| until > time.after(RENEW_BEFORE));
         inner.attempts.retain(|_, attempt| lasts(attempt));
         if let Some(attempt) = inner.attempts.get(&copy).filter(|attempt| attempt.tier == tier) {
@@ -295,7 +303,7 @@ impl Tier {
         attempt
     }
 
-    /// An object is about to be seen: until when it may be referred to.
+    /// Fixes and returns the expiry of an object's receipt, just before the object becomes visible.
     fn appears(&self, copy: CopyId, until: LogTime) -> LogTime {
         match self.lock().attempts.get_mut(&copy) {
             Some(attempt) => *attempt.until.get_or_insert(until),
@@ -309,7 +317,7 @@ impl Tier {
         }
     }
 
-    /// What was put there is spent: the next time it is another object.
+    /// Forgets the attempt that created `object`, so that the next upload creates a new object.
     fn spent(&self, object: CopyId) {
         self.lock().attempts.retain(|_, attempt| attempt.object != object);
     }
@@ -319,7 +327,7 @@ impl Tier {
     }
 }
 
-/// A version that is being put there; it ends when this is dropped.
+/// Marks a version as being uploaded until it is dropped.
 pub struct Begun {
     tier: Arc<Tier>,
     key: (SegmentId, Version),
@@ -331,30 +339,29 @@ impl Drop for Begun {
     }
 }
 
-/// Whether the store is there, and is this tier.
+/// Whether the object store is reachable and still has the id `tier`.
 pub(crate) async fn is_there(core: &Core, objects: &dyn Objects, tier: TierId) -> bool {
     mark::find(core, objects).await.is_ok_and(|found| found == tier)
 }
 
-/// Whether an object is missing while the store is there: asked so that a store which comes and goes is not taken for
-/// it.
+/// Whether an object is missing although the object store is present. An intermittent store does not count.
 pub(crate) async fn is_missing(core: &Core, objects: &dyn Objects, tier: TierId, key: &str) -> bool {
-    // The mark before and after: in between it was there.
+    // Check the mark before and after, to show that the store was present in between.
     is_there(core, objects, tier).await
         && matches!(call(core, objects.size(key)).await, Err(TierError::Store(ObjectError::Missing)))
         && is_there(core, objects, tier).await
 }
 
-/// A request to the store, within a bound.
+/// Awaits a request to the object store, with a time-out.
 pub(crate) async fn call<T>(
     core: &Core,
     asked: impl Future<Output = Result<T, ObjectError>>,
 ) -> Result<T, TierError> {
-    core.env.timeout(CALL_MAX, asked).await.ok_or(TierError::Silent)?.map_err(TierError::Store)
+    core.env.timeout(CALL_TIMEOUT, asked).await.ok_or(TierError::Silent)?.map_err(TierError::Store)
 }
 
 impl Core {
-    /// Whether a member can put things into the tier that the cluster uses.
+    /// Whether a member can write to the global storage that the cluster uses.
     pub(crate) fn reaches_tier(&self, state: &State, node: NodeId) -> bool {
         let reached = match node == self.me() {
             true => self.tier.reached().ok().map(|(_, tier)| tier),
@@ -363,9 +370,11 @@ impl Core {
         reached.is_some() && (reached == state.tier() || state.tier().is_none())
     }
 
-    /// Whether it falls to this node to tidy the tier and to put backups there: one of those that can write there, of
-    /// those that only store the first. If nobody can, to all that read it: a full tier has to be tidied, and some may
-    /// not be allowed to. Two at once do no harm.
+    /// Whether this node is responsible for sweeping global storage and for metadata backups.
+    ///
+    /// The first live member that can write is responsible, with storage-only nodes preferred. If none can write, all
+    /// that can read are: full storage must still be swept, and some of them may lack permission to delete. Two
+    /// responsible nodes at the same time are harmless.
     pub(crate) fn is_keeper(&self) -> bool {
         let state = self.now().state;
         let tier = state.tier();
@@ -380,11 +389,12 @@ impl Core {
 }
 
 impl TierError {
-    /// For whoever waited for the tier: nothing was committed.
+    /// Returns the error for a save that failed before its commit while waiting for global storage.
     pub fn not_reached(&self, name: &cairn_store::name::Name) -> Error {
-        let message =
-            format!("durability not reached: {name} did not get into the global tier: {self}; nothing was committed");
-        let hint = "see `cairn global status`; or save without --ack global";
+        let message = format!(
+            "durability not reached: {name} could not be uploaded to global storage: {self}; nothing was committed"
+        );
+        let hint = "see `cairn global status`, or save without --ack global";
         Error::new(Code::Durability, message).hint(hint)
     }
 }

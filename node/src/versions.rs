@@ -1,4 +1,4 @@
-//! Versions with which something goes on: each is held by a guard, or by several.
+//! A reference-counted set of the versions that operations are working on.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cairn_store::id::SegmentId;
 use cairn_store::segment::Version;
 
-/// Some versions, and by how many guards each is held.
+/// A set of versions, with the number of guards that hold each.
 #[derive(Clone, Debug, Default)]
 pub struct Versions {
     held: Arc<Mutex<BTreeMap<(SegmentId, Version), usize>>>,
@@ -21,7 +21,7 @@ impl Versions {
         Hold { what, versions: self.clone() }
     }
 
-    /// Whether somebody holds it.
+    /// Returns whether any guard holds the version.
     pub fn is_held(&self, segment: SegmentId, version: Version) -> bool {
         self.lock().contains_key(&(segment, version))
     }

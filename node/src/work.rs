@@ -1,19 +1,21 @@
-//! Loops that carry out plans. Each looks at the newest applied state, asks a planner, and obeys.
+//! Background loops. Each reads the latest applied state, consults a planner and executes the plan.
 //!
-//! - [`lead`]: what only the leader does: ticks of log time, marks, voters, expiry;
-//! - [`handover`]: gives the lead away when this node's disk has no room, or the node is being emptied;
-//! - [`disown`]: ends what such nodes own;
-//! - [`reach`]: which global tier this node reaches; [`archive`]: puts versions there; [`sweep`]: the one place that
-//!   deletes there; [`backup`]: puts the metadata there;
-//! - [`adopt`]: takes over copies that the node brought along from a former cluster;
-//! - [`collect`]: unlinks copies that can never be referenced again; the one place that deletes;
-//! - [`repair`]: what only the leader does: has copies made again, and lets go of what is not needed;
-//! - [`verify`]: looks whether a copy is good, because somebody doubts it or wants to rely on it;
-//! - [`scrub`]: has every copy verified once in a while;
-//! - [`space`]: watches the disk's free space;
-//! - [`leave`]: ends the node once it was removed;
-//! - [`describe`]: registers this node's profile with the cluster if it has changed; [`seek`]: finds members whose
-//!   addresses have all changed;
+//! - [`lead`]: the leader's duties: advancing log time, marking members up or down, choosing voters, expiry;
+//! - [`handover`]: transfers the leadership if this node's disk is full or the node is draining;
+//! - [`disown`]: releases the segments that draining nodes own;
+//! - [`reach`]: checks whether this node can reach global storage;
+//! - [`archive`]: uploads versions to global storage;
+//! - [`sweep`]: the only code that deletes versions from global storage;
+//! - [`backup`]: uploads metadata backups to global storage;
+//! - [`adopt`]: adopts this node's copies from a former cluster;
+//! - [`collect`]: the only code that deletes published copies, once they can never be referenced again;
+//! - [`repair`]: on the leader, re-replicates versions and retires surplus copies;
+//! - [`verify`]: verifies a copy that is suspect or about to be relied on;
+//! - [`scrub`]: verifies every copy periodically;
+//! - [`space`]: monitors free disk space;
+//! - [`leave`]: stops the node after its removal;
+//! - [`describe`]: registers this node's profile with the cluster if it has changed;
+//! - [`seek`]: finds members whose addresses have all changed;
 //! - [`quorum`]: logs why there is no quorum;
 //! - [`upgrade`]: raises the cluster's level when all members support the next one.
 
@@ -40,7 +42,7 @@ use std::sync::Arc;
 
 use crate::core::Core;
 
-/// Starts all of them. Each runs until the node ends.
+/// Starts the background loops. They end at the latest when the node stops.
 pub(crate) fn start(core: &Arc<Core>) {
     core.env.spawn(lead::lead(core.clone()));
     core.env.spawn(space::watch_space(core.clone()));

@@ -1,4 +1,4 @@
-//! The catalogue in memory. It goes with the process; the node rebuilds it at its start.
+//! An in-memory catalogue. It is lost when the node stops, and the node rebuilds it at start-up.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +11,7 @@ use cairn_store::segment::Version;
 
 type Key = (SegmentId, Version, CopyId);
 
-/// What lies on one node.
+/// The catalogue of the copies on one node.
 #[derive(Debug, Default)]
 pub struct MemCatalogue {
     all: Mutex<BTreeMap<Key, Held>>,

@@ -1,7 +1,8 @@
-//! What the cluster committed, change by change, put together from what every node tells its watchers.
+//! The sequence of committed changes, assembled from the events that the nodes report to their watchers.
 //!
-//! Nodes apply the same entries in the same order, so each change has one place, its revision; two nodes that tell it
-//! differently have diverged. What is committed is known here in the very step in which the first node applied it.
+//! All nodes apply the same entries in the same order, so each change has exactly one revision. Two nodes that report
+//! different changes for a revision have diverged. A change is recorded in the step in which the first node applies
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version, VersionRecord};
 use imbl::ordmap::DiffItem;
 
-/// Which version of which registration: no epoch of a name is used twice.
+/// Identifies a version across registrations, because a name never reuses an epoch.
 type Key = (Name, Epoch, Version);
 
-/// Everything that was committed.
+/// The record of all committed changes.
 #[derive(Debug, Default)]
 pub struct Chronicle {
     events: BTreeMap<u64, Arc<[Event]>>,
@@ -29,7 +30,7 @@ pub struct Chronicle {
     drains: Vec<Drain>,
 }
 
-/// From one revision to another a node was emptied.
+/// The range of revisions during which a node was draining.
 #[derive(Debug)]
 struct Drain {
     node: NodeName,
@@ -38,22 +39,24 @@ struct Drain {
 }
 
 impl Chronicle {
-    /// Takes in what a node has applied since revision `seen`; tells the versions that are new.
+    /// Records the changes that a node has applied since revision `seen`, and returns the new versions.
     ///
     /// # Errors
-    /// Another node told a change differently, or nobody told some of them.
+    /// Another node reported a different change for a revision, or no node reported some revisions.
     pub fn take(&mut self, node: &NodeName, view: &View, seen: u64) -> anyhow::Result<Vec<Key>> {
         let state = &view.state;
         for (id, member) in &state.members {
             self.nodes.entry(*id).or_insert_with(|| member.profile.name.clone());
         }
         let mut new = Vec::new();
-        // Who comes from a snapshot tells no changes; those were told by others, who had applied them before.
+        // A node that installed a snapshot reports no changes. The nodes that applied them have reported them.
         for entry in view.history.since(seen + 1).into_iter().flatten() {
             let Some(revision) = entry.first().map(|event| event.revision) else { continue };
             match self.events.get(&revision) {
                 Some(known) if known == entry => {}
-                Some(known) => anyhow::bail!("at revision {revision} {node} changed {entry:?}, and others {known:?}"),
+                Some(known) => anyhow::bail!(
+                    "at revision {revision}, {node} reports {entry:?} but other nodes reported {known:?}"
+                ),
                 None => {
                     let versions = entry.iter().filter(|event| event.change == Change::Version);
                     new.extend(versions.filter_map(|event| Some((event.name.clone(), event.epoch, event.version?))));
@@ -63,13 +66,13 @@ impl Chronicle {
         }
         if view.history.since(seen + 1).is_none() && state.revision > self.newest {
             anyhow::bail!(
-                "{node} is at revision {}, and nobody told what came after {}",
+                "{node} is at revision {}, but no node reported the changes after {}",
                 state.revision,
                 self.newest
             );
         }
         self.newest = self.newest.max(state.revision);
-        // In the step in which it came to be, a version is rarely gone again.
+        // A version is rarely deleted in the same step in which it is committed.
         for key in &new {
             let (name, epoch, version) = key;
             let record = state.by_name(name).and_then(|segment| segment.versions.get(version));
@@ -80,15 +83,15 @@ impl Chronicle {
         Ok(new)
     }
 
-    /// Takes in who is emptied, and who is not any more, by one entry of the log.
+    /// Records the drains that one log entry starts or ends.
     pub fn follow(&mut self, before: &State, after: &State) {
-        let is_emptied = |state: &State, id: &NodeId| state.members.get(id).is_some_and(|member| member.draining);
+        let is_draining = |state: &State, id: &NodeId| state.members.get(id).is_some_and(|member| member.draining);
         for item in before.members.diff(&after.members) {
             let (DiffItem::Add(id, member)
             | DiffItem::Remove(id, member)
             | DiffItem::Update { new: (id, member), .. }) = item;
             let node = &member.profile.name;
-            match (is_emptied(before, id), is_emptied(after, id)) {
+            match (is_draining(before, id), is_draining(after, id)) {
                 (false, true) => self.drains.push(Drain { node: node.clone(), begun: after.revision, ended: None }),
                 (true, false) => {
                     let open = self.drains.iter_mut().find(|drain| drain.node == *node && drain.ended.is_none());
@@ -101,33 +104,33 @@ impl Chronicle {
         }
     }
 
-    /// Whether a node was being emptied at any revision from this one on, up to that one.
-    pub fn was_emptied(&self, node: &NodeName, from: u64, upto: u64) -> bool {
+    /// Whether `node` was draining at any revision in `from..=upto`.
+    pub fn was_draining(&self, node: &NodeName, from: u64, upto: u64) -> bool {
         let meets = |drain: &Drain| drain.begun <= upto && drain.ended.is_none_or(|ended| ended >= from);
         self.drains.iter().any(|drain| drain.node == *node && meets(drain))
     }
 
-    /// Every node that was ever emptied.
-    pub fn emptied(&self) -> impl Iterator<Item = &NodeName> {
+    /// Returns every node that was ever draining.
+    pub fn drained(&self) -> impl Iterator<Item = &NodeName> {
         self.drains.iter().map(|drain| &drain.node)
     }
 
-    /// The newest revision that any node has applied.
+    /// Returns the newest revision that any node has applied.
     pub fn newest(&self) -> u64 {
         self.newest
     }
 
-    /// Every change, in order.
+    /// Returns every change, in order.
     pub fn events(&self) -> impl Iterator<Item = &Event> {
         self.events.values().flat_map(|entry| entry.iter())
     }
 
-    /// A version as it was committed; none if it was gone before anybody looked.
+    /// Returns a version as it was committed, or `None` if it was deleted before it could be recorded.
     pub fn version(&self, name: &Name, epoch: Epoch, version: Version) -> Option<&Arc<VersionRecord>> {
         self.versions.get(&(name.clone(), epoch, version))
     }
 
-    /// The digest of everything that was ever committed, and when.
+    /// Returns the digest of every committed version, with the revision of its commit.
     pub fn committed(&self) -> BTreeMap<Digest, u64> {
         let versions = self.events().filter(|event| event.change == Change::Version);
         let digest = |event: &Event| {
@@ -137,7 +140,7 @@ impl Chronicle {
         versions.filter_map(digest).collect()
     }
 
-    /// A node's name.
+    /// Returns the name of a node.
     pub fn name_of(&self, node: NodeId) -> Option<&NodeName> {
         self.nodes.get(&node)
     }

@@ -9,47 +9,47 @@ use cairn_store::time::WallTime;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-/// The wall time at which every simulation begins: 2026-01-01, in milliseconds.
+/// The wall time at which every run starts: 2026-01-01, in milliseconds since the Unix epoch.
 const BEGINNING_MS: u64 = 1_767_225_600_000;
 
-/// What is wrong with the clocks of one machine. Clones are the same machine's.
+/// The errors of one machine's clocks. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Skew(Arc<Skewed>);
 
 #[derive(Debug, Default)]
 struct Skewed {
     wall_ms: AtomicI64,
-    leap_ms: AtomicU64,
+    jump_ms: AtomicU64,
 }
 
 impl Skew {
-    /// The wall clock is off by so much from now on, in milliseconds: somebody set it.
+    /// Sets the offset of the wall clock, in milliseconds.
     pub fn set_wall(&self, ms: i64) {
         self.0.wall_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// By how much the monotonic clock went on at once, all in all.
-    pub fn leapt(&self) -> Duration {
-        Duration::from_millis(self.0.leap_ms.load(Ordering::Relaxed))
+    /// Returns the sum of all jumps of the monotonic clock.
+    pub fn jumped(&self) -> Duration {
+        Duration::from_millis(self.0.jump_ms.load(Ordering::Relaxed))
     }
 
-    /// The monotonic clock goes on by so much at once: the machine slept, and does not know it.
-    pub fn leap(&self, span: Duration) {
-        self.0.leap_ms.fetch_add(u64::try_from(span.as_millis()).unwrap_or(0), Ordering::Relaxed);
+    /// Makes the monotonic clock jump forward by `span`, as if the machine had slept without noticing.
+    pub fn jump(&self, span: Duration) {
+        self.0.jump_ms.fetch_add(u64::try_from(span.as_millis()).unwrap_or(0), Ordering::Relaxed);
     }
 }
 
-/// The clock of one machine since it was switched on. Made on the machine.
+/// The clock of one machine, counted from its boot. Must be created on that machine's host.
 #[derive(Debug)]
 pub struct SimClock {
     started: Instant,
-    /// How long the world had run by then.
+    /// Simulated time at the boot.
     before: Duration,
     skew: Skew,
 }
 
 impl SimClock {
-    /// Starts now.
+    /// Creates a clock that starts now.
     pub fn new(skew: Skew) -> Self {
         Self { started: Instant::now(), before: turmoil::sim_elapsed().unwrap_or_default(), skew }
     }
@@ -57,7 +57,7 @@ impl SimClock {
 
 impl Clock for SimClock {
     fn now(&self) -> Duration {
-        self.started.elapsed() + Duration::from_millis(self.skew.0.leap_ms.load(Ordering::Relaxed))
+        self.started.elapsed() + Duration::from_millis(self.skew.0.jump_ms.load(Ordering::Relaxed))
     }
 
     fn wall(&self) -> WallTime {

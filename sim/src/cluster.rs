@@ -1,4 +1,5 @@
-//! A scenario's hands. What a save promised is remembered, and [`Cluster::settle`] holds the cluster to it.
+//! The interface through which a scenario drives the cluster. It records acknowledged saves, and [`Cluster::settle`]
+//! checks that they survive.
 
 mod promise;
 mod settle;
@@ -25,27 +26,26 @@ use crate::rng::SplitMix;
 use crate::world::{Action, CLIENTS, Control, Machine, Oracle, Spec};
 use promise::Promises;
 
-/// How long a client goes on with one request.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How long a client goes on with one save or load.
+/// Time-out of one request.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Time-out of one save or load.
 const JOB_MAX: Duration = Duration::from_secs(40);
-/// How long the cluster may take to be whole again.
+/// Time limit for the cluster to recover.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
-/// How often a condition is looked at.
-const GLANCE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A cluster, for a scenario. Clones are the same one.
+/// A scenario's handle to the cluster. Clones share the same cluster.
 #[derive(Clone)]
 pub struct Cluster {
     machines: Rc<[Rc<Machine>]>,
     control: Rc<Control>,
-    /// What is seen from outside the world.
+    /// The observer that checks all machines after each step.
     pub oracle: Rc<RefCell<Oracle>>,
-    /// The object store that is the global tier of those machines that have one.
+    /// The object store behind global storage, for the machines that are configured with it.
     pub objects: Store,
-    /// What it consists of.
+    /// The cluster's configuration.
     pub spec: Rc<Spec>,
-    /// The scenario's own randomness.
+    /// The scenario's random number generator.
     pub rng: Rc<SplitMix>,
     promises: Rc<RefCell<Promises>>,
     pace: u32,
@@ -64,55 +64,55 @@ impl Cluster {
         Self { machines, control, oracle, objects, spec, rng, promises: Rc::default(), pace }
     }
 
-    /// All machines.
+    /// Returns all machines.
     pub fn machines(&self) -> &[Rc<Machine>] {
         &self.machines
     }
 
-    /// The machine of this name.
+    /// Returns the machine called `name`.
     pub fn machine(&self, name: &str) -> anyhow::Result<&Rc<Machine>> {
-        self.machines.iter().find(|m| m.name == name).with_context(|| format!("no machine is called {name}"))
+        self.machines.iter().find(|m| m.name == name).with_context(|| format!("unknown machine {name}"))
     }
 
-    /// The machine on which this node runs.
+    /// Returns the machine that runs `node`.
     pub fn machine_of(&self, node: &NodeName) -> anyhow::Result<&Rc<Machine>> {
         let runs = |machine: &&Rc<Machine>| machine.node_name().is_ok_and(|name| name == *node);
         self.machines.iter().find(runs).with_context(|| format!("no machine runs {node}"))
     }
 
-    /// A client of the node on this machine.
+    /// Returns a client of the node on `machine`.
     pub fn client(&self, machine: &str) -> anyhow::Result<Client> {
-        self.client_for(machine, PATIENCE * self.pace)
+        self.client_for(machine, TIMEOUT * self.pace)
     }
 
-    /// The same, with its patience.
-    pub fn client_for(&self, machine: &str, patience: Duration) -> anyhow::Result<Client> {
-        Ok(Client::with_connect(Arc::new(SimNet::default()), vec![self.machine(machine)?.rpc()], patience))
+    /// Like [`Self::client`], with an explicit time-out.
+    pub fn client_for(&self, machine: &str, timeout: Duration) -> anyhow::Result<Client> {
+        Ok(Client::with_connect(Arc::new(SimNet::default()), vec![self.machine(machine)?.rpc()], timeout))
     }
 
-    /// Now.
+    /// Returns the current moment.
     pub fn moment(&self) -> Moment {
         let at = turmoil::sim_elapsed().unwrap_or_default();
-        let leapt = self.machines().iter().map(|machine| machine.skew.leapt()).sum();
-        Moment { at, leapt, revision: self.oracle.borrow().chronicle.newest() }
+        let jumped = self.machines().iter().map(|machine| machine.skew.jumped()).sum();
+        Moment { at, jumped, revision: self.oracle.borrow().chronicle.newest() }
     }
 
-    /// Has the world do something, and waits until it is done.
+    /// Asks the world to perform `action`, and waits until it has.
     pub async fn act(&self, action: Action) {
         self.control.ask(action).await;
     }
 
-    /// A request id that was never used.
+    /// Returns a new request id.
     pub fn new_request(&self) -> RequestId {
         RequestId(uuid::Builder::from_random_bytes(self.rng.bytes(16).try_into().unwrap_or_default()).into_uuid())
     }
 
-    /// A save of `name`, to two other nodes unless changed.
+    /// Returns a request to save `name` with two replicas.
     pub fn save_request(&self, name: &str) -> anyhow::Result<SaveRequest> {
         let request = self.new_request();
         Ok(SaveRequest {
             request,
-            wait: PATIENCE * self.pace,
+            wait: TIMEOUT * self.pace,
             name: name.parse()?,
             file: format!("file-{request}"),
             kind: Kind::File,
@@ -126,13 +126,13 @@ impl Cluster {
         })
     }
 
-    /// An application on `node` writes the bytes into the spool and saves them.
+    /// Writes `bytes` to the spool of `node` and saves them, as an application does.
     pub async fn save(&self, node: &str, name: &str, bytes: &[u8]) -> anyhow::Result<Saved> {
         let request = self.save_request(name)?;
         self.save_with(node, &request, bytes).await?.with_context(|| format!("save of {name} on {node}"))
     }
 
-    /// The same with a request of one's own; the inner error is the cluster's.
+    /// Like [`Self::save`], with a custom request. The inner error is the cluster's reply.
     pub async fn save_with(
         &self,
         node: &str,
@@ -143,33 +143,33 @@ impl Cluster {
         disk.write_spool(&request.file, bytes)?;
         let client = self.client(node)?;
         let deadline = Instant::now() + JOB_MAX * self.pace;
-        let answer = loop {
+        let result = loop {
             let asked = client.call(true, |rpc, context| {
                 let request = request.clone();
                 async move { rpc.save(context, request).await }
             });
             match asked.await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
-                Ok(Progress::Running { .. }) => break Err(Error::unavailable("it takes too long").unknown()),
+                Ok(Progress::Running { .. }) => break Err(Error::unavailable("the save timed out").unknown()),
                 Ok(Progress::Done(saved)) => break Ok(saved),
                 Err(e) => break Err(e),
             }
         };
-        tracing::info!(node, name = %request.name, outcome = ?answer.as_ref().map(|s| s.version), "a save ended");
-        if let Ok(saved) = &answer {
-            ensure!(saved.digest == Digest::of(bytes), "the save of {} has another digest", request.name);
-            ensure!(saved.size == bytes.len() as u64, "the save of {} has another size", request.name);
+        tracing::info!(node, name = %request.name, outcome = ?result.as_ref().map(|s| s.version), "save finished");
+        if let Ok(saved) = &result {
+            ensure!(saved.digest == Digest::of(bytes), "the save of {} reports the wrong digest", request.name);
+            ensure!(saved.size == bytes.len() as u64, "the save of {} reports the wrong size", request.name);
             self.promises.borrow_mut().saved(saved, bytes)?;
         }
-        Ok(answer)
+        Ok(result)
     }
 
-    /// An application on `node` loads the newest version, and reads it.
+    /// Loads the newest version on `node` and reads it, as an application does.
     pub async fn load(&self, node: &str, name: &str, claim: bool) -> anyhow::Result<(Loaded, Vec<u8>)> {
         self.try_load(node, name, claim).await?.with_context(|| format!("load of {name} on {node}"))
     }
 
-    /// The same; the inner error is the cluster's.
+    /// Like [`Self::load`], but returns the cluster's error as the inner error.
     pub async fn try_load(
         &self,
         node: &str,
@@ -179,11 +179,11 @@ impl Cluster {
         self.load_with(node, &LoadRequest { claim, ..self.load_request(name)? }).await
     }
 
-    /// A load of the newest version of `name`.
+    /// Returns a request to load the newest version of `name`.
     pub fn load_request(&self, name: &str) -> anyhow::Result<LoadRequest> {
         Ok(LoadRequest {
             request: self.new_request(),
-            wait: PATIENCE * self.pace,
+            wait: TIMEOUT * self.pace,
             name: name.parse()?,
             version: None,
             on: None,
@@ -194,7 +194,7 @@ impl Cluster {
         })
     }
 
-    /// The same with a request of one's own, asked of `node`; the bytes are read where the cluster says that they lie.
+    /// Sends a custom load request to `node`, and reads the bytes from the node and path in the reply.
     pub async fn load_with(
         &self,
         node: &str,
@@ -209,13 +209,16 @@ impl Cluster {
             });
             match asked.await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
-                Ok(Progress::Running { .. }) => return Ok(Err(Error::unavailable("it takes too long").unknown())),
+                Ok(Progress::Running { .. }) => return Ok(Err(Error::unavailable("the load timed out").unknown())),
                 Ok(Progress::Done(loaded)) => {
                     let bytes = self.machine_of(&loaded.node)?.disk.read(&loaded.path)?;
                     let name = &loaded.name;
-                    ensure!(Digest::of(&bytes) == loaded.digest, "what was loaded of {name} has another digest");
+                    ensure!(
+                        Digest::of(&bytes) == loaded.digest,
+                        "the loaded bytes of {name} do not match their digest"
+                    );
                     self.promises.borrow().check(&loaded, &bytes, request.version.is_none())?;
-                    tracing::info!(node = %loaded.node, %name, version = %loaded.version, "a load ended");
+                    tracing::info!(node = %loaded.node, %name, version = %loaded.version, "load finished");
                     return Ok(Ok((loaded, bytes)));
                 }
                 Err(e) => return Ok(Err(e)),
@@ -223,28 +226,28 @@ impl Cluster {
         }
     }
 
-    /// The story lets go of what was promised of a name: of all after this version, or of everything.
-    pub fn give_up(&self, name: &Name, after: Option<Version>) {
-        self.promises.borrow_mut().give_up(name, after);
+    /// Stops expecting the versions of `name` that are newer than `after`, or all of them if it is `None`.
+    pub fn forget(&self, name: &Name, after: Option<Version>) {
+        self.promises.borrow_mut().forget(name, after);
     }
 
-    /// Everything about a segment, as one node tells it.
+    /// Returns the details of a segment, as `node` reports them.
     pub async fn show(&self, node: &str, name: &str) -> anyhow::Result<SegmentDetail> {
         Ok(self.client(node)?.show(&name.parse()?).await?)
     }
 
-    /// The power of these machines goes, at one moment.
+    /// Cuts the power of these machines simultaneously.
     pub async fn crash(&self, names: &[&str]) {
         self.control.ask(Action::Crash(owned(names))).await;
     }
 
-    /// The power of these machines comes again.
+    /// Restores the power of these machines.
     pub async fn start(&self, names: &[&str]) {
         self.control.ask(Action::Start(owned(names))).await;
     }
 
-    /// Cuts these machines off from all other machines; the client still reaches them. Messages are lost, or held
-    /// back until [`Cluster::heal`], as the seed has it.
+    /// Cuts these machines off from all other machines, but not from the client. Depending on the seed, messages are
+    /// lost or held back until [`Cluster::heal`].
     pub async fn isolate(&self, names: &[&str]) {
         let others = self.machines.iter().map(|m| m.name.clone()).filter(|n| !names.contains(&n.as_str()));
         let (these, others) = (owned(names), others.collect());
@@ -258,14 +261,14 @@ impl Cluster {
         self.control.ask(Action::Hold(owned(&[one]), owned(&[other]))).await;
     }
 
-    /// All machines reach each other again, and clients all of them.
+    /// Restores all links between machines, and between clients and machines.
     pub async fn heal(&self) {
         let machines = self.machines.iter().map(|machine| machine.name.clone());
         let all: Vec<String> = machines.chain([CLIENTS.to_owned()]).collect();
         self.control.ask(Action::Heal(all.clone(), all)).await;
     }
 
-    /// The node that leads: in the newest term, and by its own word.
+    /// Waits for a leader, and returns the machine that claims to lead in the newest term.
     pub async fn leader(&self) -> anyhow::Result<String> {
         self.until("a leader", || {
             let leaders = self.machines.iter().filter_map(|m| Some((m.leads()?, m.name.clone())));
@@ -274,30 +277,30 @@ impl Cluster {
         .await
     }
 
-    /// Executors, in the order of their names, without these.
+    /// Returns the executors except `names`, ordered by name.
     pub fn executors_without(&self, names: &[&str]) -> Vec<String> {
         let executors = self.machines.iter().filter(|m| m.role == Role::Executor);
         executors.map(|m| m.name.clone()).filter(|n| !names.contains(&n.as_str())).collect()
     }
 
-    /// The nodes on which a segment's newest version lies.
+    /// Returns the holders of a segment's newest version.
     pub async fn holders(&self, node: &str, name: &str) -> anyhow::Result<Vec<NodeName>> {
         let detail = self.show(node, name).await?;
         let head = detail.versions.last().context("no version")?;
         Ok(head.holders.iter().map(|holder| holder.node.clone()).collect())
     }
 
-    /// Looks again and again.
-    pub async fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
+    /// Polls until the closure returns a value. `what` describes the condition in the time-out error.
+    pub async fn until<T>(&self, what: &str, mut condition: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
         let deadline = Instant::now() + RECOVERY_MAX * self.pace;
         loop {
-            if let Some(found) = look() {
+            if let Some(found) = condition() {
                 return Ok(found);
             }
             if Instant::now() >= deadline {
-                bail!("no sign of {what} within {:?}", RECOVERY_MAX * self.pace);
+                bail!("timed out waiting for {what} after {:?}", RECOVERY_MAX * self.pace);
             }
-            sleep(GLANCE * self.pace).await;
+            sleep(POLL_INTERVAL * self.pace).await;
         }
     }
 }

@@ -1,10 +1,11 @@
-//! A machine's local storage: the real [`Disk`], over [`Files`] in memory, which forget.
+//! A machine's local storage: the real [`Disk`] on top of in-memory [`Files`], which lose unsynced writes in a crash.
 //!
-//! - `system`: its file system, whose every step can fail; - `fault`: which one does.
+//! - `system`: the file system, in which every operation can fail.
+//! - `fault`: selects the operation that fails.
 //!
-//! A machine's disk can fail in the middle of a sequence of steps, fill up, rot, lose files to somebody's hand, be
-//! replaced by an empty one, and be slow. All that is for the world: it goes past the faults, and is never one of the
-//! steps that are counted.
+//! A disk can fail in the middle of a sequence of operations, fill up, corrupt data, have files deleted by hand, be
+//! replaced by an empty one, and be slow. The methods that cause this are for the simulation itself: they bypass
+//! injected faults and do not count as operations.
 
 mod fault;
 mod system;
@@ -29,7 +30,7 @@ use crate::rng::SplitMix;
 use crate::spawn::Slowness;
 use system::MemFileSystem;
 
-/// The disk of one machine. Clones are the same disk; it stays when the machine crashes.
+/// The disk of one machine. Clones share the same disk, which survives crashes.
 #[derive(Clone)]
 pub struct MemDisk {
     system: MemFileSystem,
@@ -46,7 +47,7 @@ pub enum Part {
     Table,
 }
 
-/// The disk as a node has it.
+/// Exposes the disk as a node sees it.
 impl Deref for MemDisk {
     type Target = Disk;
 
@@ -56,34 +57,34 @@ impl Deref for MemDisk {
 }
 
 impl MemDisk {
-    /// An empty disk.
+    /// Creates an empty disk of `capacity` bytes.
     pub fn new(machine: &str, capacity: u64) -> Self {
         let system = MemFileSystem::new(machine, capacity);
         let disk = Arc::new(Disk::over(Arc::new(system.clone()), system.root()));
         Self { system, disk, slowness: Slowness::default() }
     }
 
-    /// The disk for a node that starts now.
+    /// Returns the disk for a node that is starting.
     pub fn boot(&self) -> Arc<Disk> {
         Arc::new(Disk::over(Arc::new(self.system.clone()), self.system.root()))
     }
 
-    /// The power goes and comes again: what was not fsynced may be lost. No failure is planned any more.
+    /// Simulates a power failure: unsynced writes may be lost. Clears any planned failure.
     pub fn crash(&self, rng: &SplitMix) -> Loss {
         let mut state = self.system.state();
         state.faults = fault::Faults::default();
         state.files.crash(rng)
     }
 
-    /// The disk is replaced by a new one, of the same capacity. The machine must be off.
+    /// Replaces the disk with an empty one of the same capacity. The machine must be off.
     pub fn wipe(&self) {
         let mut state = self.system.state();
         state.faults = fault::Faults::default();
         state.files.wipe();
     }
 
-    /// Everything but copies and the spool goes, durably, as when `cairnd` lays a former cluster's node aside. The
-    /// machine must be off.
+    /// Durably deletes everything except the copies and the spool, as when `cairnd` sets aside the data of a former
+    /// cluster. The machine must be off.
     pub fn lay_aside(&self) {
         let mut state = self.system.state();
         let kept = |path: &&str| path.starts_with("segments/") || path.starts_with("spool/");
@@ -92,58 +93,58 @@ impl MemDisk {
             state.files.remove(&path);
             state.files.sync_folder(system::folder_of(&path));
         }
-        // All that the node asks of it is whether it is there.
+        // The node only checks that this file exists.
         if let Ok(file) = state.files.create(FORMER, 0) {
             file.sync();
             state.files.sync_folder("");
         }
     }
 
-    /// The n-th step from now on fails: a file made, bytes added, an fsync of a file or a folder, a name given, changed
-    /// or taken away.
+    /// Makes the n-th operation from now fail. Operations are creating a file, appending, syncing a file or
+    /// directory, linking, renaming and unlinking.
     pub fn fail_after(&self, operations: u32, how: Failure) {
         self.system.state().faults.plan(operations, how);
     }
 
-    /// Which failure struck since the last crash. A node that stops then does what it should.
+    /// Returns the failure that has occurred since the last crash, if any. A node is allowed to stop after one.
     pub fn failed(&self) -> Option<Failure> {
         self.system.state().faults.struck()
     }
 
-    /// Whether an fsync was what failed. The node must stop.
+    /// Whether the operation that failed was an fsync. If so, the node must stop.
     pub fn failed_sync(&self) -> bool {
         self.system.state().faults.unsynced()
     }
 
-    /// Whether something did not fit since the last crash.
+    /// Whether a write has failed for lack of space since the last crash.
     pub fn ran_full(&self) -> bool {
         self.system.state().files.ran_full()
     }
 
-    /// Whatever failed or was to fail is mended. What failed already has failed: a node that had lost its power goes on
-    /// like one whose process was killed, with all that it wrote still to be read.
+    /// Clears past and planned failures, without undoing their effects. After a simulated power failure, the disk
+    /// then looks as if the process had been killed: everything it wrote is still readable.
     pub fn clear_failures(&self) {
         self.system.state().faults = fault::Faults::default();
     }
 
-    /// Changes how many bytes fit. What lies here stays. On a disk that is too full nothing can be written, snapshots
-    /// of the metadata too: a node that is left less than its reserve may have to stop.
+    /// Sets the capacity, keeping existing files. A full disk refuses all writes, including metadata snapshots, so a
+    /// node with less free space than its reserve may have to stop.
     pub fn set_capacity(&self, bytes: u64) {
         self.system.state().files.set_capacity(bytes);
     }
 
-    /// Everything that blocks takes so many times longer than usual, from now on; 0 is 1.
+    /// Makes all blocking work take `factor` times as long as usual. 0 is treated as 1.
     pub fn slow(&self, factor: u32) {
         self.slowness.set(factor);
     }
 
-    /// How slow it is, for the machine's tasks.
+    /// Returns the slowdown factor, for the machine's tasks.
     pub fn slowness(&self) -> Slowness {
         self.slowness.clone()
     }
 
-    /// An application writes a file into the spool, durably: in the simulation it outlives its machine, and asks again.
-    /// Its bytes find room on a full disk too.
+    /// Writes a file to the spool durably, as an application would. A simulated application outlives its machine and
+    /// retries. The write succeeds even on a full disk.
     pub fn write_spool(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         self.write_spool_unsynced(name, bytes)?;
         let mut state = self.system.state();
@@ -152,8 +153,8 @@ impl MemDisk {
         Ok(())
     }
 
-    /// The same by an application that does not ask for an fsync, as most do not: a crash may take the file or tear it,
-    /// until the node has made it its own copy. Whoever asks again after one must write it again.
+    /// Like [`Self::write_spool`], but without an fsync, as most applications write. A crash may lose or tear the
+    /// file until the node has adopted it as a copy, so a retry after a crash must write it again.
     pub fn write_spool_unsynced(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let (draft, path) = (format!("spool/{name}.tmp"), format!("spool/{name}"));
         let mut state = self.system.state();
@@ -163,35 +164,36 @@ impl MemDisk {
         state.files.rename(&draft, &path)
     }
 
-    /// An application takes its file away, durably: no crash brings it back.
+    /// Removes a file from the spool durably, as an application would.
     pub fn remove_spool(&self, name: &str) {
         let mut state = self.system.state();
         state.files.remove(&format!("spool/{name}"));
         state.files.sync_folder("spool");
     }
 
-    /// How many files applications, and nodes for them, have in the spool.
+    /// Returns the number of files in the spool, whether an application or the node wrote them.
     pub fn spooled(&self) -> usize {
         self.system.state().files.under("spool/").count()
     }
 
-    /// The files of the machine, for what runs beside its node. No fault but a full disk strikes there.
+    /// Gives processes other than the node access to the machine's files. The only fault that affects them is a full
+    /// disk.
     pub fn with_files<T>(&self, work: impl FnOnce(&mut Files) -> T) -> T {
         work(&mut self.system.state().files)
     }
 
-    /// An application reads a file by the path that the node told it.
+    /// Reads a file by the path that the node returned, as an application would.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let path = self.system.inside(path)?;
         Ok(self.system.state().files.open(path)?.with(<[u8]>::to_vec))
     }
 
-    /// Flips every bit of one byte of a copy where it lies, under everybody's feet. No crash brings it back.
+    /// Inverts one byte of a copy in place, even if the file is open. The corruption survives crashes.
     pub fn rot(&self, copy: CopyId, part: Part, offset: usize) -> io::Result<()> {
         self.file(copy, part)?.flip(offset)
     }
 
-    /// Somebody deletes a copy by hand, durably; `NotFound` if nothing of it is there.
+    /// Deletes a copy durably, as if by hand. Fails with `NotFound` if neither of its files exists.
     pub fn delete(&self, copy: CopyId) -> io::Result<()> {
         let mut found = false;
         for part in [Part::Table, Part::Bytes] {
@@ -204,26 +206,27 @@ impl MemDisk {
         if found { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
-    /// Whether a copy exists, as a node would read it now. Its bytes are not looked at.
+    /// Whether a node would find the copy now. Does not verify its bytes.
     pub fn holds(&self, copy: CopyId) -> bool {
         let table = self.file(copy, Part::Table);
         table.is_ok_and(|table| is_toc_of(&table, copy)) && self.file(copy, Part::Bytes).is_ok()
     }
 
-    /// Every copy that has a `.toc` now.
+    /// Returns every copy that has a `.toc`.
     pub fn copies(&self) -> BTreeSet<CopyId> {
         let state = self.system.state();
         let name = |path: &str| path.rsplit_once('/')?.1.strip_suffix(".toc")?.parse().ok();
         state.files.under("segments/").filter_map(name).collect()
     }
 
-    /// Every copy that has a `.toc` and no bytes. No step of a node, and no crash between two, leaves one behind.
+    /// Returns every copy that has a `.toc` but no bytes. No operation of a node, and no crash between two
+    /// operations, may leave such a copy.
     pub fn hollow(&self) -> BTreeSet<CopyId> {
         self.copies().into_iter().filter(|copy| self.file(*copy, Part::Bytes).is_err()).collect()
     }
 
-    /// The digest of a copy's bytes, if it exists whatever a crash at this moment would leave; none if the crash could
-    /// take its `.toc` or any of its bytes.
+    /// Returns the digest of a copy that would survive any crash at this moment, or `None` if a crash could lose its
+    /// `.toc` or any of its bytes.
     pub fn durable_digest(&self, copy: CopyId) -> Option<Digest> {
         let left = |part| {
             let path = self.place(copy, part);

@@ -1,10 +1,10 @@
-//! A file system in memory that forgets, when the power goes, what was not fsynced.
+//! An in-memory file system that loses unsynced changes in a power failure.
 //!
-//! A file's bytes are durable after its own fsync, a name after the fsync of its folder; an fsync of one promises
-//! nothing about the other. What was changed and not fsynced survives a crash in part: of names, the earliest
-//! changes; of bytes, any of the sectors that were written.
+//! A file's bytes are durable after an fsync of the file, and its name after an fsync of its directory. Neither
+//! implies the other. Unsynced changes survive a crash in part: a prefix of the directory changes, and any subset of
+//! the written sectors.
 //!
-//! - `inode`: a file, whatever its names.
+//! - `inode`: a file, independent of its names.
 
 mod inode;
 #[cfg(test)]
@@ -19,19 +19,19 @@ pub use inode::File;
 
 use crate::rng::SplitMix;
 
-/// So many changes of names wait for an fsync at most: a real file system commits its journal by itself in time.
+/// Most unsynced directory changes. Older ones become durable, as a real file system eventually commits its journal.
 const PENDING_MAX: usize = 512;
 
-/// What a crash took.
+/// The writes that a crash destroyed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// Changes of names, and files' bytes, that are gone.
+    /// Number of lost directory changes, plus files that lost all their unsynced bytes.
     pub lost: u32,
-    /// Files of which some bytes are gone.
+    /// Number of files that lost some of their unsynced bytes.
     pub torn: u32,
 }
 
-/// A change of names that no fsync covers yet.
+/// An unsynced directory change.
 #[derive(Clone, Debug)]
 enum Change {
     Link { path: String, file: File },
@@ -40,7 +40,7 @@ enum Change {
 }
 
 impl Change {
-    /// The one or two names that it changes.
+    /// Returns the one or two paths that the change affects.
     fn paths(&self) -> (&str, Option<&str>) {
         match self {
             Self::Link { path, .. } | Self::Unlink { path } => (path, None),
@@ -53,7 +53,7 @@ impl Change {
         is(one) || other.is_some_and(is)
     }
 
-    /// What `path` stands for afterwards; none if this leaves it as it was.
+    /// Returns the file at `path` after this change, or `None` if the change does not affect `path`.
     fn outcome(&self, path: &str) -> Option<Option<&File>> {
         match self {
             Self::Link { path: to, file } | Self::Rename { to, file, .. } if to == path => Some(Some(file)),
@@ -74,12 +74,12 @@ impl Change {
     }
 }
 
-/// The files of one machine. A path is `FOLDER/…/NAME`; folders need no making.
+/// The files of one machine. A path is `DIRECTORY/…/NAME`, and directories exist implicitly.
 #[derive(Debug, Default)]
 pub struct Files {
     capacity: u64,
     used: u64,
-    /// Whether something did not fit since the last crash.
+    /// Whether a write has failed for lack of space since the last crash.
     ran_full: bool,
     names: BTreeMap<String, File>,
     durable: BTreeMap<String, File>,
@@ -87,43 +87,42 @@ pub struct Files {
 }
 
 impl Files {
-    /// No files yet, and room for so many bytes.
+    /// Creates an empty file system of `capacity` bytes.
     pub fn new(capacity: u64) -> Self {
         Self { capacity, ..Self::default() }
     }
 
-    /// How many bytes fit.
+    /// Returns the capacity, in bytes.
     pub fn capacity(&self) -> u64 {
         self.capacity
     }
 
-    /// Changes how many bytes fit. What lies here stays, even if it is more.
+    /// Sets the capacity. Existing files are kept, even if they exceed it.
     pub fn set_capacity(&mut self, bytes: u64) {
         self.capacity = bytes;
     }
 
-    /// How many more bytes fit.
+    /// Returns the free space, in bytes.
     pub fn free(&self) -> u64 {
         self.capacity.saturating_sub(self.used)
     }
 
-    /// Whether something did not fit since the last crash.
+    /// Whether a write has failed for lack of space since the last crash.
     pub fn ran_full(&self) -> bool {
         self.ran_full
     }
 
-    /// Opens a file; `NotFound` if there is none.
+    /// Opens a file. Fails with `NotFound` if it does not exist.
     pub fn open(&self, path: &str) -> io::Result<File> {
         self.names.get(path).cloned().ok_or_else(|| ErrorKind::NotFound.into())
     }
 
-    /// Whether there is a file.
+    /// Whether a file exists at `path`.
     pub fn exists(&self, path: &str) -> bool {
         self.names.contains_key(path)
     }
 
-    /// Makes an empty file and takes the space that it will need; `AlreadyExists` if there is one, `StorageFull` if it
-    /// will not fit.
+    /// Creates an empty file and reserves `bytes` for it. Fails with `AlreadyExists` or `StorageFull`.
     pub fn create(&mut self, path: &str, bytes: u64) -> io::Result<File> {
         if self.exists(path) {
             return Err(ErrorKind::AlreadyExists.into());
@@ -133,14 +132,14 @@ impl Files {
         Ok(file)
     }
 
-    /// Adds bytes at the end of a file; `StorageFull` if they do not fit.
+    /// Appends to a file. Fails with `StorageFull` if the bytes do not fit.
     pub fn append(&mut self, file: &File, bytes: &[u8]) -> io::Result<()> {
         self.fitting(file.growth(bytes.len()))?;
         self.force(file, bytes);
         Ok(())
     }
 
-    /// Adds bytes at the end of a file, whether they fit or not.
+    /// Appends to a file, ignoring the capacity.
     pub fn force(&mut self, file: &File, bytes: &[u8]) {
         if file.is_named() {
             self.used += file.growth(bytes.len());
@@ -148,7 +147,7 @@ impl Files {
         file.append(bytes);
     }
 
-    /// Gives a file one more name; `AlreadyExists` if the name is taken.
+    /// Creates a hard link. Fails with `AlreadyExists` if `path` exists.
     pub fn link(&mut self, path: &str, file: &File) -> io::Result<()> {
         if self.exists(path) {
             return Err(ErrorKind::AlreadyExists.into());
@@ -157,7 +156,7 @@ impl Files {
         Ok(())
     }
 
-    /// Takes a name away; tells whether there was one.
+    /// Unlinks `path` and returns whether it existed.
     pub fn remove(&mut self, path: &str) -> bool {
         let there = self.exists(path);
         if there {
@@ -166,16 +165,16 @@ impl Files {
         there
     }
 
-    /// Gives a file another name, in place of what had it.
+    /// Renames a file, replacing any file at `to`.
     pub fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let file = self.open(from)?;
         self.change(Change::Rename { from: from.to_owned(), to: to.to_owned(), file });
         Ok(())
     }
 
-    /// Makes the names in a folder durable.
+    /// Makes the entries of a directory durable.
     pub fn sync_folder(&mut self, folder: &str) {
-        // A change is durable only with the earlier ones of the same names.
+        // A change can only become durable together with the earlier changes to the same paths.
         let mut covered: BTreeSet<&str> = BTreeSet::new();
         let mut ready = vec![false; self.pending.len()];
         for (change, ready) in self.pending.iter().zip(&mut ready).rev() {
@@ -194,22 +193,22 @@ impl Files {
         }
     }
 
-    /// The names in a folder.
+    /// Returns the file names in a directory.
     pub fn list(&self, folder: &str) -> Vec<String> {
         let prefix = format!("{folder}/");
         let below = self.under(&prefix).filter_map(|path| path.get(prefix.len()..));
         below.filter(|name| !name.contains('/')).map(str::to_owned).collect()
     }
 
-    /// The paths that begin with this.
+    /// Returns the paths that start with `prefix`.
     pub fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
         let from =
             self.names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).map(|(path, _)| path.as_str());
         from.take_while(move |path| path.starts_with(prefix))
     }
 
-    /// Every file that a crash at this moment may leave under a name; none of them if it may leave no file, or bytes
-    /// that are not durable.
+    /// Returns every file that a crash at this moment could leave at `path`. The result is empty if the crash could
+    /// leave no file, or a file with unsynced bytes.
     pub fn after_crash(&self, path: &str) -> Vec<File> {
         let mut now = self.durable.get(path);
         let mut found: Vec<Option<&File>> = vec![now];
@@ -223,11 +222,11 @@ impl Files {
         if found.iter().all(certain) { found.into_iter().flatten().cloned().collect() } else { Vec::new() }
     }
 
-    /// The power goes and comes again.
+    /// Simulates a power failure.
     pub fn crash(&mut self, rng: &SplitMix) -> Loss {
         self.ran_full = false;
         let mut loss = Loss::default();
-        // A journal that was just written has all of them, one that was not has none.
+        // A journal that was just committed keeps all pending changes, and one that was not keeps none.
         let kept = match rng.below(3) {
             0 => 0,
             1 => self.pending.len(),
@@ -254,7 +253,7 @@ impl Files {
         loss
     }
 
-    /// Everything goes, as if the disk was replaced by a new one.
+    /// Deletes everything, as if the disk had been replaced.
     pub fn wipe(&mut self) {
         *self = Self::new(self.capacity);
     }

@@ -1,4 +1,4 @@
-//! What clients asked of a cluster, and what they were told: the evidence that [`crate::invariants`] judge.
+//! The requests that clients sent and the replies they received: the input of [`crate::invariants`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,137 +10,137 @@ use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Ack, Epoch, Version};
 
-/// The machine that a node is or was on. A client knows addresses, and a node whose disks were replaced has the
-/// address of the one before, whose name its own begins with.
+/// Returns the machine on which a node runs or ran. Clients only know addresses. After a machine's disks are
+/// replaced, its new node keeps the address, and its name starts with that of the first node.
 pub fn machine_of(node: &NodeName) -> &str {
     node.as_str().split('-').next().unwrap_or_default()
 }
 
-/// A moment of the world.
+/// A point in time during a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
-    /// Since the beginning.
+    /// Time since the start of the run.
     pub at: Duration,
-    /// The newest revision that any node had applied by then; 0 where nobody looks into nodes.
+    /// The newest revision that any node had applied. 0 if the observer cannot inspect the nodes.
     pub revision: u64,
-    /// By how much more clocks had gone on by then, all in all: machines slept, and leapt when they woke.
-    pub leapt: Duration,
+    /// Sum of the clock jumps on all machines so far. A clock jumps when its machine wakes from sleep.
+    pub jumped: Duration,
 }
 
-/// How long an answer is remembered at least, in log time: as long as its client waits, and so much (`node`'s margin)
-/// beyond.
-const ANSWER_KEPT: Duration = Duration::from_secs(30);
+/// Minimum log time for which a reply is remembered: the margin that `node` adds to the time its client waits.
+const REPLY_REMEMBERED: Duration = Duration::from_secs(30);
 
 impl Moment {
-    /// Whether the answer to what was asked now is certainly remembered then. Later the same request is another one.
+    /// Whether the reply to a request sent at this moment is certainly still remembered at `then`. Once it is
+    /// forgotten, a retry counts as a new request.
     pub fn is_remembered_at(self, then: Self) -> bool {
-        (then.at + then.leapt).saturating_sub(self.at + self.leapt) <= ANSWER_KEPT
+        (then.at + then.jumped).saturating_sub(self.at + self.jumped) <= REPLY_REMEMBERED
     }
 }
 
-/// What was asked of one name.
+/// A client's request about one name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// A new version. Every save has other bytes, so that its digest tells which it was.
+    /// Saves a new version. Every save has unique bytes, so the digest identifies the save.
     Save {
-        /// Of its bytes.
+        /// Digest of the bytes.
         digest: Digest,
-        /// Copies on other nodes.
+        /// Number of copies on other nodes.
         replicas: u8,
-        /// When it is done.
+        /// The copies to wait for.
         ack: Ack,
-        /// How many versions to keep.
+        /// Number of versions to keep.
         keep: u32,
-        /// The head that must stand.
+        /// Required head version, if any.
         if_version: Option<Version>,
-        /// The epoch that must stand.
+        /// Required epoch, if any.
         epoch: Option<Epoch>,
     },
-    /// The bytes of a version; of the newest one if none is named.
+    /// Loads a version.
     Load {
-        /// Which.
+        /// The version to load. `None` means the newest.
         version: Option<Version>,
-        /// And the ownership.
+        /// Whether to claim the name too.
         claim: bool,
-        /// By what the node knows.
+        /// Whether the node may reply from its possibly stale local state.
         stale: bool,
     },
-    /// The ownership.
+    /// Claims the name.
     Claim,
-    /// An end of the ownership.
+    /// Releases the name.
     Release {
-        /// In which epoch.
+        /// The epoch of the ownership.
         epoch: Epoch,
     },
-    /// An end of the segment, or of one version.
+    /// Removes the segment or one version.
     Remove {
-        /// Only this one.
+        /// The version to remove. `None` means the whole segment.
         version: Option<Version>,
     },
-    /// That a version is kept.
+    /// Pins a version.
     Pin {
-        /// Which.
+        /// The version to pin.
         version: Version,
     },
-    /// That it need not be any more.
+    /// Removes pins.
     Unpin {
-        /// Which; none means all.
+        /// The version to unpin. `None` means all versions.
         version: Option<Version>,
     },
 }
 
-/// What a client was told.
+/// The result of a call, as the client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
-    /// A version is durable.
+pub enum Reply {
+    /// The version was saved.
     Saved {
-        /// Of which registration.
+        /// Id of the registration.
         segment: SegmentId,
-        /// Its number.
+        /// The new version.
         version: Version,
-        /// Under which ownership.
+        /// The epoch of the commit.
         epoch: Epoch,
-        /// What the cluster says that it is.
+        /// The digest that the cluster reported.
         digest: Digest,
-        /// Whose.
+        /// The owner. `None` if its node has been removed since.
         owner: Option<NodeName>,
     },
-    /// A version is here.
+    /// The version was loaded.
     Loaded {
-        /// Its number.
+        /// The loaded version.
         version: Version,
         /// The epoch, after the claim if there was one.
         epoch: Epoch,
-        /// What the cluster says that it is.
+        /// The digest that the cluster reported.
         digest: Digest,
-        /// What was read.
+        /// Digest of the bytes that the client read.
         read: Digest,
-        /// Whose the segment is.
+        /// The segment's owner, if any.
         owner: Option<NodeName>,
-        /// Whether the load made it so.
+        /// Whether this load claimed the name.
         claimed: bool,
     },
-    /// The node is the owner.
+    /// The name was claimed.
     Claimed {
-        /// From this epoch on.
+        /// The new epoch.
         epoch: Epoch,
-        /// Of this version.
+        /// The newest version, if any.
         head: Option<Version>,
-        /// Who.
+        /// The new owner.
         owner: NodeName,
     },
-    /// It is done.
+    /// The request succeeded.
     Done,
-    /// There is no such name, or no such version.
+    /// The name or version does not exist.
     Absent,
-    /// It was refused; nothing happened.
+    /// The request was refused and had no effect.
     Refused(Code),
-    /// It may have happened, or may still happen.
+    /// The request may have taken effect, or still may.
     Unknown,
 }
 
-impl Told {
-    /// What an error of the cluster says.
+impl Reply {
+    /// Converts an error from the cluster.
     pub fn error(error: &Error) -> Self {
         match (error.outcome, error.code) {
             (Outcome::Unknown, _) => Self::Unknown,
@@ -149,7 +149,7 @@ impl Told {
         }
     }
 
-    /// Whether it was done.
+    /// Whether the request succeeded.
     pub fn is_success(&self) -> bool {
         match self {
             Self::Saved { .. } | Self::Loaded { .. } | Self::Claimed { .. } | Self::Done => true,
@@ -157,54 +157,54 @@ impl Told {
         }
     }
 
-    /// Whether it may have changed something.
+    /// Whether the request may have changed the state.
     pub fn may_have_happened(&self) -> bool {
         self.is_success() || *self == Self::Unknown
     }
 }
 
-/// One call.
+/// One attempt at a request.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// The node that was asked.
+    /// The node to which the request was sent.
     pub node: NodeName,
-    /// The same for the same request, however often it is asked.
+    /// The request id, which all attempts share.
     pub request: RequestId,
-    /// About what.
+    /// The name that the request concerns.
     pub name: Name,
-    /// What was asked.
+    /// The request.
     pub ask: Ask,
-    /// When.
+    /// When the request was sent.
     pub asked: Moment,
-    /// What was told, and when; none if no answer came.
-    pub told: Option<(Moment, Told)>,
+    /// The result and when it arrived. `None` if there was no reply.
+    pub reply: Option<(Moment, Reply)>,
 }
 
 impl Ask {
-    /// Whether such a refusal is the last word: the same request is never carried out later.
+    /// Whether a refusal with this code is final, so that the same request can never take effect later.
     pub fn is_final(&self, refused: Code) -> bool {
         refused == Code::Conflict || (matches!(self, Self::Save { .. }) && refused == Code::Durability)
     }
 }
 
 impl Call {
-    /// What was told, if anything was.
-    pub fn answer(&self) -> &Told {
-        self.told.as_ref().map_or(&Told::Unknown, |(_, told)| told)
+    /// Returns the result, which is unknown if there was no reply.
+    pub fn result(&self) -> &Reply {
+        self.reply.as_ref().map_or(&Reply::Unknown, |(_, reply)| reply)
     }
 
-    /// Whether it was answered so late, in log time, that an earlier try of the same request, which was first `asked`
-    /// then, may be forgotten: so it was told of what came after that.
+    /// Whether the reply arrived so long after the first attempt at `asked`, in log time, that the cluster may have
+    /// forgotten that attempt. The reply may then describe a second execution.
     pub fn is_late(&self, asked: Moment) -> bool {
-        self.told.as_ref().is_some_and(|(told, _)| !asked.is_remembered_at(*told))
+        self.reply.as_ref().is_some_and(|(at, _)| !asked.is_remembered_at(*at))
     }
 
-    /// The node that answered: another one than was asked if that one's disks were replaced meanwhile. To another
-    /// node it is another request.
-    pub fn answered_by(&self) -> &NodeName {
-        match self.answer() {
-            Told::Saved { owner: Some(owner), .. } | Told::Claimed { owner, .. } => owner,
-            Told::Loaded { owner: Some(owner), claimed: true, .. } => owner,
+    /// Returns the node that replied. It differs from the addressed node if the machine's disks were replaced in the
+    /// meantime. The new node treats the request as a new one.
+    pub fn replied_by(&self) -> &NodeName {
+        match self.result() {
+            Reply::Saved { owner: Some(owner), .. } | Reply::Claimed { owner, .. } => owner,
+            Reply::Loaded { owner: Some(owner), claimed: true, .. } => owner,
             _ => &self.node,
         }
     }
@@ -213,29 +213,29 @@ impl Call {
 /// All calls, in the order in which they were made.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// The calls.
+    /// The calls, oldest first.
     pub calls: Vec<Call>,
-    /// Requests that may have reached two nodes, one after the other at the same address: to each it is another one.
+    /// Requests that may have reached two successive nodes at the same address. Each node treats it as a new request.
     pub doubled: Vec<RequestId>,
-    /// Nodes that somebody asked to be emptied: what they own may lose its owner, though no call asks for that.
-    pub emptied: BTreeSet<NodeName>,
+    /// Nodes for which a drain was requested. Their segments may lose their owner without a call that releases them.
+    pub drained: BTreeSet<NodeName>,
 }
 
 impl History {
-    /// A call is made; tells its place.
+    /// Records a call and returns its index.
     pub fn ask(&mut self, call: Call) -> usize {
         self.calls.push(call);
         self.calls.len() - 1
     }
 
-    /// A call is answered.
-    pub fn tell(&mut self, place: usize, at: Moment, told: Told) {
-        if let Some(call) = self.calls.get_mut(place) {
-            call.told = Some((at, told));
+    /// Records the result of the call at index `place`.
+    pub fn record_reply(&mut self, index: usize, at: Moment, reply: Reply) {
+        if let Some(call) = self.calls.get_mut(index) {
+            call.reply = Some((at, reply));
         }
     }
 
-    /// The calls about each name, in their order.
+    /// Returns the calls about each name, in order.
     pub fn by_name(&self) -> BTreeMap<&Name, Vec<&Call>> {
         let mut names: BTreeMap<&Name, Vec<&Call>> = BTreeMap::new();
         for call in &self.calls {
@@ -244,7 +244,7 @@ impl History {
         names
     }
 
-    /// When each request was made first: whatever it did, it did not do before.
+    /// Returns when each request was first sent. It cannot have taken effect earlier.
     pub fn first_asked(&self) -> BTreeMap<RequestId, Moment> {
         let mut first = BTreeMap::new();
         for call in &self.calls {

@@ -1,21 +1,22 @@
-//! What must hold of a cluster, whatever happens to it: the invariants of the design, one function a file.
+//! The invariants that a cluster must satisfy under any faults, one per file.
 //!
-//! | | invariant | judged from |
+//! | | invariant | checked against |
 //! |---|---|---|
-//! | A | [`acknowledged`] versions load, bit for bit, while an intact copy lives | what must load, and what loaded |
-//! | B | one [`owner`] an epoch, and no commit under an old epoch | the history of clients |
-//! | A, E | what the cluster counts on in the global tier is [`archived`] | the objects as they lie there |
-//! | C | only right [`bytes`] are served | the history of clients |
-//! | D | a version is as [`durable`] as was acknowledged | the copies as a power cut would leave them |
-//! | E | nothing that counts is [`deleted`], and strays go | what the cluster counts on, and what lies on disks |
-//! | F | the same [`request`] gives the same result | the history of clients |
-//! | G | after faults the cluster is [`healed`], and every version [`replicated`] again | what every node says |
-//! | H | whatever comes in, its cost is [`bounded`] | what was counted |
-//! | I | [`ids`] of nodes are never used again | every membership that was seen |
-//! | J | a command of `cairn run` runs [`alone`], has [`continued`] what was saved, and a [`whole`] version is kept | what simulated agents did |
+//! | A | [`acknowledged`] versions load bit for bit while an intact copy exists | expected versions and load results |
+//! | B | one [`owner`] per epoch, and no commit under an old epoch | the clients' history |
+//! | A, E | objects that are recorded as [`archived`] are intact | the contents of global storage |
+//! | C | only correct [`bytes`] are served | the clients' history |
+//! | D | a version is as [`durable`] as was acknowledged | the copies as a power failure would leave them |
+//! | E | no referenced copy is [`deleted`], and orphaned copies are | the replicated state and the disks |
+//! | F | the same [`request`] gives the same result | the clients' history |
+//! | G | after faults the cluster is [`healed`], and every version [`replicated`] again | the state of every node |
+//! | H | the cost of any input is [`bounded`] | measured resource usage |
+//! | I | node [`ids`] are never reused | every observed membership |
+//! | J | a command of `cairn run` runs [`alone`], has [`continued`] from the saved state, and a [`whole`] version is kept | the simulated agents' actions |
 //!
-//! Each is a pure function over plain data, and returns the violations as text. The tests with real processes use the same
-//! ones, except [`archived`], which reads the objects from within, and those of J, which need the times of each machine.
+//! Each check is a pure function over plain data that returns the violations as text. The tests with real processes
+//! use the same checks, except [`archived`], which reads the objects directly, and those of J, which need each
+//! machine's clock.
 
 pub mod acknowledged;
 pub mod alone;

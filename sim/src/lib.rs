@@ -7,22 +7,22 @@
 //!                                       └─ scenario, as a client of the cluster
 //! ```
 //!
-//! - [`world`]: builds machines, runs them step by step, crashes and restarts them; its oracle looks after each step;
-//! - [`cluster`]: a scenario's hands: save, load, crash, partition, and the promises that were made to it;
-//! - [`agent`]: failover agents and their applications, on machines of the world;
-//! - [`scenarios`]: fixed stories, one file each; [`chaos`]: random lives;
-//! - [`history`]: what clients were told, and [`expect`]: what must be there by that; [`chronicle`]: what was
-//!   committed;
-//! - [`invariants`], [`linear`]: what both are held against;
-//! - the seams of `cairn_node::env`: [`clock`], [`rng`], [`spawn`], [`net`], [`disk`], [`log`], [`catalogue`],
-//!   [`objects`];
-//! - [`files`]: what a machine's disk keeps when the power goes, below the real `Disk` in [`disk`];
-//! - [`trace`]: a hash over all that happened: the same seed gives the same hash.
+//! - [`world`]: builds, steps, crashes and restarts machines. Its oracle checks them after each step.
+//! - [`cluster`]: a scenario's interface for saves, loads, crashes and partitions. It records acknowledged saves.
+//! - [`agent`]: failover agents and their applications, on simulated machines.
+//! - [`scenarios`]: fixed scenarios, one per file. [`chaos`]: random runs.
+//! - [`history`]: the clients' requests and replies. [`expect`]: the versions that must exist according to the
+//!   history. [`chronicle`]: the committed changes.
+//! - [`invariants`], [`linear`]: the checks on the history and the chronicle.
+//! - The simulated implementations of `cairn_node::env`: [`clock`], [`rng`], [`spawn`], [`net`], [`disk`], [`log`],
+//!   [`catalogue`], [`objects`].
+//! - [`files`]: the file system beneath the real `Disk` in [`disk`]. It decides what survives a power failure.
+//! - [`trace`]: a hash of all events. The same seed gives the same hash.
 //!
-//! One process runs one seed. The same seed twice in one process diverges: some libraries keep counters and hash
-//! keys for the life of a process.
+//! Each process runs one seed. A seed diverges if it runs twice in one process, because some libraries keep
+//! process-wide counters and hash keys.
 
-// The flag is tokio's; Cargo cannot know it.
+// The flag belongs to tokio, so Cargo does not know it.
 #![expect(unexpected_cfgs, reason = "tokio_unstable is set in .cargo/config.toml")]
 
 #[cfg(not(tokio_unstable))]

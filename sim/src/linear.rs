@@ -1,7 +1,8 @@
-//! Linearizability of what clients were told: each call took effect at one moment between its asking and its answer.
+//! Linearisability of the clients' history: each call took effect at one moment between its request and its reply.
 //!
-//! - [`revisions`]: with the help of the order in which the cluster committed: cheap, for every name;
-//! - [`model`]: without it, by search, as any outsider could: exponential, so only for names with few calls.
+//! - [`revisions`]: uses the cluster's commit order. Cheap, so it checks every name.
+//! - [`model`]: searches for an order, as an outside observer would. Exponential, so it checks only names with few
+//!   calls.
 
 pub mod model;
 pub mod revisions;

@@ -1,9 +1,10 @@
-//! The Raft log in memory: readable at once, durable a little later, and a crash forgets what was not.
+//! An in-memory Raft log. Records are readable immediately and durable a little later, and a crash can lose those
+//! that are not durable yet.
 //!
-//! Like the real one it is a write-ahead log: one order of records (entries, votes, truncations, purges), written
-//! behind by a task that gathers what is there, waits as long as a disk does, and calls back. A crash keeps some
-//! prefix of the records that were not durable yet: a record that was torn is as good as lost, because the real log's
-//! checksums end it there.
+//! Like the real one, it is a write-ahead log with a single sequence of records: entries, votes, truncations and
+//! purges. A background task batches the pending records, waits as long as a disk would, and calls back. A crash
+//! keeps a prefix of the records that were not durable. A torn record counts as lost, because the real log's
+//! checksums end the log there.
 
 mod image;
 mod reader;
@@ -28,12 +29,12 @@ use crate::rng::SplitMix;
 use image::{Image, Record};
 pub use reader::MemReader;
 
-/// The longest that a disk takes for an fsync, in microseconds: a fast one, a usual one, a slow one.
+/// Longest duration of an fsync on a fast, a typical and a slow disk, in microseconds.
 const FSYNC_US_MAX: [u64; 3] = [500, 3_000, 40_000];
-/// What the kernel calls an error of a device.
+/// The kernel's error number for a device error.
 const EIO: i32 = 5;
 
-/// What a machine's log device holds. Clones are the same device; it stays when the machine crashes.
+/// A machine's log device. Clones share the same device, which survives crashes.
 #[derive(Clone, Default)]
 pub struct LogStore(Arc<Mutex<Inner>>);
 
@@ -43,16 +44,16 @@ struct Inner {
     durable: Image,
     pending: Vec<Record>,
     waiting: Vec<IOFlushed<Types>>,
-    /// The flush that fails, counted from here.
+    /// Number of flushes until the one that fails.
     failing: Option<u32>,
-    /// Once one failed, none works again before a restart.
+    /// Whether a flush has failed. All later flushes then fail until a restart.
     failed: bool,
-    /// How many times longer than usual a flush takes; 0 is 1.
+    /// Factor by which flushes are slowed down. 0 is treated as 1.
     slowness: u32,
 }
 
 impl LogStore {
-    /// The power goes and comes again. A log that failed works again, and nothing is to fail any more.
+    /// Simulates a power failure, and clears past and planned failures.
     pub fn crash(&self, rng: &SplitMix) -> Loss {
         let mut inner = self.lock();
         let kept = rng.index(inner.pending.len() + 1);
@@ -68,34 +69,34 @@ impl LogStore {
         Loss { lost, torn: 0 }
     }
 
-    /// The device is replaced by an empty one. The machine must be off.
+    /// Replaces the device with an empty one. The machine must be off.
     pub fn wipe(&self) {
         let mut inner = self.lock();
         *inner = Inner { slowness: inner.slowness, ..Inner::default() };
     }
 
-    /// The n-th flush from now on fails: whoever waits for it gets an error, and no later one works before a crash.
-    /// The node must stop.
+    /// Makes the n-th flush from now fail, and every later one until the next crash. Its waiters get an error, and
+    /// the node must stop.
     pub fn fail_after(&self, flushes: u32) {
         self.lock().failing = Some(flushes.max(1));
     }
 
-    /// No flush is to fail any more. One that failed has failed.
+    /// Cancels a planned failure. A log that has already failed stays failed.
     pub fn clear_failures(&self) {
         self.lock().failing = None;
     }
 
-    /// Whether a flush failed since the last crash.
+    /// Whether a flush has failed since the last crash.
     pub fn failed(&self) -> bool {
         self.lock().failed
     }
 
-    /// A flush takes so many times longer than usual, from now on; 0 is 1.
+    /// Makes flushes take `factor` times as long as usual. 0 is treated as 1.
     pub fn slow(&self, factor: u32) {
         self.lock().slowness = factor;
     }
 
-    /// An entry, unless it was purged or never came.
+    /// Returns the entry at `index`, or `None` if it was purged or never appended.
     pub fn entry(&self, index: u64) -> Option<LogEntry> {
         self.lock().live.entries.get(&index).cloned()
     }
@@ -111,7 +112,7 @@ impl LogStore {
         let waiting = std::mem::take(&mut inner.waiting);
         let (records, last) = (inner.pending.len(), inner.live.last());
         if inner.fails() {
-            // What it has written of them nobody knows; nothing lies behind a gap.
+            // It is unknown how many of the records were written, but they form a prefix without gaps.
             tracing::trace!(target: "cairn_sim::log", records, ?last, "fsync failed");
             drop(inner);
             let error = || Err(io::Error::from_raw_os_error(EIO));
@@ -130,7 +131,7 @@ impl LogStore {
 }
 
 impl Inner {
-    /// Whether the flush that begins now fails.
+    /// Counts a flush and returns whether it fails.
     fn fails(&mut self) -> bool {
         if let Some(left) = &mut self.failing {
             *left -= 1;
@@ -155,7 +156,7 @@ impl fmt::Debug for MemLog {
 }
 
 impl MemLog {
-    /// Opens the device, on its machine.
+    /// Opens the device. Must be called on the device's machine.
     pub fn open(store: LogStore, env: &Env, rng: SplitMix) -> Self {
         let wake = Arc::new(Notify::new());
         let (device, due, clock) = (store.clone(), wake.clone(), env.clock.clone());
@@ -176,10 +177,10 @@ impl MemLog {
         self.wake.notify_one();
     }
 
-    /// Waits until all that was written is durable.
+    /// Waits until all written records are durable.
     async fn durable(&self) -> io::Result<()> {
-        let (tell, durable) = Types::oneshot();
-        self.when_durable(IOFlushed::signal(tell));
+        let (sender, durable) = Types::oneshot();
+        self.when_durable(IOFlushed::signal(sender));
         durable.await.map_err(|_| io::Error::other("the machine crashed"))?
     }
 }
@@ -227,7 +228,7 @@ impl RaftLogStorage<Types> for MemLog {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let index = |id: &Option<LogId>| id.as_ref().map(|id| id.index);
         if index(&last) < index(&self.store.lock().live.committed) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "cannot truncate what was committed"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "cannot truncate committed entries"));
         }
         self.store.write(Record::Truncate(last));
         self.durable().await

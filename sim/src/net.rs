@@ -16,31 +16,31 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::time::timeout;
 use turmoil::net::{TcpListener, TcpStream};
 
-/// The most connections of a machine that are remembered.
+/// Most connections recorded per machine.
 const RECORDS_MAX: usize = 64;
-/// The most bytes of one connection that are remembered.
+/// Most bytes recorded per connection.
 const RECORD_BYTES_MAX: usize = 64 << 10;
-/// How long an echo takes to be sent, and how long it is answered: whoever is meant may be gone.
+/// Time-out for resending a connection's bytes, and for reading the reply. The recipient may be down.
 const ECHO_MAX: Duration = Duration::from_secs(2);
 
-/// The network of the simulation. Addresses are `MACHINE:PORT`.
+/// The simulated network. Addresses are `MACHINE:PORT`.
 #[derive(Clone, Debug, Default)]
 pub struct SimNet {
     recorder: Option<Recorder>,
 }
 
 impl SimNet {
-    /// A network that remembers what was sent.
+    /// Creates a network that records outgoing traffic.
     pub fn recording(recorder: Recorder) -> Self {
         Self { recorder: Some(recorder) }
     }
 }
 
-/// What a machine sent at the beginning of its newest connections, so that it can come twice, and late.
+/// The first bytes that a machine sent on its most recent connections, kept so that they can be replayed later.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder(Arc<Mutex<VecDeque<Record>>>);
 
-/// One connection: to whom, and the first of its bytes.
+/// The destination and first bytes of one connection.
 #[derive(Clone, Debug)]
 struct Record {
     to: String,
@@ -59,32 +59,32 @@ impl Recorder {
         bytes
     }
 
-    /// How many connections are remembered.
+    /// Returns the number of recorded connections.
     pub fn len(&self) -> usize {
         lock(&self.0).len()
     }
 
-    /// Whether none is.
+    /// Whether no connection is recorded.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Sends the bytes of one remembered connection again, over a new one. The network may do that: whoever receives
-    /// them must know what came before.
+    /// Resends the bytes of a recorded connection over a new one. A network may duplicate traffic, so the recipient
+    /// must recognise it.
     ///
     /// # Errors
-    /// They did not get through.
+    /// The bytes could not be delivered.
     pub async fn echo(&self, index: usize) -> io::Result<()> {
         let record = lock(&self.0).get(index).cloned().ok_or(io::ErrorKind::NotFound)?;
         let bytes = lock(&record.bytes).clone();
-        tracing::info!(to = %record.to, bytes = bytes.len(), "an echo");
+        tracing::info!(to = %record.to, bytes = bytes.len(), "replaying a connection");
         let sent = async {
             let mut stream = TcpStream::connect(record.to).await?;
             stream.write_all(&bytes).await?;
             io::Result::Ok(stream)
         };
         let mut stream = timeout(ECHO_MAX, sent).await??;
-        // Its answer tells nobody anything.
+        // The reply is irrelevant.
         let _ = timeout(ECHO_MAX, stream.read_to_end(&mut Vec::new())).await;
         Ok(())
     }
@@ -98,7 +98,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Net for SimNet {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         let (_, port) = address.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
-        // turmoil listens on all addresses of a machine, or on none.
+        // turmoil cannot listen on a single address of a machine.
         let listener = TcpListener::bind(format!("0.0.0.0:{port}")).await?;
         tracing::trace!(target: "cairn_sim::net", %address, "listen");
         Ok(Box::new(SimListener { listener, address: address.to_owned() }))
@@ -146,10 +146,10 @@ impl Listener for SimListener {
     }
 }
 
-/// One connection. Payloads are copied through it like everything else.
+/// One connection. Payloads are copied through it like any other data.
 struct SimStream {
     stream: TcpStream,
-    /// What was sent, if it is remembered.
+    /// The sent bytes, if the connection is recorded.
     sent: Option<Arc<Mutex<Vec<u8>>>>,
 }
 

@@ -1,15 +1,16 @@
-//! An object store in memory: the global tier of a world. All its machines share it, and it fails as such stores do.
+//! An in-memory object store that serves as global storage. All machines share it, and it fails as real stores do.
 //!
-//! - `fault`: what is wrong with it, for one machine or for all; - `shelf`: what lies there; - `mem`: the store as a
-//!   node has it;
-//! - `upload`: an object on its way.
+//! - `fault`: the current faults, for one machine or for all.
+//! - `contents`: the stored objects.
+//! - `mem`: a node's client of the store.
+//! - `upload`: an upload in progress.
 //!
-//! What was asked may be done though nobody is told, and may be done later than that: a request that its sender has
-//! given up may still be on its way. All that is for the world goes past the faults.
+//! A request may take effect without a reply, even after its sender has given up on it. The methods that the
+//! simulation itself uses bypass the faults.
 
+mod contents;
 mod fault;
 mod mem;
-mod shelf;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -26,22 +27,22 @@ pub use fault::Fault;
 pub use mem::MemObjects;
 
 use crate::rng::SplitMix;
+use contents::{Shelf, Write};
 use fault::Faults;
-use shelf::{Shelf, Write};
 
-/// The longest that a write is on its way after its sender was told that it failed, in milliseconds.
+/// Longest delay of a write whose sender has already received an error, in milliseconds.
 const LATE_MS_MAX: u64 = 20_000;
-/// So many objects are listed at once: between two such answers others change what lies there.
+/// Number of objects per page of a listing. The contents can change between two pages.
 const PAGE: usize = 7;
 
-/// The store of a world. Clones are the same one.
+/// The object store of a run. Clones share the same store.
 #[derive(Clone)]
 pub struct Store(Arc<Inner>);
 
 struct Inner {
     rng: SplitMix,
     compares: AtomicBool,
-    /// Whether uploads that were broken off go on.
+    /// Whether interrupted uploads can be resumed.
     resumes: bool,
     state: Mutex<State>,
 }
@@ -53,105 +54,104 @@ struct State {
 }
 
 impl Store {
-    /// An empty one. Whether it compares what arrives, and whether uploads that were broken off go on, the seed tells.
+    /// Creates an empty store. The seed decides whether it verifies checksums and whether it can resume uploads.
     pub fn new(seed: u64) -> Self {
         let rng = SplitMix::of(seed, "tier", 0);
         let (compares, resumes) = (AtomicBool::new(rng.below(2) == 0), rng.below(2) == 0);
         Self(Arc::new(Inner { rng, compares, resumes, state: Mutex::default() }))
     }
 
-    /// The way to it of a node that starts now on this machine.
+    /// Returns a client for a node that is starting on `machine`.
     pub fn open(&self, machine: &str) -> MemObjects {
         MemObjects::new(machine, self.clone())
     }
 
-    /// Whether it compares what arrives with a checksum.
+    /// Whether the store verifies the checksums of uploads.
     pub fn compares(&self) -> bool {
         self.0.compares.load(Ordering::Relaxed)
     }
 
-    /// From now on it does, or does not.
+    /// Enables or disables checksum verification.
     pub fn set_compares(&self, compares: bool) {
         self.0.compares.store(compares, Ordering::Relaxed);
     }
 
-    /// From now on this is wrong with it, for one machine or for all. What is wrong for a machine of its own comes
-    /// first.
+    /// Injects a fault for one machine, or for all if `machine` is `None`. A machine's own fault takes precedence.
     pub fn fail(&self, machine: Option<&str>, fault: Fault) {
         self.lock().faults.set(machine, fault);
     }
 
-    /// Nothing is wrong with it any more. What is on its way arrives all the same.
-    pub fn mend(&self) {
+    /// Clears all faults. Delayed writes still arrive.
+    pub fn clear_faults(&self) {
         self.lock().faults = Faults::default();
     }
 
-    /// All keys.
+    /// Returns all keys.
     pub fn keys(&self) -> Vec<String> {
         self.lock().shelf.keys().cloned().collect()
     }
 
-    /// What lies there, as it is.
+    /// Returns the stored bytes of an object.
     pub fn bytes(&self, key: &str) -> Option<Bytes> {
         self.lock().shelf.get(key).cloned()
     }
 
-    /// Flips every bit of one byte of an object where it lies.
+    /// Inverts one byte of a stored object.
     ///
     /// # Errors
-    /// There is no such object, or no such byte.
+    /// The object does not exist, or `offset` is out of range.
     pub fn flip(&self, key: &str, offset: usize) -> anyhow::Result<()> {
-        self.harm(key, |bytes| {
+        self.damage(key, |bytes| {
             let mut bytes = bytes.to_vec();
             *bytes.get_mut(offset)? ^= u8::MAX;
             Some(bytes.into())
         })
     }
 
-    /// Leaves only the first bytes of an object.
+    /// Truncates an object to `length` bytes.
     ///
     /// # Errors
-    /// There is no such object, or it has no more.
+    /// The object does not exist, or is no longer than `length`.
     pub fn cut(&self, key: &str, length: usize) -> anyhow::Result<()> {
-        self.harm(key, |bytes| (length < bytes.len()).then(|| bytes.slice(..length)))
+        self.damage(key, |bytes| (length < bytes.len()).then(|| bytes.slice(..length)))
     }
 
-    /// Somebody removes an object by hand.
+    /// Deletes an object, as if by hand.
     ///
     /// # Errors
-    /// There is no such object.
+    /// The object does not exist.
     pub fn remove(&self, key: &str) -> anyhow::Result<()> {
-        self.lock().shelf.take_away(key).with_context(|| format!("there is no {key}"))
+        self.lock().shelf.delete_by_hand(key).with_context(|| format!("object {key} does not exist"))
     }
 
-    /// Whether somebody harmed it where it lay, and nobody has put it there again.
-    pub fn is_harmed(&self, key: &str) -> bool {
-        self.lock().shelf.is_harmed(key)
+    /// Whether a fault has damaged or deleted the object, and it has not been written again since.
+    pub fn is_damaged(&self, key: &str) -> bool {
+        self.lock().shelf.is_damaged(key)
     }
 
-    /// What nodes have removed since this was asked last.
+    /// Takes the keys that nodes have deleted since the last call.
     pub(crate) fn take_removed(&self) -> Vec<String> {
         self.lock().shelf.take_removed()
     }
 
-    fn harm(&self, key: &str, change: impl FnOnce(&Bytes) -> Option<Bytes>) -> anyhow::Result<()> {
+    fn damage(&self, key: &str, change: impl FnOnce(&Bytes) -> Option<Bytes>) -> anyhow::Result<()> {
         let mut state = self.lock();
-        let changed = change(state.shelf.get(key).with_context(|| format!("there is no {key}"))?);
-        state.shelf.harm(key, changed.with_context(|| format!("{key} is shorter"))?);
+        let changed = change(state.shelf.get(key).with_context(|| format!("object {key} does not exist"))?);
+        state.shelf.damage(key, changed.with_context(|| format!("object {key} is too short"))?);
         Ok(())
     }
 
-    fn carry_out(&self, write: Write) -> bool {
-        self.lock().shelf.carry_out(write)
+    fn apply(&self, write: Write) -> bool {
+        self.lock().shelf.apply(write)
     }
 
-    /// It arrives at once, or after a while.
-    fn carry_out_unheard(&self, write: Write) {
+    /// Applies a write whose sender has received an error, either immediately or after a delay.
+    fn apply_unacknowledged(&self, write: Write) {
         let late = Duration::from_millis(self.0.rng.below(LATE_MS_MAX));
         if self.0.rng.below(2) == 0 {
-            self.lock().shelf.carry_out(write);
+            self.lock().shelf.apply(write);
         } else {
-            self.lock().shelf.carry_out_at(now() + late, write);
+            self.lock().shelf.apply_at(now() + late, write);
         }
     }
 
@@ -159,7 +159,7 @@ impl Store {
         self.lock().shelf.page(prefix, after, PAGE)
     }
 
-    /// All calls come through here: what has arrived by now is there.
+    /// Locks the state and applies the delayed writes that are due. Every access goes through here.
     fn lock(&self) -> MutexGuard<'_, State> {
         let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.shelf.catch_up(now());
@@ -167,7 +167,7 @@ impl Store {
     }
 }
 
-/// How old the world is; nothing between two steps, when nobody has anything to do there.
+/// Returns the simulated time. Between two steps, when no node uses the store, it is zero.
 fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }

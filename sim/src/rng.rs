@@ -1,23 +1,23 @@
-//! Randomness from a seed.
+//! Seeded random numbers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_node::env::Rng;
 
-/// SplitMix64 (Steele, Lea, Flood 2014): small, and good enough to choose faults with.
+/// SplitMix64 (Steele, Lea, Flood 2014): small, and good enough for choosing faults.
 #[derive(Debug)]
 pub struct SplitMix(AtomicU64);
 
-/// The golden ratio's fraction: the step of the sequence.
+/// The increment of the sequence: the fractional part of the golden ratio.
 const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl SplitMix {
-    /// The sequence of this seed.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(AtomicU64::new(seed))
     }
 
-    /// A sequence of its own for a part of the world.
+    /// Derives an independent generator for one part of the simulation.
     pub fn of(seed: u64, part: &str, number: u64) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&seed.to_le_bytes()).update(part.as_bytes()).update(&number.to_le_bytes());
@@ -26,24 +26,24 @@ impl SplitMix {
         Self::new(u64::from_le_bytes(bytes))
     }
 
-    /// A number below `bound`; 0 if that is 0.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&self, bound: u64) -> u64 {
         self.next().checked_rem(bound).unwrap_or(0)
     }
 
-    /// An index or a length below `bound`.
+    /// Returns an index or length below `bound`, or 0 if `bound` is 0.
     pub fn index(&self, bound: usize) -> usize {
         usize::try_from(self.below(bound as u64)).unwrap_or(0)
     }
 
-    /// One of them.
-    #[expect(clippy::indexing_slicing, reason = "there is one, and the index is within")]
+    /// Returns one of `choices`.
+    #[expect(clippy::indexing_slicing, reason = "the array is not empty, and the index is below its length")]
     pub fn one_of<T: Copy, const N: usize>(&self, choices: [T; N]) -> T {
         const { assert!(N > 0) };
         choices[self.index(N)]
     }
 
-    /// So many bytes.
+    /// Returns `count` random bytes.
     pub fn bytes(&self, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
         for chunk in bytes.chunks_mut(8) {

@@ -1,5 +1,5 @@
-//! What is played, one file each. Every one begins with a whole cluster and ends with [`Cluster::settle`]. `copies`
-//! and `tier` are what several of them look at.
+//! The fixed scenarios, one per file. Each starts with a healthy cluster and ends with [`Cluster::settle`]. `copies`
+//! and `tier` contain shared helpers.
 
 mod agents;
 mod ahead;
@@ -39,13 +39,13 @@ use futures::FutureExt as _;
 use crate::cluster::Cluster;
 use crate::world::{Scenario, Spec, Tiered};
 
-/// A scenario by its name.
+/// A named scenario.
 pub struct Play {
-    /// For the command line.
+    /// The name on the command line.
     pub name: &'static str,
-    /// The cluster that it needs.
+    /// Returns the cluster that the scenario needs.
     pub spec: fn() -> Spec,
-    /// What it does.
+    /// Returns the scenario's script.
     pub scenario: fn() -> Scenario,
 }
 
@@ -55,7 +55,7 @@ macro_rules! play {
     };
 }
 
-/// All of them.
+/// All scenarios.
 pub static ALL: &[Play] = &[
     play!(save_load, Spec::default()),
     play!(claim, Spec::default()),
@@ -81,18 +81,18 @@ pub static ALL: &[Play] = &[
     play!(upgrade, Spec { executors: 5, late: 1, supports: Level::FIRST, ..Spec::default() }),
     play!(storage, Spec { executors: 2, storage: 2, ..Spec::default() }),
     play!(agents, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
-    // Of any three machines one has the tier at least, so whatever has two replicas can get there.
+    // At least one of any three machines has global storage, so every version with two replicas can be archived.
     play!(global, Spec { executors: 4, storage: 1, ..tiered(Tiered::AllBut(2)) }),
     play!(recall, Spec { executors: 4, storage: 1, ..tiered(Tiered::Only(&["n1", "n2", "s1"])) }),
     play!(reborn, Spec { executors: 4, storage: 1, ..tiered(Tiered::Everybody) }),
 ];
 
-/// A cluster with a global tier, for a long story.
+/// Returns a cluster with global storage, for a long scenario.
 fn tiered(who: Tiered) -> Spec {
     Spec { step: Duration::from_millis(2), ..Spec::repairing().unscrubbed().with_tier(who) }
 }
 
-/// A whole cluster before and after.
+/// Wraps a script so that it starts and ends with a healthy cluster.
 fn whole<F>(play: fn(Cluster) -> F) -> Scenario
 where
     F: Future<Output = anyhow::Result<()>> + 'static,

@@ -1,4 +1,4 @@
-//! Tasks without threads.
+//! Runs a node's tasks and blocking work without threads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,15 +9,15 @@ use futures::future::BoxFuture;
 
 use crate::rng::SplitMix;
 
-/// What work that blocks usually takes at most, in milliseconds. The world moves in steps of one.
+/// Longest usual duration of blocking work, in milliseconds. A simulation step is one millisecond.
 const USUAL_MS_MAX: u64 = 2;
-/// What it takes at most when something is in its way.
+/// Longest duration of blocking work that is held up, in milliseconds.
 const LONG_MS_MAX: u64 = 30;
-/// One work of so many takes long.
+/// One job in this many is held up, on average.
 const LONG_EVERY: u64 = 64;
 
-/// Tasks of the machine's own runtime. Work that blocks is one of them, a little later: messages and crashes come
-/// between, and two works may end in another order than they began, as on threads.
+/// Spawns tasks on the machine's own runtime. Blocking work runs as a task after a random delay. As with threads,
+/// messages and crashes can intervene, and jobs can finish out of order.
 #[derive(Debug)]
 pub struct SimSpawn {
     rng: SplitMix,
@@ -25,7 +25,7 @@ pub struct SimSpawn {
 }
 
 impl SimSpawn {
-    /// The tasks of one boot of a machine, with randomness of their own.
+    /// Creates the spawner for one boot of a machine, with its own random number generator.
     pub fn new(rng: SplitMix, slowness: Slowness) -> Self {
         Self { rng, slowness }
     }
@@ -52,7 +52,7 @@ impl Spawn for SimSpawn {
     }
 }
 
-/// How many times longer than usual it takes. Clones are the same.
+/// The factor by which blocking work is slowed down. Clones share the same value.
 #[derive(Clone, Debug)]
 pub struct Slowness(Arc<AtomicU32>);
 
@@ -63,7 +63,7 @@ impl Default for Slowness {
 }
 
 impl Slowness {
-    /// From now on; 0 is 1.
+    /// Sets the factor. 0 is treated as 1.
     pub fn set(&self, factor: u32) {
         self.0.store(factor.max(1), Ordering::Relaxed);
     }
@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    /// When each of a hundred works ended, in the order in which they did.
+    /// Runs 100 jobs and returns their numbers and finishing times, in order of completion.
     async fn ends(seed: u64, factor: u32) -> Vec<(u32, Duration)> {
         let slowness = Slowness::default();
         slowness.set(factor);
@@ -91,13 +91,13 @@ mod tests {
             let ended = ended.clone();
             spawn.blocking(Box::new(move || ended.lock().unwrap().push((number, begun.elapsed()))));
         }
-        assert!(ended.lock().unwrap().is_empty(), "nothing runs in place");
+        assert!(ended.lock().unwrap().is_empty(), "no job runs inline");
         tokio::time::sleep(Duration::from_secs(3600)).await;
         std::mem::take(&mut *ended.lock().unwrap())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_ends_later_and_in_another_order_and_a_seed_tells_when() {
+    async fn blocking_work_finishes_late_and_out_of_order_but_deterministically() {
         let first = ends(1, 1).await;
         assert_eq!(first.len(), 100);
         assert!(!first.is_sorted() && first.iter().any(|(_, at)| !at.is_zero()));

@@ -1,6 +1,6 @@
-//! What happened, as one hash, and in words if asked.
+//! The events of a run, reduced to one hash and optionally printed.
 //!
-//! Only our own events count: what libraries say may name real instants and random ids.
+//! Only Cairn's own events are hashed, because those of libraries may contain real times and random ids.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Write as _};
@@ -17,7 +17,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// The trace of this process. Clones are the same trace.
+/// The trace of this process. Clones share the same trace.
 #[derive(Clone, Debug, Default)]
 pub struct Trace(Arc<Inner>);
 
@@ -25,45 +25,45 @@ pub struct Trace(Arc<Inner>);
 struct Inner {
     now_us: AtomicU64,
     hasher: Mutex<blake3::Hasher>,
-    /// Whose runtime it is. turmoil's own span would tell too, but it is made anew for each machine in each step.
+    /// The machine of each runtime. turmoil's span has this too, but is recreated for each machine in each step.
     machines: Mutex<HashMap<runtime::Id, String>>,
     rejections: Mutex<BTreeMap<String, u64>>,
-    tell: bool,
+    print: bool,
 }
 
 impl Trace {
-    /// Begins the trace of this process; tells every event on stderr if asked.
+    /// Starts tracing this process, optionally printing every event to stderr.
     ///
     /// # Errors
-    /// The process has another subscriber.
-    pub fn begin(tell: bool) -> anyhow::Result<Self> {
-        let trace = Self(Arc::new(Inner { tell, ..Inner::default() }));
-        let mut heard = Targets::new().with_target("cairn", Level::TRACE);
-        if tell {
-            heard = heard.with_target("openraft", Level::INFO);
+    /// The process already has a subscriber.
+    pub fn begin(print: bool) -> anyhow::Result<Self> {
+        let trace = Self(Arc::new(Inner { print, ..Inner::default() }));
+        let mut targets = Targets::new().with_target("cairn", Level::TRACE);
+        if print {
+            targets = targets.with_target("openraft", Level::INFO);
         }
-        tracing_subscriber::registry().with(heard).with(trace.clone()).try_init()?;
+        tracing_subscriber::registry().with(targets).with(trace.clone()).try_init()?;
         Ok(trace)
     }
 
-    /// From now on what this runtime tells is told of `machine`.
+    /// Attributes all further events of the current runtime to `machine`.
     pub fn here(&self, machine: &str) {
         if let Ok(runtime) = Handle::try_current() {
             self.machines().insert(runtime.id(), machine.to_owned());
         }
     }
 
-    /// The world's time, which events get. It moves in steps: an event within a step has the step's time.
+    /// Sets the simulated time with which events are stamped. All events within a step get the same time.
     pub fn set_now(&self, now: Duration) {
         self.0.now_us.store(u64::try_from(now.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// How often the state machine refused, by kind; a refusal counts on each machine that applied it.
+    /// Returns the number of rejections by kind. A rejection counts once for each machine that applied it.
     pub fn rejections(&self) -> BTreeMap<String, u64> {
         self.0.rejections.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The hash over everything so far.
+    /// Returns the hash of all events so far.
     pub fn hash(&self) -> String {
         let hasher = self.0.hasher.lock().unwrap_or_else(PoisonError::into_inner);
         hasher.finalize().to_hex().as_str().chars().take(16).collect()
@@ -99,16 +99,16 @@ impl<S: Subscriber> Layer<S> for Trace {
         if ours {
             self.0.hasher.lock().unwrap_or_else(PoisonError::into_inner).update(text.0.as_bytes());
         }
-        if self.0.tell {
+        if self.0.print {
             let _ = std::io::stderr().write_all(text.0.as_bytes());
         }
     }
 }
 
-/// Where a node's state machine tells what it refuses.
+/// The target under which a node's state machine logs its rejections.
 const MACHINE: &str = "cairn_node::raft::machine";
 
-/// The kind of a refusal: the name of its variant.
+/// The kind of a rejection: the name of its variant.
 #[derive(Default)]
 struct Kind(Option<String>);
 

@@ -1,9 +1,9 @@
 //! The world: machines on a network, stepped in virtual time, with a scenario as the only client.
 //!
-//! - `machine`: what stays of a machine when it crashes, and what runs on it now;
-//! - `boot`: what a machine does when it is switched on: join once, then the real `Node::start`;
-//! - `control`: what a scenario asks of the world between two steps: crashes, restarts, partitions;
-//! - `oracle`: what must hold after every step; `course`: the states to which the committed log leads.
+//! - `machine`: the parts of a machine that survive a crash, and its running node.
+//! - `boot`: a machine's start-up: join once, then the real `Node::start`.
+//! - `control`: actions that a scenario requests between two steps: crashes, restarts, partitions.
+//! - `oracle`: the checks after every step. `course`: the states that result from replaying the committed log.
 
 mod boot;
 mod control;
@@ -34,72 +34,72 @@ use machine::APPLICATIONS;
 pub use machine::{Applications, Machine};
 pub use oracle::Oracle;
 
-/// What a cluster consists of.
+/// The configuration of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// Machines `n1`, `n2`, …; `n1` founds the cluster.
+    /// Number of executors, named `n1`, `n2`, …. `n1` creates the cluster.
     pub executors: usize,
-    /// Machines `s1`, `s2`, ….
+    /// Number of storage-only machines, named `s1`, `s2`, ….
     pub storage: usize,
-    /// So many of the executors, the last ones, are off at the beginning and have not joined.
+    /// Number of executors, counted from the last, that are initially off and have not joined.
     pub late: usize,
-    /// How many zones the machines lie in; 0 for one each.
+    /// Number of zones. 0 gives each machine its own zone.
     pub zones: usize,
-    /// Which machines have a global tier.
+    /// The machines that are configured with global storage.
     pub tiered: Tiered,
-    /// Bounds and times of the nodes.
+    /// Limits and time-outs of the nodes.
     pub limits: Limits,
-    /// Raft's times.
+    /// Raft's timing.
     pub raft: RaftTimes,
-    /// What a disk takes, in bytes.
+    /// Capacity of each disk, in bytes.
     pub disk_bytes: u64,
-    /// The slowest message, in milliseconds.
+    /// Highest message latency, in milliseconds.
     pub latency_ms_max: u64,
-    /// How many times longer than usual everything takes and everybody is patient. A run of hours needs a slow pace.
+    /// Factor by which steps and time-outs are stretched. A run that covers hours needs a large one.
     pub pace: u32,
-    /// The world's step, at the usual pace: messages arrive at its beginning.
+    /// Duration of one simulation step at pace 1. Messages arrive at the start of a step.
     pub step: Duration,
-    /// The highest level that the programs of all machines support at first.
+    /// The highest level that the machines' programs initially support.
     pub supports: Level,
     /// Whether applications run on the executors ([`Machine::install`]).
     pub applications: bool,
 }
 
-/// Which machines have a global tier: all of them the same one.
+/// The machines that are configured with global storage. All of them share one object store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Tiered {
-    /// None of them.
+    /// No machine.
     #[default]
     Nobody,
-    /// All of them.
+    /// Every machine.
     Everybody,
-    /// All but so many at most, as the seed has it.
+    /// Every machine except at most this number, chosen by the seed.
     AllBut(usize),
-    /// Those of these names.
+    /// The machines with these names.
     Only(&'static [&'static str]),
 }
 
 impl Spec {
-    /// A cluster that soon makes copies again that lie on a node that is down, and reads all of them through.
+    /// Returns a cluster that quickly re-replicates the copies of a node that is down, and scrubs frequently.
     pub fn repairing() -> Self {
         let seconds = Duration::from_secs;
         let limits = Limits { repair_after: seconds(8), scrub_period: seconds(15), ..Limits::default() };
         Self { limits, ..Self::default() }
     }
 
-    /// The same, without a scrub: copies are read through only where they count.
+    /// Restores the default scrub period, so that in practice copies are verified only when they are needed.
     pub fn unscrubbed(self) -> Self {
         Self { limits: Limits { scrub_period: Limits::default().scrub_period, ..self.limits }, ..self }
     }
 
-    /// The same with a global tier, which is tidied, and gets backups, all the time.
+    /// Adds global storage, with frequent sweeps and backups.
     pub fn with_tier(self, tiered: Tiered) -> Self {
         let seconds = Duration::from_secs;
         let limits = Limits { sweep_every: seconds(1), backup_every: seconds(10), backups: 2, ..self.limits };
         Self { limits, tiered, ..self }
     }
 
-    /// A cluster whose every time is 200 times as long: hours pass in as many steps as seconds otherwise.
+    /// Returns a cluster that runs at pace 200, so that a run can cover hours in a manageable number of steps.
     pub fn slow() -> Self {
         const PACE: u32 = 200;
         let (limits, raft) = (Limits::default(), RaftTimes::default());
@@ -132,7 +132,7 @@ impl Default for Spec {
             zones: 0,
             tiered: Tiered::Nobody,
             limits: Limits { reserve: 1 << 20, ..Limits::default() },
-            // Snapshots often, so that a short run meets them.
+            // Take snapshots often, so that short runs exercise them.
             raft: RaftTimes { snapshot_every: 40, log_kept: 10, ..RaftTimes::default() },
             disk_bytes: 256 << 20,
             latency_ms_max: 20,
@@ -144,24 +144,25 @@ impl Default for Spec {
     }
 }
 
-/// What a scenario does with a cluster.
+/// The script that a run executes against the cluster.
 ///
-/// Boxed, so that the world and its nodes are compiled with this crate, and not again with each program.
+/// Boxed, so that the world and its nodes are compiled once with this crate instead of with each binary.
 pub type Scenario = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static, anyhow::Result<()>>>;
 
 /// The host on which all clients run.
 pub const CLIENTS: &str = "client";
-/// The longest that a scenario may take, in virtual time, at the usual pace.
+/// Time limit of a scenario, in virtual time at pace 1.
 const SPAN_MAX: Duration = Duration::from_secs(900);
-/// Of outgoing connections. turmoil keeps the port of one to a machine that is gone, so a long life needs many.
+/// Ports for outgoing connections. turmoil never frees the port of a connection to a crashed machine, so a long run
+/// needs many.
 const PORTS: RangeInclusive<u16> = 10_000..=u16::MAX;
-/// Segments of a connection on their way at once. A payload's block is one of them.
+/// Most in-flight TCP segments per connection. A payload block is one segment.
 const TCP_SEGMENTS: usize = 1024;
 
-/// Runs a scenario. Once in a process.
+/// Runs a scenario and returns its virtual duration. Call it only once per process.
 ///
 /// # Errors
-/// What went wrong: the scenario's own error, a node that stopped, or what the oracle saw.
+/// The scenario failed, a node stopped unexpectedly, or the oracle found a violation.
 pub fn run(spec: Spec, seed: u64, trace: &Trace, scenario: Scenario) -> anyhow::Result<Duration> {
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
@@ -204,10 +205,10 @@ pub fn run(spec: Spec, seed: u64, trace: &Trace, scenario: Scenario) -> anyhow::
     let rng = SplitMix::of(seed, "scenario", 0);
     let cluster = Cluster::new(machines.clone(), control.clone(), oracle.clone(), objects.clone(), rng, spec.clone());
     let scenario = scenario(cluster);
-    let told = trace.clone();
+    let client_trace = trace.clone();
     sim.client(CLIENTS, async move {
-        told.here(CLIENTS);
-        // The whole chain: as an error of turmoil's it would only tell its head.
+        client_trace.here(CLIENTS);
+        // Format the whole error chain, because turmoil would print only the outermost error.
         scenario.await.map_err(|error| format!("{error:#}").into())
     });
 
@@ -218,9 +219,9 @@ pub fn run(spec: Spec, seed: u64, trace: &Trace, scenario: Scenario) -> anyhow::
         let finished = sim.step().map_err(|e| anyhow!("{e:#}"))?;
         oracle
             .borrow_mut()
-            .look(&world.machines, &world.objects, sim.elapsed())
+            .check(&world.machines, &world.objects, sim.elapsed())
             .with_context(|| format!("after {:?}", sim.elapsed()))?;
-        world.bury(&mut sim)?;
+        world.switch_off_stopped(&mut sim)?;
         if finished {
             return Ok(sim.elapsed());
         }
@@ -264,12 +265,12 @@ fn give_tier(machines: &[Rc<Machine>], tiered: Tiered, seed: u64) {
     }
 }
 
-/// What the machines stand in.
+/// The machines and their environment.
 struct World {
     machines: Vec<Rc<Machine>>,
     objects: Store,
     power: SplitMix,
-    /// The slowest message, in milliseconds.
+    /// Highest message latency, in milliseconds.
     latency: u64,
     applications: bool,
 }
@@ -279,13 +280,13 @@ impl World {
         self.machines.iter().filter(|machine| names.contains(&machine.name))
     }
 
-    /// The host of a machine's applications, if it runs any.
+    /// Returns the host of a machine's applications, if it runs any.
     fn applications_of(&self, machine: &Machine) -> Option<String> {
         (self.applications && machine.role == Role::Executor).then(|| machine.applications_host())
     }
 
-    /// Whoever's node ended by itself, or whose disk went dead, is off.
-    fn bury(&self, sim: &mut Sim<'_>) -> anyhow::Result<()> {
+    /// Switches off every machine whose node has stopped on its own or whose disk has lost power.
+    fn switch_off_stopped(&self, sim: &mut Sim<'_>) -> anyhow::Result<()> {
         for machine in &self.machines {
             let stopped = machine.take_stop()?.is_some();
             let dead = machine.is_on() && machine.is_dead();
@@ -315,14 +316,14 @@ impl World {
         }
     }
 
-    /// Ends the process of a node. Its disk loses nothing.
+    /// Kills a node's process. Its disk loses nothing.
     fn kill(sim: &mut Sim<'_>, machine: &Machine) {
         machine.forget_node();
         sim.crash(machine.name.as_str());
         machine.switch_off();
     }
 
-    /// These hosts, and those of their applications.
+    /// Returns `names` and the hosts of their applications.
     fn with_applications(&self, names: &[String]) -> Vec<String> {
         let applications = self.named(names).filter_map(|machine| self.applications_of(machine));
         names.iter().cloned().chain(applications).collect()
@@ -333,7 +334,7 @@ impl World {
     }
 
     fn act(&self, sim: &mut Sim<'_>, action: &Action) {
-        tracing::info!(?action, "the world acts");
+        tracing::info!(?action, "applying an action");
         match action {
             Action::Crash(names) => self.named(names).for_each(|machine| self.crash(sim, machine)),
             Action::Start(names) => {
@@ -376,7 +377,7 @@ impl World {
     }
 }
 
-/// Links between these hosts and those. Nothing cuts a machine's applications off from its own node.
+/// Returns the links between `one` and `others`. A machine's applications are never cut off from its own node.
 fn pairs<'a>(one: &'a [String], others: &'a [String]) -> impl Iterator<Item = (&'a str, &'a str)> {
     let machine = |host: &'a String| host.strip_suffix(APPLICATIONS).unwrap_or(host);
     let with = move |a: &'a String| {

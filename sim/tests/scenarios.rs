@@ -1,10 +1,10 @@
-//! Every scenario with a few fixed seeds, and the promise that a seed tells everything. A process for each run.
+//! Runs every scenario with a few fixed seeds, one process per run, and checks that runs are deterministic.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
 use std::process::Command;
 
-/// Runs one; the line that it ends with.
+/// Runs one seed and returns its result line.
 fn replay(scenario: &str, seed: u64) -> String {
     let run = Command::new(env!("CARGO_BIN_EXE_cairn-sim"))
         .args(["replay", &seed.to_string(), "--scenario", scenario])
@@ -17,7 +17,7 @@ fn replay(scenario: &str, seed: u64) -> String {
 }
 
 fn play(scenario: &str) {
-    // Thirty nodes take as long as all others together.
+    // The scenario with thirty nodes takes as long as all the others together.
     let seeds = if scenario == "thirty" { 1 } else { 4 };
     for seed in 1..=seeds {
         replay(scenario, seed);
@@ -25,50 +25,50 @@ fn play(scenario: &str) {
 }
 
 #[test]
-fn every_story_is_played() {
+fn every_scenario_has_a_test() {
     for story in cairn_sim::scenarios::ALL {
         let call = format!("play(\"{}\")", story.name);
-        assert!(include_str!("scenarios.rs").contains(&call), "nothing here says {call}");
+        assert!(include_str!("scenarios.rs").contains(&call), "no test in this file calls {call}");
     }
 }
 
 #[test]
-fn a_cluster_is_upgraded_node_by_node_and_no_older_program_is_left_behind() {
+fn rolling_upgrade_finishes_only_when_no_old_program_remains() {
     play("upgrade");
 }
 
 #[test]
-fn what_a_load_tells_of_stays_though_everybody_slept_meanwhile() {
+fn loaded_copy_survives_a_clock_jump_on_all_nodes() {
     play("asleep");
 }
 
 #[test]
-fn lost_copies_are_made_again_and_those_too_many_go() {
+fn lost_copies_are_re_replicated_and_surplus_copies_deleted() {
     play("repair");
 }
 
 #[test]
-fn a_copy_that_rots_is_found_though_nobody_asks_for_it() {
+fn scrub_finds_a_corrupt_copy_that_is_never_loaded() {
     play("scrub");
 }
 
 #[test]
-fn what_is_saved_on_one_node_loads_on_another() {
+fn version_saved_on_one_node_loads_on_another() {
     play("save_load");
 }
 
 #[test]
-fn a_dead_owners_segment_is_taken_over_and_the_old_owner_refused() {
+fn segment_of_a_dead_owner_is_claimed_and_the_old_owner_is_refused() {
     play("claim");
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_power_cut_of_all_nodes() {
+fn acknowledged_versions_survive_a_power_failure_of_all_nodes() {
     play("power");
 }
 
 #[test]
-fn a_request_that_is_asked_again_after_a_leaders_death_makes_one_version() {
+fn save_retried_after_a_leader_crash_creates_one_version() {
     play("leader");
 }
 
@@ -78,7 +78,7 @@ fn a_corrupt_copy_is_never_served() {
 }
 
 #[test]
-fn the_majority_goes_on_without_its_leader() {
+fn majority_makes_progress_when_the_leader_is_cut_off() {
     play("partition");
 }
 
@@ -93,72 +93,72 @@ fn a_save_that_lasts_for_hours_is_committed() {
 }
 
 #[test]
-fn storage_only_nodes_hold_and_do_nothing_else() {
+fn storage_only_nodes_hold_copies_but_cannot_load_save_or_claim() {
     play("storage");
 }
 
 #[test]
-fn saves_go_on_while_the_global_tier_fails_and_all_gets_there_in_the_end() {
+fn saves_continue_while_global_storage_fails_and_are_archived_later() {
     play("global");
 }
 
 #[test]
-fn what_no_node_has_any_more_comes_from_the_global_tier_or_not_at_all() {
+fn version_without_copies_loads_intact_from_global_storage_or_fails() {
     play("recall");
 }
 
 #[test]
-fn what_was_archived_survives_the_loss_of_all_nodes() {
+fn archived_versions_survive_the_loss_of_all_nodes() {
     play("reborn");
 }
 
 #[test]
-fn saves_that_wait_for_nobody_are_not_let_go_of_before_others_have_them() {
+fn locally_acknowledged_versions_are_kept_until_they_are_replicated() {
     play("ahead");
 }
 
 #[test]
-fn a_load_that_took_over_does_not_do_so_once_more() {
+fn retried_load_with_claim_does_not_claim_twice() {
     play("once");
 }
 
 #[test]
-fn who_is_emptied_and_removed_never_comes_back_as_it_was() {
+fn removed_node_cannot_rejoin_with_its_old_data_directory() {
     play("members");
 }
 
 #[test]
-fn a_removed_voter_ends_only_once_its_vote_is_not_wanted() {
+fn removed_voter_is_marked_only_once_its_vote_is_not_needed() {
     play("parting");
 }
 
 #[test]
-fn a_new_cluster_begins_with_what_one_node_knew() {
+fn new_cluster_is_restored_from_the_state_of_one_node() {
     play("recovery");
 }
 
 #[test]
-fn repairs_go_around_a_full_disk() {
+fn repair_avoids_a_full_disk() {
     play("full");
 }
 
 #[test]
-fn what_a_holder_lacks_when_it_comes_back_is_made_again() {
+fn damaged_copies_of_a_returning_holder_are_repaired() {
     play("returned");
 }
 
 #[test]
-fn no_good_copy_goes_in_the_stead_of_a_bad_one() {
+fn surplus_removal_never_deletes_an_intact_copy_instead_of_a_corrupt_one() {
     play("surplus");
 }
 
 #[test]
-fn nothing_is_lost_with_a_zone() {
+fn losing_a_zone_loses_no_version() {
     play("zone");
 }
 
 #[test]
-fn an_application_goes_on_whatever_happens_to_its_agents() {
+fn application_keeps_running_through_agent_failures() {
     play("agents");
 }
 

@@ -1,10 +1,10 @@
-//! The global tier, as metadata knows it: which versions go there, and what of them lies there.
+//! Metadata of global storage: which versions are archived, and which objects exist.
 //!
-//! - [`key`]: where in the tier something lies;
-//! - [`manifest`]: what the tier itself says of a version.
+//! - [`key`]: the layout of keys in global storage;
+//! - [`manifest`]: the description of a version that is stored beside its object.
 //!
-//! A version's bytes in the tier are a copy like any other: they have a [`CopyId`], made anew for every attempt, and
-//! a receipt that runs out (R1). So what nobody ever referred to goes by the same rule.
+//! An object, the bytes of a version in global storage, is treated like any other copy: it has a [`CopyId`] that is
+//! new for each attempt, and a receipt that expires. Orphaned objects are therefore deleted by the same rule (R1).
 
 pub mod key;
 pub mod manifest;
@@ -24,21 +24,21 @@ use crate::time::LogTime;
 /// The largest K of `every:K`.
 pub const EVERY_MAX: u32 = 1_000_000;
 
-/// Which versions of a segment go into the global tier.
+/// Selects the versions of a segment that are uploaded to global storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Policy {
-    /// None, unless a save waits for it.
+    /// No version, unless its save waits for global storage.
     Never,
-    /// The newest. One that another follows before its turn has come is left out.
+    /// The newest version. A version that is superseded before its upload starts is skipped.
     Background,
-    /// Each one that is kept for long enough.
+    /// Every version that is retained long enough to be uploaded.
     Always,
-    /// Those whose number K divides; each of them.
+    /// Every version whose number is a multiple of K.
     Every(u32),
 }
 
 impl Policy {
-    /// Whether a version goes there by itself.
+    /// Returns whether the policy selects `version` for upload, given the segment's newest version `head`.
     pub fn wants(self, version: Version, head: Version) -> bool {
         match self {
             Self::Never => false,
@@ -48,7 +48,7 @@ impl Policy {
         }
     }
 
-    /// Whether it is one that can be asked for.
+    /// Returns whether the policy is valid: K of `every:K` must be from 1 to [`EVERY_MAX`].
     pub fn is_sound(self) -> bool {
         !matches!(self, Self::Every(nth) if !(1..=EVERY_MAX).contains(&nth))
     }
@@ -65,9 +65,9 @@ impl fmt::Display for Policy {
     }
 }
 
-/// No policy.
+/// The text is not a valid [`Policy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("write always, background, never, or every:K with K from 1 to {EVERY_MAX}")]
+#[error("expected always, background, never, or every:K with K from 1 to {EVERY_MAX}")]
 pub struct PolicyError;
 
 impl FromStr for Policy {
@@ -86,19 +86,19 @@ impl FromStr for Policy {
     }
 }
 
-/// What a member that has a tier says of it.
+/// A member's report on its access to global storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reach {
-    /// It reaches this one.
+    /// The member can read and write this storage.
     Up(TierId),
-    /// It does not reach it now; this is the one that it reached before.
+    /// The storage is unreachable. Holds the storage that the member last reached, if any.
     Down(Option<TierId>),
-    /// What lies in this one can be had; nothing can be put there now.
+    /// The member can read this storage, but currently cannot write to it.
     Readable(TierId),
 }
 
 impl Reach {
-    /// The tier, while things can be put there.
+    /// Returns the storage if it is writable.
     pub fn tier(self) -> Option<TierId> {
         match self {
             Self::Up(tier) => Some(tier),
@@ -106,7 +106,7 @@ impl Reach {
         }
     }
 
-    /// The tier, while what lies there can be had.
+    /// Returns the storage if it is readable.
     pub fn readable(self) -> Option<TierId> {
         match self {
             Self::Up(tier) | Self::Readable(tier) => Some(tier),
@@ -114,7 +114,7 @@ impl Reach {
         }
     }
 
-    /// The tier that it reaches, or reached last.
+    /// Returns the storage that the member reaches or last reached.
     pub fn known(self) -> Option<TierId> {
         match self {
             Self::Up(tier) | Self::Readable(tier) => Some(tier),
@@ -123,69 +123,69 @@ impl Reach {
     }
 }
 
-/// A version's bytes in a tier.
+/// The bytes of a version in global storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
-    /// Made once, as of any copy: a part of its key.
+    /// Unique id, as for any copy. Part of the key.
     pub id: CopyId,
-    /// Where it lies.
+    /// The storage that holds the object.
     pub tier: TierId,
-    /// The cluster that put it there: another part of its key.
+    /// The cluster that uploaded the object. Part of the key.
     pub cluster: ClusterId,
-    /// Whether the tier says of the version, too, that it is one.
+    /// Whether the version's manifest has been written too.
     pub published: bool,
-    /// What is known of it.
+    /// The recorded state of the object.
     pub state: CopyState,
 }
 
 impl Object {
-    /// Whether it is good, and the tier says so too.
+    /// Returns whether the object is durable and its manifest is published.
     pub fn is_whole(&self) -> bool {
         self.published && self.state == CopyState::Durable
     }
 
-    /// Where it lies, as the object of this version.
+    /// Returns the stem of the object's keys, given the version that it belongs to.
     pub fn stem(&self, segment: SegmentId, version: Version, digest: Digest) -> Stem {
         Stem { cluster: self.cluster, segment, version, digest, object: self.id }
     }
 }
 
-/// A node's promise that a tier holds a version's bytes. It may be turned into a reference until `until`, never later
-/// (R1).
+/// A node's statement that global storage holds a version's bytes. The object can become referenced until `until`,
+/// and never later (R1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectReceipt {
     /// The object.
     pub object: CopyId,
-    /// The tier.
+    /// The storage that holds the object.
     pub tier: TierId,
-    /// By the log time at which it was begun.
+    /// Log time at which the receipt expires, counted from the start of the upload.
     pub until: LogTime,
 }
 
-/// What a segment has in the tier, and is to have.
+/// A segment's archive policy and its objects in global storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archive {
-    /// Which versions go there; none: as the nodes are told.
+    /// The versions to upload. `None` means the default from the nodes' configuration.
     pub policy: Option<Policy>,
-    /// The objects that are referred to.
+    /// The referenced objects.
     pub objects: BTreeMap<Version, Object>,
-    /// Objects whose reference ended, while their version lives. They are never referred to again.
+    /// Objects of retained versions whose reference has ended. They are never referenced again.
     pub ended: BTreeMap<Version, Vec<CopyId>>,
 }
 
 impl Archive {
-    /// Whether the reference to this object has ended.
+    /// Returns whether the reference to this object has ended.
     pub fn has_ended(&self, version: Version, object: CopyId) -> bool {
         self.ended.get(&version).is_some_and(|ended| ended.contains(&object))
     }
 
-    /// Without anything of versions that are not kept.
+    /// Drops the entries of all versions for which `is_kept` returns `false`.
     pub fn retain(&mut self, is_kept: impl Fn(&Version) -> bool) {
         self.objects.retain(|version, _| is_kept(version));
         self.ended.retain(|version, _| is_kept(version));
     }
 
-    /// What another cluster can know of it.
+    /// Returns the archive without its ended references, as another cluster restores it.
     pub fn without_ended(&self) -> Self {
         Self { ended: BTreeMap::new(), ..self.clone() }
     }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_says_which_versions_go() {
+    fn policy_parses_and_selects_versions() {
         let wants = |policy: &str| {
             let policy: Policy = policy.parse().unwrap();
             assert_eq!(policy.to_string().parse(), Ok(policy));

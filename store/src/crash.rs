@@ -1,14 +1,14 @@
-//! Crash points: places at which a test lets the process end, as a power cut or a SIGKILL would, to see what is left.
+//! Crash points: places where a test ends the process, as a power cut or SIGKILL would, to check what survives.
 //!
-//! [`crash_point!`](crate::crash_point) marks one. It is nothing at all unless the feature `crash-points` is on *and*
-//! the build has debug assertions: no release build has any. Which point is armed, and what happens there, is decided
-//! by the daemon's main.
+//! [`crash_point!`](crate::crash_point) marks such a place. It expands to nothing unless the feature `crash-points`
+//! is enabled *and* the build has debug assertions, so release builds have none. The daemon's `main` decides which
+//! point is armed and what happens there.
 
 #[cfg(all(feature = "crash-points", debug_assertions))]
 #[doc(hidden)]
 pub use fail;
 
-/// Ends the process here, if a test wants that.
+/// Ends the process here if a test has armed this crash point.
 #[cfg(all(feature = "crash-points", debug_assertions))]
 #[macro_export]
 macro_rules! crash_point {
@@ -17,37 +17,37 @@ macro_rules! crash_point {
     };
 }
 
-/// Ends the process here, if a test wants that; nothing in this build.
+/// Marks a crash point. Expands to nothing in this build.
 #[cfg(not(all(feature = "crash-points", debug_assertions)))]
 #[macro_export]
 macro_rules! crash_point {
     ($name:expr) => {};
 }
 
-/// What a test must do to a cluster so that a node comes by a point.
+/// The condition that a test must create for a node to reach a crash point.
 #[cfg(all(feature = "crash-points", debug_assertions))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// Nothing but load.
+    /// An ordinary workload is enough.
     Load,
     /// The node must become the leader.
     Lead,
-    /// Another node must be elected, or stand for it.
+    /// Another node must be elected or stand for election.
     Elect,
     /// The node must start.
     Start,
-    /// The node must be behind by more than the log holds.
+    /// The node must lag behind the start of the log.
     Behind,
-    /// The node must end as it is asked to.
+    /// The node must shut down gracefully.
     End,
-    /// The node must bring copies into a cluster that recovers.
+    /// The node must bring copies into a recovering cluster.
     Recover,
 }
 
-/// Every point there is, by its name, with the way to it. A test compares this with the sources.
+/// All crash points by name, with the condition that reaches each. A test compares this list with the sources.
 #[cfg(all(feature = "crash-points", debug_assertions))]
 pub const POINTS: &[(&str, Way)] = &[
-    // A save, at its owner.
+    // A save, on the owner.
     ("save.begin", Way::Load),
     ("save.registered", Way::Load),
     ("save.enough", Way::Load),
@@ -57,7 +57,7 @@ pub const POINTS: &[(&str, Way)] = &[
     ("push.begin", Way::Load),
     ("push.sent", Way::Load),
     ("push.receipt", Way::Load),
-    // At a holder.
+    // A save, on a holder.
     ("receive.begin", Way::Load),
     ("receive.arrived", Way::Load),
     ("receive.synced", Way::Load),
@@ -85,20 +85,20 @@ pub const POINTS: &[(&str, Way)] = &[
     ("serve.sent", Way::Load),
     ("claim.begin", Way::Load),
     ("claim.done", Way::Load),
-    // A copy goes.
+    // Deletion of a copy.
     ("retire.decided", Way::Load),
     ("retire.toc-removed", Way::Load),
     ("retire.toc-durable", Way::Load),
     ("retire.removed", Way::Load),
     ("retire.unlisted", Way::Load),
-    // The global tier.
+    // Global storage.
     ("deposit.bytes", Way::Load),
     ("archive.deposited", Way::Load),
     ("archive.published", Way::Load),
     ("sweep.decided", Way::Load),
     ("sweep.removed", Way::Load),
     ("backup.sent", Way::Load),
-    // A copy of a former cluster is taken over.
+    // Adoption of a copy from a former cluster.
     ("adopt.verified", Way::Recover),
     ("adopt.published", Way::Recover),
     // Raft.
@@ -140,7 +140,7 @@ pub const POINTS: &[(&str, Way)] = &[
     ("sled.closed", Way::End),
 ];
 
-/// The point of a file that is put in place of another: `toc.renamed`, `snapshot.renamed`.
+/// Returns the name of a crash point in an atomic file replacement, such as `toc.renamed` or `snapshot.renamed`.
 #[cfg(all(feature = "crash-points", debug_assertions))]
 pub(crate) fn of_file(path: &std::path::Path, step: &str) -> String {
     let what = match path.extension() {

@@ -1,8 +1,9 @@
-//! Digests: the BLAKE3 of a version's bytes, and the table of its blocks.
+//! Digests and block tables.
 //!
-//! The digest of a version is the standard BLAKE3 hash of its bytes, what `b3sum` prints. A block is 1 MiB, a whole
-//! subtree of BLAKE3's tree; the table holds the chaining value of each. So one pass over the bytes gives both, a
-//! block verifies alone against the table, and the table verifies against the digest.
+//! The digest of a version is the standard BLAKE3 hash of its bytes, as `b3sum` prints it. A block is 1 MiB, a
+//! complete subtree of the BLAKE3 tree, and the block table holds the chaining value of each block. One pass over the
+//! bytes therefore yields both. Each block can be verified against the table on its own, and the table against the
+//! digest.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,31 +11,31 @@ use std::str::FromStr;
 use blake3::hazmat::{self, HasherExt, Mode};
 use serde::{Deserialize, Serialize};
 
-/// The unit of verification and of resuming, in bytes.
+/// Size of a block, in bytes. Data is verified, and transfers resume, in whole blocks.
 pub const BLOCK_BYTES: usize = 1 << 20;
 
-/// How many blocks `size` bytes have. An empty version has one empty block.
+/// Returns the number of blocks in `size` bytes. An empty version has one empty block.
 pub fn block_count(size: u64) -> u64 {
     size.div_ceil(BLOCK_BYTES as u64).max(1)
 }
 
-/// How long the block table of `size` bytes is, in bytes: one digest for each block.
+/// Returns the length in bytes of the block table for `size` bytes: one digest per block.
 pub fn table_len(size: u64) -> u64 {
     block_count(size).saturating_mul(size_of::<Digest>() as u64)
 }
 
-/// How many bytes block `index` has in a version of `size` bytes; 0 beyond the end.
+/// Returns the length of block `index` in a version of `size` bytes, or 0 beyond the end.
 pub fn block_len(size: u64, index: u64) -> usize {
     let start = index.saturating_mul(BLOCK_BYTES as u64);
     usize::try_from(size.saturating_sub(start)).unwrap_or(usize::MAX).min(BLOCK_BYTES)
 }
 
-/// A BLAKE3 hash. Shown in lower-case hex.
+/// A BLAKE3 hash, displayed in lower-case hex.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {
-    /// The digest of `bytes`.
+    /// Returns the digest of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(blake3::hash(bytes).into())
     }
@@ -60,26 +61,26 @@ impl FromStr for Digest {
     }
 }
 
-/// The chaining value of each block, in order; of a version with one block, its root hash.
+/// The chaining values of a version's blocks, in order. For a version with a single block, the root hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockTable {
     size: u64,
     blocks: Vec<[u8; 32]>,
 }
 
-/// Bytes that do not match the table, or a table that does not match the digest.
+/// A failed verification of a block or a block table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
-    /// The block's bytes are not those that the table names.
+    /// The block with this index does not match its entry in the table.
     #[error("block {0} does not match its checksum")]
     Block(u64),
-    /// The table is not the one that the digest names.
+    /// The table does not match the digest.
     #[error("the block table does not match the digest")]
     Table,
 }
 
 impl BlockTable {
-    /// A table that came from outside, checked against the digest that the cluster agreed on.
+    /// Parses an untrusted table and verifies it against the digest that the cluster agreed on.
     pub fn checked(size: u64, bytes: &[u8], digest: Digest) -> Result<Self, Mismatch> {
         let (blocks, rest) = bytes.as_chunks::<32>();
         if !rest.is_empty() || blocks.len() as u64 != block_count(size) {
@@ -89,24 +90,25 @@ impl BlockTable {
         if table.digest() == digest { Ok(table) } else { Err(Mismatch::Table) }
     }
 
-    /// The size of the version, in bytes.
+    /// Returns the size of the version, in bytes.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// The digest that this table leads to.
+    /// Computes the version's digest from the table.
     pub fn digest(&self) -> Digest {
         match self.blocks.as_slice() {
             [root] => Digest(*root),
             blocks => {
-                // BLAKE3 splits at the largest power of two below the length; blocks are equal, so it splits here.
+                // BLAKE3 splits at the largest power of two below the length. With equal blocks, that is a block
+                // boundary.
                 let (left, right) = blocks.split_at(left_blocks(blocks.len()));
                 Digest(hazmat::merge_subtrees_root(&subtree(left), &subtree(right), Mode::Hash).into())
             }
         }
     }
 
-    /// Whether `bytes` are block `index`.
+    /// Verifies `bytes` against the entry for block `index`.
     pub fn verify(&self, index: u64, bytes: &[u8]) -> Result<(), Mismatch> {
         let known = usize::try_from(index).ok().and_then(|i| self.blocks.get(i));
         let good = bytes.len() == block_len(self.size, index)
@@ -114,7 +116,7 @@ impl BlockTable {
         if good { Ok(()) } else { Err(Mismatch::Block(index)) }
     }
 
-    /// The table as plain bytes, 32 a block.
+    /// Returns the table as plain bytes, 32 per block.
     pub fn as_bytes(&self) -> &[u8] {
         self.blocks.as_flattened()
     }
@@ -129,7 +131,7 @@ fn hash_block(index: u64, bytes: &[u8], alone: bool) -> [u8; 32] {
     hasher.update(bytes).finalize_non_root()
 }
 
-/// The largest power of two below `blocks`, at least 1.
+/// Returns the largest power of two below `blocks`, at least 1.
 fn left_blocks(blocks: usize) -> usize {
     1 << (blocks.max(2) - 1).ilog2()
 }
@@ -145,7 +147,7 @@ fn subtree(blocks: &[[u8; 32]]) -> [u8; 32] {
     }
 }
 
-/// Builds table and digest in one pass over a version of known size.
+/// Builds the block table and the digest in one pass over a version of known size.
 #[derive(Debug)]
 pub struct TableBuilder {
     size: u64,
@@ -153,12 +155,12 @@ pub struct TableBuilder {
 }
 
 impl TableBuilder {
-    /// A builder for `size` bytes.
+    /// Creates a builder for `size` bytes.
     pub fn new(size: u64) -> Self {
         Self { size, blocks: Vec::new() }
     }
 
-    /// How many blocks it has.
+    /// Returns the number of blocks added so far.
     pub fn blocks(&self) -> u64 {
         self.blocks.len() as u64
     }
@@ -169,7 +171,7 @@ impl TableBuilder {
         self.blocks.push(hash_block(index, bytes, block_count(self.size) == 1));
     }
 
-    /// The table, once every block is in; `None` before that.
+    /// Returns the table, or `None` if the number of added blocks does not match the size.
     pub fn finish(mut self) -> Option<BlockTable> {
         if self.size == 0 && self.blocks.is_empty() {
             self.push(&[]);
@@ -188,7 +190,7 @@ mod tests {
     fn table_of(bytes: &[u8]) -> BlockTable {
         let mut builder = TableBuilder::new(bytes.len() as u64);
         bytes.chunks(BLOCK_BYTES).for_each(|block| builder.push(block));
-        builder.finish().expect("every block is in")
+        builder.finish().expect("all blocks were added")
     }
 
     fn bytes(len: usize) -> Vec<u8> {
@@ -217,7 +219,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(16))]
         #[test]
-        fn any_flipped_bit_is_found(len in 1..3 * BLOCK_BYTES, at in any::<prop::sample::Index>(), bit in 0..8u8) {
+        fn any_flipped_bit_is_detected(len in 1..3 * BLOCK_BYTES, at in any::<prop::sample::Index>(), bit in 0..8u8) {
             let good = bytes(len);
             let table = table_of(&good);
             let mut bad = good.clone();
@@ -231,7 +233,7 @@ mod tests {
         }
 
         #[test]
-        fn a_table_from_outside_is_checked(len in 0..4 * BLOCK_BYTES, flip in any::<prop::sample::Index>()) {
+        fn corrupt_or_truncated_table_is_rejected(len in 0..4 * BLOCK_BYTES, flip in any::<prop::sample::Index>()) {
             let table = table_of(&bytes(len));
             let size = len as u64;
             prop_assert_eq!(BlockTable::checked(size, table.as_bytes(), table.digest()), Ok(table.clone()));

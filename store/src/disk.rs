@@ -1,31 +1,31 @@
-//! One node's segment files.
+//! A node's data directory and the copies in it.
 //!
 //! ```text
 //! <dir>/node.toml                       the node's identity, written once
-//! <dir>/log-begun                       whose Raft log was begun in `log/`: beside it, so that its loss is noticed
-//! <dir>/removed                         that the node was removed from its cluster, and never starts again
+//! <dir>/log-begun                       the incarnation that started `log/`; kept outside it to detect its loss
+//! <dir>/removed                         marks a node that was removed from its cluster and must not start again
 //! <dir>/snapshots/state                 the newest durable snapshot of the replicated state
-//! <dir>/spool/                          applications write here; `.node` in it names the node
+//! <dir>/spool/                          applications write here; `.node` in it identifies the node
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy
-//! <dir>/segments/00…ff/<copy-id>.toc    what they are: a copy exists only if this file does
+//! <dir>/segments/00…ff/<copy-id>.toc    its description and block table; a copy exists only if this file does
 //! <dir>/quarantine/                     copies that failed verification
-//! <dir>/former/<cluster>/               what the node of a former cluster in this folder knew, laid aside
+//! <dir>/former/<cluster>/               state that was set aside from this directory's former cluster
 //! ```
 //!
-//! A copy comes into being in one order, and only in that: bytes into `.seg` ([`Disk::create_copy`] or [`Disk::adopt`]),
-//! fsync ([`SegmentWriter::sync`]), `.toc` written beside, fsynced, renamed, its folder fsynced ([`Disk::publish`]).
-//! Whatever was begun and not published is removed at the next start.
+//! A copy is always created in this order: write the `.seg` ([`Disk::create_copy`] or [`Disk::adopt`]); fsync it
+//! ([`SegmentWriter::sync`]); write, fsync and rename the `.toc`, then fsync the directory ([`Disk::publish`]). The
+//! next start removes any copy that was not published.
 //!
-//! The order is [`Disk`]'s, the single steps are a [`FileSystem`]'s: the simulation brings one that forgets what
-//! was not fsynced, and so runs the same order.
+//! [`Disk`] defines the order and a [`FileSystem`] performs the single steps. The simulation therefore runs the same
+//! order, on a file system that loses everything that was not fsynced.
 //!
-//! Every function blocks. A full disk is `ErrorKind::StorageFull`; a lack of descriptors or of memory, which says
-//! nothing about the disk, `ResourceBusy` or `OutOfMemory`. Any other error of a write or of an fsync is a local fault:
-//! the caller stops the node and never tries again.
+//! Every function blocks. A full disk is `ErrorKind::StorageFull`. A shortage of descriptors or memory is
+//! `ResourceBusy` or `OutOfMemory` and does not indicate a faulty disk. Any other error from a write or an fsync is a
+//! local fault: the caller stops the node and never retries.
 
 mod direct;
 mod layout;
-mod marks;
+mod markers;
 mod plain;
 mod read;
 mod real;
@@ -50,30 +50,31 @@ pub use system::{FileSystem, Names, NewFile};
 pub use toc::{TOC_KIND, Toc};
 pub use write::SegmentWriter;
 
-/// Bytes that can be read at any place: a spool file, or a copy.
+/// Random read access to a spool file or a copy.
 ///
-/// `Any`, so that a file system knows its own files again.
+/// The `Any` bound lets a file system downcast to its own file type.
 pub trait ReadAt: Any + Send + Sync {
-    /// The size when it was opened, in bytes.
+    /// Returns the size at the time of opening, in bytes.
     fn size(&self) -> u64;
 
-    /// Fills `buffer` from `offset`; `UnexpectedEof` if the file is shorter.
+    /// Fills `buffer` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Whether the file is as it was when it was opened (same size and time of change).
+    /// Returns whether the size and the modification time are the same as when the file was opened.
     fn unchanged(&self) -> io::Result<bool>;
 
-    /// The file beneath, if there is one, for zero-copy sending.
+    /// Returns the underlying file, if there is one, for zero-copy sending.
     fn file(&self) -> Option<&File>;
 }
 
-/// Space under the node's folder, in bytes.
+/// Space on the file system of the data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Of the file system.
+    /// Size of the file system, in bytes.
     pub total: u64,
-    /// Left for us. What is written of the next snapshot counts as free: room for a whole one is kept anyway.
+    /// Bytes available to the node. A partly written snapshot counts as free, because room for a whole one is
+    /// reserved anyway.
     pub free: u64,
-    /// Whether the file system can hardly name new files. What is left is for the log and for snapshots.
-    pub nameless: bool,
+    /// Whether the file system is almost out of inodes. The remaining ones are reserved for the log and snapshots.
+    pub low_on_inodes: bool,
 }

@@ -1,4 +1,4 @@
-//! Identities: who and what, never where.
+//! Identifiers. None of them depends on an address or a location.
 
 use std::fmt;
 use std::str::FromStr;
@@ -29,32 +29,33 @@ macro_rules! uuid_id {
 }
 
 uuid_id! {
-    /// One cluster, for ever: a restored cluster gets a new id.
+    /// The permanent id of a cluster. A restored cluster gets a new one.
     ClusterId
 }
 uuid_id! {
-    /// One life of a node's folder. A node is its id *and* its incarnation, on every port.
+    /// The random id that a data directory gets when it is created. Every port identifies a node by its id *and* its
+    /// incarnation.
     Incarnation
 }
 uuid_id! {
-    /// One registration of a name. The name registered again is another segment.
+    /// The id of one registration of a name. Registering the name again creates another segment.
     SegmentId
 }
 uuid_id! {
-    /// One version's bytes on one node, made anew for every target and attempt, never used twice.
+    /// The id of one version's bytes on one node. It is new for each target and attempt, and never reused.
     CopyId
 }
 uuid_id! {
-    /// One object store, by the mark that lies in it, whatever its address.
+    /// The id of a global storage. It comes from the marker stored there and is independent of the address.
     TierId
 }
 uuid_id! {
-    /// One request of a client. The same id gets the same result.
+    /// The id of a client's request. A retry with the same id gets the same result.
     RequestId
 }
 
 impl RequestId {
-    /// The id of one step of this request, the same at every retry.
+    /// Derives the id of one step of this request. It is the same for every retry.
     pub fn step(&self, step: &str) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("cairn 2026 request step");
         hasher.update(self.0.as_bytes()).update(step.as_bytes());
@@ -64,7 +65,7 @@ impl RequestId {
     }
 }
 
-/// A node's number in the cluster: given at join, never used twice.
+/// A node's number in the cluster. It is assigned when the node joins, and never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 

@@ -1,4 +1,4 @@
-//! Leases: an ownership that nobody else takes over before its time is over (R5).
+//! Leases: time-limited ownership that no other node can take over before it expires (R5).
 
 use std::time::Duration;
 
@@ -6,32 +6,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::LogTime;
 
-/// The shortest lease. The holder needs some of it to end its application.
+/// The shortest lease. The holder needs part of it to stop its application.
 pub const LEASE_MIN: Duration = Duration::from_secs(1);
-/// The longest lease: so long a name cannot be taken over from a node that is lost.
+/// The longest lease. It limits how long a lost node can block the takeover of a name.
 pub const LEASE_MAX: Duration = Duration::from_secs(3600);
 
-/// The owner's lease on a segment. The holder counts from before it asked, by its own clock: its time is over sooner.
+/// The owner's lease on a segment. The holder measures it on its own clock from before its request, so the lease ends
+/// earlier for the holder than for the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// From this log time on others may take over.
+    /// Log time from which other nodes may take over.
     pub until: LogTime,
-    /// How long it lasts from when it was given or renewed.
+    /// Duration, counted from the grant or the last renewal.
     pub span: Duration,
 }
 
 impl Lease {
-    /// A lease that is given at this time.
+    /// Returns a lease that is granted at `at`.
     pub fn given(at: LogTime, span: Duration) -> Self {
         Self { until: at.after(span), span }
     }
 
-    /// Whether it keeps others off at this time.
+    /// Returns whether the lease is still valid at `at`.
     pub fn is_live(&self, at: LogTime) -> bool {
         at < self.until
     }
 
-    /// How long it will last from this time on, if nobody renews it.
+    /// Returns the time from `at` until the lease expires, unless it is renewed.
     pub fn remaining(&self, at: LogTime) -> Duration {
         Duration::from_millis(self.until.0.saturating_sub(at.0))
     }

@@ -5,25 +5,27 @@
 //! | 2 | 0.1.0 | all of that release |
 //! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON |
 //!
-//! The level is part of the replicated state. The leader raises it when every member runs a program that supports the next
-//! one; until then, each node can go back to its older program. What is new belongs to a level from its first release on:
-//! a command by [`Command::level`](crate::meta::Command::level), a rule or a format by a comparison with the state's level.
+//! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
+//! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
+//! command through [`Command::level`](crate::meta::Command::level), a rule or a format through a comparison with the
+//! state's level.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A level.
+/// A cluster's feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Level(pub u16);
 
 impl Level {
     /// The level of release 0.1.0.
     pub const FIRST: Self = Self(2);
-    /// The highest level that this program supports.
+    /// The highest level that this build supports.
     pub const NEWEST: Self = Self(3);
 
-    /// Returns the highest level that a program supports, by its version. Newer programs support what this one does.
+    /// Returns the highest level that a release supports. Newer releases are assumed to support the same as this
+    /// build.
     pub fn of_program(version: &str) -> Self {
         let mut numbers = version.split('.').map(|number| number.parse::<u64>().ok());
         match (numbers.next().flatten(), numbers.next().flatten()) {
@@ -32,7 +34,7 @@ impl Level {
         }
     }
 
-    /// Returns the first release whose programs support this level.
+    /// Returns the first release that supports this level.
     pub fn release(self) -> &'static str {
         match self {
             Self(..=2) => "0.1.0",
@@ -43,7 +45,7 @@ impl Level {
 }
 
 impl Default for Level {
-    /// A state that does not name its level is of release 0.1.0.
+    /// A state without a level comes from release 0.1.0.
     fn default() -> Self {
         Self::FIRST
     }
@@ -68,7 +70,7 @@ mod tests {
         assert_eq!(
             Level::NEWEST.release(),
             env!("CARGO_PKG_VERSION"),
-            "a release that raises the level says so here"
+            "a release that raises the level must be listed in `release`"
         );
     }
 }

@@ -1,20 +1,20 @@
-//! What is kept, and the rules of keeping. No network, no async, no clock.
+//! Cairn's data model, state machine, planners and on-disk storage. No network, no async, no clock.
 //!
-//! - the vocabulary, one type a file: [`name`], [`id`], [`time`], [`digest`], [`segment`], [`lease`], [`archive`]
-//!   (the global tier), [`node`];
-//! - [`level`]: which commands, rules and formats a cluster uses while its nodes are upgraded;
-//! - [`meta`]: the replicated state machine. Commands go in, replies come out; the state changes nowhere else;
-//! - [`plan`]: every decision (where copies go, whether enough are durable, whom to ask first) as a pure function:
-//!   a view goes in, a plan comes out;
+//! - basic types, one per file: [`name`], [`id`], [`time`], [`digest`], [`segment`], [`lease`], [`archive`] (global
+//!   storage), [`node`];
+//! - [`level`]: the commands, rules and formats that a cluster may use during an upgrade;
+//! - [`meta`]: the replicated state machine. Only its commands change the state;
+//! - [`plan`]: every decision (where to place copies, whether enough are durable, which holder to try first) as a
+//!   pure function from a view to a plan;
 //! - [`record`]: the envelope of every durable record;
-//! - [`crash`]: where a test lets the process end, in builds that have such places;
-//! - [`disk`]: one node's segment files, over a file system that can be replaced.
+//! - [`crash`]: crash points, where tests can end the process in builds that enable them;
+//! - [`disk`]: a node's data directory, on a replaceable file system.
 //!
-//! Rules have numbers, R1 to R18: `docs/rules.md` has their text.
+//! The rules R1 to R18 are defined in `docs/rules.md`.
 //!
-//! `meta` and `plan` import nothing but the vocabulary, iterate only ordered maps, and take time, liveness and
-//! randomness as arguments: every node that applies the same log reaches the same state, and any decision can be
-//! tested without IO.
+//! `meta` and `plan` import only the basic types, iterate only over ordered maps, and take time, liveness and
+//! randomness as arguments. As a result, every node that applies the same log reaches the same state, and any
+//! decision can be tested without IO.
 
 pub mod archive;
 pub mod crash;

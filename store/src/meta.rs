@@ -1,19 +1,19 @@
-//! The replicated state machine: pure, and the only place where the cluster's truth changes.
+//! The replicated state machine. It is pure, and the only place where the cluster's metadata changes.
 //!
 //! ```text
 //! Entry (stamp, Command) ──apply──► State, Reply
 //! ```
 //!
-//! - [`command`]: what can be asked; [`reply`]: what is answered;
-//! - [`state`]: what is known, in persistent maps: a clone is a snapshot;
-//! - [`apply`]: one function a command. Placement, time and liveness come as arguments of the command; nothing is
-//!   read from outside, so every node gets the same state. A rejection is part of the reply;
-//! - [`event`]: what an entry changed, told to watchers; [`history`]: the newest of it;
-//! - [`query`]: questions about a state;
-//! - [`snapshot`]: a state as a stream of records, and back; [`backup`]: one as a file, from which another cluster
-//!   begins;
-//! - [`salvage`]: a backup out of what the global tier says;
-//! - [`invariant`]: what must hold of every state.
+//! - [`command`] and [`reply`]: its input and output;
+//! - [`state`]: the metadata, in persistent maps, so that a clone is a snapshot;
+//! - [`apply`]: one function per command. Placement, time and liveness are arguments of the command. Nothing else is
+//!   read, so every node reaches the same state. A rejection is part of the reply;
+//! - [`event`]: the changes that an entry made, for watchers; [`history`]: the most recent events;
+//! - [`query`]: read-only queries;
+//! - [`snapshot`]: encoding of a state as a stream of records; [`backup`]: a state as a file, from which a new
+//!   cluster can be restored;
+//! - [`salvage`]: rebuilding a backup from the manifests in global storage;
+//! - [`invariant`]: conditions that every state must satisfy.
 
 pub mod apply;
 pub mod backup;

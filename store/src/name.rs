@@ -8,46 +8,46 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A valid segment name: components of `[A-Za-z0-9._-]` joined by `/`.
 ///
-/// No component is empty, `.` or `..`, or starts with a dot or a dash, so a name can never be taken for a path or
-/// for an option. Cheap to clone.
+/// No component is empty or starts with a dot or a dash, so a name can never escape a directory or be mistaken for an
+/// option. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
-/// Why a text is not a name.
+/// Reason why a text is not a valid name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
     /// The text is empty.
-    #[error("a name has at least one character")]
+    #[error("a name must not be empty")]
     Empty,
     /// The text is longer than [`Name::MAX_BYTES`].
-    #[error("a name has at most {max} bytes, this one has {0}", max = Name::MAX_BYTES)]
+    #[error("a name can have at most {max} bytes, but this one has {0}", max = Name::MAX_BYTES)]
     TooLong(usize),
     /// The text starts or ends with `/`, or has two in a row.
-    #[error("a name is made of parts joined by single slashes, without one at the start or the end")]
+    #[error("a name must not start or end with a slash, or have two slashes in a row")]
     EmptyPart,
     /// A part starts with a dot or a dash.
     #[error("the part {0:?} starts with a dot or a dash")]
     BadStart(String),
-    /// A character outside the alphabet.
+    /// The text contains a character that is not allowed.
     #[error("the character {0:?} is not allowed: use letters, digits, '.', '_', '-', and '/' between parts")]
     BadCharacter(char),
 }
 
 impl Name {
-    /// The longest name, in bytes.
+    /// Maximum length of a name, in bytes.
     pub const MAX_BYTES: usize = 255;
 
-    /// Whether a name can start with `text`; any can with the empty one.
+    /// Checks that a name can start with `text`. The empty prefix is valid.
     ///
     /// # Errors
-    /// Why not, as far as `text` shows it.
+    /// The rule that `text` already violates.
     pub fn check_prefix(text: &str) -> Result<(), InvalidName> {
-        // What ends with a slash goes on with a part.
+        // A trailing slash is valid in a prefix, because another part can follow.
         let whole = text.strip_suffix('/').unwrap_or(text);
         if text.is_empty() { Ok(()) } else { whole.parse::<Self>().map(drop) }
     }
 
-    /// The name as text.
+    /// Returns the name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -79,7 +79,7 @@ impl FromStr for Name {
     }
 }
 
-/// Names sort and compare as their texts do.
+/// Names sort and compare like their text.
 impl std::borrow::Borrow<str> for Name {
     fn borrow(&self) -> &str {
         &self.0
@@ -98,7 +98,7 @@ impl Serialize for Name {
     }
 }
 
-/// Decoding checks the rules again: a name from outside is never trusted.
+/// Deserialising validates the name again, because the input is untrusted.
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts_what_the_contract_allows() {
+    fn valid_names_are_accepted() {
         for text in ["a", "db/main", "A-1/b_2/c.3", "x..y", &"n".repeat(255)] {
             assert_eq!(text.parse::<Name>().map(|n| n.to_string()), Ok(text.to_owned()));
         }
     }
 
     #[test]
-    fn refuses_what_could_be_a_path_or_an_option() {
+    fn names_that_resemble_paths_or_options_are_rejected() {
         use InvalidName as E;
         let cases = [
             ("", E::Empty),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_the_beginning_of_a_name() {
+    fn prefix_is_valid_only_if_a_name_can_start_with_it() {
         for text in ["", "a", "db/", "db/ma", &"n".repeat(255)] {
             assert_eq!(Name::check_prefix(text), Ok(()), "{text:?}");
         }
@@ -160,7 +160,7 @@ mod tests {
         }
 
         #[test]
-        fn a_name_never_leaves_a_folder(text in ".{0,300}") {
+        fn name_never_escapes_a_directory(text in ".{0,300}") {
             if let Ok(name) = text.parse::<Name>() {
                 let path = std::path::Path::new(name.as_str());
                 prop_assert!(path.components().all(|c| matches!(c, std::path::Component::Normal(_))));

@@ -1,4 +1,4 @@
-//! A node, as the cluster knows it.
+//! Nodes in the replicated state: role, profile and membership.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Incarnation, NodeId};
 
-/// What a node may be asked to do.
+/// The role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -28,40 +28,40 @@ impl fmt::Display for Role {
     }
 }
 
-/// The longest zone, and the longest address, in bytes.
+/// Maximum length of a zone or an address, in bytes.
 pub const PROFILE_TEXT_BYTES_MAX: usize = 255;
 
-/// What a node says of itself when it joins, and again when it starts with other settings.
+/// The settings that a node reports when it joins, and again when it restarts with different ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// Unique in the cluster, for people and for JSON.
+    /// The name used in output and in JSON. Unique in the cluster.
     pub name: NodeName,
-    /// Whether applications run there.
+    /// Whether the node runs applications or only stores copies.
     pub role: Role,
-    /// Nodes of one zone are lost together.
+    /// The failure domain: nodes in one zone may fail together.
     pub zone: String,
-    /// Where its service listens, `HOST:PORT`.
+    /// Address of the RPC service, `HOST:PORT`.
     pub rpc: String,
-    /// Where its data plane listens, `HOST:PORT`.
+    /// Address of the data plane, `HOST:PORT`.
     pub data: String,
-    /// Where its HTTP listens, `HOST:PORT`.
+    /// Address of the HTTP server, `HOST:PORT`.
     pub http: String,
-    /// How many bytes of copies it takes.
+    /// Maximum total size of the node's copies, in bytes.
     pub capacity: u64,
 }
 
-/// A node's name: 1–63 of `[A-Za-z0-9._-]`, starting with a letter or a digit.
+/// A node's name: 1–63 characters from `[A-Za-z0-9._-]`, starting with a letter or a digit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(Arc<str>);
 
-/// A text that is not a node's name.
+/// The text is not a valid node name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a node name: 1 to 63 letters, digits, '.', '_' or '-', the first a letter or a digit")]
+#[error("{0:?} is not a node name: use 1 to 63 letters, digits, '.', '_' or '-', starting with a letter or a digit")]
 pub struct InvalidNodeName(String);
 
 impl NodeName {
-    /// The name as text.
+    /// Returns the name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -102,14 +102,14 @@ impl fmt::Display for NodeName {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Given at join.
+    /// The id assigned when the node joined.
     pub id: NodeId,
-    /// The life of its folder that joined.
+    /// The incarnation of the data directory that joined.
     pub incarnation: Incarnation,
-    /// What it says of itself.
+    /// The settings that the node reported.
     pub profile: Profile,
-    /// Whether the leader hears it.
+    /// Whether the node responds to the leader.
     pub up: bool,
-    /// Whether it is being emptied: no new copies go there.
+    /// Whether the node is draining. A draining node gets no new copies.
     pub draining: bool,
 }

@@ -1,17 +1,17 @@
-//! Every decision, pure: a view goes in, a plan comes out. Planners decide, workers obey.
+//! Planners: every decision as a pure function from a view to a plan. Workers execute the plans.
 //!
-//! - [`place`]: which nodes get the copies of a save, or of a repair;
-//! - [`enough`]: whether the receipts so far suffice, and whether they still can;
-//! - [`source`]: whom to ask for a copy, in which order;
-//! - [`collect`]: whether a file on disk may go;
-//! - [`adopt`]: whether a copy that was brought along is one of this cluster's;
-//! - [`archive`]: which versions wait for the global tier, and who takes each there;
-//! - [`drain`]: what ties a node that is emptied or removed;
-//! - [`handover`]: to whom a leader without room, or one that leaves, gives the lead;
-//! - [`lag`]: whether saves run ahead of their copies;
-//! - [`liveness`]: whom the leader marks up or down;
-//! - [`repair`]: which copies are to be made again, and which are not needed;
-//! - [`voters`]: who votes.
+//! - [`place`]: which nodes get the copies of a save or a repair;
+//! - [`enough`]: whether a save has enough receipts, or can still get them;
+//! - [`source`]: the order in which to try the holders of a version;
+//! - [`collect`]: whether a copy on disk may be deleted;
+//! - [`adopt`]: whether a copy from a former cluster belongs to a restored version;
+//! - [`archive`]: which versions await upload to global storage, and which member uploads each;
+//! - [`drain`]: which copies still depend on a node that is drained or removed;
+//! - [`handover`]: the successor of a leader that is out of space or leaving;
+//! - [`lag`]: whether saves outpace replication;
+//! - [`liveness`]: which members the leader marks up or down;
+//! - [`repair`]: which copies to re-replicate, and which to release;
+//! - [`voters`]: which members vote.
 
 pub mod adopt;
 pub mod archive;

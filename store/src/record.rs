@@ -1,34 +1,35 @@
 //! The envelope of every durable record: `kind u32 | version u16 | length u32 | crc32c u32 | body`, little-endian.
 //!
-//! The checksum covers the header before it and the body. The body is bincode with the crate-wide options. One
-//! frozen struct per kind and version; a reader that meets an unknown one stops with a clear error and skips nothing.
+//! The checksum covers the preceding header fields and the body. The body is bincode with the crate-wide options.
+//! Each kind and version has one frozen struct. A reader that meets an unknown one fails with an error and never
+//! skips it.
 
 use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The bytes before the body.
+/// Size of the header, in bytes.
 pub const HEADER_BYTES: usize = 14;
 
-/// The longest body, in bytes.
+/// Maximum size of the body, in bytes.
 pub const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// What a record is: four letters on disk, and the version of its body.
+/// The type of a record: a four-letter tag and the version of its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind {
     /// Four ASCII letters.
     pub tag: [u8; 4],
-    /// Raised when the body changes.
+    /// The format version, raised whenever the body changes.
     pub version: u16,
 }
 
-/// Why bytes are not the record that was expected.
+/// Reason why a record cannot be encoded or decoded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// The bytes end before the record does.
-    #[error("the record is cut off")]
+    /// The record is truncated.
+    #[error("the record is truncated")]
     Short,
-    /// Another kind of record.
+    /// The record has a different tag.
     #[error("this is a record of kind {found:?}, not {wanted:?}")]
     Kind {
         /// The tag in the bytes.
@@ -44,23 +45,23 @@ pub enum RecordError {
         /// The newest version that is known.
         known: u16,
     },
-    /// The record claims to be larger than any record is.
-    #[error("the record claims {0} bytes, more than any record has")]
+    /// The length field exceeds [`BODY_BYTES_MAX`].
+    #[error("the record's length of {0} bytes exceeds the limit of {BODY_BYTES_MAX}")]
     TooLong(u32),
     /// The bytes are damaged.
     #[error("the record's checksum does not match its bytes")]
     Checksum,
-    /// The checksum matches and the body does not decode: a defect, not damage.
+    /// The checksum matches but the body does not decode, which indicates a bug rather than corruption.
     #[error("the record's body cannot be decoded: {0}")]
     Body(String),
 }
 
-/// How bodies are encoded: varint integers, no trailing bytes, bounded.
+/// Returns the encoding options for bodies: varint integers, no trailing bytes, limited size.
 pub fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(BODY_BYTES_MAX as u64)
 }
 
-/// The record's bytes.
+/// Encodes a record.
 pub fn encode<T: Serialize>(kind: Kind, body: &T) -> Result<Vec<u8>, RecordError> {
     let body = bincode_options().serialize(body).map_err(|e| RecordError::Body(e.to_string()))?;
     let length = u32::try_from(body.len()).map_err(|_| RecordError::TooLong(u32::MAX))?;
@@ -74,7 +75,7 @@ pub fn encode<T: Serialize>(kind: Kind, body: &T) -> Result<Vec<u8>, RecordError
     Ok(bytes)
 }
 
-/// The first record in `bytes`, and what follows it.
+/// Decodes the first record in `bytes`. Returns its body and the remaining bytes.
 pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<(T, &[u8]), RecordError> {
     let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(RecordError::Short)?;
     let length = body_len(kind, header)?;
@@ -87,11 +88,12 @@ pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<(T, &[u8]
     Ok((body, rest))
 }
 
-/// The length of the body that follows `header`, checked.
+/// Validates `header` and returns the length of the body that follows it.
 pub fn body_len(kind: Kind, header: &[u8; HEADER_BYTES]) -> Result<usize, RecordError> {
     let [t0, t1, t2, t3, v0, v1, l0, l1, l2, l3, ..] = *header;
-    let (tag, version, length) =
-        ([t0, t1, t2, t3], u16::from_le_bytes([v0, v1]), u32::from_le_bytes([l0, l1, l2, l3]));
+    let tag = [t0, t1, t2, t3];
+    let version = u16::from_le_bytes([v0, v1]);
+    let length = u32::from_le_bytes([l0, l1, l2, l3]);
     if tag != kind.tag {
         let text = |tag: [u8; 4]| tag.escape_ascii().to_string();
         return Err(RecordError::Kind { found: text(tag), wanted: text(kind.tag) });
@@ -115,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_encoded_decodes(number: u64, text: String, tail: Vec<u8>) {
+        fn records_round_trip(number: u64, text: String, tail: Vec<u8>) {
             let mut bytes = encode(KIND, &(number, &text)).unwrap();
             bytes.extend_from_slice(&tail);
             let (body, rest) = decode::<(u64, String)>(KIND, &bytes).unwrap();
@@ -124,7 +126,7 @@ mod tests {
         }
 
         #[test]
-        fn any_flipped_bit_and_any_cut_is_found(text: String, at in any::<prop::sample::Index>(), bit in 0..8u8) {
+        fn any_flipped_bit_or_truncation_is_detected(text: String, at in any::<prop::sample::Index>(), bit in 0..8u8) {
             let good = encode(KIND, &text).unwrap();
             let at = at.index(good.len());
             let mut bad = good.clone();
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn another_kind_or_version_is_named() {
+    fn wrong_kind_or_version_is_reported() {
         let bytes = encode(KIND, &1u8).unwrap();
         let other = Kind { tag: *b"ELSE", version: 3 };
         let newer = Kind { tag: *b"TEST", version: 2 };

@@ -11,20 +11,20 @@ use crate::id::{CopyId, NodeId, RequestId, SegmentId};
 use crate::name::Name;
 use crate::time::{LogTime, WallTime};
 
-/// The largest segment, in bytes.
+/// Maximum size of a version, in bytes.
 pub const SIZE_MAX: u64 = 1 << 40;
-/// The most other nodes that a save may ask for.
+/// Maximum number of replicas that a save can request.
 pub const REPLICAS_MAX: u8 = 16;
-/// The most versions that a segment may keep.
+/// Maximum number of versions that a segment can be set to keep.
 pub const KEEP_MAX: u32 = 1024;
-/// The most pinned versions of a segment.
+/// Maximum number of pinned versions per segment.
 pub const PINS_MAX: usize = 64;
-/// The most labels of a segment.
+/// Maximum number of labels per segment.
 pub const LABELS_MAX: usize = 32;
-/// The longest label key or value, in bytes.
+/// Maximum length of a label's key or value, in bytes.
 pub const LABEL_BYTES_MAX: usize = 255;
 
-/// The number of a version: 1, 2, 3… in commit order, without gaps, never used twice. 0 stands for "none yet".
+/// The number of a version: 1, 2, 3… in commit order, without gaps and never reused. 0 means no version yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version(pub u64);
 
@@ -32,7 +32,7 @@ impl Version {
     /// The head of a segment that has no version yet.
     pub const NONE: Self = Self(0);
 
-    /// The version after this one.
+    /// Returns the next version.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
@@ -49,29 +49,30 @@ impl fmt::Display for Version {
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The epoch after this one.
+    /// Returns the next epoch.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The first epoch of the next generation: above all that a cluster of this one's generation ever gives (R12). A
-    /// generation has 2^32 epochs, so that 2^21 generations are exact in JSON's numbers.
+    /// Returns the first epoch of the next generation, which is above every epoch of this one (R12). A generation has
+    /// 2^32 epochs, so JSON numbers can represent 2^21 generations exactly.
     pub fn next_generation(self) -> Self {
         Self(self.generation().saturating_add(1) << GENERATION_BITS)
     }
 
-    /// How many clusters before this one its cluster began with, from 0 on. Each gives versions anew (R12).
+    /// Returns the generation: the number of restores that led to this epoch's cluster. A new generation may reuse
+    /// version numbers (R12).
     pub fn generation(self) -> u64 {
         self.0 >> GENERATION_BITS
     }
 
-    /// Whether it is what [`Epoch::next_generation`] gives.
+    /// Returns whether this is the first epoch of a generation, as returned by [`Epoch::next_generation`].
     pub fn begins_generation(self) -> bool {
         self.0 != 0 && self.0.trailing_zeros() >= GENERATION_BITS
     }
 }
 
-/// The bits of an epoch that count within a generation.
+/// Number of low bits of an epoch that count within a generation.
 const GENERATION_BITS: u32 = 32;
 
 impl fmt::Display for Epoch {
@@ -80,14 +81,14 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// What a segment's bytes are.
+/// The format of a segment's bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     /// The bytes of one file.
     #[default]
     File,
-    /// A tar stream of a folder.
+    /// A tar stream of a directory.
     Tree,
 }
 
@@ -100,25 +101,25 @@ impl fmt::Display for Kind {
     }
 }
 
-/// When a save is done.
+/// The condition for acknowledging a save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Ack {
-    /// Every other node that was asked for holds a durable copy.
+    /// All requested replicas are durable.
     #[default]
     All,
-    /// More than half of them do.
+    /// More than half of the requested replicas are durable.
     Quorum,
-    /// One of them does.
+    /// One replica is durable.
     One,
     /// The owner's own copy is durable.
     Local,
-    /// So it is, and the global tier has confirmed one.
+    /// The owner's own copy is durable, and global storage has confirmed an object.
     Global,
 }
 
 impl Ack {
-    /// How many distinct *other* nodes must hold a durable copy, of `wanted`.
+    /// Returns how many distinct *other* nodes must hold a durable copy if `wanted` replicas were requested.
     pub fn needed(self, wanted: u8) -> u8 {
         match self {
             Self::All => wanted,
@@ -142,22 +143,22 @@ impl fmt::Display for Ack {
     }
 }
 
-/// How a name was registered.
+/// The registration of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
-    /// The request that did it.
+    /// The request that registered the name.
     pub request: RequestId,
-    /// When, in log time; of a first save that lasts, when it was last heard of.
+    /// Log time of the registration, or of the last keep-alive from a long first save.
     pub at: LogTime,
     /// The first epoch.
     pub epoch: Epoch,
 }
 
-/// What is known of a copy.
+/// The recorded state of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CopyState {
-    /// Fsynced, by the holder's own receipt.
+    /// The holder's receipt confirmed that the copy is fsynced.
     Durable,
     /// The holder found bytes that do not match the digest.
     Corrupt,
@@ -175,83 +176,84 @@ impl fmt::Display for CopyState {
     }
 }
 
-/// A copy that the cluster refers to.
+/// A referenced copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copy {
-    /// The file's identity on its node.
+    /// The id that names the copy's files on its node.
     pub id: CopyId,
     /// The holder.
     pub node: NodeId,
-    /// What is known of it.
+    /// The recorded state.
     pub state: CopyState,
 }
 
-/// What the state says of a copy that lies on a disk. All of it comes from one applied prefix (R1).
+/// The status of a copy on disk in the replicated state. It must be derived from a single applied prefix of the log
+/// (R1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// The cluster refers to it as a good copy.
+    /// The copy is referenced and recorded as durable.
     Referenced,
-    /// The cluster refers to it, as one that was lost.
+    /// The copy is referenced and recorded as corrupt or missing.
     Lost,
-    /// It was or could have been referred to, and never will be again.
+    /// The copy is not referenced and can never become referenced.
     Ended,
-    /// It may still become referenced, until its time is over.
+    /// The copy is not referenced, but can become so until its receipt expires.
     Open,
 }
 
-/// A holder's promise that a copy is durable. It may be turned into a reference until `until`, never later.
+/// A holder's statement that a copy is durable. The copy can become referenced until `until`, and never later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     /// The copy.
     pub copy: CopyId,
     /// Its holder.
     pub node: NodeId,
-    /// Written into the holder's `.toc` before the receipt was sent.
+    /// Log time at which the receipt expires. The holder writes it to the `.toc` before it sends the receipt.
     pub until: LogTime,
 }
 
-/// Immutable bytes, and where they lie.
+/// The metadata of an immutable version, and its copies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionRecord {
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
     /// BLAKE3 of the bytes.
     pub digest: Digest,
-    /// When it was committed, for people.
+    /// Time of the commit, for display only.
     pub created: WallTime,
-    /// Under which ownership.
+    /// The epoch in which the version was committed.
     pub epoch: Epoch,
-    /// Whose.
+    /// The node that committed the version.
     pub owner: NodeId,
-    /// The `Commit` that made it: late retries still get their answer.
+    /// The request that committed the version, kept so that late retries still get their reply.
     pub request: RequestId,
-    /// How many durable copies on nodes other than the owner's were asked for.
+    /// Requested number of durable copies on nodes other than the owner.
     pub wanted: u8,
-    /// The copies that are referred to; at most one a node.
+    /// The referenced copies, at most one per node.
     pub copies: Vec<Copy>,
-    /// Copies whose reference ended. They are never referred to again.
+    /// Copies whose reference has ended. They are never referenced again.
     pub ended: Vec<CopyId>,
-    /// Kept whatever comes after it (R7).
+    /// Whether a pin protects the version from retention (R7).
     pub pinned: bool,
 }
 
 impl VersionRecord {
-    /// Whether a good copy lies on another node than `owner`, of those that count.
+    /// Returns whether a node other than `owner` that `counts` accepts has a durable copy.
     pub fn is_elsewhere(&self, owner: Option<NodeId>, counts: impl Fn(NodeId) -> bool) -> bool {
         self.durable().any(|copy| Some(copy.node) != owner && counts(copy.node))
     }
 
-    /// The durable copies.
+    /// Returns the durable copies.
     pub fn durable(&self) -> impl Iterator<Item = &Copy> {
         self.copies.iter().filter(|c| c.state == CopyState::Durable)
     }
 
-    /// How many durable copies are wanted in all, the owner's own among them.
+    /// Returns the requested number of durable copies, including the owner's.
     pub fn copies_wanted(&self) -> usize {
         usize::from(self.wanted) + 1
     }
 
-    /// Whether the copy is referred to.
+    /// Returns whether the copy is referenced.
     pub fn refers_to(&self, copy: CopyId) -> bool {
         self.copies.iter().any(|c| c.id == copy)
     }
@@ -260,41 +262,42 @@ impl VersionRecord {
 /// One registration of a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
-    /// This registration.
+    /// The id of this registration.
     pub id: SegmentId,
-    /// Unique among the registered.
+    /// The name, which is unique among registered segments.
     pub name: Name,
-    /// What the bytes are.
+    /// Whether the bytes are a file or a directory tree.
     pub kind: Kind,
-    /// Whose applications may commit; none after a release.
+    /// The node that may commit new versions. `None` after a release.
     pub owner: Option<NodeId>,
-    /// Raised at every change of owner.
+    /// The fencing token, raised at every change of owner.
     pub epoch: Epoch,
     /// The newest committed version.
     pub head: Version,
-    /// The versions that are kept.
+    /// The retained versions.
     pub versions: BTreeMap<Version, Arc<VersionRecord>>,
-    /// How many versions to keep.
+    /// Number of versions to keep.
     pub keep: u32,
-    /// Free words of the user.
+    /// User-defined labels.
     pub labels: BTreeMap<String, String>,
-    /// How its name was taken: that expires if no version follows.
+    /// The registration of the name. It expires if no version follows.
     pub registered: Registration,
-    /// The `Claim` that set the owner, if one did, and the head that it took over: late retries still get their answer.
+    /// The request of the last claim, if any, and the head at that time, kept so that late retries still get their
+    /// reply.
     pub claimed: Option<(RequestId, Version)>,
-    /// The last commit or change of owner, for people.
+    /// Time of the last commit or change of owner, for display only.
     pub modified: WallTime,
     /// The log index of the last change.
     pub revision: u64,
 }
 
 impl Segment {
-    /// The owner; after a release whoever saved last.
+    /// Returns the owner or, after a release, the node that saved the newest version.
     pub fn last_owner(&self) -> Option<NodeId> {
         self.owner.or_else(|| self.versions.last_key_value().map(|(_, newest)| newest.owner))
     }
 
-    /// Its labels once these are set: an empty value takes one away.
+    /// Returns the segment's labels with `set` applied. An empty value removes a label.
     pub fn labelled(&self, set: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();
         labels.extend(set.clone());
@@ -302,7 +305,7 @@ impl Segment {
         labels
     }
 
-    /// What another cluster can know of it: neither the owner nor the holders, which are nodes of this one.
+    /// Returns the segment without its owner and holders, whose node ids mean nothing to another cluster.
     pub fn without_holders(&self) -> Self {
         let bare = |record: &VersionRecord| VersionRecord { copies: Vec::new(), ended: Vec::new(), ..record.clone() };
         let versions = self.versions.iter().map(|(version, record)| (*version, Arc::new(bare(record)))).collect();

@@ -1,17 +1,17 @@
-//! The two times that are kept: log time, which rules, and wall time, which is only shown.
+//! The two kinds of time: log time, on which all rules depend, and wall time, which is only displayed.
 
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds of a clock that the log carries: equal on every node that applied the same entries, never going
-/// back, standing still while the cluster has no leader.
+/// The clock that the Raft log carries, in milliseconds. It is equal on all nodes that have applied the same entries,
+/// never goes back, and stands still while the cluster has no leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LogTime(pub u64);
 
 impl LogTime {
-    /// This time and `span` more; saturates.
+    /// Returns this time plus `span`, saturating.
     pub fn after(self, span: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
     }
@@ -23,6 +23,6 @@ impl fmt::Display for LogTime {
     }
 }
 
-/// Milliseconds since 1970, UTC, by the clock of the node that proposed. For people; no rule depends on it.
+/// Milliseconds since 1970 (UTC) on the clock of the proposing node. It is for display, and no rule depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WallTime(pub u64);

@@ -1,4 +1,4 @@
-//! `cairn run` at work, and what it tells.
+//! A running `cairn run` process and the events that it reports.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
@@ -13,7 +13,8 @@ use serde_json::Value;
 use crate::run::Run;
 use crate::wait::until;
 
-/// An application: counts in its state, which it replaces by a rename, and says where it began.
+/// Shell script of a test application. It prints its initial count, then increments the count in its state file,
+/// which it replaces by a rename.
 pub const COUNTER: &str = r#"
     n=$(cat "$CAIRN_STATE" 2>/dev/null || echo 0)
     echo "begins at $n in epoch $CAIRN_EPOCH with version $CAIRN_VERSION as $$"
@@ -24,105 +25,108 @@ pub const COUNTER: &str = r#"
     done
 "#;
 
-/// An agent's process. Dropped, it is killed, and its command with it.
+/// An agent process. Dropping it kills the agent, and with it the agent's command.
 pub struct Agent {
     child: Child,
-    told: Arc<Mutex<Vec<Value>>>,
-    said: Arc<Mutex<Vec<String>>>,
+    events: Arc<Mutex<Vec<Value>>>,
+    output: Arc<Mutex<Vec<String>>>,
     readers: Vec<JoinHandle<()>>,
     seen: usize,
 }
 
 impl Agent {
-    /// Starts it. `command` is `cairn run …` with `-o json`, as [`Cluster::command`](crate::Cluster::command) makes it.
+    /// Starts the agent. `command` is `cairn run …` with `-o json`, as built by
+    /// [`Cluster::command`](crate::Cluster::command).
     pub fn start(mut command: Command) -> Self {
         let command = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("cairn starts");
-        let (told, said) = (Arc::default(), Arc::default());
-        let keep = |line: String, told: &Mutex<Vec<Value>>| {
+        let events = Arc::default();
+        let output = Arc::default();
+        let keep = |line: String, events: &Mutex<Vec<Value>>| {
             let value = serde_json::from_str(&line).unwrap_or(Value::String(line));
-            told.lock().unwrap_or_else(PoisonError::into_inner).push(value);
+            events.lock().unwrap_or_else(PoisonError::into_inner).push(value);
         };
         let readers = vec![
-            read(child.stderr.take().expect("a pipe"), Arc::clone(&told), keep),
-            read(child.stdout.take().expect("a pipe"), Arc::clone(&said), |line, said: &Mutex<Vec<String>>| {
-                said.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+            read(child.stderr.take().expect("a pipe"), Arc::clone(&events), keep),
+            read(child.stdout.take().expect("a pipe"), Arc::clone(&output), |line, output: &Mutex<Vec<String>>| {
+                output.lock().unwrap_or_else(PoisonError::into_inner).push(line);
             }),
         ];
-        Self { child, told, said, readers, seen: 0 }
+        Self { child, events, output, readers, seen: 0 }
     }
 
-    /// Waits until it tells of such an event, after those that were waited for before.
+    /// Waits for the next event named `event` after the one that the previous call returned, and returns it.
     #[track_caller]
     pub fn until(&mut self, event: &str) -> Value {
-        let (told, seen) = (Arc::clone(&self.told), self.seen);
-        let (at, found) = until(&format!("the agent tells of {event}: {:?}", self.all()), || {
-            let told = told.lock().unwrap_or_else(PoisonError::into_inner);
-            let at = told.iter().skip(seen).position(|line| line["event"] == event)?;
-            Some((seen + at, told[seen + at].clone()))
+        let events = Arc::clone(&self.events);
+        let seen = self.seen;
+        let (at, found) = until(&format!("the agent reports {event}: {:?}", self.all()), || {
+            let events = events.lock().unwrap_or_else(PoisonError::into_inner);
+            let at = events.iter().skip(seen).position(|line| line["event"] == event)?;
+            Some((seen + at, events[seen + at].clone()))
         });
         self.seen = at + 1;
         found
     }
 
-    /// Waits until its command says something that starts so, and returns the rest of the last such line.
+    /// Waits until the command prints a line that begins with `start`. Returns the rest of the last such line.
     #[track_caller]
-    pub fn until_said(&self, start: &str) -> String {
-        until(&format!("the command says {start:?}: {:?}", self.all()), || {
-            let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-            said.iter().rev().find_map(|line| line.strip_prefix(start)).map(str::to_owned)
+    pub fn until_output(&self, start: &str) -> String {
+        until(&format!("the command prints {start:?}: {:?}", self.all()), || {
+            let output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
+            output.iter().rev().find_map(|line| line.strip_prefix(start)).map(str::to_owned)
         })
     }
 
-    /// What its command said.
-    pub fn said(&self) -> Vec<String> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns the lines that the command has printed to stdout.
+    pub fn output(&self) -> Vec<String> {
+        self.output.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How often it has told of such an event.
+    /// Returns how many events named `event` the agent has reported.
     pub fn count(&self, event: &str) -> usize {
         self.all().iter().filter(|line| line["event"] == event).count()
     }
 
-    /// All that it told.
+    /// Returns everything that the agent has printed to stderr, one value per line.
     pub fn all(&self) -> Vec<Value> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.events.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Its process.
+    /// Returns the agent's process id.
     pub fn pid(&self) -> Pid {
         Pid::from_child(&self.child)
     }
 
-    /// The process of its guard.
+    /// Waits until the agent has started its guard, and returns the guard's process id.
     pub fn guard(&self) -> Pid {
         let path = format!("/proc/{0}/task/{0}/children", self.child.id());
-        until("there is a guard", || {
+        until("the guard has started", || {
             let children = std::fs::read_to_string(&path).unwrap_or_default();
             children.split_whitespace().next()?.parse().ok().and_then(Pid::from_raw)
         })
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the agent.
     pub fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).expect("the agent runs");
+        kill_process(self.pid(), signal).expect("the agent is running");
     }
 
-    /// Kills it, and waits until it is gone.
+    /// Kills the agent and waits for it to exit.
     pub fn kill(&mut self) {
-        self.child.kill().expect("the agent runs");
+        self.child.kill().expect("the agent is running");
         self.child.wait().expect("a child");
     }
 
-    /// Waits until it ends.
+    /// Waits for the agent to exit, and returns its exit code and output.
     pub fn end(mut self) -> Run {
-        let status = until("the agent ends", || self.child.try_wait().expect("a child"));
+        let status = until("the agent exits", || self.child.try_wait().expect("a child"));
         self.readers.drain(..).for_each(|reader| drop(reader.join()));
-        // The error, if there is one, where [`Run::error`] looks for it.
+        // Put errors first, because [`Run::error`] parses the first JSON line.
         let (errors, notes): (Vec<Value>, Vec<Value>) =
             self.all().into_iter().partition(|line| line.get("error").is_some());
         let lines: Vec<String> = errors.iter().chain(&notes).map(ToString::to_string).collect();
-        let stdout = self.said().join("\n").into_bytes();
+        let stdout = self.output().join("\n").into_bytes();
         Run::from(std::process::Output { status, stdout, stderr: lines.join("\n").into_bytes() })
     }
 }
@@ -134,7 +138,7 @@ impl Drop for Agent {
     }
 }
 
-/// The words of `cairn run` for a name and its state, with a shell's script as the command.
+/// Returns the arguments of `cairn run` for `name` and `state`, with a shell script as the command.
 pub fn words<'a>(name: &'a str, state: &'a Path, more: &[&'a str], script: &'a str) -> Vec<&'a OsStr> {
     let mut words: Vec<&OsStr> = vec!["run".as_ref(), name.as_ref(), "--state".as_ref(), state.as_ref()];
     words.extend(more.iter().map(|word| OsStr::new(*word)));
@@ -142,21 +146,21 @@ pub fn words<'a>(name: &'a str, state: &'a Path, more: &[&'a str], script: &'a s
     words
 }
 
-/// Waits until a process is gone, or only waits to be reaped.
+/// Waits until a process has exited. A zombie counts as exited.
 pub fn until_gone(pid: Pid) {
-    until("the process is gone", || is_gone(pid).then_some(()));
+    until("the process has exited", || is_gone(pid).then_some(()));
 }
 
-/// Whether a process is gone, or only waits to be reaped.
+/// Returns whether a process has exited. A zombie counts as exited.
 pub fn is_gone(pid: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
     test_kill_process(pid).is_err() || stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('Z'))
 }
 
-/// A number that the command said, as a process.
+/// Parses the last word of `text` as a process id.
 pub fn process(text: &str) -> Pid {
     let number = text.split_whitespace().last().and_then(|word| word.parse().ok());
-    number.and_then(Pid::from_raw).unwrap_or_else(|| panic!("no process in {text:?}"))
+    number.and_then(Pid::from_raw).unwrap_or_else(|| panic!("no process id in {text:?}"))
 }
 
 fn read<T: Send + Sync + 'static>(

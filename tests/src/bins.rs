@@ -1,33 +1,34 @@
-//! The programs and the examples, built once for all tests of this process.
+//! Paths of the executables and examples, which are built once per test process.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The feature by which a debug build has its crash points.
+/// Cargo feature that enables crash points in a debug build.
 pub const CRASH_POINTS: &str = "cairn-sim/crash-points";
 
-/// The daemon.
+/// Returns the path of `cairnd`.
 pub fn cairnd() -> PathBuf {
     folder().join("cairnd")
 }
 
-/// The command.
+/// Returns the path of `cairn`.
 pub fn cairn() -> PathBuf {
     folder().join("cairn")
 }
 
-/// The S3 server for tests.
+/// Returns the path of `s3d`, the S3 server for tests.
 pub fn s3d() -> PathBuf {
     folder().join("s3d")
 }
 
-/// An example of the client's crate.
+/// Returns the path of an example of the client crate.
 pub fn example(name: &str) -> PathBuf {
     folder().join("examples").join(name)
 }
 
-/// Sees to it that the daemon has its crash points: a release build has none, so that a debug build takes its place.
+/// Ensures that `cairnd` has crash points. A release build has none, so this builds and selects the debug
+/// executables.
 pub fn with_crash_points() {
     let own = own_folder();
     if is_release(&own) {
@@ -37,30 +38,31 @@ pub fn with_crash_points() {
     }
 }
 
-/// From now on the programs in `folder` are used as they are, unless others are in use already.
+/// Uses the executables in `folder` without building them. Has no effect if a directory was already selected.
 pub fn take_from(folder: &Path) {
     let _ = FOLDER.set(folder.to_owned());
 }
 
-/// Where the programs are.
+/// Returns the directory of the executables, and builds them on first use.
 pub fn folder() -> PathBuf {
     FOLDER.get_or_init(build).clone()
 }
 
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
-/// `cargo test --workspace` has built all of them before; a test that runs alone, and `soak`, build them here.
+/// Builds the executables for a single test or for `soak`. Under `cargo test --workspace` they are already up to
+/// date.
 fn build() -> PathBuf {
     let folder = own_folder();
     compile(is_release(&folder));
     folder
 }
 
-/// The profile's folder.
+/// Returns the output directory of the current Cargo profile.
 fn own_folder() -> PathBuf {
-    let own = std::env::current_exe().expect("a program knows its own path");
-    let folder = own.parent().expect("a program lies in a folder");
-    // Programs lie in the profile's folder, tests below it.
+    let own = std::env::current_exe().expect("the path of this executable is known");
+    let folder = own.parent().expect("the executable has a parent directory");
+    // Executables are in the profile's directory, and tests are in its `deps` subdirectory.
     if folder.ends_with("deps") { folder.parent().unwrap_or(folder) } else { folder }.to_owned()
 }
 
@@ -68,16 +70,16 @@ fn compile(release: bool) {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
     build.args(["build", "--workspace", "--bins", "--examples", "--quiet", "--locked"]);
-    // With the features that `cargo test --workspace` builds them with, so that nothing is built twice.
+    // Use the same features as `cargo test --workspace`, so that nothing is built twice.
     build.args(["--features", CRASH_POINTS]);
     build.args(["--profile", if release { "release" } else { "test" }]);
     forget_package(&mut build);
     let status = build.current_dir(env!("CARGO_MANIFEST_DIR")).status().expect("cargo runs");
-    assert!(status.success(), "the programs could not be built");
+    assert!(status.success(), "cannot build the executables");
 }
 
-/// For whatever runs cargo: takes away what cargo told this test of its own package. ring's build script would take it for
-/// news, and ring would be built anew, with all that rests on it.
+/// Removes the package variables that Cargo set for this test from a command that runs Cargo. The build script of
+/// `ring` would see them as a change, and `ring` and all its dependants would be rebuilt.
 pub fn forget_package(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();

@@ -1,22 +1,22 @@
-//! Drawn numbers: the same seed draws the same ones.
+//! Seeded random numbers.
 
-/// A generator (SplitMix64). It decides what a soak tries, and is no source of secrets.
+/// A SplitMix64 generator that drives the choices of a soak. It is not cryptographically secure.
 #[derive(Clone, Debug)]
 pub struct Chance(u64);
 
 impl Chance {
-    /// The one of a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Another one, which goes its own way.
+    /// Derives an independent generator.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self(self.draw())
     }
 
-    /// Any number.
+    /// Returns a random number.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -25,22 +25,22 @@ impl Chance {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`, which is not 0.
+    /// Returns a random number below `end`, which must not be 0.
     pub fn below(&mut self, end: u64) -> u64 {
         self.draw() % end
     }
 
-    /// A number from `first` to `last`.
+    /// Returns a random number in `first..=last`.
     pub fn between(&mut self, first: u64, last: u64) -> u64 {
         first + self.below(last - first + 1)
     }
 
-    /// True so many times in a hundred.
+    /// Returns true with a probability of `percent` in 100.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// One of several.
+    /// Returns a random element of `of`.
     pub fn one<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         let index = self.below(of.len() as u64);
         &of[usize::try_from(index).expect("an index")]

@@ -1,4 +1,4 @@
-//! A cluster of `cairnd` processes, started by `cairnd dev` as a user would.
+//! A cluster of `cairnd` processes, started with `cairnd dev` as a user would start it.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
@@ -11,76 +11,76 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::run::Run;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{WAIT_TIMEOUT, until};
 use crate::{bins, prepared, run, tied};
 
-/// One node, as `cluster.json` has it.
+/// A node, as listed in `cluster.json`.
 #[derive(Clone, Debug)]
 pub struct NodeProcess {
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// Its process, when it was last started.
+    /// Process id from the most recent start.
     pub pid: i32,
-    /// `HOST:PORT` of its service.
+    /// `HOST:PORT` of the RPC service.
     pub endpoint: String,
-    /// `HOST:PORT` of its data plane.
+    /// `HOST:PORT` of the data plane.
     pub data: String,
-    /// `HOST:PORT` of its health and metrics.
+    /// `HOST:PORT` for health and metrics.
     pub http: String,
-    /// Its folder.
+    /// Data directory.
     pub dir: PathBuf,
 }
 
-/// A running cluster. Its end ends every process of it and removes its folder.
+/// A running cluster. Dropping it kills all its processes and removes its directory.
 pub struct Cluster {
     dev: Child,
     revived: Vec<Child>,
     dir: TempDir,
-    /// What its processes have in their environment, beside what all have.
+    /// Additional environment variables for the cluster's processes.
     env: Vec<(String, String)>,
 }
 
 impl Cluster {
     /// Starts `nodes` executors and `storage` storage-only nodes, and waits until they are ready.
     pub fn start(nodes: u32, storage: u32) -> Self {
-        Self::start_in(tempfile::tempdir().expect("a temporary folder"), nodes, storage)
+        Self::start_in(tempfile::tempdir().expect("a temporary directory"), nodes, storage)
     }
 
-    /// The same, in a folder that the test has prepared.
+    /// Like [`Cluster::start`], but in a directory that the test has prepared.
     pub fn start_in(dir: TempDir, nodes: u32, storage: u32) -> Self {
         Self::start_with(dir, nodes, storage, Vec::new())
     }
 
-    /// The same, with these variables.
+    /// Like [`Cluster::start_in`], with additional environment variables.
     pub fn start_with(dir: TempDir, nodes: u32, storage: u32, env: Vec<(String, String)>) -> Self {
         let dev = spawn_dev(&bins::cairnd(), dir.path(), nodes, storage, &env);
         Self { dev, revived: Vec::new(), dir, env }
     }
 
-    /// The same, by the `cairnd` of another release.
+    /// Like [`Cluster::start_in`], with the `cairnd` of another release.
     pub fn start_by(cairnd: &Path, dir: TempDir, nodes: u32, storage: u32) -> Self {
         let dev = spawn_dev(cairnd, dir.path(), nodes, storage, &[]);
         Self { dev, revived: Vec::new(), dir, env: Vec::new() }
     }
 
-    /// What is started from now on has these variables.
+    /// Sets the additional environment variables for processes that are started from now on.
     pub fn set_env(&mut self, env: Vec<(String, String)>) {
         self.env = env;
     }
 
-    /// A folder of the test's own, beside the nodes'.
+    /// Returns a scratch directory for the test, next to the data directories.
     pub fn scratch(&self) -> PathBuf {
         let path = self.dir.path().join("scratch");
-        std::fs::create_dir_all(&path).expect("the scratch folder");
+        std::fs::create_dir_all(&path).expect("the scratch directory is writable");
         path
     }
 
-    /// The folder that `dev` was given.
+    /// Returns the directory that was passed to `cairnd dev`.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Every node.
+    /// Returns all nodes.
     pub fn nodes(&self) -> Vec<NodeProcess> {
         let text = std::fs::read_to_string(self.dir.path().join("cluster.json")).expect("cluster.json");
         let json: Value = serde_json::from_str(&text).expect("cluster.json is JSON");
@@ -90,7 +90,7 @@ impl Cluster {
             let name = text(node, "name");
             let revived = self.revived_pid(&name);
             NodeProcess {
-                // A node that has ended has none.
+                // A node that has exited has no pid.
                 pid: revived.unwrap_or_else(|| i32::try_from(node["pid"].as_i64().unwrap_or(0)).expect("a pid")),
                 endpoint: text(node, "endpoint"),
                 data: text(node, "data_endpoint"),
@@ -102,7 +102,7 @@ impl Cluster {
         json["nodes"].as_array().expect("nodes").iter().map(node).collect()
     }
 
-    /// One node.
+    /// Returns the node named `name`.
     #[track_caller]
     pub fn node(&self, name: &str) -> NodeProcess {
         self.nodes().into_iter().find(|node| node.name == name).unwrap_or_else(|| panic!("no node {name}"))
@@ -114,13 +114,13 @@ impl Cluster {
         Run::of(&mut self.command(node, args))
     }
 
-    /// The same, not started yet.
+    /// Returns the command that [`Cluster::cairn`] would run.
     #[track_caller]
     pub fn command(&self, node: &str, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         run::cairn(&self.node(node).endpoint, args)
     }
 
-    /// The leader's name, as `node` sees it, once there is one.
+    /// Waits until `node` reports a leader, and returns the leader's name.
     pub fn leader(&self, node: &str) -> String {
         until("there is a leader", || {
             let status = self.cairn(node, ["cluster", "status"]);
@@ -128,32 +128,32 @@ impl Cluster {
         })
     }
 
-    /// Kills a node as a power cut would.
+    /// Kills a node with SIGKILL and waits for it to exit.
     pub fn kill(&self, name: &str) {
         let pid = self.node(name).pid;
         let process = Pid::from_raw(pid).expect("a pid");
         kill_process(process, Signal::KILL).expect("the node was running");
-        until("the node is gone", || gone(pid).then_some(()));
+        until("the node has exited", || gone(pid).then_some(()));
     }
 
-    /// Sends a node's process a signal.
+    /// Sends a signal to a node.
     pub fn signal(&self, name: &str, signal: Signal) {
-        let process = Pid::from_raw(self.node(name).pid).expect("the node runs");
-        kill_process(process, signal).expect("the node runs");
+        let process = Pid::from_raw(self.node(name).pid).expect("the node is running");
+        kill_process(process, signal).expect("the node is running");
     }
 
-    /// Starts a node that was killed, and waits until it answers.
+    /// Restarts a killed node and waits until it replies.
     pub fn revive(&mut self, name: &str) {
         self.revive_by(&bins::cairnd(), name);
     }
 
-    /// The same, by the `cairnd` of another release.
+    /// Like [`Cluster::revive`], with the `cairnd` of another release.
     pub fn revive_by(&mut self, cairnd: &Path, name: &str) {
         self.spawn_node(cairnd, name);
-        until("the revived node answers", || (self.cairn(name, ["node", "ls"]).code == 0).then_some(()));
+        until("the restarted node replies", || (self.cairn(name, ["node", "ls"]).code == 0).then_some(()));
     }
 
-    /// Starts a node's process, and does not wait for it.
+    /// Starts a node's process without waiting for it.
     pub fn spawn_node(&mut self, cairnd: &Path, name: &str) {
         let config = self.dir.path().join(name).join("cairnd.toml");
         let log = std::fs::File::options()
@@ -163,13 +163,13 @@ impl Cluster {
             .expect("a log file");
         let mut command = Command::new(cairnd);
         command.arg("start").arg("--config").arg(&config).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        command.args(patience(&config)).envs(variables(&self.env));
+        command.args(down_after_flags(&config)).envs(variables(&self.env));
         let child = tied::spawn(command);
         std::fs::write(self.dir.path().join(name).join("revived.pid"), child.id().to_string()).expect("a pid file");
         self.revived.push(child);
     }
 
-    /// Waits until `node ls`, asked of `at`, shows `name` in `state`.
+    /// Waits until `node ls` on node `at` shows `name` in `state`.
     pub fn until_state(&self, at: &str, name: &str, state: &str) {
         until(&format!("{name} is {state}"), || {
             let listed = self.cairn(at, ["node", "ls"]);
@@ -179,29 +179,29 @@ impl Cluster {
         });
     }
 
-    /// What `show` says of a segment.
+    /// Returns the output of `cairn show` for a segment.
     #[track_caller]
     pub fn show(&self, node: &str, name: &str) -> Value {
         self.cairn(node, ["show", name]).expect(0).json()
     }
 
-    /// The holders of the newest version and the states of their copies, as `node` sees them.
+    /// Returns the holders of the newest version and the states of their copies, as reported by `node`.
     #[track_caller]
     pub fn holders(&self, node: &str, name: &str) -> Vec<(String, String)> {
-        let text = |value: &Value| value.as_str().expect("a text").to_owned();
+        let text = |value: &Value| value.as_str().expect("a string").to_owned();
         let shown = self.show(node, name);
         let holders = shown["holders"].as_array().expect("holders");
         holders.iter().map(|h| (text(&h["node"]), text(&h["state"]))).collect()
     }
 
-    /// What applications, or commands on their behalf, left in a node's spool.
+    /// Returns the names of the files that applications or commands left in a node's spool.
     pub fn spooled(&self, node: &str) -> Vec<String> {
         let entries = std::fs::read_dir(self.node(node).dir.join("spool")).expect("a spool");
         let names = entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
         names.filter(|name| name != ".node").collect()
     }
 
-    /// The files of all copies on a node, halves too.
+    /// Returns the paths of all copies on a node, including partial ones.
     pub fn copies(&self, node: &str) -> Vec<PathBuf> {
         fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
             for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -218,9 +218,9 @@ impl Cluster {
         found
     }
 
-    /// The file of a node's copy of a version's bytes, found by its digest.
+    /// Returns the path of the copy on `node` whose bytes have this digest.
     pub fn copy_on(&self, node: &str, digest: &str) -> Option<PathBuf> {
-        // One that goes away while it is looked at is not the one.
+        // Skip files that are deleted during the search.
         let is = |path: &PathBuf| crate::files::digest_of(path).is_ok_and(|found| found == digest);
         self.copies(node).into_iter().find(is)
     }
@@ -229,13 +229,13 @@ impl Cluster {
         std::fs::read_to_string(self.dir.path().join(name).join("revived.pid")).ok()?.parse().ok()
     }
 
-    /// Ends every process at once, as a power cut of the whole room would, and starts the same cluster again.
+    /// Kills all processes at the same time and restarts the cluster.
     pub fn crash_all_and_restart(&mut self, nodes: u32, storage: u32) {
         self.crash_all();
         self.dev = spawn_dev(&bins::cairnd(), self.dir.path(), nodes, storage, &self.env);
     }
 
-    /// Ends every process at once, as a power cut of the whole room would. Nodes may be revived one by one.
+    /// Kills all processes at the same time. Nodes can then be restarted individually with [`Cluster::revive`].
     pub fn crash_all(&mut self) {
         for node in self.nodes() {
             if let Some(process) = Pid::from_raw(node.pid) {
@@ -256,7 +256,7 @@ impl Cluster {
             let _ = child.wait();
         }
         for node in self.nodes() {
-            until("every process is gone", || gone(node.pid).then_some(()));
+            until("every process has exited", || gone(node.pid).then_some(()));
         }
     }
 }
@@ -280,14 +280,14 @@ impl Drop for Cluster {
     }
 }
 
-#[allow(clippy::print_stderr, reason = "the last words of the nodes of a failed test")]
+#[allow(clippy::print_stderr, reason = "prints the end of the node logs when a test fails")]
 fn eprintln_lines(name: &str, lines: &[&str]) {
     for line in lines {
         eprintln!("{name}: {line}");
     }
 }
 
-/// Whether a process has ended; one that only waits to be reaped has.
+/// Returns whether a process has exited. A zombie counts as exited.
 pub fn gone(pid: i32) -> bool {
     let Some(process) = Pid::from_raw(pid) else { return true };
     if test_kill_process(process).is_err() {
@@ -295,7 +295,7 @@ pub fn gone(pid: i32) -> bool {
     }
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let zombie = stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z')) || stat.is_empty();
-    // While another of its threads is still ending, its ports and locks are still held.
+    // The ports and locks of a process stay held until its last thread has exited.
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     zombie && threads <= 1
 }
@@ -304,9 +304,9 @@ fn variables(env: &[(String, String)]) -> impl Iterator<Item = (&String, &String
     env.iter().map(|(key, value)| (key, value))
 }
 
-/// Of the two seconds of silence that `dev` configures a single fsync on a busy disk may take as many. What a test has
-/// configured stays.
-fn patience(config: &Path) -> &'static [&'static str] {
+/// Returns flags that raise `limits.down_after`. `cairnd dev` sets it to two seconds, which a single fsync can take
+/// on a busy disk. A configuration that the test wrote is not overridden.
+fn down_after_flags(config: &Path) -> &'static [&'static str] {
     let is_ours = std::fs::read_to_string(config).is_ok_and(|text| !text.starts_with("# Made by `cairnd dev`"));
     if is_ours { &[] } else { &["--set", "limits.down_after=5s"] }
 }
@@ -314,34 +314,34 @@ fn patience(config: &Path) -> &'static [&'static str] {
 fn spawn_dev(cairnd: &Path, dir: &Path, nodes: u32, storage: u32, env: &[(String, String)]) -> Child {
     let mut command = Command::new(cairnd);
     command.envs(variables(env));
-    // One that was there before has its ports.
+    // An existing cluster keeps its ports.
     let is_new = !dir.join("cluster.json").exists() && !dir.join("n1").exists();
     let ports = u16::try_from(3 * (nodes + storage)).expect("a small cluster");
     let base = if is_new { prepared::free_ports(ports).start } else { 0 };
     command.arg("dev").arg("--dir").arg(dir).args(["--base-port", &base.to_string()]);
     command.args(["--nodes", &nodes.to_string(), "--storage-nodes", &storage.to_string()]);
-    command.args(patience(&dir.join("n1/cairnd.toml")));
+    command.args(down_after_flags(&dir.join("n1/cairnd.toml")));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut dev = tied::spawn(command);
     let stdout = dev.stdout.take().expect("stdout is piped");
-    let (tell, ready) = mpsc::channel();
+    let (notify, ready) = mpsc::channel();
     std::thread::spawn(move || {
         for line in BufReader::new(stdout).lines().map_while(Result::ok) {
             if line == "ready" {
-                let _ = tell.send(());
+                let _ = notify.send(());
             }
         }
     });
     let stderr = dev.stderr.take().expect("stderr is piped");
-    let complaints = std::thread::spawn(move || {
+    let errors = std::thread::spawn(move || {
         let mut text = String::new();
         let _ = BufReader::new(stderr).read_to_string(&mut text);
         text
     });
-    if ready.recv_timeout(PATIENCE).is_err() {
+    if ready.recv_timeout(WAIT_TIMEOUT).is_err() {
         let _ = dev.kill();
         let _ = dev.wait();
-        panic!("dev did not become ready: {}", complaints.join().unwrap_or_default());
+        panic!("dev did not become ready: {}", errors.join().unwrap_or_default());
     }
     dev
 }

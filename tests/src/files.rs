@@ -1,17 +1,17 @@
-//! Real input.
+//! Realistic input files, and helpers to inspect them.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// A block of the data plane and of the digests, in bytes.
+/// Block size of the data plane and of digests, in bytes.
 pub const BLOCK: u64 = 1 << 20;
 
-/// A file of `size` bytes that do not repeat; `seed` makes files differ.
+/// Creates a file of `size` pseudo-random bytes, determined by `seed`.
 pub fn random(dir: &Path, name: &str, size: u64, seed: u64) -> PathBuf {
     let path = dir.join(name);
     let mut reader = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
-    let mut file = fs::File::create(&path).expect("the file can be made");
+    let mut file = fs::File::create(&path).expect("the file can be created");
     let mut left = size;
     let mut buffer = vec![0; 1 << 16];
     while left > 0 {
@@ -23,12 +23,12 @@ pub fn random(dir: &Path, name: &str, size: u64, seed: u64) -> PathBuf {
     path
 }
 
-/// An SQLite database with rows, written by SQLite itself.
+/// Creates an SQLite database with `rows` rows, using SQLite itself.
 pub fn sqlite(dir: &Path, name: &str, rows: u32) -> PathBuf {
     let path = dir.join(name);
     let mut db = rusqlite::Connection::open(&path).expect("SQLite opens");
     db.execute_batch("CREATE TABLE account (id INTEGER PRIMARY KEY, owner TEXT NOT NULL, balance INTEGER NOT NULL)")
-        .expect("the table can be made");
+        .expect("the table can be created");
     let insert = db.transaction().expect("a transaction begins");
     for id in 0..rows {
         insert
@@ -39,9 +39,9 @@ pub fn sqlite(dir: &Path, name: &str, rows: u32) -> PathBuf {
     path
 }
 
-/// An SQLite database as a process that was killed leaves it: its last row is only in the `-wal` file beside it.
+/// Creates an SQLite database as a killed process would leave it: the last row exists only in the `-wal` file.
 pub fn unfinished_sqlite(path: &Path, rows: u32) {
-    let work = tempfile::tempdir().expect("a temporary folder");
+    let work = tempfile::tempdir().expect("a temporary directory");
     let open = sqlite(work.path(), "open", rows - 1);
     let db = rusqlite::Connection::open(&open).expect("SQLite opens");
     db.execute_batch("PRAGMA journal_mode = wal; PRAGMA wal_autocheckpoint = 0").expect("the mode can be set");
@@ -52,7 +52,7 @@ pub fn unfinished_sqlite(path: &Path, rows: u32) {
     }
 }
 
-/// Whether SQLite finds a database whole, and how many rows it has.
+/// Returns the result of SQLite's integrity check and the number of rows.
 pub fn sqlite_check(path: &Path) -> (String, u32) {
     let db = rusqlite::Connection::open_with_flags(path, rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY)
         .expect("SQLite opens");
@@ -61,23 +61,23 @@ pub fn sqlite_check(path: &Path) -> (String, u32) {
     (check, rows)
 }
 
-/// The BLAKE3 of a file's bytes, in hex: what `b3sum` prints.
+/// Returns the BLAKE3 digest of a file in hex, as `b3sum` prints it.
 #[track_caller]
 pub fn digest(path: &Path) -> String {
     digest_of(path).unwrap_or_else(|e| panic!("{} cannot be read: {e}", path.display()))
 }
 
-/// The same, of a file that may go away.
+/// Like [`digest`], but returns an error if the file cannot be read.
 pub fn digest_of(path: &Path) -> std::io::Result<String> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(fs::File::open(path)?)?;
     Ok(hasher.finalize().to_hex().to_string())
 }
 
-/// Names of what is in a folder, sorted.
+/// Returns the sorted names of the entries in a directory.
 #[track_caller]
 pub fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).expect("the folder can be read");
+    let entries = fs::read_dir(folder).expect("the directory can be read");
     let name =
         |entry: std::io::Result<fs::DirEntry>| entry.expect("an entry").file_name().to_string_lossy().into_owned();
     let mut names: Vec<String> = entries.map(name).collect();
@@ -85,13 +85,13 @@ pub fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// Insists that two files have the same bytes.
+/// Asserts that two files have the same bytes.
 #[track_caller]
 pub fn same(a: &Path, b: &Path) {
     assert_eq!(digest(a), digest(b), "{} and {} differ", a.display(), b.display());
 }
 
-/// Changes a single bit of a file, whoever may write it.
+/// Flips one bit in the byte at offset `at`, after making the file writable.
 pub fn flip(path: &Path, at: u64) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
     let file = fs::File::options().read(true).write(true).open(path).unwrap();

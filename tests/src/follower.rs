@@ -6,44 +6,44 @@ use std::sync::mpsc::{Receiver, channel};
 
 use serde_json::Value;
 
-use crate::wait::PATIENCE;
+use crate::wait::WAIT_TIMEOUT;
 
-/// The process, and the lines that it prints. Dropped, it is killed.
+/// A `cairn follow` process and its output. Dropping it kills the process.
 pub struct Follower {
     child: Child,
     versions: Receiver<String>,
-    complaints: Receiver<String>,
+    stderr_lines: Receiver<String>,
 }
 
 impl Follower {
-    /// Starts it.
+    /// Starts `command`.
     pub fn start(mut command: Command) -> Self {
         let started = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut child = started.expect("cairn starts");
         let versions = lines(child.stdout.take().expect("stdout is piped"));
-        let complaints = lines(child.stderr.take().expect("stderr is piped"));
-        Self { child, versions, complaints }
+        let stderr_lines = lines(child.stderr.take().expect("stderr is piped"));
+        Self { child, versions, stderr_lines }
     }
 
-    /// The next line on stdout.
+    /// Waits for the next line on stdout and parses it as JSON.
     #[track_caller]
     pub fn next(&self) -> Value {
-        let line = self.versions.recv_timeout(PATIENCE).expect("a version is printed");
+        let line = self.versions.recv_timeout(WAIT_TIMEOUT).expect("a version is printed");
         serde_json::from_str(&line).expect("a line is JSON")
     }
 
-    /// The next line on stderr.
+    /// Waits for the next line on stderr.
     #[track_caller]
-    pub fn next_complaint(&self) -> String {
-        self.complaints.recv_timeout(PATIENCE).expect("a line is printed on stderr")
+    pub fn next_stderr_line(&self) -> String {
+        self.stderr_lines.recv_timeout(WAIT_TIMEOUT).expect("a line is printed on stderr")
     }
 
-    /// The lines on stderr that were not returned yet.
-    pub fn complaints(&self) -> Vec<String> {
-        self.complaints.try_iter().collect()
+    /// Returns the lines on stderr that have not been returned yet.
+    pub fn stderr_lines(&self) -> Vec<String> {
+        self.stderr_lines.try_iter().collect()
     }
 
-    /// The line of a version. Those before it may be missing.
+    /// Waits for the line that reports `version`. Earlier versions may be skipped.
     #[track_caller]
     pub fn until(&self, version: u64) -> Value {
         let mut last = 0;

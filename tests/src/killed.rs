@@ -1,19 +1,20 @@
-//! A command that is killed at any step of its work on names.
+//! Kills a command at each system call that changes a directory entry.
 
 use std::process::{Command, Stdio};
 
 use crate::skipped;
 
-/// System calls that change names.
+/// System calls that change directory entries.
 const STEPS: &str = "rename,renameat,renameat2,link,linkat,unlink,unlinkat,rmdir";
 /// Maximum number of steps of one command.
 const STEPS_MAX: u32 = 100;
 
-/// Runs a command and kills it at its first change of a name, then at its second one, and so on until it ends by itself.
-/// `prepare` runs before and `check` after each run; `check` gets whether the command was killed.
+/// Runs a command repeatedly and kills it at the first of these system calls, then at the second, and so on until it
+/// completes. `prepare` runs before and `check` after each run. The argument of `check` is whether the command was
+/// killed.
 pub fn at_every_step(mut prepare: impl FnMut() -> Command, mut check: impl FnMut(bool)) {
     if !Command::new("strace").args(["-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success()) {
-        skipped("no strace, or it may not trace: apt-get install strace");
+        skipped("strace is missing or not allowed to trace: run apt-get install strace");
         return;
     }
     for step in 1..=STEPS_MAX {
@@ -26,9 +27,9 @@ pub fn at_every_step(mut prepare: impl FnMut() -> Command, mut check: impl FnMut
         let is_killed = !status.expect("strace starts").success();
         check(is_killed);
         if !is_killed {
-            assert!(step > 1, "it changes names");
+            assert!(step > 1, "the command changed no directory entry");
             return;
         }
     }
-    panic!("it does not end after {STEPS_MAX} steps");
+    panic!("the command did not complete within {STEPS_MAX} steps");
 }

@@ -1,42 +1,37 @@
-//! Real processes, real files, real faults: what the tests under `tests/` have in common.
+//! Harness for the tests under `tests/`, which use real processes, files and faults.
 //!
-//! - [`bins`]: the programs, built once;
-//! - [`cluster`]: a cluster of `cairnd` processes on free loopback ports, under a folder that goes with it;
-//! - [`prepared`]: clusters whose nodes have settings of their own;
-//! - [`store`]: object stores for the global tier, a folder or an S3 server that fails as it is told;
-//! - [`mounts`]: small and read-only file systems, files with a bad sector;
-//! - [`run`]: one call of a program, and what it said; [`released`]: the interfaces of release 0.1.0;
-//! - [`agent`]: the failover agent and its events; [`follower`]: `cairn follow`, and the lines that it prints;
-//! - [`files`]: real input: an SQLite database, executables, sizes around the block size;
-//! - [`site`]: a cluster whose nodes are handled one by one, for soaks; [`load`], [`book`]: clients at work, and what
-//!   they were told; [`judge`]: whether promises were kept; [`chance`]: drawn numbers;
+//! - [`bins`]: the executables, built once;
+//! - [`cluster`]: a cluster of `cairnd` processes on free loopback ports, in a temporary directory;
+//! - [`prepared`]: clusters with per-node settings;
+//! - [`store`]: global storage in a directory, or on an S3 server with fault injection;
+//! - [`mounts`]: small and read-only file systems, and files with a bad sector;
+//! - [`run`]: the exit code and output of a program; [`released`]: the interfaces of release 0.1.0;
+//! - [`agent`]: the failover agent and its events; [`follower`]: `cairn follow` and its output;
+//! - [`files`]: realistic input, such as SQLite databases and random files;
+//! - [`site`]: a cluster with individually controlled nodes, for soaks; [`load`], [`recorder`]: the client workload and
+//!   its history; [`checker`]: invariant checks; [`chance`]: seeded random numbers;
 //! - [`shared`]: one cluster for several test functions;
-//! - [`skip`]: a word about what cannot be tried here; [`tied`]: daemons that end with the test program;
-//! - [`terminal`]: a command on a terminal; [`killed`]: a command that is killed at any step;
-//! - [`walk`]: commands that stand in a document;
-//! - [`wait`]: for an event, never for a time.
+//! - [`skip`]: reports tests that cannot run on this machine; [`tied`]: daemons that exit with the test process;
+//! - [`terminal`]: runs a command on a terminal; [`killed`]: kills a command at each step;
+//! - [`walk`]: runs the commands in a document;
+//! - [`wait`]: waits for a condition instead of a fixed time.
 //!
-//! A failed expectation panics: this crate is only ever used by tests, and by the program `soak`.
+//! Helpers panic on failure, because only tests and the `soak` program use this crate.
 
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a failed expectation is a failed test"
-)]
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
 pub mod agent;
 pub mod bins;
-pub mod book;
 pub mod chance;
+pub mod checker;
 pub mod cluster;
 pub mod files;
 pub mod follower;
-pub mod judge;
 pub mod killed;
 pub mod load;
 pub mod mounts;
 pub mod prepared;
+pub mod recorder;
 pub mod released;
 pub mod run;
 pub mod shared;

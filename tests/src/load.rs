@@ -1,13 +1,12 @@
-//! Load: several clients that save, load, take over and remove, and write down what they were told.
+//! The workload of a soak: concurrent clients that save, load, claim and remove names, and record the replies.
 //!
-//! - `names`: which names are in use, and what is known of them;
-//! - `sink`: where loads go;
-//! - `client`: one client's calls;
-//! - here: all of them, let go and halted.
+//! - `names`: the active names and what the clients know about them;
+//! - `sink`: an output for loads that only computes a digest;
+//! - `client`: the calls of one client;
+//! - this module: starts, pauses and resumes all clients.
 //!
-//! Each name gets a bounded number of calls and then makes room for the next one, so that a search can decide whether
-//! what was told of it makes sense. Small segments keep all of their versions: each one that was acknowledged can be
-//! asked for.
+//! Each name is retired after a bounded number of calls, which keeps the linearizability check feasible. Small
+//! segments keep all their versions, so that every acknowledged version can be loaded.
 
 mod client;
 mod names;
@@ -27,36 +26,36 @@ pub(crate) use sink::Sink;
 
 pub use names::{KEEP_LARGE, KEEP_SMALL};
 
-use crate::book::Book;
 use crate::chance::Chance;
+use crate::recorder::Book;
 use crate::site::Site;
 use client::Worker;
 use names::Names;
 
-/// What is asked for.
+/// Parameters of a workload.
 #[derive(Clone, Copy, Debug)]
-pub struct Wish {
-    /// What is drawn.
+pub struct Workload {
+    /// Random seed.
     pub seed: u64,
-    /// How many clients at once.
+    /// Number of concurrent clients.
     pub clients: usize,
-    /// Names in use at once.
+    /// Number of active names.
     pub names: usize,
-    /// How many of those have large segments.
+    /// Number of active names that have large segments.
     pub large: usize,
-    /// How many saves of a hundred want a copy on only one other node: the fewer copies, the more loads pull.
+    /// Percentage of saves that request only one replica. With fewer copies, more loads pull from another node.
     pub sparse_percent: u64,
-    /// How long a call is tried, at least and at most, in milliseconds.
+    /// Minimum and maximum time-out of a call, in milliseconds.
     pub timeout_ms: (u64, u64),
 }
 
-impl Default for Wish {
+impl Default for Workload {
     fn default() -> Self {
         Self { seed: 0, clients: 6, names: 9, large: 3, sparse_percent: 20, timeout_ms: (1_500, 6_000) }
     }
 }
 
-/// What the clients share.
+/// State shared by all clients.
 struct Shared {
     book: Arc<Book>,
     /// Executors, with their endpoints.
@@ -64,80 +63,80 @@ struct Shared {
     names: Names,
     base: Vec<u8>,
     stamp: AtomicU64,
-    wish: Wish,
+    workload: Workload,
     scratch: std::path::PathBuf,
     halted: AtomicBool,
     ended: AtomicBool,
     busy: AtomicUsize,
 }
 
-/// Clients at work.
+/// A running workload.
 pub struct Load {
     shared: Arc<Shared>,
     tasks: Vec<JoinHandle<()>>,
     handle: Handle,
 }
 
-/// The largest segment that is saved, in bytes.
+/// Size of the largest segment, in bytes.
 const LARGE_MAX: usize = 9 << 20;
-/// How often a halted client looks whether it may go on.
-const LOOK: Duration = Duration::from_millis(20);
+/// Interval at which a paused client checks whether to resume.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Load {
-    /// Starts the clients; `scratch` is a folder of theirs.
+    /// Starts the clients, which keep their files in `scratch`.
     ///
     /// # Errors
-    /// The folder cannot be made.
-    pub fn start(site: &Site, book: &Arc<Book>, scratch: &Path, wish: Wish) -> anyhow::Result<Self> {
+    /// The directory cannot be created.
+    pub fn start(site: &Site, book: &Arc<Book>, scratch: &Path, workload: Workload) -> anyhow::Result<Self> {
         std::fs::create_dir_all(scratch)?;
         let host = |index: usize| (site.hosts[index].name.clone(), site.hosts[index].addresses.rpc.clone());
         let mut base = vec![0; LARGE_MAX];
-        blake3::Hasher::new().update(&wish.seed.to_le_bytes()).finalize_xof().fill(&mut base);
+        blake3::Hasher::new().update(&workload.seed.to_le_bytes()).finalize_xof().fill(&mut base);
         let shared = Arc::new(Shared {
             book: book.clone(),
             nodes: site.executors().into_iter().map(host).collect(),
-            names: Names::new(wish),
+            names: Names::new(workload),
             base,
             stamp: AtomicU64::new(0),
-            wish,
+            workload,
             scratch: scratch.to_owned(),
             halted: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             busy: AtomicUsize::new(0),
         });
         let handle = site.handle();
-        let mut chance = Chance::new(wish.seed);
+        let mut chance = Chance::new(workload.seed);
         let worker = |number| {
             let worker = Worker::new(shared.clone(), chance.fork(), number);
             handle.spawn(work(shared.clone(), worker))
         };
-        let tasks = (0..wish.clients).map(worker).collect();
+        let tasks = (0..workload.clients).map(worker).collect();
         Ok(Self { shared, tasks, handle })
     }
 
-    /// Lets no new call begin, and waits until those that go on are answered or given up.
+    /// Pauses the clients and waits until all pending calls have completed or timed out.
     ///
     /// # Errors
-    /// It was interrupted, or a client hangs.
+    /// The wait was interrupted, or a client hangs.
     pub fn halt(&self) -> anyhow::Result<()> {
         self.shared.halted.store(true, Ordering::SeqCst);
-        // Longer than any call with its retries: a save whose work goes on renews its time.
-        crate::wait::within(Duration::from_secs(180), "the clients stand still", || {
+        // Longer than any call with its retries. A save extends its time-out while it makes progress.
+        crate::wait::within(Duration::from_secs(180), "the clients are idle", || {
             Ok((self.shared.busy.load(Ordering::SeqCst) == 0).then_some(()))
         })
     }
 
-    /// Lets calls begin again.
-    pub fn go_on(&self) {
+    /// Resumes the clients.
+    pub fn resume(&self) {
         self.shared.halted.store(false, Ordering::SeqCst);
     }
 
-    /// Names that had their calls. Told once.
+    /// Returns the names that were retired since the previous call.
     pub fn take_done(&self) -> Vec<Name> {
         self.shared.names.take_done()
     }
 
-    /// Names in use.
+    /// Returns the active names.
     pub fn active(&self) -> Vec<Name> {
         self.shared.names.active()
     }
@@ -158,11 +157,11 @@ impl Drop for Load {
 
 async fn work(shared: Arc<Shared>, mut worker: Worker) {
     while !shared.ended.load(Ordering::SeqCst) {
-        // Counted before the look, so that whoever halts sees either none at work or this one.
+        // Increment before reading the flag, so that `halt` cannot miss a call that is about to start.
         shared.busy.fetch_add(1, Ordering::SeqCst);
         if shared.halted.load(Ordering::SeqCst) {
             shared.busy.fetch_sub(1, Ordering::SeqCst);
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         worker.call().await;

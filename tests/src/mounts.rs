@@ -1,4 +1,4 @@
-//! File systems of a test's own: small ones, read-only ones, and files with a bad sector. Only root may mount.
+//! Mounts for tests: small file systems, read-only ones, and files with a bad sector. Mounting requires root.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -6,49 +6,50 @@ use std::process::{Child, Command, Stdio};
 
 use crate::skipped;
 
-/// Something that is mounted, and goes when dropped.
+/// A mount, which is unmounted when dropped.
 pub struct Mount {
     at: PathBuf,
-    /// Whose memory is what cannot be read.
+    /// Process whose memory file provides the read errors.
     process: Option<Child>,
 }
 
 impl Mount {
-    /// A small file system at `at`, which is made; none, and a word about it, where mounting is not allowed.
+    /// Creates `at` and mounts a file system of `bytes` bytes there. If mounting is not allowed, reports the test as
+    /// skipped and returns `None`.
     pub fn small(at: &Path, bytes: u64) -> Option<Self> {
-        std::fs::create_dir_all(at).expect("a folder to mount at");
+        std::fs::create_dir_all(at).expect("the mount point can be created");
         let options = format!("size={bytes},mode=0755");
         mount(&["-t".as_ref(), "tmpfs".as_ref(), "-o".as_ref(), options.as_ref(), "tmpfs".as_ref()], at, None)
     }
 
-    /// What lies in `dir`, at `at`, and nothing there can be changed.
+    /// Mounts `dir` read-only at `at`.
     pub fn read_only(dir: &Path, at: &Path) -> Option<Self> {
-        std::fs::create_dir_all(at).expect("a folder to mount at");
+        std::fs::create_dir_all(at).expect("the mount point can be created");
         let mounted = mount(&["--bind".as_ref(), dir.as_os_str()], at, None)?;
         mount(&["-o".as_ref(), "remount,bind,ro".as_ref()], at, None).map(std::mem::forget)?;
         Some(mounted)
     }
 
-    /// Over the file `at`: whoever reads it gets EIO, as from a bad sector.
+    /// Mounts over the file `at` so that reading it fails with EIO, like a bad sector.
     pub fn unreadable(at: &Path) -> Option<Self> {
-        // No process has anything at address 0, and that is what the kernel says of its memory there.
+        // Address 0 is never mapped, so reading a process's memory file at offset 0 fails with EIO.
         let process = Command::new("sleep").arg("600").stdin(Stdio::null()).spawn().expect("sleep starts");
         let memory = PathBuf::from(format!("/proc/{}/mem", process.id()));
         mount(&["--bind".as_ref(), memory.as_os_str()], at, Some(process))
     }
 
-    /// Bytes that are free.
+    /// Returns the free space in bytes.
     pub fn free(&self) -> u64 {
         let found = rustix::fs::statvfs(&self.at).expect("a file system");
         found.f_bavail * found.f_frsize
     }
 
-    /// Takes all that is free but `left` bytes, with one file more.
+    /// Creates a file that uses all free space except `left` bytes.
     pub fn fill(&self, name: &str, left: u64) -> PathBuf {
         let path = self.at.join(name);
-        let file = std::fs::File::create(&path).expect("the file can be made");
+        let file = std::fs::File::create(&path).expect("the file can be created");
         let flags = rustix::fs::FallocateFlags::empty();
-        rustix::fs::fallocate(&file, flags, 0, self.free().saturating_sub(left)).expect("there is room");
+        rustix::fs::fallocate(&file, flags, 0, self.free().saturating_sub(left)).expect("the space can be allocated");
         path
     }
 }
@@ -59,7 +60,7 @@ fn mount(args: &[&OsStr], at: &Path, process: Option<Child>) -> Option<Mount> {
     match mounted {
         Ok(output) if output.status.success() => Some(mount),
         why => {
-            skipped(format_args!("nothing can be mounted here (needs root): {why:?}"));
+            skipped(format_args!("cannot mount (needs root): {why:?}"));
             None
         }
     }
@@ -67,7 +68,7 @@ fn mount(args: &[&OsStr], at: &Path, process: Option<Child>) -> Option<Mount> {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily: whoever still has it open loses nothing by it.
+        // Unmount lazily, so that open files stay usable.
         let _ = Command::new("umount").arg("-l").arg(&self.at).stderr(Stdio::null()).status();
         if let Some(process) = &mut self.process {
             let _ = process.kill();

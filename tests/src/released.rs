@@ -1,7 +1,8 @@
-//! Release 0.1.0: the lists of its interfaces in `tests/released/0.1.0/`, one item a line, and the check of JSON documents
-//! against them. `corrected.txt` has the exceptions.
+//! Compatibility with release 0.1.0. `tests/released/0.1.0/` lists its interfaces, one item per line, with exceptions
+//! in `corrected.txt`. This module reads the lists and checks JSON documents against them.
 //!
-//! Its programs are not in the repository. `CAIRN_RELEASED` names the folder that has them, as `0.1.0/cairnd` and `0.1.0/cairn`.
+//! The executables of 0.1.0 are not in the repository. `CAIRN_RELEASED` names a directory that contains
+//! `0.1.0/cairnd` and `0.1.0/cairn`.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -15,12 +16,12 @@ use crate::skip::skipped;
 
 static KEYS: LazyLock<Vec<String>> = LazyLock::new(|| list("json.txt"));
 
-/// Returns a program of 0.1.0. `None` if there is none here: then the test says that it is skipped.
+/// Returns the path of an executable of 0.1.0. If it is missing, reports the test as skipped and returns `None`.
 pub fn program(name: &str) -> Option<PathBuf> {
     let folder = std::env::var_os("CAIRN_RELEASED").map(PathBuf::from);
     let found = folder.map(|folder| folder.join("0.1.0").join(name)).filter(|program| program.exists());
     if found.is_none() {
-        skipped("CAIRN_RELEASED names no folder with the programs of 0.1.0");
+        skipped("CAIRN_RELEASED does not name a directory with the executables of 0.1.0");
     }
     found
 }
@@ -44,14 +45,14 @@ pub fn assert_keys(call: &str, document: &Value) {
     for line in KEYS.iter() {
         let mut words = line.rsplitn(3, ' ');
         let (Some(kind), Some(path), Some(command)) = (words.next(), words.next(), words.next()) else {
-            panic!("not a command, a key and a type: {line}");
+            panic!("expected a command, a key and a type: {line}");
         };
         let is_called = call.strip_prefix(command).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
         assert!(!is_called || has(document, path, kind), "0.1.0 printed `{line}`: {document}");
     }
 }
 
-/// Whether every value at a path of `json.txt` exists and has this type.
+/// Returns whether every value at `path`, in the notation of `json.txt`, exists and has the type `kind`.
 fn has(object: &Value, path: &str, kind: &str) -> bool {
     let (step, rest) = path.split_once('.').unwrap_or((path, ""));
     let (step, is_list) = step.strip_suffix("[]").map_or((step, false), |step| (step, true));
@@ -77,8 +78,8 @@ fn is(value: &Value, kind: &str) -> bool {
     }
 }
 
-/// Returns the call of a Cairn program with `-o json`, without the flags before the command: `cairn node ls --state up`.
-/// `None` for other programs and formats.
+/// Returns the command line of a Cairn program that is run with `-o json`, without the flags before the subcommand,
+/// such as `cairn node ls --state up`. Returns `None` for other programs and formats.
 pub(crate) fn json_call(command: &Command) -> Option<String> {
     let program = Path::new(command.get_program()).file_name()?.to_str()?;
     let mut words: Vec<&str> = command.get_args().filter_map(OsStr::to_str).collect();

@@ -1,4 +1,4 @@
-//! One call of a program, and what it said.
+//! Runs a program and captures its exit code and output.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -8,32 +8,32 @@ use serde_json::Value;
 
 use crate::released;
 
-/// How a program ended.
+/// Exit code and output of a program.
 #[derive(Debug)]
 pub struct Run {
-    /// The call of a Cairn program with `-o json`.
+    /// Command line, if this is a Cairn program that was run with `-o json`.
     call: Option<String>,
-    /// Its exit code; 128 + the signal if one ended it.
+    /// Exit code, or 128 plus the number of the signal that killed the program.
     pub code: i32,
-    /// What it printed.
+    /// Standard output.
     pub stdout: Vec<u8>,
-    /// What it complained of.
+    /// Standard error.
     pub stderr: String,
 }
 
 impl Run {
-    /// Runs a command to its end, with no input.
+    /// Runs a command to completion, with empty input.
     pub fn of(command: &mut Command) -> Self {
         let output = command.stdin(Stdio::null()).output().expect("the program starts");
         Self { call: released::json_call(command), ..output.into() }
     }
 
-    /// What it printed, as text.
+    /// Returns standard output as text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
-    /// Returns the JSON document that it printed, which has every key of release 0.1.0.
+    /// Parses standard output as JSON, and asserts that it has every key that release 0.1.0 printed.
     #[track_caller]
     pub fn json(&self) -> Value {
         let document = serde_json::from_slice(&self.stdout).unwrap_or_else(|e| panic!("not JSON ({e}): {self:?}"));
@@ -43,7 +43,7 @@ impl Run {
         document
     }
 
-    /// The error that it printed with `-o json`.
+    /// Returns the error that the program printed with `-o json`.
     pub fn error(&self) -> Value {
         let line = self.stderr.lines().find(|line| line.starts_with('{'));
         let error: Value = serde_json::from_str(line.unwrap_or_default())
@@ -52,7 +52,7 @@ impl Run {
         error["error"].clone()
     }
 
-    /// Insists on an exit code.
+    /// Asserts that the exit code is `code`.
     #[track_caller]
     pub fn expect(self, code: i32) -> Self {
         assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.text(), self.stderr);
@@ -73,12 +73,12 @@ impl From<Output> for Run {
     }
 }
 
-/// The `cairn` command, asking `endpoint`.
+/// Returns a `cairn` command for `endpoint`, with `-o json`.
 pub fn cairn(endpoint: &str, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
     cairn_by(&crate::bins::cairn(), endpoint, args)
 }
 
-/// The same, of another release.
+/// Like [`cairn()`], with the executable of another release.
 pub fn cairn_by(cairn: &Path, endpoint: &str, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
     let mut command = Command::new(cairn);
     command.env_remove("CAIRN_ENDPOINTS").env_remove("CAIRN_EPOCH").env("NO_COLOR", "1");
@@ -86,9 +86,9 @@ pub fn cairn_by(cairn: &Path, endpoint: &str, args: impl IntoIterator<Item = imp
     command
 }
 
-/// The most memory that a process ever had, in KiB.
+/// Returns the peak resident memory of a process, in KiB.
 pub fn peak_kib(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the kernel tells the peak");
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the kernel reports VmHWM");
     line.trim().strip_suffix(" kB").and_then(|peak| peak.parse().ok()).expect("a number of KiB")
 }

@@ -1,28 +1,28 @@
-//! One cluster for the test functions of a file that leave its nodes alone.
+//! One cluster shared by the test functions of a file that do not disturb its nodes.
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crate::cluster::Cluster;
 
-/// Starts a cluster for whoever comes first; it ends with the last test function that holds it.
+/// A cluster that starts on first use and stops when the last test function drops it.
 pub struct Shared {
     start: Start,
     running: Mutex<Weak<Cluster>>,
-    turn: Mutex<()>,
+    exclusive: Mutex<()>,
 }
 
-/// How it is started.
+/// How to start the cluster.
 enum Start {
-    /// With so many executors and storage-only nodes.
+    /// Numbers of executors and of storage-only nodes.
     Nodes(u32, u32),
     By(fn() -> Cluster),
 }
 
-/// The cluster, one test function at a time.
+/// Exclusive access to the shared cluster.
 pub struct Alone<'a> {
     cluster: Arc<Cluster>,
-    _turn: MutexGuard<'a, ()>,
+    _guard: MutexGuard<'a, ()>,
 }
 
 impl Deref for Alone<'_> {
@@ -34,17 +34,17 @@ impl Deref for Alone<'_> {
 }
 
 impl Shared {
-    /// Of so many executors and storage-only nodes. Nothing runs yet.
+    /// Describes a cluster of `nodes` executors and `storage` storage-only nodes, without starting it.
     pub const fn new(nodes: u32, storage: u32) -> Self {
-        Self { start: Start::Nodes(nodes, storage), running: Mutex::new(Weak::new()), turn: Mutex::new(()) }
+        Self { start: Start::Nodes(nodes, storage), running: Mutex::new(Weak::new()), exclusive: Mutex::new(()) }
     }
 
-    /// As `start` makes it. Nothing runs yet.
+    /// Describes a cluster that `start` creates, without starting it.
     pub const fn by(start: fn() -> Cluster) -> Self {
-        Self { start: Start::By(start), running: Mutex::new(Weak::new()), turn: Mutex::new(()) }
+        Self { start: Start::By(start), running: Mutex::new(Weak::new()), exclusive: Mutex::new(()) }
     }
 
-    /// The cluster.
+    /// Returns the cluster, and starts it if it is not running.
     pub fn get(&self) -> Arc<Cluster> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.upgrade().unwrap_or_else(|| {
@@ -57,10 +57,11 @@ impl Shared {
         })
     }
 
-    /// The cluster for a test that must not see what others of its file do; those take it in this way too.
+    /// Returns the cluster for exclusive use. This excludes only other callers of this method, so all tests that
+    /// share the cluster must use it.
     pub fn alone(&self) -> Alone<'_> {
-        // Whoever waits keeps the cluster for all.
+        // Take the reference before the lock, so that the cluster keeps running while tests wait.
         let cluster = self.get();
-        Alone { cluster, _turn: self.turn.lock().unwrap_or_else(PoisonError::into_inner) }
+        Alone { cluster, _guard: self.exclusive.lock().unwrap_or_else(PoisonError::into_inner) }
     }
 }

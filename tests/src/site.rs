@@ -1,8 +1,8 @@
-//! A cluster whose nodes a soak handles one by one: each has a place of its own (a folder, a file system, a network)
-//! and a process that is killed, stopped, cut off, and started again.
+//! A cluster whose nodes a soak controls individually. Each node has its own directory, possibly its own file system
+//! or network, and a process that can be killed, suspended, partitioned and restarted.
 //!
 //! - `host`: one node;
-//! - here: how a cluster is founded, and whether it is whole.
+//! - this module: creates a cluster and waits until all nodes are up.
 
 mod host;
 
@@ -17,29 +17,29 @@ use cairn_client::dial::Client;
 use cairn_store::node::{NodeName, Role};
 use tokio::runtime::{Handle, Runtime};
 
-pub use host::{Addresses, Host, Sort};
+pub use host::{Addresses, Counter, Host};
 
 use crate::wait::within;
 use crate::{bins, prepared};
 
-/// How long a start, an election and the like may take on two busy cores.
-pub const PATIENCE: Duration = Duration::from_secs(120);
-/// How long one question may take.
-pub const ASK: Duration = Duration::from_secs(3);
+/// Time-out for starts, elections and similar events, sized for two busy cores.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time-out of a single request.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A cluster of processes. Its end ends all of them; its folder is its maker's.
+/// A cluster of processes. Dropping it kills them, but the caller owns the directory.
 pub struct Site {
-    /// Every node, executors first.
+    /// All nodes, executors first.
     pub hosts: Vec<Host>,
     dev: Option<Child>,
     runtime: Runtime,
 }
 
 impl Site {
-    /// Hosts with free ports on loopback, under `root`. Nothing runs yet.
+    /// Configures hosts under `root` with free loopback ports, without starting them.
     ///
     /// # Errors
-    /// A configuration that cannot be written.
+    /// A configuration cannot be written.
     pub fn plan(
         root: &Path,
         executors: u32,
@@ -50,20 +50,21 @@ impl Site {
         let mut ports = prepared::free_ports(u16::try_from((executors + storage) * 3)?);
         let mut hosts = Vec::new();
         for (name, role) in names(executors, storage) {
-            let mut address = || ports.next().map(|port| format!("127.0.0.1:{port}")).context("three ports a node");
+            let mut address = || ports.next().map(|port| format!("127.0.0.1:{port}")).context("three ports per node");
             let addresses = Addresses { rpc: address()?, data: address()?, http: address()?, advertise: None };
             hosts.push(Host::new(root, name.parse()?, role, addresses, settings, node_dir)?);
         }
         Ok(hosts)
     }
 
-    /// Founds a cluster of these hosts, as an operator does it: `init`, `join`, `start`.
+    /// Creates a cluster from `hosts` as an operator would, with `init`, `join` and `start`.
     ///
     /// # Errors
-    /// Whatever keeps it from becoming whole.
+    /// A command fails, or not all nodes come up.
     pub fn found(hosts: Vec<Host>) -> anyhow::Result<Self> {
         let mut site = Self { hosts, dev: None, runtime: runtime()? };
-        let seed = site.hosts.first().map(|host| host.addresses.rpc.clone()).context("a cluster has a node")?;
+        let seed =
+            site.hosts.first().map(|host| host.addresses.rpc.clone()).context("a cluster needs at least one node")?;
         for index in 0..site.hosts.len() {
             let host = &site.hosts[index];
             let mut command = host.cairnd(if index == 0 { "init" } else { "join" });
@@ -78,14 +79,14 @@ impl Site {
         Ok(site)
     }
 
-    /// A cluster that `cairnd dev` founds and starts, as a user would. A node that is killed is started again by us.
+    /// Creates and starts a cluster with `cairnd dev`, as a user would. The caller restarts nodes that it kills.
     ///
     /// # Errors
-    /// Whatever keeps it from becoming ready.
+    /// The cluster does not become ready.
     pub fn dev(root: &Path, executors: u32, storage: u32, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let hosts = Self::plan(root, executors, storage, settings, ".")?;
         let mut site = Self { hosts, dev: None, runtime: runtime()? };
-        // If we are killed ourselves, it must not stay.
+        // `cairnd dev` must not outlive this process, even if this process is killed.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(bins::cairnd());
         command.arg("dev").arg("--dir").arg(root).args(["--nodes", &executors.to_string()]);
@@ -93,11 +94,11 @@ impl Site {
         let log = std::fs::File::create(root.join("dev.log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         site.dev = Some(command.spawn()?);
-        within(PATIENCE, "dev is ready", || {
-            let told = std::fs::read_to_string(root.join("dev.log"))?;
+        within(SETTLE_TIMEOUT, "dev is ready", || {
+            let output = std::fs::read_to_string(root.join("dev.log"))?;
             let ended = site.dev.as_mut().map_or(Ok(None), Child::try_wait)?;
-            ensure!(ended.is_none(), "dev ended: {told}");
-            Ok(told.lines().any(|line| line == "ready").then_some(()))
+            ensure!(ended.is_none(), "dev exited: {output}");
+            Ok(output.lines().any(|line| line == "ready").then_some(()))
         })?;
         let cluster: serde_json::Value = serde_json::from_slice(&std::fs::read(root.join("cluster.json"))?)?;
         let nodes = cluster["nodes"].as_array().context("nodes")?;
@@ -111,59 +112,59 @@ impl Site {
         Ok(site)
     }
 
-    /// Where asynchronous work goes on.
+    /// Returns a handle to the async runtime.
     pub fn handle(&self) -> Handle {
         self.runtime.handle().clone()
     }
 
-    /// Waits for asynchronous work.
+    /// Blocks until `work` completes.
     pub fn wait<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.block_on(work)
     }
 
-    /// The node's place in [`Site::hosts`].
+    /// Returns the index of a node in [`Site::hosts`].
     ///
     /// # Errors
-    /// There is none of that name.
+    /// No node has this name.
     pub fn index(&self, name: &NodeName) -> anyhow::Result<usize> {
         self.hosts.iter().position(|host| host.name == *name).with_context(|| format!("no node {name}"))
     }
 
-    /// The places of the nodes that run applications.
+    /// Returns the indices of the executors.
     pub fn executors(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|index| self.hosts[*index].role == Role::Executor).collect()
     }
 
-    /// Starts a node and waits until it answers.
+    /// Starts a node and waits until it replies.
     ///
     /// # Errors
-    /// It ends instead, or says nothing.
+    /// The node exits or does not reply in time.
     pub fn start(&mut self, index: usize) -> anyhow::Result<()> {
         self.hosts[index].spawn(&[])?;
         self.until_answers(index)
     }
 
-    /// Waits until a node that was started answers.
+    /// Waits until a started node replies.
     ///
     /// # Errors
-    /// It ends instead, or says nothing.
+    /// The node exits or does not reply in time.
     pub fn until_answers(&mut self, index: usize) -> anyhow::Result<()> {
         let Self { hosts, runtime, .. } = self;
         let host = &mut hosts[index];
         let client = host.client(Duration::from_millis(500));
         let name = host.name.clone();
-        within(PATIENCE, &format!("{name} answers"), || {
+        within(SETTLE_TIMEOUT, &format!("{name} replies"), || {
             if let Some(status) = host.ended() {
-                bail!("{name} does not start: {status}; {}", host.last_words());
+                bail!("{name} failed to start: {status}; {}", host.log_tail());
             }
             Ok(runtime.block_on(client.hello()).ok().map(drop))
         })
     }
 
-    /// Starts whoever does not run.
+    /// Starts all nodes that are not running.
     ///
     /// # Errors
-    /// As [`Site::start`].
+    /// See [`Site::start`].
     pub fn start_all(&mut self) -> anyhow::Result<()> {
         let down: Vec<usize> = (0..self.hosts.len()).filter(|index| !self.hosts[*index].runs()).collect();
         for index in &down {
@@ -172,27 +173,27 @@ impl Site {
         down.into_iter().try_for_each(|index| self.until_answers(index))
     }
 
-    /// Waits until every node is up and follows the same leader.
+    /// Waits until all nodes are up and follow the same leader, and the expected number of them vote.
     ///
     /// # Errors
-    /// It does not come to that.
+    /// A node exits, or the wait times out.
     pub fn until_whole(&mut self) -> anyhow::Result<Vec<NodeInfo>> {
-        let mut why = String::from("nobody was asked");
+        let mut why = String::from("no node was queried");
         let wanted = self.hosts.len();
         let voters = match self.executors().len() {
             0..3 => 1,
             3..5 => 3,
             _ => 5,
         };
-        let found = within(PATIENCE, "the cluster is whole", || {
+        let found = within(SETTLE_TIMEOUT, "all nodes are up and follow one leader", || {
             let mut leaders = Vec::new();
             let mut nodes = Vec::new();
             for index in 0..self.hosts.len() {
                 let host = &mut self.hosts[index];
                 if let Some(status) = host.ended() {
-                    bail!("{} ended by itself: {status}; {}", host.name, host.last_words());
+                    bail!("{} exited unexpectedly: {status}; {}", host.name, host.log_tail());
                 }
-                let (name, client) = (host.name.clone(), host.client(ASK));
+                let (name, client) = (host.name.clone(), host.client(REQUEST_TIMEOUT));
                 match self.runtime.block_on(async { Ok((client.status().await?, client.nodes().await?)) }) {
                     Ok((status, members)) => {
                         leaders.push(status.leader);
@@ -208,14 +209,14 @@ impl Site {
             leaders.dedup();
             let up = nodes.iter().filter(|node| node.state == NodeState::Up).count();
             let voting = nodes.iter().filter(|node| node.voter).count();
-            why = format!("leaders {leaders:?}, {up} of {wanted} up, {voting} vote");
+            why = format!("leaders {leaders:?}, {up} of {wanted} up, {voting} voters");
             let whole = leaders.len() == 1 && leaders[0].is_some() && up == wanted && voting == voters;
             Ok(whole.then(|| nodes.clone()))
         });
         found.with_context(|| format!("G: {why}"))
     }
 
-    /// Ends every process at once.
+    /// Kills all processes at the same time.
     pub fn kill_all(&mut self) {
         if let Some(mut dev) = self.dev.take() {
             let _ = dev.kill();
@@ -225,20 +226,20 @@ impl Site {
         self.hosts.iter_mut().for_each(Host::kill);
     }
 
-    /// Asks every node to end, and waits for it.
+    /// Stops each node with SIGTERM and waits for it to exit.
     ///
     /// # Errors
-    /// One does not, or ends with an error.
+    /// A node does not exit in time, or exits with an error.
     pub fn stop_all(&mut self) -> anyhow::Result<()> {
         self.hosts.iter_mut().try_for_each(Host::stop)
     }
 
-    /// The folders of all nodes.
+    /// Returns the data directories of all nodes.
     pub fn folders(&self) -> Vec<PathBuf> {
         self.hosts.iter().map(|host| host.dir.clone()).collect()
     }
 
-    /// A client of all executors, whichever answers.
+    /// Returns a client with the endpoints of all executors.
     pub fn client(&self, timeout: Duration) -> Client {
         let executors = self.executors();
         Client::new(executors.into_iter().map(|index| self.hosts[index].addresses.rpc.clone()).collect(), timeout)
@@ -251,7 +252,7 @@ impl Drop for Site {
     }
 }
 
-/// n1, n2, …, s1, …
+/// Returns the names and roles of a cluster's nodes: executors n1, n2, …, then storage-only nodes s1, s2, ….
 pub fn names(executors: u32, storage: u32) -> Vec<(String, Role)> {
     let executors = (1..=executors).map(|n| (format!("n{n}"), Role::Executor));
     executors.chain((1..=storage).map(|n| (format!("s{n}"), Role::Storage))).collect()

@@ -1,8 +1,8 @@
-//! The global tier of a cluster: a folder, or a server of S3 that fails as it is told; and what lies there.
+//! Global storage for test clusters: a directory, or an S3 server with fault injection.
 //!
-//! - [`Tiered`]: a cluster that has one;
-//! - [`S3`]: the server `s3d`, over a folder of its own;
-//! - here: what `show`, `global status` and `/metrics` say of the tier.
+//! - [`Tiered`]: starts a cluster with global storage;
+//! - [`S3`]: the `s3d` server, in a temporary directory;
+//! - this module: helpers that query global storage through `show`, `global status` and `/metrics`.
 
 mod s3;
 
@@ -14,40 +14,40 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::Cluster;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{WAIT_TIMEOUT, until};
 use crate::{prepared, site};
 
 pub use s3::{BUCKET, S3};
 
-/// A cluster that is to have a tier.
+/// Parameters of a cluster with global storage.
 #[derive(Clone, Copy, Debug)]
 pub struct Tiered<'a> {
-    /// Executors.
+    /// Number of executors.
     pub nodes: u32,
-    /// Storage-only nodes.
+    /// Number of storage-only nodes.
     pub storage: u32,
-    /// Where the tier lies.
+    /// URL of the global storage.
     pub url: &'a str,
-    /// The nodes that have it; all if none is named.
+    /// Nodes that are configured with the URL. Empty means all.
     pub having: &'a [&'a str],
-    /// What else is set, of every node.
+    /// Additional settings for every node.
     pub settings: &'a [(&'a str, &'a str)],
-    /// What its processes have in their environment.
+    /// Environment variables for the cluster's processes.
     pub env: &'a [(String, String)],
 }
 
 impl<'a> Tiered<'a> {
-    /// Three executors and a storage-only node, which all have this tier.
+    /// Describes three executors and one storage-only node that all use the global storage at `url`.
     pub fn at(url: &'a str) -> Self {
         Self { nodes: 3, storage: 1, url, having: &[], settings: &[], env: &[] }
     }
 
-    /// Starts it, in a folder of its own.
+    /// Starts the cluster in a temporary directory.
     pub fn start(self) -> Cluster {
-        self.start_in(tempfile::tempdir().expect("a temporary folder"))
+        self.start_in(tempfile::tempdir().expect("a temporary directory"))
     }
 
-    /// The same, in this folder.
+    /// Starts the cluster in `dir`.
     pub fn start_in(self, dir: TempDir) -> Cluster {
         let names: Vec<String> = site::names(self.nodes, self.storage).into_iter().map(|(name, _)| name).collect();
         let has = |name: &str| self.having.is_empty() || self.having.contains(&name);
@@ -63,39 +63,42 @@ impl<'a> Tiered<'a> {
     }
 }
 
-/// A cluster whose tier is a folder beside its nodes' ([`folder`]): of so many executors and storage-only nodes, with
-/// this set of every node. Only the nodes in `having` have it; all if none is named.
+/// Starts `nodes` executors and `storage` storage-only nodes, with global storage in a directory next to their data
+/// directories (see [`folder`]). `settings` applies to every node. Only the nodes in `having` use the global storage,
+/// or all if it is empty.
 pub fn with_folder(nodes: u32, storage: u32, having: &[&str], settings: &[(&str, &str)]) -> Cluster {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let folder = dir.path().join(FOLDER);
-    std::fs::create_dir(&folder).expect("the tier's folder");
+    std::fs::create_dir(&folder).expect("the global storage directory can be created");
     let url = url_of(&folder);
     Tiered { nodes, storage, having, settings, ..Tiered::at(&url) }.start_in(dir)
 }
 
-/// Where the tier of such a cluster lies.
+/// Returns the global storage directory of a cluster that [`with_folder`] started.
 pub fn folder(cluster: &Cluster) -> PathBuf {
     cluster.dir().join(FOLDER)
 }
 
-/// What `global.url` says of a folder.
+/// Returns the `global.url` value for a directory.
 pub fn url_of(folder: &Path) -> String {
     format!("file://{}", folder.display())
 }
 
 const FOLDER: &str = "tier";
 
-/// Every file below a folder, by its path from there, sorted.
+/// Returns the sorted relative paths of all files under `dir`.
 pub fn below(dir: &Path) -> Vec<String> {
     let (mut found, mut folders) = (Vec::new(), vec![dir.to_owned()]);
     while let Some(folder) = folders.pop() {
-        // What goes away while it is looked at is not there.
+        // Skip entries that are deleted during the walk.
         for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.is_dir() {
                 folders.push(path);
             } else {
-                found.push(path.strip_prefix(dir).expect("it is below").to_string_lossy().into_owned());
+                found.push(
+                    path.strip_prefix(dir).expect("the path is under the directory").to_string_lossy().into_owned(),
+                );
             }
         }
     }
@@ -103,7 +106,7 @@ pub fn below(dir: &Path) -> Vec<String> {
     found
 }
 
-/// What `show` says that the tier has of a version; null if that is nothing, or nobody can tell just now.
+/// Returns a version's object as `cairn show` reports it. Returns null if there is none or the command fails.
 pub fn object(cluster: &Cluster, at: &str, name: &str, version: u64) -> Value {
     let shown = cluster.cairn(at, ["show", name]);
     if shown.code != 0 {
@@ -115,73 +118,73 @@ pub fn object(cluster: &Cluster, at: &str, name: &str, version: u64) -> Value {
     found.map_or(Value::Null, |found| found["global"].clone())
 }
 
-/// Waits until the tier has a good object of a version, and says that it is one. Gives its key.
+/// Waits until a version has a durable, published object in global storage, and returns its key.
 #[track_caller]
 pub fn until_archived(cluster: &Cluster, at: &str, name: &str, version: u64) -> String {
     until_archived_as(cluster, at, name, version, |_| true)
 }
 
-/// The same, with a key like this.
+/// Like [`until_archived`], but also waits until the key satisfies `is`.
 #[track_caller]
 pub fn until_archived_as(cluster: &Cluster, at: &str, name: &str, version: u64, is: impl Fn(&str) -> bool) -> String {
-    until(&format!("version {version} of {name} lies in the tier"), || {
+    until(&format!("version {version} of {name} is in global storage"), || {
         let object = object(cluster, at, name, version);
         let good = object["state"] == "durable" && object["published"] == true;
         object["key"].as_str().filter(|key| good && is(key)).map(str::to_owned)
     })
 }
 
-/// What `global status` says.
+/// Returns the output of `global status` on node `at`.
 #[track_caller]
 pub fn status(cluster: &Cluster, at: &str) -> Value {
     cluster.cairn(at, ["global", "status"]).expect(0).json()
 }
 
-/// Waits until `global status`, asked of `at`, is like this, and gives it.
+/// Waits until the output of `global status` on node `at` satisfies `is`, and returns it.
 #[track_caller]
 pub fn until_status(cluster: &Cluster, at: &str, what: &str, is: impl Fn(&Value) -> bool) -> Value {
     until(what, || {
-        let told = cluster.cairn(at, ["global", "status"]);
-        (told.code == 0).then(|| told.json()).filter(|told| is(told))
+        let output = cluster.cairn(at, ["global", "status"]);
+        (output.code == 0).then(|| output.json()).filter(|output| is(output))
     })
 }
 
-/// Waits until so many nodes reach the tier.
+/// Waits until exactly `nodes` nodes can reach global storage.
 #[track_caller]
 pub fn until_reached(cluster: &Cluster, at: &str, nodes: usize) -> Value {
-    until_status(cluster, at, &format!("{nodes} nodes reach the tier"), |told| reached(told) == nodes)
+    until_status(cluster, at, &format!("{nodes} nodes reach global storage"), |output| reached(output) == nodes)
 }
 
-/// How many nodes reach the tier, by `global status`.
+/// Returns the number of nodes that can reach global storage, given the output of `global status`.
 pub fn reached(status: &Value) -> usize {
     let nodes = status["nodes"].as_array().expect("nodes");
     nodes.iter().filter(|node| node["reached"] == true).count()
 }
 
-/// Waits until `cluster health`, asked of `at`, gives a reason with this in it.
+/// Waits until `cluster health` on node `at` reports a reason that contains `words`.
 #[track_caller]
 pub fn until_unhealthy(cluster: &Cluster, at: &str, words: &str) {
-    until(&format!("the cluster's health tells of {words:?}"), || {
-        let told = cluster.cairn(at, ["cluster", "health"]);
-        (told.code == 1 && told.json()["reasons"].to_string().contains(words)).then_some(())
+    until(&format!("cluster health reports {words:?}"), || {
+        let output = cluster.cairn(at, ["cluster", "health"]);
+        (output.code == 1 && output.json()["reasons"].to_string().contains(words)).then_some(())
     });
 }
 
-/// Waits until nothing is wrong with the cluster.
+/// Waits until the cluster is healthy.
 #[track_caller]
 pub fn until_healthy(cluster: &Cluster, at: &str) {
     until("the cluster is healthy", || (cluster.cairn(at, ["cluster", "health"]).code == 0).then_some(()));
 }
 
-/// One sample of a node's `/metrics`, by everything that stands before its value.
+/// Returns one sample from a node's `/metrics`. `name` is the metric name with its labels.
 #[track_caller]
 pub fn metric(cluster: &Cluster, node: &str, name: &str) -> f64 {
     let http = cluster.node(node).http;
     let mut stream = TcpStream::connect(&http).expect("the node listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time-out can be set");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a time-out can be set");
     write!(stream, "GET /metrics HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n").expect("the node listens");
     let mut text = String::new();
-    stream.read_to_string(&mut text).expect("the node answers");
+    stream.read_to_string(&mut text).expect("the node replies");
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name}: {text}"))
 }

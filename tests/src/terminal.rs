@@ -1,4 +1,4 @@
-//! A command on a terminal of its own, made by `script` of util-linux.
+//! Runs a command on its own pseudo-terminal, using `script` from util-linux.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::wait::until;
 
-/// A shell's command line at work on a terminal.
+/// A shell command that is running on a terminal.
 pub struct Terminal {
     child: Child,
     shown: Arc<Mutex<Vec<u8>>>,
@@ -14,12 +14,12 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// Starts it. What is not redirected goes to the terminal.
+    /// Starts the shell command `line`. Output that is not redirected goes to the terminal.
     pub fn start(line: &str) -> Self {
         let mut command = Command::new("script");
         command.args(["--quiet", "--return", "--flush", "--command"]).arg(format!("stty cols 120; exec {line}"));
         command.arg("/dev/null").env("TERM", "xterm").env("SHELL", "/bin/sh");
-        // Its input stays open as long as it runs: an end would be typed into the terminal.
+        // Keep stdin open while the command runs: `script` would forward its end to the terminal.
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -38,12 +38,12 @@ impl Terminal {
         Self { child, shown, reader: Some(reader) }
     }
 
-    /// What was shown so far, with the terminal's control sequences.
+    /// Returns the output so far, including terminal control sequences.
     pub fn shown(&self) -> String {
         String::from_utf8_lossy(&self.shown.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
     }
 
-    /// Waits until something is shown.
+    /// Waits until the output contains `part`.
     #[track_caller]
     pub fn until_shown(&self, part: &str) {
         until(&format!("the terminal shows {part:?}"), || self.shown().contains(part).then_some(()));
@@ -55,9 +55,9 @@ impl Terminal {
         input.write_all(format!("{line}\n").as_bytes()).expect("script reads");
     }
 
-    /// Waits for the end: the exit code, and all that was shown.
+    /// Waits for the command to exit, and returns its exit code and all output.
     pub fn end(mut self) -> (i32, String) {
-        let status = self.child.wait().expect("script ends");
+        let status = self.child.wait().expect("script exits");
         if let Some(reader) = self.reader.take() {
             let _ = reader.join();
         }

@@ -1,56 +1,55 @@
-//! Waiting for an event.
+//! Waits for a condition by polling.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-/// How long anything may take on two busy cores before a test gives up.
-pub const PATIENCE: Duration = Duration::from_secs(90);
-/// How often it is looked at.
-const LOOK: Duration = Duration::from_millis(50);
+/// Time-out for any wait in a test, sized for two busy cores.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Set when somebody asks a soak to end: whatever waits gives up, and everything is tidied on its way out.
+/// Set when a soak is interrupted. All waits then fail, and clean-up runs as the errors propagate.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Looks again and again until `look` finds something.
+/// Calls `poll` until it returns a value. Panics after [`WAIT_TIMEOUT`].
 #[track_caller]
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "gave up waiting until {what}");
-        std::thread::sleep(LOOK);
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting until {what}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// The same, for so long, and until somebody interrupts.
+/// Like [`until`], but interruptible and with the time-out `limit`.
 ///
 /// # Errors
-/// The time is over, it was interrupted, or `look` itself says that it is in vain.
+/// The wait times out or is interrupted, or `poll` fails.
 pub fn within<T>(
     limit: Duration,
     what: &str,
-    mut look: impl FnMut() -> anyhow::Result<Option<T>>,
+    mut poll: impl FnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
     let start = Instant::now();
     loop {
-        if let Some(found) = look()? {
+        if let Some(found) = poll()? {
             return Ok(found);
         }
-        pause(LOOK)?;
+        pause(POLL_INTERVAL)?;
         if start.elapsed() >= limit {
-            bail!("gave up waiting until {what}");
+            bail!("timed out waiting until {what}");
         }
     }
 }
 
-/// Lets time pass, for a fault that lasts, or the work between two faults.
+/// Sleeps for `span`, for example while a fault is active or between two faults.
 ///
 /// # Errors
-/// It was interrupted.
+/// The sleep was interrupted.
 pub fn pause(span: Duration) -> anyhow::Result<()> {
     let end = Instant::now() + span;
     loop {
@@ -61,11 +60,11 @@ pub fn pause(span: Duration) -> anyhow::Result<()> {
         if left.is_zero() {
             return Ok(());
         }
-        std::thread::sleep(left.min(LOOK));
+        std::thread::sleep(left.min(POLL_INTERVAL));
     }
 }
 
-/// Ends whatever waits.
+/// Interrupts all current and future calls of [`within`] and [`pause`].
 pub fn interrupt() {
     INTERRUPTED.store(true, Ordering::Relaxed);
 }

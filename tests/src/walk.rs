@@ -1,4 +1,4 @@
-//! Commands that stand in a document, run as they stand there.
+//! Runs the shell commands of a document verbatim.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,18 +6,18 @@ use std::process::Command;
 use crate::bins::forget_package;
 use crate::run::Run;
 
-/// The shell blocks of a text, in order, as one script. At least `least` of them.
+/// Joins the shell blocks of `text` into one script. Panics if there are fewer than `least`.
 pub fn blocks(text: &str, least: usize) -> String {
     let blocks: Vec<&str> = text.split("```sh\n").skip(1).filter_map(|block| block.split("```").next()).collect();
-    assert!(blocks.len() >= least, "the text has its blocks: {}", blocks.len());
+    assert!(blocks.len() >= least, "expected at least {least} shell blocks, found {}", blocks.len());
     blocks.join("\n")
 }
 
-/// A shell with this script in the root of the sources, and in a network of its own if this user may have one:
-/// documents use the default ports. What the script leaves is in a folder that goes with the test.
+/// Runs `script` with bash in the repository root. Documents use the default ports, so the script gets its own
+/// network namespace if this user may create one. Its `TMPDIR` is deleted afterwards.
 pub fn run(script: &str, environment: &[(&str, String)]) -> Run {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the sources have a root");
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate has a parent directory");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("walk.sh");
     std::fs::write(&file, format!("set -eu\n{script}")).expect("the script");
     let mut words = isolated();

@@ -1,4 +1,5 @@
-//! All nodes get new addresses at once: they say what is wrong, and find each other at the addresses that they are given.
+//! When all nodes change address at the same time, they report the problem and reconnect at the addresses given with
+//! `--peer`.
 
 use std::fs;
 use std::path::Path;
@@ -10,45 +11,45 @@ use cairn_tests::site::{Host, Site};
 use cairn_tests::wait::until;
 use cairn_tests::{Run, files, prepared, skipped};
 
-fn ask(host: &Host, args: &[&str]) -> Run {
+fn run_cairn(host: &Host, args: &[&str]) -> Run {
     Run::of(&mut cairn(&host.addresses.rpc, args))
 }
 
-/// The addresses of all nodes, as `host` lists them; none without a quorum.
+/// Returns the addresses of all nodes as `host` lists them, or `None` without a quorum.
 fn listed(host: &Host) -> Option<Vec<String>> {
-    let nodes = ask(host, &["--timeout", "3s", "node", "ls"]);
+    let nodes = run_cairn(host, &["--timeout", "3s", "node", "ls"]);
     let endpoint = |node: &serde_json::Value| node["endpoint"].as_str().unwrap().to_owned();
     (nodes.code == 0).then(|| nodes.json()["nodes"].as_array().unwrap().iter().map(endpoint).collect())
 }
 
 #[test]
-fn nodes_that_have_all_moved_find_each_other_at_the_addresses_they_are_given() {
+fn nodes_that_all_changed_address_reconnect_through_peer_flags() {
     let dir = tempfile::tempdir().unwrap();
     let mut site = Site::found(Site::plan(dir.path(), 3, 0, &[], ".").unwrap()).unwrap();
     let saved: Vec<_> = (0..3)
         .map(|number| {
             let (name, host) = (format!("app/{number}"), &site.hosts[number]);
             let file = files::random(dir.path(), &format!("state-{number}"), files::BLOCK + 5, number as u64);
-            ask(host, &["save", &name, file.to_str().unwrap()]).expect(0);
+            run_cairn(host, &["save", &name, file.to_str().unwrap()]).expect(0);
             (name, file)
         })
         .collect();
     site.stop_all().unwrap();
 
-    // The same folders, with other ports.
+    // Keep the data directories, but change the ports.
     site.hosts = Site::plan(dir.path(), 3, 0, &[], ".").unwrap();
     site.start_all().unwrap();
     let error = until("a client receives the reason", || {
-        let error = ask(&site.hosts[0], &["--timeout", "5s", "cluster", "status"]).expect(5).error();
+        let error = run_cairn(&site.hosts[0], &["--timeout", "5s", "cluster", "status"]).expect(5).error();
         error["message"].as_str().unwrap().contains("at their known addresses: n2 at 127.0.0.1:").then_some(error)
     });
     assert!(error["hint"].as_str().unwrap().contains("cairnd start --peer"), "{error}");
     for host in &site.hosts {
-        until("the log names the reason", || host.words().contains("do not answer at their known").then_some(()));
+        until("the log names the reason", || host.output().contains("do not answer at their known").then_some(()));
     }
     site.stop_all().unwrap();
 
-    // Every node is given all addresses, its own too.
+    // Give every node all addresses, including its own.
     let new: Vec<String> = site.hosts.iter().map(|host| host.addresses.rpc.clone()).collect();
     for host in &mut site.hosts {
         host.flags = new.iter().flat_map(|address| ["--peer".to_owned(), address.clone()]).collect();
@@ -59,21 +60,21 @@ fn nodes_that_have_all_moved_find_each_other_at_the_addresses_they_are_given() {
     });
     let out = dir.path().join("out");
     for (name, file) in &saved {
-        ask(&site.hosts[1], &["load", name, "--force", "--out", out.to_str().unwrap()]).expect(0);
+        run_cairn(&site.hosts[1], &["load", name, "--force", "--out", out.to_str().unwrap()]).expect(0);
         files::same(&out, file);
     }
     site.until_whole().unwrap();
     let (name, file) = &saved[2];
-    ask(&site.hosts[2], &["save", name, file.to_str().unwrap()]).expect(0);
+    run_cairn(&site.hosts[2], &["save", name, file.to_str().unwrap()]).expect(0);
 
-    // The flag is needed once.
+    // Later starts do not need the flag.
     site.stop_all().unwrap();
     site.hosts.iter_mut().for_each(|host| host.flags.clear());
     site.start_all().unwrap();
     site.until_whole().unwrap();
 }
 
-/// Nodes that know each other by name, in mounts of their own, where the test says what the names stand for.
+/// Returns a host that advertises a host name. It runs in its own mount namespace, with `hosts` as its `/etc/hosts`.
 fn named_host(dir: &Path, number: usize, hosts: &Path) -> Host {
     let name = format!("n{number}");
     let ports: Vec<u16> = prepared::free_ports(3).collect();
@@ -93,7 +94,7 @@ fn named_host(dir: &Path, number: usize, hosts: &Path) -> Host {
 }
 
 #[test]
-fn a_node_follows_names_to_new_addresses_while_it_runs() {
+fn running_node_resolves_host_names_again_when_peers_move() {
     let dir = tempfile::tempdir().unwrap();
     let names = dir.path().join("hosts");
     let point_to = |addresses: [&str; 3]| {
@@ -104,7 +105,7 @@ fn a_node_follows_names_to_new_addresses_while_it_runs() {
     let hosts: Vec<Host> = (1..=3).map(|number| named_host(dir.path(), number, &names)).collect();
     let (program, words) = hosts[0].before.split_first().unwrap();
     if !Command::new(program).args(words).arg("true").output().is_ok_and(|tried| tried.status.success()) {
-        return skipped("names of a test's own need root, `unshare` and `mount`");
+        return skipped("a private /etc/hosts needs root, `unshare` and `mount`");
     }
     let mut site = Site::found(hosts).unwrap();
     for host in &mut site.hosts[1..] {
@@ -117,10 +118,10 @@ fn a_node_follows_names_to_new_addresses_while_it_runs() {
     point_to(["127.0.0.1", "127.0.0.2", "127.0.0.2"]);
     site.start_all().unwrap();
     site.until_whole().unwrap();
-    until("the node that ran on reaches the others", || {
-        let peers = ask(&site.hosts[0], &["cluster", "peers"]).expect(0).json();
+    until("the node that kept running reaches the others", || {
+        let peers = run_cairn(&site.hosts[0], &["cluster", "peers"]).expect(0).json();
         peers["peers"].as_array().unwrap().iter().all(|peer| peer["reachable"] == true).then_some(())
     });
     let file = files::random(dir.path(), "state", files::BLOCK + 5, 1);
-    ask(&site.hosts[0], &["save", "app", file.to_str().unwrap()]).expect(0);
+    run_cairn(&site.hosts[0], &["save", "app", file.to_str().unwrap()]).expect(0);
 }

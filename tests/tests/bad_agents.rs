@@ -1,4 +1,4 @@
-//! What an agent is given that makes no sense: refused before anything is owned, with what to do next.
+//! An agent rejects invalid input before it claims a name, and prints a hint.
 
 use std::fs;
 
@@ -10,21 +10,21 @@ use serde_json::json;
 const IDLE: &str = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.1; done";
 
 #[test]
-fn what_cannot_be_run_is_refused_before_it_is_owned() {
+fn invalid_run_arguments_are_rejected_before_the_name_is_claimed() {
     let cluster = Cluster::start(3, 1);
     let dir = cluster.scratch();
     let state = dir.join("state");
     let plain = dir.join("plain");
     fs::write(&plain, "no program").unwrap();
     let plain = plain.to_str().unwrap();
-    for (program, word) in [
-        ("no-such-program", "there is no program"),
-        ("/no/such/program", "there is no program"),
+    for (program, expected) in [
+        ("no-such-program", "cannot find the program"),
+        ("/no/such/program", "cannot find the program"),
         (plain, "not executable"),
     ] {
         let args = ["run", "app", "--state", state.to_str().unwrap(), "--", program];
         let error = cluster.cairn("n1", args).expect(2).error();
-        assert!(error["message"].as_str().unwrap().contains(word), "{error}");
+        assert!(error["message"].as_str().unwrap().contains(expected), "{error}");
     }
     let link = dir.join("link");
     std::os::unix::fs::symlink(&state, &link).unwrap();
@@ -47,27 +47,27 @@ fn what_cannot_be_run_is_refused_before_it_is_owned() {
     cluster.cairn("n1", ["run", "../app", "--state", "state", "--", "true"]).expect(2);
     let error = Run::of(&mut cluster.command("s1", words("app", &state, &[], IDLE))).expect(4).error();
     assert!(error["message"].as_str().unwrap().contains("storage-only"), "{error}");
-    assert_eq!(cluster.cairn("n1", ["ls"]).expect(0).json()["segments"], json!([]), "nothing was registered");
+    assert_eq!(cluster.cairn("n1", ["ls"]).expect(0).json()["segments"], json!([]), "no name may be registered");
 }
 
 #[test]
-fn one_agent_of_a_name_on_a_node_and_one_lease_in_the_cluster() {
+fn second_agent_for_the_same_name_or_path_is_refused() {
     let cluster = Cluster::start(3, 0);
     let state = cluster.scratch().join("state");
     let mut agent = Agent::start(cluster.command("n1", words("app", &state, &[], IDLE)));
     agent.until("started");
     for more in [&[][..], &["--standby"]] {
         let error = Run::of(&mut cluster.command("n1", words("app", &state, more, IDLE))).expect(4).error();
-        assert!(error["message"].as_str().unwrap().contains("another agent runs app on n1"), "{error}");
+        assert!(error["message"].as_str().unwrap().contains("another agent is already running app on n1"), "{error}");
     }
-    // Nor of a path, on whatever node of the machine.
+    // A state path is exclusive too, across all nodes of the machine.
     let error = Run::of(&mut cluster.command("n2", words("app/other", &state, &[], IDLE))).expect(4).error();
-    assert!(error["message"].as_str().unwrap().contains("another agent has its state"), "{error}");
+    assert!(error["message"].as_str().unwrap().contains("another agent is already using the state"), "{error}");
     let other = cluster.scratch().join("other");
     let error = Run::of(&mut cluster.command("n2", words("app", &other, &[], IDLE))).expect(4).error();
     assert!(error["message"].as_str().unwrap().contains("owned by node n1 under a lease"), "{error}");
     assert!(error["hint"].as_str().unwrap().contains("--standby"), "{error}");
-    // A standby that is asked to end while it waits has nothing to give up.
+    // A waiting standby holds no lease, so stopping it does not affect the owner.
     let mut standby = Agent::start(cluster.command("n2", words("app", &other, &["--standby"], IDLE)));
     standby.until("standing_by");
     standby.signal(Signal::TERM);
@@ -78,21 +78,24 @@ fn one_agent_of_a_name_on_a_node_and_one_lease_in_the_cluster() {
 }
 
 #[test]
-fn a_command_that_ignores_the_end_is_killed_after_its_grace() {
+fn command_that_ignores_sigterm_is_killed_after_the_grace_period() {
     let cluster = Cluster::start(1, 0);
     let state = cluster.scratch().join("state");
     let more = ["--replicas", "0", "--grace", "300ms"];
-    let deaf = "trap '' TERM INT; echo one > \"$CAIRN_STATE\"; echo ready; while :; do sleep 0.1; done";
-    let agent = Agent::start(cluster.command("n1", words("app", &state, &more, deaf)));
-    agent.until_said("ready");
+    let ignores_sigterm = "trap '' TERM INT; echo one > \"$CAIRN_STATE\"; echo ready; while :; do sleep 0.1; done";
+    let agent = Agent::start(cluster.command("n1", words("app", &state, &more, ignores_sigterm)));
+    agent.until_output("ready");
     agent.signal(Signal::INT);
-    let told = agent.end().expect(1);
-    assert!(told.stderr.contains("did not end in time"), "{told:?}");
-    assert!(cluster.show("n1", "app")["head"].is_null(), "what a killed command left may be half written");
+    let ended = agent.end().expect(1);
+    assert!(ended.stderr.contains("did not stop in time"), "{ended:?}");
+    assert!(
+        cluster.show("n1", "app")["head"].is_null(),
+        "the state of a killed command may be incomplete and must not be saved"
+    );
 }
 
 #[test]
-fn a_name_that_is_removed_ends_its_agent() {
+fn agent_exits_when_its_name_is_removed() {
     let cluster = Cluster::start(3, 0);
     let state = cluster.scratch().join("state");
     let script = format!("echo one > \"$CAIRN_STATE\"; {IDLE}");
@@ -100,24 +103,24 @@ fn a_name_that_is_removed_ends_its_agent() {
         Agent::start(cluster.command("n1", words("app", &state, &["--every", "100ms", "--lease", "4s"], &script)));
     agent.until("saved");
     cluster.cairn("n2", ["rm", "app", "--yes"]).expect(4);
-    // Its own node may take the name away from under it.
+    // The agent's own node may release the name while the agent runs.
     let epoch = cluster.show("n1", "app")["epoch"].to_string();
     cluster.cairn("n1", ["release", "app", "--epoch", &epoch]).expect(0);
     cluster.cairn("n1", ["rm", "app", "--yes"]).expect(0);
-    let told = agent.end();
-    assert!(matches!(told.code, 3 | 4), "{told:?}");
-    assert!(told.error()["message"].as_str().unwrap().contains("lost"), "{told:?}");
+    let ended = agent.end();
+    assert!(matches!(ended.code, 3 | 4), "{ended:?}");
+    assert!(ended.error()["message"].as_str().unwrap().contains("lost"), "{ended:?}");
 }
 
 #[test]
-fn without_a_node_or_a_quorum_it_waits_as_long_as_it_is_told() {
+fn agent_times_out_without_a_node_and_waits_for_a_quorum() {
     let mut cluster = Cluster::start(3, 0);
     let state = cluster.scratch().join("state");
     let nobody = format!("unix:{}", cluster.scratch().join("nobody").display());
     let mut command = run::cairn(&nobody, ["--timeout", "300ms"]);
     command.args(words("app", &state, &[], IDLE));
     let error = Run::of(&mut command).expect(5).error();
-    assert!(error["hint"].as_str().unwrap().contains("is cairnd running"), "{error}");
+    assert!(error["hint"].as_str().unwrap().contains("cairnd is running"), "{error}");
     cluster.kill("n2");
     cluster.kill("n3");
     let mut agent = Agent::start(cluster.command("n1", words("app", &state, &[], IDLE)));

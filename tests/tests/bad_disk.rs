@@ -1,4 +1,5 @@
-//! A node's folder on a disk that cannot be written to, or has no room: what `cairnd start` says, and leaves as it is.
+//! A data directory on a read-only or full disk: the errors that `cairnd start` reports, and the files that it leaves
+//! unchanged.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,17 +12,17 @@ use cairn_tests::{Cluster, Run, bins, files, prepared, run, tied};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// Room for a node, and not much more.
+/// Disk size in bytes: enough for one node and little more.
 const DISK: u64 = 96 << 20;
 
-/// A node by itself. Its folder is `data` in `dir`.
-struct Alone {
+/// A single-node cluster. Its data directory is `data` in `dir`.
+struct SingleNode {
     dir: TempDir,
     config: PathBuf,
     endpoint: String,
 }
 
-impl Alone {
+impl SingleNode {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut ports = prepared::free_ports(3);
@@ -45,28 +46,28 @@ impl Alone {
         command
     }
 
-    /// Insists that it does not start, and says these words.
+    /// Asserts that the node fails to start and that its error contains all of `words`.
     #[track_caller]
-    fn refuses(&self, words: &[&str]) {
-        let told = Run::of(&mut self.cairnd("start")).expect(1).stderr;
-        let last = told.find("error: ").map(|at| &told[at..]).unwrap_or_default();
+    fn assert_start_fails(&self, words: &[&str]) {
+        let stderr = Run::of(&mut self.cairnd("start")).expect(1).stderr;
+        let last = stderr.find("error: ").map(|at| &stderr[at..]).unwrap_or_default();
         for word in words {
-            assert!(last.contains(word), "{word:?} in {told}");
+            assert!(last.contains(word), "{word:?} in {stderr}");
         }
     }
 
-    /// Runs it until it answers, then ends it with this signal.
+    /// Runs the node until it replies, then stops it with `signal`.
     fn run(&self, signal: Signal) {
         let mut node = self.start();
         kill_process(Pid::from_child(&node.0), signal).unwrap();
         node.0.wait().unwrap();
     }
 
-    /// Starts it, and waits until it answers.
+    /// Starts the node and waits until it replies.
     fn start(&self) -> Running {
         let log = fs::File::create(self.dir.path().join("log")).unwrap();
         let mut node = Running(self.cairnd("start").stdout(Stdio::null()).stderr(log).spawn().unwrap());
-        until("the node answers", || {
+        until("the node replies", || {
             assert!(
                 node.0.try_wait().unwrap().is_none(),
                 "{}",
@@ -94,54 +95,54 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_folder_that_can_only_be_read_is_said_and_left_as_it_is() {
-    let node = Alone::new();
+fn read_only_data_directory_is_reported_and_left_unchanged() {
+    let node = SingleNode::new();
     Run::of(&mut node.cairnd("init")).expect(0);
     let data = node.data();
     let Some(_mounted) = Mount::read_only(&data, &data) else { return };
     let before = entries(&data.join("log"));
-    node.refuses(&["Read-only file system", "hint: nothing was changed. Make the file system writable"]);
+    node.assert_start_fails(&["Read-only file system", "hint: nothing was changed. Make the file system writable"]);
     assert_eq!(entries(&data.join("log")), before);
 }
 
 #[test]
-fn a_full_disk_is_said_and_a_node_that_ran_there_before_starts() {
-    let node = Alone::new();
+fn full_disk_fails_the_first_start_but_not_a_restart() {
+    let node = SingleNode::new();
     let data = node.data();
     let Some(disk) = Mount::small(&data, DISK) else { return };
     Run::of(&mut node.cairnd("init")).expect(0);
-    let filler = disk.fill("of-somebody-else", 0);
-    node.refuses(&["No space left on device", "hint: make room"]);
+    let filler = disk.fill("filler", 0);
+    node.assert_start_fails(&["No space left on device", "hint: make room"]);
     fs::remove_file(&filler).unwrap();
     node.run(Signal::TERM);
 
-    // What the log has set aside is enough to open it; then whoever frees space can ask the node to.
-    disk.fill("of-somebody-else", 0);
+    // The log's reserved space is enough to open it, so an operator can then use the node to free space.
+    disk.fill("filler", 0);
     node.run(Signal::TERM);
     node.run(Signal::KILL);
     node.run(Signal::TERM);
 }
 
 #[test]
-fn a_node_without_its_folder_ends() {
-    let node = Alone::new();
+fn node_exits_when_its_data_directory_disappears() {
+    let node = SingleNode::new();
     Run::of(&mut node.cairnd("init")).expect(0);
     let mut running = node.start();
     fs::rename(node.data(), node.dir.path().join("moved")).unwrap();
-    let status = until("the node ends", || running.0.try_wait().unwrap());
+    let status = until("the node exits", || running.0.try_wait().unwrap());
     assert_eq!(status.code(), Some(1));
-    let told = fs::read_to_string(node.dir.path().join("log")).unwrap();
-    assert!(told.contains("data is gone"), "{told}");
+    let log = fs::read_to_string(node.dir.path().join("log")).unwrap();
+    assert!(log.contains("data has disappeared"), "{log}");
 }
 
 #[test]
-fn an_agent_whose_node_has_no_room_says_so_and_saves_when_there_is_some() {
-    let node = Alone::new();
+fn agent_reports_a_full_disk_and_saves_once_space_is_freed() {
+    let node = SingleNode::new();
     let Some(disk) = Mount::small(&node.data(), DISK) else { return };
     Run::of(&mut node.cairnd("init")).expect(0);
     let _running = node.start();
     let state = node.dir.path().join("state");
-    // Each is too large for what the filler leaves, and small enough for the disk.
+    // Each new state fits on the disk, but not in the space that the filler leaves.
     let script = r#"
         trap 'exit 0' TERM
         trap 'head -c 4000000 /dev/urandom > "$CAIRN_STATE.new"; mv "$CAIRN_STATE.new" "$CAIRN_STATE"' USR2
@@ -151,7 +152,7 @@ fn an_agent_whose_node_has_no_room_says_so_and_saves_when_there_is_some() {
     let more = ["--every", "200ms", "--replicas", "0", "--keep", "1"];
     let mut agent = Agent::start(run::cairn(&node.endpoint, words("app", &state, &more, script)));
     agent.until("saved");
-    let filler = disk.fill("of-somebody-else", 2 << 20);
+    let filler = disk.fill("filler", 2 << 20);
     agent.signal(Signal::USR2);
     let failed = agent.until("save_failed");
     assert!(failed["message"].as_str().unwrap().contains("room"), "{failed}");
@@ -163,7 +164,7 @@ fn an_agent_whose_node_has_no_room_says_so_and_saves_when_there_is_some() {
 }
 
 #[test]
-fn a_follower_gets_again_what_its_disk_forgot() {
+fn follower_catches_up_after_its_disk_loses_acknowledged_log_entries() {
     let mut cluster = Cluster::start(3, 0);
     let leader = cluster.leader("n1");
     let followers: Vec<&str> = ["n1", "n2", "n3"].into_iter().filter(|node| *node != leader).collect();
@@ -175,7 +176,7 @@ fn a_follower_gets_again_what_its_disk_forgot() {
     save(&cluster, "app/one");
     cluster.show(followers[0], "app/one");
     cluster.kill(followers[0]);
-    // As a disk does that says "written" before it is.
+    // Simulate a disk that acknowledges writes before they are durable.
     let log = cluster.node(followers[0]).dir.join("log");
     let chunks = fs::read_dir(log).unwrap().map(|entry| entry.unwrap().path());
     let newest = chunks.filter(|path| path.extension().is_some_and(|ext| ext == "wal")).max().unwrap();
@@ -183,7 +184,7 @@ fn a_follower_gets_again_what_its_disk_forgot() {
     newest.set_len(newest.metadata().unwrap().len() - 500).unwrap();
     cluster.revive(followers[0]);
 
-    // Now it is needed for a quorum, and knows all.
+    // The quorum now depends on this follower, which must have all entries.
     cluster.kill(followers[1]);
     save(&cluster, "app/two");
     assert_eq!(cluster.leader(followers[0]), leader);
@@ -193,7 +194,7 @@ fn a_follower_gets_again_what_its_disk_forgot() {
 }
 
 #[test]
-fn a_node_goes_on_though_what_it_tells_cannot_be_written_down() {
+fn node_keeps_running_when_its_log_output_cannot_be_written() {
     let cluster = Cluster::start(1, 0);
     cluster.kill("n1");
     let full = || fs::File::options().write(true).open("/dev/full").unwrap();
@@ -205,7 +206,7 @@ fn a_node_goes_on_though_what_it_tells_cannot_be_written_down() {
     Run::of(cluster.command("n1", ["save", "app", "--replicas", "0"]).arg(&state)).expect(0);
     kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
     assert!(node.wait().unwrap().success());
-    // What somebody wants to read is another matter.
+    // A command whose purpose is to print must still fail.
     let printed = Command::new(bins::cairnd()).args(["config", "default"]).stdout(full()).output().unwrap();
     assert_eq!(printed.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&printed.stderr).contains("No space left"), "{printed:?}");

@@ -1,4 +1,4 @@
-//! Names that are no names: refused as a usage error, by every command, and nothing comes of it.
+//! Every command rejects an invalid name as a usage error, without side effects.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -52,7 +52,7 @@ fn assert_refused(run: Run, name: &OsStr) {
     let error = run.error();
     assert_eq!((&error["code"], &error["outcome"]), (&"invalid".into(), &"none".into()), "{name:?}");
     assert_eq!(error["retryable"], false);
-    assert!(!run.stderr.contains('\u{1b}'), "what was typed does not reach the terminal as it is");
+    assert!(!run.stderr.contains('\u{1b}'), "escape characters in the input must not reach the terminal");
 }
 
 fn source(cluster: &Cluster) -> PathBuf {
@@ -60,7 +60,7 @@ fn source(cluster: &Cluster) -> PathBuf {
 }
 
 #[test]
-fn no_command_takes_a_bad_name() {
+fn every_command_rejects_invalid_names() {
     let cluster = CLUSTER.get();
     let (file, endpoint) = (source(&cluster), cluster.node("n1").endpoint);
     for name in bad_names() {
@@ -87,7 +87,7 @@ fn no_command_takes_a_bad_name() {
 }
 
 #[test]
-fn the_longest_and_the_oddest_good_names_work() {
+fn longest_and_unusual_valid_names_are_accepted() {
     let cluster = CLUSTER.get();
     let file = source(&cluster);
     for name in ["n".repeat(255), ODD.into(), "0".into()] {
@@ -99,7 +99,7 @@ fn the_longest_and_the_oddest_good_names_work() {
 }
 
 #[test]
-fn a_bad_node_name_is_a_usage_error_too() {
+fn invalid_node_name_is_a_usage_error() {
     let cluster = CLUSTER.get();
     for node in ["", "../n1", "n 1", "-n", &"n".repeat(64)] {
         let on = format!("--on={node}");
@@ -110,7 +110,7 @@ fn a_bad_node_name_is_a_usage_error_too() {
 }
 
 #[test]
-fn a_name_never_becomes_a_path_on_a_server() {
+fn name_is_never_used_as_a_path_on_a_node() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "pathless", 1000, 2);
     let args = ["save".as_ref(), "good/name".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];

@@ -1,4 +1,5 @@
-//! Where a load cannot deliver, and where a save cannot be kept: said clearly, with no partial file left.
+//! A load that cannot write its output, or a save that cannot be stored, fails with a clear error and leaves no
+//! partial file.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, symlink};
@@ -30,7 +31,7 @@ fn load(cluster: &Cluster, name: &str, out: &Path, more: &[&str]) -> Run {
 }
 
 #[test]
-fn what_is_at_the_path_stays_unless_it_is_to_be_replaced() {
+fn load_replaces_an_existing_output_only_with_force() {
     let cluster = CLUSTER.get();
     let file = saved(&cluster, "existing");
     let dir = cluster.scratch().join("existing.d");
@@ -42,11 +43,11 @@ fn what_is_at_the_path_stays_unless_it_is_to_be_replaced() {
     assert_eq!((&error["code"], &error["outcome"]), (&"invalid".into(), &"none".into()));
     assert!(error["hint"].as_str().unwrap().contains("--force"));
     assert_eq!(fs::read(&out).unwrap(), b"old");
-    assert_eq!(cluster.show("n1", "existing")["epoch"], before["epoch"], "nothing was claimed for it");
+    assert_eq!(cluster.show("n1", "existing")["epoch"], before["epoch"], "a failed load must not claim the name");
     load(&cluster, "existing", &out, &["--force"]).expect(0);
     files::same(&file, &out);
 
-    // A link is replaced itself, not what it names; and not at all without being asked.
+    // A symbolic link is replaced only with `--force`, and its target is left unchanged.
     let (target, link) = (dir.join("target"), dir.join("link"));
     fs::write(&target, "target").unwrap();
     symlink(&target, &link).unwrap();
@@ -56,7 +57,7 @@ fn what_is_at_the_path_stays_unless_it_is_to_be_replaced() {
     files::same(&file, &link);
     assert!(link.symlink_metadata().unwrap().is_file());
 
-    // A folder is no file to be replaced.
+    // A file never replaces a directory.
     let folder = dir.join("folder");
     fs::create_dir(&folder).unwrap();
     load(&cluster, "existing", &folder, &["--force"]).expect(2);
@@ -64,7 +65,7 @@ fn what_is_at_the_path_stays_unless_it_is_to_be_replaced() {
 }
 
 #[test]
-fn what_is_neither_file_nor_folder_is_never_replaced() {
+fn special_file_is_never_replaced() {
     let cluster = CLUSTER.get();
     saved(&cluster, "to-a-pipe");
     let pipe = cluster.scratch().join("pipe");
@@ -76,27 +77,27 @@ fn what_is_neither_file_nor_folder_is_never_replaced() {
         &["meta", "backup", "--force", path],
     ] {
         let refused = cluster.cairn("n1", args).expect(2).error();
-        assert!(refused["message"].as_str().unwrap().contains("is not replaced"), "{refused}");
+        assert!(refused["message"].as_str().unwrap().contains("neither a file nor a directory"), "{refused}");
     }
     assert!(fs::metadata(&pipe).unwrap().file_type().is_fifo());
 }
 
 #[test]
-fn a_folder_that_is_missing_is_said_before_anything_is_asked() {
+fn missing_output_directory_is_reported_before_the_claim() {
     let cluster = CLUSTER.get();
     let file = saved(&cluster, "homeless");
     let missing = cluster.scratch().join("missing");
     let error = load(&cluster, "homeless", &missing.join("out"), &["--claim"]).expect(1).error();
     assert_eq!((&error["code"], &error["outcome"]), (&"io".into(), &"none".into()));
     assert!(error["message"].as_str().unwrap().contains("No such file"), "{error}");
-    assert!(error["hint"].as_str().unwrap().contains("make the folder"), "{error}");
+    assert!(error["hint"].as_str().unwrap().contains("create the directory"), "{error}");
     assert!(!missing.exists());
     load(&cluster, "homeless", &file.join("out"), &[]).expect(1);
     assert_eq!(cluster.show("n1", "homeless")["epoch"], 1);
 }
 
 #[test]
-fn an_output_on_a_full_disk_leaves_no_partial_file() {
+fn load_to_a_full_disk_leaves_no_partial_file() {
     let cluster = CLUSTER.get();
     let file = saved(&cluster, "too-large");
     let dir = cluster.scratch().join("small");
@@ -105,22 +106,22 @@ fn an_output_on_a_full_disk_leaves_no_partial_file() {
     let error = load(&cluster, "too-large", &dir.join("out"), &[]).expect(1).error();
     assert_eq!((&error["code"], &error["outcome"]), (&"io".into(), &"none".into()));
     assert!(error["message"].as_str().unwrap().contains("No space left"), "{error}");
-    assert!(error["hint"].as_str().unwrap().contains("make room"), "{error}");
+    assert!(error["hint"].as_str().unwrap().contains("free some disk space"), "{error}");
     let error = load(&cluster, "too-large", &dir.join("kept"), &["--force"]).expect(1).error();
     assert_eq!(error["code"], "io");
     assert_eq!(files::names(&dir), ["kept"]);
-    assert_eq!(fs::read(dir.join("kept")).unwrap(), b"kept", "what was to be replaced is still there");
-    // A part of it fits.
+    assert_eq!(fs::read(dir.join("kept")).unwrap(), b"kept", "the old file must be unchanged");
+    // A small range fits.
     load(&cluster, "too-large", &dir.join("out"), &["--range", "5:1000"]).expect(0);
     assert_eq!(fs::read(dir.join("out")).unwrap(), fs::read(file).unwrap()[5..1005]);
 }
 
 #[test]
-fn a_leader_whose_disk_fills_up_gives_the_lead_to_one_with_room() {
+fn leader_with_a_full_disk_transfers_leadership() {
     const DISK: u64 = 160 << 20;
     const LEFT: u64 = 32 << 20;
     let names = ["n1", "n2", "n3"];
-    // Goes last: a folder cannot be removed while something is mounted in it.
+    // Dropped last: a directory cannot be removed while it contains a mount.
     let outer = tempfile::tempdir().unwrap();
     let dir = tempfile::tempdir_in(&outer).unwrap();
     let disks = names.map(|name| Mount::small(&dir.path().join(name), DISK));
@@ -129,26 +130,26 @@ fn a_leader_whose_disk_fills_up_gives_the_lead_to_one_with_room() {
     let leader = cluster.leader("n1");
     let others: Vec<&str> = names.into_iter().filter(|name| *name != leader).collect();
 
-    disks[names.iter().position(|name| *name == leader).unwrap()].fill("of-somebody-else", LEFT);
-    // Whoever is asked, and however soon.
+    disks[names.iter().position(|name| *name == leader).unwrap()].fill("filler", LEFT);
+    // Every node reports it immediately.
     for node in names {
         let health = cluster.cairn(node, ["cluster", "health"]).expect(1).json();
-        let told = format!("the disk of node {leader} is below its reserve");
-        assert!(health["reasons"].to_string().contains(&told), "{health}");
+        let expected = format!("the disk of node {leader} is below its reserve");
+        assert!(health["reasons"].to_string().contains(&expected), "{health}");
     }
-    let now = until("another one leads", || Some(cluster.leader(others[0])).filter(|now| *now != leader));
+    let now = until("another node is the leader", || Some(cluster.leader(others[0])).filter(|now| *now != leader));
     assert!(others.contains(&now.as_str()));
     saved_on(&cluster, others[0], "after", &["--replicas", "1"]);
-    // Before the folder that they are mounted in.
+    // Unmount before the parent directory is removed.
     drop(disks);
 }
 
 #[test]
-fn a_node_on_a_full_disk_refuses_saves_while_the_others_serve_on() {
+fn node_with_a_full_disk_refuses_saves_while_other_nodes_keep_working() {
     const DISK: u64 = 192 << 20;
     const PIECE: u64 = 24 << 20;
     const LEFT: u64 = 40 << 20;
-    // Goes last: a folder cannot be removed while something is mounted in it.
+    // Dropped last: a directory cannot be removed while it contains a mount.
     let outer = tempfile::tempdir().unwrap();
     let dir = tempfile::tempdir_in(&outer).unwrap();
     // The fourth executor does not vote, so it never leads.
@@ -167,23 +168,23 @@ fn a_node_on_a_full_disk_refuses_saves_while_the_others_serve_on() {
             break (name, run);
         }
         kept.push(name);
-        assert!(kept.len() < 8, "a full disk refuses in the end");
+        assert!(kept.len() < 8, "the disk should be full by now");
     };
-    assert!(kept.len() >= 2, "there was room at first");
+    assert!(kept.len() >= 2, "the first saves should fit");
     let (name, run) = refused;
     let error = run.expect(7).error();
     assert_eq!(
         (&error["code"], &error["outcome"], &error["retryable"]),
         (&"durability".into(), &"none".into(), &false.into())
     );
-    assert!(error["message"].as_str().unwrap().contains("no room"), "{error}");
+    assert!(error["message"].as_str().unwrap().contains("no space"), "{error}");
     assert!(error["hint"].as_str().unwrap().contains("free space"), "{error}");
     cluster.cairn("n1", ["show", &name]).expect(3);
     assert_eq!(cluster.spooled("n4"), [""; 0]);
 
-    // Somebody else takes most of what is left: now it is below its reserve, and takes no copies either.
-    disk.fill("of-somebody-else", LEFT);
-    // It serves what it has, and the others save on: through themselves, and without it.
+    // Another program uses most of the remaining space. The node is now below its reserve and refuses replicas too.
+    disk.fill("filler", LEFT);
+    // It still serves its own copies. Other nodes keep saving, and place no replicas on it.
     let out = cluster.scratch().join("out");
     let args = ["load".as_ref(), kept[0].as_ref(), "--out".as_ref(), out.as_os_str()];
     cluster.cairn("n4", args).expect(0);
@@ -193,21 +194,21 @@ fn a_node_on_a_full_disk_refuses_saves_while_the_others_serve_on() {
     assert!(replicas.len() == 2 && replicas.iter().all(|r| r["node"] != "n4"), "{replicas:?}");
     cluster.cairn("n4", ["load", "others"]).expect(5);
 
-    // What is removed makes room.
+    // Removing names frees space.
     for name in &kept {
         cluster.cairn("n4", ["rm", name, "--yes"]).expect(0);
     }
-    let again = until("there is room again", || {
+    let again = until("space is available again", || {
         let run = save("n4", "again", &[]);
         (run.code != 7).then_some(run)
     });
     assert_eq!(again.expect(0).json()["version"], 1);
-    // Before the folder that it is mounted in.
+    // Unmount before the parent directory is removed.
     drop(disk);
 }
 
 #[test]
-fn what_is_mounted_in_a_folder_is_never_removed_with_it() {
+fn load_refuses_to_replace_a_directory_that_contains_a_mount() {
     let cluster = CLUSTER.get();
     let state = cluster.scratch().join("mounted");
     fs::create_dir_all(state.join("inside")).unwrap();
@@ -215,7 +216,7 @@ fn what_is_mounted_in_a_folder_is_never_removed_with_it() {
     let Some(_disk) = Mount::small(&state.join("inside"), 1 << 20) else { return };
     fs::write(state.join("inside/theirs"), "precious").unwrap();
     let before = cluster.show("n1", "mounted");
-    // Before anything is claimed.
+    // The load fails before it claims the name.
     let error = load(&cluster, "mounted", &state, &["--claim", "--force"]).expect(1).error();
     assert!(error["message"].as_str().unwrap().contains("is mounted at"), "{error}");
     assert_eq!(fs::read(state.join("inside/theirs")).unwrap(), b"precious");

@@ -1,4 +1,4 @@
-//! Whatever comes in at a port: it costs little, the node lives on, and others are served meanwhile.
+//! Invalid input on any port uses few resources, does not crash the node and does not block other clients.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -16,7 +16,7 @@ use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, Segment
 use cairn_store::level::Level;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::LogTime;
-use cairn_tests::wait::{PATIENCE, until};
+use cairn_tests::wait::{WAIT_TIMEOUT, until};
 use cairn_tests::{Cluster, Run, Shared, files};
 use uuid::Uuid;
 
@@ -25,7 +25,7 @@ static CLUSTER: Shared = Shared::new(3, 0);
 /// The id and the incarnation of a node.
 type Member = (NodeId, Incarnation);
 
-/// A connection to a port, whatever it is made of.
+/// A TCP or Unix connection.
 trait Socket: Read + Write {}
 impl<S: Read + Write> Socket for S {}
 
@@ -42,7 +42,7 @@ fn connect(cluster: &Cluster, node: &str, port: Port) -> Box<dyn Socket> {
     let node = cluster.node(node);
     let tcp = |address: &str| {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         Box::new(stream)
     };
     match port {
@@ -50,28 +50,28 @@ fn connect(cluster: &Cluster, node: &str, port: Port) -> Box<dyn Socket> {
         Port::Data => tcp(&node.data),
         Port::Unix => {
             let stream = UnixStream::connect(node.dir.join("cairnd.sock")).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
             Box::new(stream)
         }
     }
 }
 
-/// Runs what the client crate does on a stream, on bytes in memory.
-fn now<T>(work: impl Future<Output = T>) -> T {
+/// Blocks on a future, to run the client crate's async stream code on in-memory buffers.
+fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(work)
 }
 
 fn frame(body: &impl Body) -> Vec<u8> {
     let mut bytes = Vec::new();
-    now(wire::send(&mut bytes, body)).unwrap();
+    block_on(wire::send(&mut bytes, body)).unwrap();
     bytes
 }
 
-/// The next frame's body; none if the connection was ended instead.
+/// Returns the body of the next frame, or `None` if the connection was closed.
 fn receive<B: Body>(socket: &mut dyn Socket) -> Option<B> {
     let mut header = [0; HEADER_BYTES];
     if let Err(e) = socket.read_exact(&mut header) {
-        assert!(ended(&e), "{e}");
+        assert!(is_closed(&e), "{e}");
         return None;
     }
     let header = Header::decode(&header).unwrap();
@@ -82,28 +82,28 @@ fn receive<B: Body>(socket: &mut dyn Socket) -> Option<B> {
     Some(wire::decode(&body).unwrap())
 }
 
-fn ended(error: &std::io::Error) -> bool {
+fn is_closed(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 
-/// Waits until the node ends the connection, which must not tell anything before.
-fn assert_ended(socket: &mut dyn Socket, what: &str) {
+/// Asserts that the node closes the connection without sending anything.
+fn assert_closed(socket: &mut dyn Socket, what: &str) {
     let mut buffer = [0; 64];
     match socket.read(&mut buffer) {
         Ok(0) => {}
-        Ok(count) => panic!("{what}: the node answered {:?}", &buffer[..count]),
-        Err(e) => assert!(ended(&e), "{what}: {e}"),
+        Ok(count) => panic!("{what}: the node replied {:?}", &buffer[..count]),
+        Err(e) => assert!(is_closed(&e), "{what}: {e}"),
     }
 }
 
-/// Sends bytes that the node may refuse to read to their end.
+/// Sends `bytes`. The node may close the connection before it has read them all.
 fn send(socket: &mut dyn Socket, bytes: &[u8]) {
     if let Err(e) = socket.write_all(bytes) {
-        assert!(ended(&e), "{e}");
+        assert!(is_closed(&e), "{e}");
     }
 }
 
-/// The node is the process that it was, and does its work for everybody else.
+/// Asserts that n1 is still the same process and still serves other clients.
 fn assert_serves(cluster: &Cluster, name: &str) {
     assert!(Path::new("/proc").join(cluster.node("n1").pid.to_string()).join("exe").read_link().is_ok());
     let file = files::random(&cluster.scratch(), name, BLOCK_BYTES as u64 + 1, 1);
@@ -115,7 +115,7 @@ fn assert_serves(cluster: &Cluster, name: &str) {
     Run::of(&mut cairn_tests::run::cairn(&socket, ["show", name])).expect(0);
 }
 
-/// Who a node is, from its own folder.
+/// Reads a node's identity from its data directory.
 fn identity(cluster: &Cluster, node: &str) -> (ClusterId, NodeId, Incarnation) {
     let text = fs::read_to_string(cluster.node(node).dir.join("node.toml")).unwrap();
     let value = |key: &str| {
@@ -126,15 +126,15 @@ fn identity(cluster: &Cluster, node: &str) -> (ClusterId, NodeId, Incarnation) {
     (value("cluster").parse().unwrap(), node, value("incarnation").parse().unwrap())
 }
 
-/// The ids of n2, which means to reach n1.
+/// Returns the ids that n2 sends when it connects to n1.
 fn member(cluster: &Cluster) -> (ClusterId, Member, Member) {
-    let (id, from, life) = identity(cluster, "n2");
-    let (_, to, its_life) = identity(cluster, "n1");
-    (id, (from, life), (to, its_life))
+    let (id, from, from_incarnation) = identity(cluster, "n2");
+    let (_, to, to_incarnation) = identity(cluster, "n1");
+    (id, (from, from_incarnation), (to, to_incarnation))
 }
 
-/// The first frame of a member.
-fn introduced((cluster, from, to): (ClusterId, Member, Member)) -> First {
+/// Returns the first frame that a member sends.
+fn introduction((cluster, from, to): (ClusterId, Member, Member)) -> First {
     First::Introduction(Introduction::member(cluster, Level::NEWEST, from, to))
 }
 
@@ -144,12 +144,12 @@ fn client() -> First {
 
 fn first_frame(first: &First) -> Vec<u8> {
     let mut bytes = Vec::new();
-    now(first.send(&mut bytes)).unwrap();
+    block_on(first.send(&mut bytes)).unwrap();
     bytes
 }
 
-/// A connection that was greeted and welcomed.
-fn welcomed(cluster: &Cluster, port: Port, first: &First) -> Box<dyn Socket> {
+/// Opens a connection to n1 and completes the handshake.
+fn handshake(cluster: &Cluster, port: Port, first: &First) -> Box<dyn Socket> {
     let mut socket = connect(cluster, "n1", port);
     socket.write_all(&first_frame(first)).unwrap();
     assert_eq!(receive::<Welcome>(socket.as_mut()), Some(Welcome(Ok(()))));
@@ -157,12 +157,12 @@ fn welcomed(cluster: &Cluster, port: Port, first: &First) -> Box<dyn Socket> {
 }
 
 #[test]
-fn garbage_ends_the_connection_and_nothing_else() {
+fn garbage_closes_only_its_own_connection() {
     let cluster = CLUSTER.get();
     let mut noise = vec![0; 64 << 10];
     blake3::Hasher::new().update(b"noise").finalize_xof().fill(&mut noise);
     let good = frame(&Greeting::Client);
-    let lying = |length: u32| {
+    let with_length = |length: u32| {
         let mut bytes = good.clone();
         bytes[8..12].copy_from_slice(&length.to_le_bytes());
         bytes
@@ -177,15 +177,16 @@ fn garbage_ends_the_connection_and_nothing_else() {
             "a frame of another kind".into(),
             frame(&Pull { request: RequestId(Uuid::nil()), copy: CopyId(Uuid::nil()), from_block: 0 }),
         ),
-        ("a body that is no greeting".into(), wire::encode(Kind::Greeting, &[0xff; 100]).unwrap()),
+        ("a body that is not a greeting".into(), wire::encode(Kind::Greeting, &[0xff; 100]).unwrap()),
         ("an empty body".into(), wire::encode(Kind::Greeting, &[]).unwrap()),
-        ("a body with more behind it".into(), wire::encode(Kind::Greeting, &[0; 100]).unwrap()),
+        ("a body with trailing bytes".into(), wire::encode(Kind::Greeting, &[0; 100]).unwrap()),
         ("the longest body".into(), wire::encode(Kind::Greeting, &vec![0; BODY_BYTES_MAX]).unwrap()),
-        ("a length above the limit".into(), lying(BODY_BYTES_MAX as u32 + 1)),
-        ("the largest length".into(), lying(u32::MAX)),
-        ("a length that is too short".into(), lying(0)),
+        ("a length above the limit".into(), with_length(BODY_BYTES_MAX as u32 + 1)),
+        ("the largest length".into(), with_length(u32::MAX)),
+        ("a length that is too short".into(), with_length(0)),
     ];
-    // Any single flipped bit: in the magic, the version, the kind, the checksum, the body. (Of the length, above.)
+    // Flip one bit in each byte of the magic, kind, checksum and body. The length is covered above, and the version
+    // has its own test.
     for byte in (0..good.len()).filter(|byte| !(4..6).contains(byte) && !(8..12).contains(byte)) {
         let mut bytes = good.clone();
         bytes[byte] ^= 0x10;
@@ -195,16 +196,16 @@ fn garbage_ends_the_connection_and_nothing_else() {
         for (what, bytes) in &cases {
             let mut socket = connect(&cluster, "n1", port);
             send(socket.as_mut(), bytes);
-            assert_ended(socket.as_mut(), &format!("{what} at {port:?}"));
+            assert_closed(socket.as_mut(), &format!("{what} at {port:?}"));
         }
-        // And whoever goes before it has said anything.
+        // A peer that disconnects without sending anything.
         drop(connect(&cluster, "n1", port));
     }
     assert_serves(&cluster, "after-garbage");
 }
 
 #[test]
-fn half_a_frame_and_then_silence_keeps_nobody_waiting() {
+fn stalled_partial_frames_do_not_block_other_clients() {
     let cluster = CLUSTER.get();
     let good = frame(&Greeting::Client);
     let mut long = good.clone();
@@ -224,7 +225,7 @@ fn half_a_frame_and_then_silence_keeps_nobody_waiting() {
 }
 
 #[test]
-fn five_hundred_silent_connections_do_not_stop_a_save() {
+fn five_hundred_idle_connections_do_not_block_a_save() {
     let cluster = CLUSTER.get();
     let ports = [Port::Rpc, Port::Data].into_iter().cycle();
     let silent: Vec<_> = ports.take(500).map(|port| connect(&cluster, "n1", port)).collect();
@@ -233,34 +234,34 @@ fn five_hundred_silent_connections_do_not_stop_a_save() {
 }
 
 #[test]
-fn strangers_are_told_that_they_are_strangers() {
+fn peer_with_a_wrong_identity_is_refused() {
     let cluster = CLUSTER.get();
     let (id, from, to) = member(&cluster);
-    let other_life = Incarnation(Uuid::from_u128(7));
+    let other_incarnation = Incarnation(Uuid::from_u128(7));
     let cases = [
         ("another cluster", (ClusterId(Uuid::from_u128(7)), from, to)),
-        ("another life of the node that is meant", (id, from, (to.0, other_life))),
-        ("another node is meant", (id, from, from)),
-        ("another life of a member", (id, (from.0, other_life), to)),
-        ("a node that is no member any more", (id, (NodeId(0), from.1), to)),
+        ("wrong incarnation of the target", (id, from, (to.0, other_incarnation))),
+        ("wrong target node", (id, from, from)),
+        ("wrong incarnation of the sender", (id, (from.0, other_incarnation), to)),
+        ("a removed member", (id, (NodeId(0), from.1), to)),
     ];
     for port in PORTS {
         for (what, ids) in &cases {
             let mut socket = connect(&cluster, "n1", port);
-            socket.write_all(&first_frame(&introduced(*ids))).unwrap();
+            socket.write_all(&first_frame(&introduction(*ids))).unwrap();
             let welcome = receive::<Welcome>(socket.as_mut());
-            let refusal = welcome.unwrap_or_else(|| panic!("{what} at {port:?}: no answer")).0.unwrap_err();
-            // Who was a member ends when it is told that it is none any more.
+            let refusal = welcome.unwrap_or_else(|| panic!("{what} at {port:?}: no reply")).0.unwrap_err();
+            // A former member gets a separate code, which makes it shut down.
             let code = if ids.1.0 == NodeId(0) { RefusalCode::Removed } else { RefusalCode::Stranger };
             assert_eq!(refusal.code, code, "{what} at {port:?}: {refusal}");
-            assert_ended(socket.as_mut(), what);
+            assert_closed(socket.as_mut(), what);
         }
-        drop(welcomed(&cluster, port, &introduced(member(&cluster))));
+        drop(handshake(&cluster, port, &introduction(member(&cluster))));
     }
 }
 
 #[test]
-fn a_member_with_an_older_program_is_told_which_one_it_needs() {
+fn member_with_an_older_release_is_refused_with_the_required_version() {
     let cluster = CLUSTER.get();
     let (id, from, to) = member(&cluster);
     for port in PORTS {
@@ -269,12 +270,12 @@ fn a_member_with_an_older_program_is_told_which_one_it_needs() {
         let refusal = receive::<Welcome>(socket.as_mut()).unwrap().0.unwrap_err();
         assert_eq!(refusal.code, RefusalCode::Protocol);
         assert!(refusal.message.contains("needs cairnd 0.2.0 or newer"), "{refusal}");
-        assert_ended(socket.as_mut(), "an older program");
+        assert_closed(socket.as_mut(), "an older release");
     }
 }
 
 #[test]
-fn another_protocol_is_told_which_one_is_spoken_here() {
+fn unsupported_protocol_version_is_refused() {
     let cluster = CLUSTER.get();
     for port in PORTS {
         for protocol in [0, wire::PROTOCOL + 1, u16::MAX] {
@@ -285,12 +286,12 @@ fn another_protocol_is_told_which_one_is_spoken_here() {
             let refusal = receive::<Welcome>(socket.as_mut()).unwrap().0.unwrap_err();
             assert_eq!(refusal.code, RefusalCode::Protocol, "{refusal}");
             assert!(refusal.message.contains(&protocol.to_string()), "{refusal}");
-            assert_ended(socket.as_mut(), "another protocol");
+            assert_closed(socket.as_mut(), "another protocol");
         }
     }
 }
 
-fn order(copy: CopyId, size: u64) -> Push {
+fn push_request(copy: CopyId, size: u64) -> Push {
     let segment = SegmentId(Uuid::from_u128(copy.0.as_u128() ^ 1));
     Push {
         request: RequestId(Uuid::nil()),
@@ -304,8 +305,8 @@ fn order(copy: CopyId, size: u64) -> Push {
     }
 }
 
-/// Whether any file of a copy lies on n1.
-fn lies_there(cluster: &Cluster, copy: CopyId) -> bool {
+/// Returns whether n1 has any file of this copy.
+fn has_files_of(cluster: &Cluster, copy: CopyId) -> bool {
     let [.., last] = *copy.0.as_bytes();
     let shard = cluster.node("n1").dir.join("segments").join(format!("{last:02x}"));
     let names = fs::read_dir(shard).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -313,21 +314,21 @@ fn lies_there(cluster: &Cluster, copy: CopyId) -> bool {
 }
 
 #[test]
-fn a_client_writes_nothing_over_the_data_port() {
+fn client_cannot_write_through_the_data_port() {
     let cluster = CLUSTER.get();
     let copy = CopyId(Uuid::now_v7());
     for bytes in [
-        frame(&order(copy, 10)),
+        frame(&push_request(copy, 10)),
         wire::encode(Kind::Snapshot, &[0; 100]).unwrap(),
         wire::encode(Kind::PushDone, &[0; 100]).unwrap(),
         frame(&Greeting::Client),
     ] {
-        let mut socket = welcomed(&cluster, Port::Data, &client());
+        let mut socket = handshake(&cluster, Port::Data, &client());
         send(socket.as_mut(), &bytes);
-        assert_ended(socket.as_mut(), "not for clients");
+        assert_closed(socket.as_mut(), "a frame that clients may not send");
     }
-    assert!(!lies_there(&cluster, copy));
-    let mut socket = welcomed(&cluster, Port::Data, &client());
+    assert!(!has_files_of(&cluster, copy));
+    let mut socket = handshake(&cluster, Port::Data, &client());
     send(socket.as_mut(), &frame(&Pull { request: RequestId(Uuid::nil()), copy, from_block: 0 }));
     let PullAnswer(answer) = receive(socket.as_mut()).unwrap();
     assert_eq!(answer.unwrap_err().code, RefusalCode::Gone);
@@ -335,18 +336,18 @@ fn a_client_writes_nothing_over_the_data_port() {
 }
 
 #[test]
-fn a_pull_from_beyond_the_end_is_refused_and_the_copy_stays_good() {
+fn pull_beyond_the_end_is_refused_and_the_copy_stays_durable() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "pulled", 1000, 9);
     cluster.cairn("n1", ["save".as_ref(), "pulled".as_ref(), file.as_os_str()]).expect(0);
     let held = cluster.copy_on("n1", &files::digest(&file)).unwrap();
     let copy: CopyId = held.file_stem().unwrap().to_str().unwrap().parse().unwrap();
     for from_block in [2, u64::MAX] {
-        let mut socket = welcomed(&cluster, Port::Data, &client());
+        let mut socket = handshake(&cluster, Port::Data, &client());
         send(socket.as_mut(), &frame(&Pull { request: RequestId(Uuid::nil()), copy, from_block }));
         let PullAnswer(answer) = receive(socket.as_mut()).unwrap();
         answer.unwrap_err();
-        // The same connection goes on.
+        // The connection remains usable.
         send(socket.as_mut(), &frame(&Pull { request: RequestId(Uuid::nil()), copy, from_block: 0 }));
         let PullAnswer(answer) = receive(socket.as_mut()).unwrap();
         let offer = answer.unwrap();
@@ -364,10 +365,10 @@ fn table_of(bytes: &[u8]) -> BlockTable {
     builder.finish().unwrap()
 }
 
-/// Pushes as a member would, and returns the holder's last word.
+/// Pushes a copy as a member and returns the holder's final reply.
 fn push(cluster: &Cluster, copy: CopyId, sent: &[u8], digest: Digest, table: &[u8]) -> Option<PushDone> {
-    let mut socket = welcomed(cluster, Port::Data, &introduced(member(cluster)));
-    send(socket.as_mut(), &frame(&order(copy, sent.len() as u64)));
+    let mut socket = handshake(cluster, Port::Data, &introduction(member(cluster)));
+    send(socket.as_mut(), &frame(&push_request(copy, sent.len() as u64)));
     assert_eq!(receive::<PushAnswer>(socket.as_mut()), Some(PushAnswer(Ok(()))));
     send(socket.as_mut(), sent);
     send(socket.as_mut(), &frame(&Sealed { digest, table: table.len() as u64, time: LogTime(0) }));
@@ -376,7 +377,7 @@ fn push(cluster: &Cluster, copy: CopyId, sent: &[u8], digest: Digest, table: &[u
 }
 
 #[test]
-fn every_byte_is_verified_when_it_is_received() {
+fn push_with_corrupt_bytes_digest_or_block_table_is_refused() {
     let cluster = CLUSTER.get();
     let bytes = fs::read(files::random(&cluster.scratch(), "received", 2 * BLOCK_BYTES as u64 + 9, 3)).unwrap();
     let table = table_of(&bytes);
@@ -385,67 +386,71 @@ fn every_byte_is_verified_when_it_is_received() {
     let mut other_table = table.as_bytes().to_vec();
     other_table[40] ^= 1;
     let corrupt = [
-        ("a byte that changed", &changed, table.digest(), table.as_bytes()),
-        ("another digest", &bytes, Digest([7; 32]), table.as_bytes()),
-        ("another table", &bytes, table.digest(), &other_table),
+        ("a changed byte", &changed, table.digest(), table.as_bytes()),
+        ("a wrong digest", &bytes, Digest([7; 32]), table.as_bytes()),
+        ("a wrong block table", &bytes, table.digest(), &other_table),
     ];
     for (what, sent, digest, table) in corrupt {
         let copy = CopyId(Uuid::now_v7());
         let PushDone(done) = push(&cluster, copy, sent, digest, table).unwrap();
         assert_eq!(done.unwrap_err().code, RefusalCode::Corrupt, "{what}");
-        assert!(!lies_there(&cluster, copy), "{what}");
+        assert!(!has_files_of(&cluster, copy), "{what}");
     }
     let copy = CopyId(Uuid::now_v7());
-    assert_eq!(push(&cluster, copy, &bytes, table.digest(), &table.as_bytes()[..32]), None, "a short table");
-    until("the half is gone", || (!lies_there(&cluster, copy)).then_some(()));
+    assert_eq!(
+        push(&cluster, copy, &bytes, table.digest(), &table.as_bytes()[..32]),
+        None,
+        "a truncated block table"
+    );
+    until("the partial copy is deleted", || (!has_files_of(&cluster, copy)).then_some(()));
 
-    // As it should be, it is taken: it is the bytes that were refused.
+    // An intact push is accepted, so the corruption caused the refusals above.
     let PushDone(done) = push(&cluster, copy, &bytes, table.digest(), table.as_bytes()).unwrap();
     let receipt = done.unwrap();
     assert_eq!((receipt.copy, receipt.node), (copy, identity(&cluster, "n1").1));
-    assert!(lies_there(&cluster, copy));
-    // And never again under the same id.
-    let mut socket = welcomed(&cluster, Port::Data, &introduced(member(&cluster)));
-    send(socket.as_mut(), &frame(&order(copy, 10)));
+    assert!(has_files_of(&cluster, copy));
+    // A copy id cannot be reused.
+    let mut socket = handshake(&cluster, Port::Data, &introduction(member(&cluster)));
+    send(socket.as_mut(), &frame(&push_request(copy, 10)));
     receive::<PushAnswer>(socket.as_mut()).unwrap().0.unwrap_err();
 }
 
 #[test]
-fn a_push_that_breaks_off_or_is_too_large_leaves_nothing() {
+fn interrupted_or_oversized_push_leaves_no_files() {
     let cluster = CLUSTER.get();
     let copy = CopyId(Uuid::now_v7());
-    let mut socket = welcomed(&cluster, Port::Data, &introduced(member(&cluster)));
-    send(socket.as_mut(), &frame(&order(copy, 3 * BLOCK_BYTES as u64)));
+    let mut socket = handshake(&cluster, Port::Data, &introduction(member(&cluster)));
+    send(socket.as_mut(), &frame(&push_request(copy, 3 * BLOCK_BYTES as u64)));
     assert_eq!(receive::<PushAnswer>(socket.as_mut()), Some(PushAnswer(Ok(()))));
     send(socket.as_mut(), &vec![1; BLOCK_BYTES + 1]);
-    until("the copy is begun", || lies_there(&cluster, copy).then_some(()));
+    until("the partial copy exists", || has_files_of(&cluster, copy).then_some(()));
     drop(socket);
-    until("the half is gone", || (!lies_there(&cluster, copy)).then_some(()));
+    until("the partial copy is deleted", || (!has_files_of(&cluster, copy)).then_some(()));
     for size in [u64::MAX, 1 << 50] {
-        let mut socket = welcomed(&cluster, Port::Data, &introduced(member(&cluster)));
-        send(socket.as_mut(), &frame(&order(copy, size)));
+        let mut socket = handshake(&cluster, Port::Data, &introduction(member(&cluster)));
+        send(socket.as_mut(), &frame(&push_request(copy, size)));
         receive::<PushAnswer>(socket.as_mut()).unwrap().0.unwrap_err();
-        assert!(!lies_there(&cluster, copy));
+        assert!(!has_files_of(&cluster, copy));
     }
 }
 
 #[test]
-fn garbage_after_a_good_greeting_harms_nobody_else() {
+fn garbage_after_a_valid_greeting_does_not_affect_other_clients() {
     let cluster = CLUSTER.get();
     let mut held = Vec::new();
     for port in [Port::Rpc, Port::Unix] {
-        for first in [client(), introduced(member(&cluster))] {
+        for first in [client(), introduction(member(&cluster))] {
             let requests: [Vec<u8>; 5] = [
                 vec![0xff; 4096],
-                // Messages of a length that fits, and of a content that does not.
+                // Messages with a valid length and invalid content.
                 [&100_u32.to_be_bytes()[..], &[0xff; 100]].concat(),
                 [&0_u32.to_be_bytes()[..]; 50].concat(),
-                // More than any message may have; and less than was promised.
+                // A length above the limit, then a message shorter than its length.
                 [&u32::MAX.to_be_bytes()[..], &[0; 100]].concat(),
                 [&(1_u32 << 20).to_be_bytes()[..], &[0; 100]].concat(),
             ];
             for bytes in requests {
-                let mut socket = welcomed(&cluster, port, &first);
+                let mut socket = handshake(&cluster, port, &first);
                 send(socket.as_mut(), &bytes);
                 held.push(socket);
             }

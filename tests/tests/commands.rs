@@ -10,14 +10,14 @@ use cairn_tests::{Cluster, Run, Shared, bins, files, run};
 use serde_json::Value;
 
 static CLUSTER: Shared = Shared::new(3, 1);
-static TURN: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 
 const SHOW: &str = "name segment kind owner epoch lease head versions holders replicas_wanted under_replicated \
                     waiting_for labels archive revision";
 
-/// Insists on exactly these keys.
+/// Asserts that the object has exactly these keys.
 #[track_caller]
-fn keys(value: &Value, expected: &str) {
+fn assert_keys(value: &Value, expected: &str) {
     let found: BTreeSet<&str> = value.as_object().unwrap().keys().map(String::as_str).collect();
     assert_eq!(found, expected.split_whitespace().collect(), "{value}");
 }
@@ -30,27 +30,27 @@ fn file(cluster: &Cluster, name: &str) -> PathBuf {
     files::random(&cluster.scratch(), name, 2 * files::BLOCK + 11, 1)
 }
 
-/// Saved through n1, everything else by default.
+/// Saves a file through n1 with default options.
 fn saved(cluster: &Cluster, name: &str) -> Value {
     let file = file(cluster, &name.replace('/', "-"));
     success(cluster.cairn("n1", ["save".as_ref(), name.as_ref(), file.as_os_str()]))
 }
 
-/// Data went to stdout, and nothing to stderr.
+/// Asserts success with an empty stderr, and returns the JSON on stdout.
 fn success(run: Run) -> Value {
     let run = run.expect(0);
     assert_eq!(run.stderr, "");
     run.json()
 }
 
-/// One object on stderr, and nothing on stdout.
+/// Asserts failure with one error object on stderr and an empty stdout, and returns the error.
 fn failure(run: Run, exit: i32, code: &str) -> Value {
     let run = run.expect(exit);
     assert!(run.stdout.is_empty(), "{run:?}");
     let document: Value = serde_json::from_str(&run.stderr).unwrap_or_else(|e| panic!("{e}: {run:?}"));
-    keys(&document, "error");
+    assert_keys(&document, "error");
     let error = document["error"].clone();
-    keys(&error, "code message hint retryable outcome");
+    assert_keys(&error, "code message hint retryable outcome");
     assert_eq!(error["code"], code, "{error}");
     assert!(!error["message"].as_str().unwrap().is_empty());
     assert!(error["hint"].is_null() || error["hint"].is_string());
@@ -61,12 +61,12 @@ fn failure(run: Run, exit: i32, code: &str) -> Value {
     error
 }
 
-fn digest(value: &Value) {
+fn assert_digest(value: &Value) {
     let text = value.as_str().unwrap();
     assert!(text.len() == 64 && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)), "{text}");
 }
 
-fn utc(value: &Value) {
+fn assert_utc(value: &Value) {
     let text = value.as_str().unwrap();
     assert!(
         text.ends_with('Z') && text.as_bytes()[10] == b'T' && text.len() == "2026-01-01T00:00:00.000Z".len(),
@@ -74,7 +74,8 @@ fn utc(value: &Value) {
     );
 }
 
-/// What `cluster health` says once all is well: saves that ask for less than `all` leave copies under way.
+/// Returns the output of `cluster health` once the cluster is healthy. Saves with an `--ack` below `all` may still
+/// have copies pending.
 fn healthy(cluster: &Cluster) -> Value {
     let run = until("the cluster is healthy", || {
         let run = cluster.cairn("n1", ["cluster", "health"]);
@@ -87,12 +88,12 @@ fn healthy(cluster: &Cluster) -> Value {
 fn save_prints_its_keys() {
     let cluster = CLUSTER.get();
     let saved = saved(&cluster, "keys/save");
-    keys(
+    assert_keys(
         &saved,
         "name segment kind version epoch size digest owner replicas ack bytes_sent archived under_replicated elapsed_ms",
     );
-    keys(first(&saved, "replicas"), "node state");
-    digest(&saved["digest"]);
+    assert_keys(first(&saved, "replicas"), "node state");
+    assert_digest(&saved["digest"]);
     assert_eq!((&saved["kind"], &saved["ack"], &saved["owner"]), (&"file".into(), &"all".into(), &"n1".into()));
     assert_eq!(saved["size"], 2 * files::BLOCK + 11);
     assert_eq!(saved["bytes_sent"], 2 * (2 * files::BLOCK + 11));
@@ -115,19 +116,19 @@ fn load_prints_its_keys() {
     saved(&cluster, "keys/load");
     for more in [&[][..], &["--stale"], &["--on", "n3"], &["--version", "1"], &["--claim"]] {
         let loaded = success(cluster.cairn("n2", ["load", "keys/load"].iter().chain(more)));
-        keys(&loaded, LOAD);
-        keys(first(&loaded, "sources"), "node bytes");
-        digest(&loaded["digest"]);
+        assert_keys(&loaded, LOAD);
+        assert_keys(first(&loaded, "sources"), "node bytes");
+        assert_digest(&loaded["digest"]);
         assert_eq!(loaded["stale"], more == ["--stale"]);
         assert_eq!(loaded["claimed"], more == ["--claim"]);
         let on = if more.contains(&"--on") { "/n3/" } else { "/n2/" };
         assert!(loaded["path"].as_str().unwrap().contains(on), "{loaded}");
     }
-    // With the bytes on stdout the JSON goes to stderr.
+    // When the bytes go to stdout, the JSON goes to stderr.
     let piped = cluster.cairn("n3", ["load", "keys/load", "--out", "-"]).expect(0);
-    let told: Value = serde_json::from_str(&piped.stderr).unwrap();
-    keys(&told, LOAD);
-    assert_eq!(told["digest"], blake3::hash(&piped.stdout).to_hex().as_str());
+    let report: Value = serde_json::from_str(&piped.stderr).unwrap();
+    assert_keys(&report, LOAD);
+    assert_eq!(report["digest"], blake3::hash(&piped.stdout).to_hex().as_str());
     let part = cluster.cairn("n3", ["load", "keys/load", "--range", "1048570:20", "--out", "-"]).expect(0);
     assert_eq!(part.stdout, piped.stdout[1_048_570..1_048_590]);
     let out = cluster.scratch().join("linked");
@@ -145,25 +146,25 @@ fn ls_show_and_history_print_their_keys() {
     success(Run::of(command.arg(cluster.scratch().join("keys-show"))));
 
     let listed = success(cluster.cairn("n2", ["ls", "keys/show"]));
-    keys(&listed, "segments");
+    assert_keys(&listed, "segments");
     let listed = first(&listed, "segments");
-    keys(listed, "name kind owner epoch head size digest modified under_replicated");
-    utc(&listed["modified"]);
-    digest(&listed["digest"]);
+    assert_keys(listed, "name kind owner epoch head size digest modified under_replicated");
+    assert_utc(&listed["modified"]);
+    assert_digest(&listed["digest"]);
     assert_eq!((&listed["head"], &listed["under_replicated"]), (&2.into(), &false.into()));
 
     for command in ["show", "history"] {
         let shown = success(cluster.cairn("n3", [command, "keys/show"]));
-        keys(&shown, SHOW);
+        assert_keys(&shown, SHOW);
         let version = first(&shown, "versions");
-        keys(version, "version size digest created pinned holders global");
-        keys(first(version, "holders"), "node state");
-        keys(first(&shown, "holders"), "node state");
-        utc(&version["created"]);
+        assert_keys(version, "version size digest created pinned holders global");
+        assert_keys(first(version, "holders"), "node state");
+        assert_keys(first(&shown, "holders"), "node state");
+        assert_utc(&version["created"]);
         assert_eq!(version["pinned"], false);
         assert_eq!((&shown["lease"], &shown["waiting_for"]), (&Value::Null, &Value::Null));
         assert_eq!(shown["labels"], serde_json::json!({ "app": "bank", "tier": "1" }));
-        assert_eq!(shown["holders"].as_array().unwrap().len(), 3, "the owner's copy is one");
+        assert_eq!(shown["holders"].as_array().unwrap().len(), 3, "the owner's copy must be included");
     }
 }
 
@@ -172,13 +173,13 @@ fn claim_release_and_rm_print_their_keys() {
     let cluster = CLUSTER.get();
     saved(&cluster, "keys/names");
     let claimed = success(cluster.cairn("n2", ["claim", "keys/names"]));
-    keys(&claimed, "name owner epoch head lease_ms");
+    assert_keys(&claimed, "name owner epoch head lease_ms");
     let released = success(cluster.cairn("n2", ["release", "keys/names", "--epoch", "2"]));
-    keys(&released, "name owner epoch");
+    assert_keys(&released, "name owner epoch");
     assert!(released["owner"].is_null());
-    keys(&success(cluster.cairn("n1", ["show", "keys/names"])), SHOW);
+    assert_keys(&success(cluster.cairn("n1", ["show", "keys/names"])), SHOW);
     let removed = success(cluster.cairn("n2", ["rm", "keys/names", "--yes"]));
-    keys(&removed, "name version removed");
+    assert_keys(&removed, "name version removed");
     assert_eq!((&removed["version"], &removed["removed"]), (&Value::Null, &true.into()));
 }
 
@@ -188,37 +189,40 @@ fn pin_and_unpin_print_their_keys() {
     saved(&cluster, "keys/pin");
     let pinned =
         |node: &str| first(&success(cluster.cairn(node, ["show", "keys/pin"])), "versions")["pinned"].clone();
-    let told = |pin: Value| {
-        keys(&pin, "name version pinned");
+    let fields = |pin: Value| {
+        assert_keys(&pin, "name version pinned");
         (pin["name"].clone(), pin["version"].clone(), pin["pinned"].clone())
     };
     for _ in 0..2 {
         let pin = success(cluster.cairn("n2", ["pin", "keys/pin", "--version", "1"]));
-        assert_eq!(told(pin), ("keys/pin".into(), 1.into(), true.into()));
+        assert_eq!(fields(pin), ("keys/pin".into(), 1.into(), true.into()));
         assert_eq!(pinned("n3"), true);
     }
     let unpin = success(cluster.cairn("s1", ["unpin", "keys/pin", "--version", "1"]));
-    assert_eq!(told(unpin), ("keys/pin".into(), 1.into(), false.into()));
+    assert_eq!(fields(unpin), ("keys/pin".into(), 1.into(), false.into()));
     assert_eq!(pinned("n1"), false);
     let unpin = success(cluster.cairn("n1", ["unpin", "keys/pin"]));
-    assert_eq!(told(unpin), ("keys/pin".into(), Value::Null, false.into()));
+    assert_eq!(fields(unpin), ("keys/pin".into(), Value::Null, false.into()));
 }
 
 #[test]
 fn nodes_and_cluster_print_their_keys() {
     let cluster = CLUSTER.get();
     for name in ["n1", "n2", "n3", "s1"] {
-        // On a busy machine one may be silent for a moment, or know nobody yet.
+        // On a busy machine a node may miss heartbeats briefly, or not know its peers yet.
         cluster.until_state("n1", name, "up");
         cluster.until_state("s1", name, "up");
     }
     let nodes = success(cluster.cairn("n1", ["node", "ls"]));
-    keys(&nodes, "nodes");
+    assert_keys(&nodes, "nodes");
     let nodes = nodes["nodes"].as_array().unwrap();
     for node in nodes {
-        keys(node, "id name role zone state voter leader endpoint data_endpoint copies bytes capacity last_seen_ms");
-        let told = cluster.node(node["name"].as_str().unwrap());
-        assert_eq!((&node["endpoint"], &node["data_endpoint"]), (&told.endpoint.into(), &told.data.into()));
+        assert_keys(
+            node,
+            "id name role zone state voter leader endpoint data_endpoint copies bytes capacity last_seen_ms",
+        );
+        let process = cluster.node(node["name"].as_str().unwrap());
+        assert_eq!((&node["endpoint"], &node["data_endpoint"]), (&process.endpoint.into(), &process.data.into()));
         assert_eq!(node["state"], "up");
     }
     let named: Vec<_> = nodes.iter().map(|n| (n["name"].clone(), n["role"].clone())).collect();
@@ -229,27 +233,30 @@ fn nodes_and_cluster_print_their_keys() {
 
     let shown = success(cluster.cairn("n2", ["node", "show", "s1"]));
     let shown = shown["nodes"].as_array().and_then(|nodes| nodes.first()).expect("one node");
-    keys(shown, "id name role zone state voter leader endpoint data_endpoint copies bytes capacity last_seen_ms");
+    assert_keys(
+        shown,
+        "id name role zone state voter leader endpoint data_endpoint copies bytes capacity last_seen_ms",
+    );
     assert_eq!((&shown["name"], &shown["role"]), (&"s1".into(), &"storage".into()));
 
     let peers = success(cluster.cairn("s1", ["cluster", "peers"]));
-    keys(&peers, "peers");
+    assert_keys(&peers, "peers");
     let peers = peers["peers"].as_array().unwrap();
     assert_eq!(peers.iter().map(|peer| peer["node"].as_str().unwrap()).collect::<Vec<_>>(), ["n1", "n2", "n3", "s1"]);
     for peer in peers {
-        keys(peer, "node endpoint reachable rtt_ms");
+        assert_keys(peer, "node endpoint reachable rtt_ms");
         assert_eq!(peer["endpoint"], cluster.node(peer["node"].as_str().unwrap()).endpoint);
         assert!(peer["reachable"] == true && peer["rtt_ms"].is_u64(), "{peer}");
     }
 
     let status = success(cluster.cairn("s1", ["cluster", "status"]));
-    keys(&status, "cluster leader term nodes voters segments bytes under_replicated quorum_margin");
+    assert_keys(&status, "cluster leader term nodes voters segments bytes under_replicated quorum_margin");
     assert_eq!((&status["nodes"], &status["voters"], &status["quorum_margin"]), (&4.into(), &3.into(), &1.into()));
     assert_eq!(healthy(&cluster), serde_json::json!({ "healthy": true, "reasons": [] }));
 }
 
 #[test]
-fn what_is_not_there_is_not_found() {
+fn unknown_name_version_or_node_is_not_found() {
     let cluster = CLUSTER.get();
     saved(&cluster, "codes/found");
     for args in [
@@ -277,7 +284,7 @@ fn what_is_not_there_is_not_found() {
 }
 
 #[test]
-fn what_contradicts_the_state_is_a_conflict() {
+fn request_that_contradicts_the_state_is_a_conflict() {
     let cluster = CLUSTER.get();
     saved(&cluster, "codes/conflict");
     let path = cluster.scratch().join("codes-conflict");
@@ -302,7 +309,7 @@ fn what_contradicts_the_state_is_a_conflict() {
 }
 
 #[test]
-fn what_makes_no_sense_is_a_usage_error() {
+fn invalid_arguments_are_a_usage_error() {
     let cluster = CLUSTER.get();
     for args in [
         &[][..],
@@ -333,7 +340,7 @@ fn what_makes_no_sense_is_a_usage_error() {
         &["watch", "--from", "yesterday"],
         &["pin", "a"],
         &["pin", "a", "--version", "one"],
-        // What lacks a flag that it needs.
+        // A required flag is missing.
         &["renew", "a"],
         &["node", "drain", "n1"],
         &["cluster", "recover"],
@@ -343,7 +350,7 @@ fn what_makes_no_sense_is_a_usage_error() {
 }
 
 #[test]
-fn the_data_port_is_named_as_such() {
+fn data_port_as_endpoint_gives_a_specific_error() {
     let cluster = CLUSTER.get();
     let node = cluster.node("n1");
     let error = failure(Run::of(&mut run::cairn(&node.data, ["ls"])), 2, "invalid");
@@ -351,12 +358,12 @@ fn the_data_port_is_named_as_such() {
     assert!(error["hint"].as_str().unwrap().contains("listen.rpc"), "{error}");
     let error = failure(Run::of(&mut run::cairn(&node.data, ["claim", "a"])), 2, "invalid");
     assert_eq!(error["outcome"], "none");
-    // Another endpoint may be a better one.
+    // The client tries the next endpoint.
     success(Run::of(&mut run::cairn(&format!("{},{}", node.data, node.endpoint), ["ls"])));
 }
 
 #[test]
-fn global_flags_stand_before_and_after_the_subcommand() {
+fn global_flags_work_before_and_after_the_subcommand() {
     let cluster = CLUSTER.get();
     saved(&cluster, "flags/here");
     let endpoint = cluster.node("n2").endpoint;
@@ -378,7 +385,7 @@ fn global_flags_stand_before_and_after_the_subcommand() {
     let by_variable = Run::of(plain(&["ls", "flags/", "-o", "jsonl"]).env("CAIRN_ENDPOINTS", &endpoint)).expect(0);
     assert_eq!(by_variable.text().lines().count(), 1);
     assert_eq!(by_variable.json()["name"], "flags/here");
-    // A table is for people: no JSON, and no colours in a pipe.
+    // The default output is a table, without colours when piped.
     let table = Run::of(&mut plain(&["ls", "flags/", "--endpoint", &endpoint])).expect(0).text();
     assert!(table.starts_with("NAME") && table.contains("flags/here") && !table.contains(['{', '\u{1b}']), "{table}");
     let error = Run::of(&mut plain(&["show", "flags/gone", "--endpoint", &endpoint])).expect(3);
@@ -387,7 +394,7 @@ fn global_flags_stand_before_and_after_the_subcommand() {
 }
 
 #[test]
-fn nothing_is_removed_without_being_asked_or_in_a_dry_run() {
+fn rm_removes_nothing_without_yes_or_in_a_dry_run() {
     let cluster = CLUSTER.get();
     saved(&cluster, "rm/kept");
     saved(&cluster, "rm/kept");
@@ -398,7 +405,7 @@ fn nothing_is_removed_without_being_asked_or_in_a_dry_run() {
     assert_eq!((&dry["removed"], &dry["version"]), (&false.into(), &Value::Null));
     let dry = success(cluster.cairn("n1", ["rm", "rm/kept", "--version", "1", "--dry-run", "--yes"]));
     assert_eq!((&dry["removed"], &dry["version"]), (&false.into(), &1.into()));
-    // What would be refused is refused in a dry run, in the same words.
+    // A dry run fails with the same error as the real command.
     let head = |how| failure(cluster.cairn("n1", ["rm", "rm/kept", "--version", "2", how]), 4, "conflict");
     assert_eq!(head("--dry-run"), head("--yes"));
     let versions = |cluster: &Cluster| {
@@ -414,7 +421,7 @@ fn nothing_is_removed_without_being_asked_or_in_a_dry_run() {
 }
 
 #[test]
-fn ls_takes_a_prefix_and_an_owner() {
+fn ls_filters_by_prefix_and_owner() {
     let cluster = CLUSTER.get();
     for name in ["list/a/1", "list/a/2", "list/ab", "list/b"] {
         saved(&cluster, name);
@@ -438,8 +445,8 @@ fn ls_takes_a_prefix_and_an_owner() {
 }
 
 #[test]
-fn a_node_that_is_down_is_listed_and_makes_the_cluster_unhealthy() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn down_node_is_listed_and_makes_the_cluster_unhealthy() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let mut cluster = Cluster::start(3, 1);
     saved(&cluster, "health/here");
     healthy(&cluster);
@@ -455,12 +462,13 @@ fn a_node_that_is_down_is_listed_and_makes_the_cluster_unhealthy() {
     assert_eq!(names("draining"), [""; 0]);
 
     let health = cluster.cairn("n1", ["cluster", "health"]).expect(1);
-    assert_eq!(health.stderr, "", "it is an answer, not an error");
+    assert_eq!(health.stderr, "", "an unhealthy cluster is a result, not an error");
     let health = health.json();
-    keys(&health, "healthy reasons");
+    assert_keys(&health, "healthy reasons");
     assert_eq!(health["healthy"], false);
-    let told = |text: &str| health["reasons"].as_array().unwrap().iter().any(|r| r.as_str().unwrap().contains(text));
-    assert!(told(&format!("node {victim} is down")) && told("under-replicated"), "{health}");
+    let has_reason =
+        |text: &str| health["reasons"].as_array().unwrap().iter().any(|r| r.as_str().unwrap().contains(text));
+    assert!(has_reason(&format!("node {victim} is down")) && has_reason("under-replicated"), "{health}");
     let shown = success(cluster.cairn("n1", ["show", "health/here"]));
     assert_eq!(shown["under_replicated"], true);
     assert!(shown["waiting_for"].as_str().unwrap().contains(&format!("{victim} is down")), "{shown}");

@@ -1,4 +1,4 @@
-//! The power fails in the whole room: what was acknowledged is there afterwards, with nobody's help.
+//! All nodes crash at the same time. Every acknowledged version survives without operator action.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ fn save(cluster: &Cluster, node: &str, name: &str, file: &Path) -> Acknowledged 
 }
 
 #[test]
-fn every_acknowledged_version_survives_a_crash_of_all_nodes_again_and_again() {
+fn acknowledged_versions_survive_repeated_crashes_of_all_nodes() {
     let mut cluster = Cluster::start(3, 1);
     let mut acknowledged = Vec::new();
     let sizes = [0, 1, files::BLOCK - 1, files::BLOCK, files::BLOCK + 1, 5 * files::BLOCK + 7];
@@ -52,13 +52,13 @@ fn every_acknowledged_version_survives_a_crash_of_all_nodes_again_and_again() {
         for (version, node) in acknowledged.iter().zip(["n1", "n2", "n3"].into_iter().cycle().skip(round as usize)) {
             version.assert_loads(&cluster, node);
         }
-        // It goes on as if nothing had been: the owners own, and versions count on.
+        // Ownership is unchanged and version numbers continue.
         let file = files::random(&cluster.scratch(), &format!("round-{round}"), 2 * files::BLOCK, 100 + round);
         let saved = save(&cluster, "n2", "size-1", &file);
         assert_eq!(saved.version, round + 1);
         acknowledged.push(saved);
     }
-    let health = until("everybody is up again", || {
+    let health = until("all nodes are up again", || {
         let health = cluster.cairn("n1", ["cluster", "health"]);
         (health.code == 0).then(|| health.json())
     });
@@ -66,7 +66,7 @@ fn every_acknowledged_version_survives_a_crash_of_all_nodes_again_and_again() {
 }
 
 #[test]
-fn a_crash_of_all_nodes_while_saves_are_in_flight_loses_nothing_that_was_acknowledged() {
+fn crash_of_all_nodes_during_saves_loses_no_acknowledged_version() {
     const BEFORE_THE_CRASH: usize = 12;
     let mut cluster = Cluster::start(3, 1);
     let (acknowledged, crashed): (Mutex<Vec<Acknowledged>>, AtomicBool) = Default::default();
@@ -87,23 +87,26 @@ fn a_crash_of_all_nodes_while_saves_are_in_flight_loses_nothing_that_was_acknowl
     for (version, node) in acknowledged.iter().zip(["n3", "n1", "n2"].into_iter().cycle()) {
         version.assert_loads(&cluster, node);
     }
-    // What was in flight is there whole, or not at all.
+    // A save that was in flight is either complete or absent.
     let listed = cluster.cairn("n1", ["ls"]).expect(0).json();
     for segment in listed["segments"].as_array().unwrap().iter().filter(|s| !s["head"].is_null()) {
         let (name, head) = (segment["name"].as_str().unwrap().to_owned(), segment["head"].as_u64().unwrap());
         let digest = segment["digest"].as_str().unwrap().to_owned();
         let newest = acknowledged.iter().filter(|a| a.name == name).map(|a| a.version).max().unwrap_or(0);
-        assert!((newest..=newest + 1).contains(&head), "{name}: {newest} was acknowledged, {head} is there");
+        assert!(
+            (newest..=newest + 1).contains(&head),
+            "{name}: version {newest} was acknowledged, but the head is {head}"
+        );
         Acknowledged { name, version: head, digest }.assert_loads(&cluster, "n2");
     }
-    // Saves go on, under the same names too.
+    // New saves under the same names succeed.
     for node in ["n1", "n2", "n3"] {
         let file = files::random(&scratch, &format!("after-{node}"), 1000, 7);
         save(&cluster, node, &format!("flight-{node}"), &file);
     }
 }
 
-/// Saves version after version under one name until the crash, and tells of each that was acknowledged.
+/// Saves versions under one name until the crash, and records each acknowledged one.
 fn save_until(
     crashed: &AtomicBool,
     node: &str,
@@ -113,7 +116,7 @@ fn save_until(
 ) {
     let file: PathBuf = files::random(scratch, &format!("flight-{node}"), 3 * files::BLOCK + 1, 0);
     for round in (1..=50_u64).take_while(|_| !crashed.load(Ordering::Relaxed)) {
-        // Other bytes each time.
+        // Each version has different bytes.
         fs::write(scratch.join(format!("flight-{node}-{round}")), round.to_le_bytes()).unwrap();
         let path = scratch.join(format!("flight-{node}-{round}"));
         let mut bytes = fs::read(&file).unwrap();
@@ -131,7 +134,7 @@ fn save_until(
 }
 
 #[test]
-fn a_save_that_is_asked_again_after_the_crash_gets_its_first_result() {
+fn save_retried_after_the_crash_returns_its_original_result() {
     let mut cluster = Cluster::start(3, 0);
     let file = files::random(&cluster.scratch(), "once", 100_000, 1);
     let ask = |cluster: &Cluster| {

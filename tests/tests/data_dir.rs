@@ -1,4 +1,4 @@
-//! What a release wrote, every later one opens: the folders of nodes in `tests/fixtures`.
+//! Every release opens the data directories that earlier releases wrote. They are kept in `tests/fixtures`.
 
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
@@ -15,12 +15,12 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// What does not belong to a node's data, or says where it ran.
+/// Files left out of a fixture because they are not node data or are specific to a machine.
 const LEFT_OUT: [&str; 6] = ["cairnd.toml", "cairnd.log", "cairnd.sock", "revived.log", "lock", "log/ballast"];
 
-/// The versions that are there, with the seeds and sizes of their bytes.
+/// The versions in a fixture: name, version, and the seed and size of the contents.
 const VERSIONS: [(&str, u64, u64, u64); 6] = [
-    // Only two are kept, and what was pinned.
+    // Retention keeps the newest two and the pinned one.
     ("app/state", 1, 11, 3000),
     ("app/state", 4, 14, 3003),
     ("app/state", 5, 15, 1),
@@ -37,13 +37,13 @@ fn fsck(dir: &Path) -> Run {
     Run::of(Command::new(bins::cairnd()).args(["fsck", "-o", "json", "--dir"]).arg(dir))
 }
 
-fn end(cluster: &Cluster) {
+fn stop_node(cluster: &Cluster) {
     let pid = cluster.node("n1").pid;
     cluster.signal("n1", Signal::TERM);
-    until("the node has ended", || gone(pid).then_some(()));
+    until("the node has exited", || gone(pid).then_some(()));
 }
 
-/// The folder that a tree was made of.
+/// Creates the directory that a fixture holds as a tree.
 fn tree(dir: &Path) -> PathBuf {
     let tree = dir.join("tree");
     fs::create_dir_all(tree.join("a/b")).unwrap();
@@ -54,50 +54,50 @@ fn tree(dir: &Path) -> PathBuf {
     tree
 }
 
-/// The fixture of this release, if it is asked for.
+/// Writes the fixture of this release if `UPDATE_FIXTURE` is set.
 #[test]
-fn a_release_leaves_its_data() {
+fn fixture_of_this_release_is_written_on_request() {
     if std::env::var_os("UPDATE_FIXTURE").is_none() {
         return;
     }
     let cluster = prepared::start(1, 0, &[("n1", "raft.snapshot_every", "40")]);
-    let say = |words: &[&str]| cluster.cairn("n1", words).expect(0);
+    let cairn = |words: &[&str]| cluster.cairn("n1", words).expect(0);
     let scratch = cluster.scratch();
     let save = |name: &str, seed: u64, size: u64| {
         let file = files::random(&scratch, "bytes", size, seed);
-        say(&["save", name, file.to_str().unwrap(), "--replicas", "0", "--label", "app=fixture"]);
+        cairn(&["save", name, file.to_str().unwrap(), "--replicas", "0", "--label", "app=fixture"]);
     };
     save("app/state", 11, 3000);
-    say(&["pin", "app/state", "--version", "1"]);
+    cairn(&["pin", "app/state", "--version", "1"]);
     (2..=5).for_each(|version| save("app/state", 10 + version, [3001, 3002, 3003, 1][version as usize - 2]));
     save("app/owned", 21, 700);
-    say(&["release", "app/owned", "--epoch", "1"]);
-    say(&["claim", "app/owned"]);
+    cairn(&["release", "app/owned", "--epoch", "1"]);
+    cairn(&["claim", "app/owned"]);
     save("app/owned", 22, 701);
     save("app/empty", 0, 0);
     save("app/gone", 31, 10);
-    say(&["rm", "app/gone", "--yes"]);
-    say(&["save", "app/tree", tree(&scratch).to_str().unwrap(), "--replicas", "0"]);
+    cairn(&["rm", "app/gone", "--yes"]);
+    cairn(&["save", "app/tree", tree(&scratch).to_str().unwrap(), "--replicas", "0"]);
     let node = cluster.node("n1");
     until("there is a snapshot", || {
-        say(&["claim", "app/empty"]);
+        cairn(&["claim", "app/empty"]);
         node.dir.join("snapshots/state").exists().then_some(())
     });
-    // What only the log has.
-    say(&["pin", "app/owned", "--version", "1"]);
-    end(&cluster);
+    // This change is in the log but not in the snapshot.
+    cairn(&["pin", "app/owned", "--version", "1"]);
+    stop_node(&cluster);
 
     LEFT_OUT.iter().for_each(|name| drop(fs::remove_file(node.dir.join(name))));
-    even_times(&node.dir);
+    reset_times(&node.dir);
     let path = fixtures().join(concat!("data-v", env!("CARGO_PKG_VERSION"), ".tar"));
     pack(&node.dir, &File::create(&path).unwrap(), &path, &mut |_| Ok(())).unwrap();
 }
 
-/// Whole seconds need no records of their own in the tar.
-fn even_times(dir: &Path) {
+/// Sets all modification times to a whole second, which needs no extended records in the tar file.
+fn reset_times(dir: &Path) {
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
-            even_times(&path);
+            reset_times(&path);
         } else {
             set_time(&path);
         }
@@ -109,8 +109,8 @@ fn set_time(path: &Path) {
     File::open(path).unwrap().set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000)).unwrap();
 }
 
-/// A cluster whose only node has the data of a fixture, which was checked before.
-fn opened(fixture: &Path) -> Cluster {
+/// Unpacks a fixture, checks it with `fsck` and starts a single-node cluster on it.
+fn open_fixture(fixture: &Path) -> Cluster {
     let dir = TempDir::new().unwrap();
     let node = dir.path().join("n1");
     fs::create_dir(&node).unwrap();
@@ -123,18 +123,18 @@ fn opened(fixture: &Path) -> Cluster {
 }
 
 #[test]
-fn the_data_of_every_release_is_opened() {
+fn data_directory_of_every_release_opens() {
     let all: Vec<_> = fs::read_dir(fixtures()).unwrap().map(|entry| entry.unwrap().path()).collect();
     let data: Vec<_> = all.iter().filter(|path| path.extension().is_some_and(|e| e == "tar")).collect();
     assert!(!data.is_empty());
     for fixture in data {
-        let mut cluster = opened(fixture);
-        everything_is_there(&cluster);
-        // It goes on from there, and what it writes now is as good.
+        let mut cluster = open_fixture(fixture);
+        assert_contents(&cluster);
+        // The node accepts new saves, and the data that it writes is valid too.
         let file = files::random(&cluster.scratch(), "more", 900, 99);
         let words = ["save".as_ref(), "app/state".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];
         assert_eq!(cluster.cairn("n1", words).expect(0).json()["version"], 6);
-        end(&cluster);
+        stop_node(&cluster);
         fsck(&cluster.node("n1").dir).expect(0);
         cluster.revive("n1");
         let loaded = cluster.scratch().join("more.loaded");
@@ -143,7 +143,7 @@ fn the_data_of_every_release_is_opened() {
     }
 }
 
-fn everything_is_there(cluster: &Cluster) {
+fn assert_contents(cluster: &Cluster) {
     let scratch = cluster.scratch();
     let load = |name: &str, version: u64, out: &Path| {
         let version = version.to_string();
@@ -157,7 +157,7 @@ fn everything_is_there(cluster: &Cluster) {
     }
     let out = scratch.join("loaded-tree");
     load("app/tree", 1, &out);
-    // Names, bytes, modes and links; the time of a link is not told.
+    // Compare names, bytes, modes and links, but not the times of links.
     let compared =
         Command::new("diff").arg("-r").arg("--no-dereference").arg(tree(&scratch)).arg(&out).status().unwrap();
     assert!(compared.success());

@@ -1,4 +1,4 @@
-//! Other people's databases under `cairn run`: they continue on another node with what was saved, whole.
+//! Third-party databases under `cairn run` fail over to another node with all saved data intact.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,11 +10,11 @@ use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, skipped};
 use tempfile::TempDir;
 
-/// Where Debian's packages have the programs of PostgreSQL.
+/// Directory of the PostgreSQL programs in Debian's packages.
 const POSTGRES: &str = "/usr/lib/postgresql";
 
-/// A folder for databases, which their own users may enter.
-fn open_folder() -> TempDir {
+/// Creates a temporary directory that the databases' system users can enter.
+fn shared_dir() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     dir
@@ -26,7 +26,7 @@ fn path_in(dir: &TempDir, node: &str, name: &str) -> PathBuf {
     folder.join(name)
 }
 
-/// Waits for two more saves: the second one began after this call.
+/// Waits for two more saves, so that the second one started after this call.
 fn until_saved_twice(agent: &Agent) {
     let before = agent.count("saved");
     until("two more versions are saved", || (agent.count("saved") >= before + 2).then_some(()));
@@ -39,8 +39,9 @@ fn postgres_continues_with_every_row_that_was_saved() {
         skipped("PostgreSQL needs the package postgresql");
         return;
     };
-    let (cluster, dir) = (Cluster::start(3, 1), open_folder());
-    // A server refuses to run as root.
+    let cluster = Cluster::start(3, 1);
+    let dir = shared_dir();
+    // PostgreSQL refuses to run as root.
     let own = r#"if [ "$(id -u)" = 0 ]; then chown -R postgres "$CAIRN_STATE" "$DIR"
         set -- setpriv --reuid postgres --regid postgres --init-groups "$@"; fi"#;
     let start = |node: &str, more: &[&str]| {
@@ -74,9 +75,9 @@ fn postgres_continues_with_every_row_that_was_saved() {
         psql.arg("-h").arg(dir.path().join(node)).args(["-U", "postgres", "-qtA", "-c", query]);
         Run::of(&mut psql)
     };
-    let answers = |node: &str| until("the server answers", || (ask(node, "select 1").code == 0).then_some(()));
+    let until_ready = |node: &str| until("the server replies", || (ask(node, "select 1").code == 0).then_some(()));
     let mut one = start("n1", &[]);
-    answers("n1");
+    until_ready("n1");
     ask("n1", "create table rows(n int primary key)").expect(0);
     let mut two = start("n2", &["--standby"]);
     two.until("standing_by");
@@ -95,11 +96,11 @@ fn postgres_continues_with_every_row_that_was_saved() {
     one.kill();
 
     two.until("started");
-    answers("n2");
+    until_ready("n2");
     let rows = ask("n2", "select count(*), max(n) from rows").expect(0).text();
     let (count, last) = rows.trim().split_once('|').unwrap();
     assert_eq!(count, last, "a row is missing");
-    assert!(count.parse::<u32>().unwrap() >= saved, "{saved} rows were saved, and {count} are left");
+    assert!(count.parse::<u32>().unwrap() >= saved, "{saved} rows were saved, but only {count} remain");
 }
 
 #[test]
@@ -108,7 +109,8 @@ fn redis_continues_with_every_key_that_was_saved() {
         skipped("Redis needs the package redis-server");
         return;
     }
-    let (cluster, dir) = (Cluster::start(3, 1), open_folder());
+    let cluster = Cluster::start(3, 1);
+    let dir = shared_dir();
     let socket = |node: &str| path_in(&dir, node, "socket");
     let start = |node: &str, more: &[&str]| {
         let state = path_in(&dir, node, "dump.rdb");
@@ -123,9 +125,9 @@ fn redis_continues_with_every_key_that_was_saved() {
     let ask = |node: &str, words: &[&str]| {
         Run::of(Command::new("redis-cli").arg("-s").arg(socket(node)).args(words)).text().trim().to_owned()
     };
-    let answers = |node: &str| until("the server answers", || (ask(node, &["ping"]) == "PONG").then_some(()));
+    let until_ready = |node: &str| until("the server replies", || (ask(node, &["ping"]) == "PONG").then_some(()));
     let mut one = start("n1", &[]);
-    answers("n1");
+    until_ready("n1");
     let mut two = start("n2", &["--standby"]);
     two.until("standing_by");
     assert_eq!(ask("n1", &["set", "saved", "yes"]), "OK");
@@ -133,6 +135,6 @@ fn redis_continues_with_every_key_that_was_saved() {
     cluster.kill("n1");
     one.kill();
     two.until("started");
-    answers("n2");
+    until_ready("n2");
     assert_eq!(ask("n2", &["get", "saved"]), "yes");
 }

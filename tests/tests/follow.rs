@@ -1,75 +1,139 @@
-//! One request, followed over all nodes by its id: in the owner's log, in each receiver's, in the loader's and in that
-//! of the node that gives the bytes. As text, and as JSON.
+//! `cairn follow` keeps a node's copy, and optionally a path, at the newest version.
 
+use std::fs;
+
+use cairn_tests::follower::Follower;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, files, prepared};
-use serde_json::Value;
+use cairn_tests::{Cluster, Run, files};
+use serde_json::{Value, json};
 
-const ID: &str = "0198c0de-0000-7000-8000-00000000f01d";
+#[test]
+fn follower_brings_new_versions_to_its_node_and_path() {
+    let cluster = Cluster::start(4, 0);
+    let out = cluster.scratch().join("copy");
+    let follow = |node: &str| {
+        let mut command = cluster.command(node, ["follow", "app/state", "--out"]);
+        command.arg(&out);
+        Follower::start(command)
+    };
+    // The name does not exist yet.
+    let follower = follow("n4");
+    let save = |number: u64| {
+        let file = files::random(&cluster.scratch(), "state", 1000 + number, number);
+        let mut command = cluster.command("n1", ["save", "app/state", "--replicas", "1", "--keep", "1"]);
+        Run::of(command.arg(&file)).expect(0).json()
+    };
+    let first = save(1);
+    let line = follower.until(1);
+    let path = out.to_str().unwrap();
+    let wanted = json!([first["name"], 1, 1, 1, 1, 1, "n1", "n4", path]);
+    let keys = ["name", "version", "epoch", "head", "received", "applied", "owner", "node", "path"];
+    assert_eq!(json!(keys.map(|key| line[key].clone())), wanted);
+    assert_eq!(files::digest(&out), first["digest"].as_str().unwrap());
 
-/// The lines of a node's log that name the request and say this of it, once there are any.
-fn lines(cluster: &Cluster, node: &str, id: &str, message: &str) -> Vec<String> {
-    let path = cluster.node(node).dir.join("cairnd.log");
-    until(&format!("{node} says {message:?} of {id}"), || {
-        let log = std::fs::read_to_string(&path).unwrap();
-        let said: Vec<_> = log.lines().filter(|l| l.contains(id) && l.contains(message)).map(str::to_owned).collect();
-        (!said.is_empty()).then_some(said)
-    })
-}
-
-/// Saves on n1, loads on n4, and shows each node's line of it to `check`.
-fn follow(format: &str, check: impl Fn(&str, &str) -> String) -> Cluster {
-    let every = ["n1", "n2", "n3", "n4"].map(|node| (node, "log.format", format));
-    let cluster = prepared::start(4, 0, &every);
-    let file = files::random(&cluster.scratch(), "state", 2 * files::BLOCK + 5, 1);
-    let args = ["--request-id", ID, "--replicas", "2"];
-    let mut save = cluster.command("n1", ["save".as_ref(), "app/state".as_ref(), file.as_os_str()]);
-    let saved = cairn_tests::Run::of(save.args(args)).expect(0).json();
-    check(&lines(&cluster, "n1", ID, "save begins")[0], ID);
-    check(&lines(&cluster, "n1", ID, "save committed")[0], ID);
-    let receivers: Vec<&str> =
-        saved["replicas"].as_array().unwrap().iter().map(|r| r["node"].as_str().unwrap()).collect();
-    assert_eq!(receivers.len(), 2);
-    for receiver in &receivers {
-        let said = lines(&cluster, receiver, ID, "a copy was received and is durable");
-        assert_eq!(said.len(), 1, "{said:?}");
-        check(&said[0], ID);
+    // The bytes are transferred only once: a later load on that node uses the local copy.
+    for number in 2..=6 {
+        save(number);
     }
+    follower.until(6);
+    let loaded = cluster.cairn("n4", ["load", "app/state"]).expect(0).json();
+    assert_eq!(loaded["sources"], json!([{"node": "n4", "bytes": 1006}]));
+    // The follower's copies of removed versions are deleted too.
+    until("old copies are collected", || (cluster.copies("n4").len() == 1).then_some(()));
 
-    // Nobody has chosen this id: the loader's own line tells it.
-    let loader = ["n2", "n3", "n4"].into_iter().find(|node| !receivers.contains(node)).unwrap();
-    let loaded = cluster.cairn(loader, ["load", "app/state"]).expect(0).json();
-    let line = &lines(&cluster, loader, "app/state", "loaded")[0];
-    let id = check(line, "app/state");
-    let giver = loaded["sources"][0]["node"].as_str().unwrap();
-    check(&lines(&cluster, giver, &id, "a copy was given to a loader")[0], &id);
-    cluster
+    // A name that is registered again starts at version 1.
+    cluster.cairn("n2", ["rm", "app/state", "--yes"]).expect(0);
+    let recreated = save(9);
+    let line = follower.next();
+    assert_eq!((&line["version"], &line["epoch"]), (&json!(1), &recreated["epoch"]));
+    assert_eq!(files::digest(&out), recreated["digest"].as_str().unwrap());
 }
 
 #[test]
-fn a_request_is_followed_through_the_logs_as_text() {
-    follow("text", |line, part| {
-        assert!(line.contains(" INFO ") && line.contains(part), "{line}");
-        let (_, id) = line.split_once("request=").unwrap();
-        id.split_whitespace().next().unwrap().to_owned()
-    });
+fn follower_continues_after_the_leader_is_killed() {
+    let cluster = Cluster::start(4, 0);
+    let file = files::random(&cluster.scratch(), "state", 1000, 1);
+    let leader = cluster.leader("n1");
+    let others: Vec<String> =
+        ["n1", "n2", "n3", "n4"].map(str::to_owned).into_iter().filter(|n| *n != leader).collect();
+    let save = || Run::of(cluster.command(&others[0], ["save", "app/state", "--replicas", "1"]).arg(&file)).expect(0);
+    save();
+    let follower = Follower::start(cluster.command(&others[1], ["follow", "app/state"]));
+    assert_eq!(follower.until(1)["applied"], Value::Null);
+    cluster.kill(&leader);
+    save();
+    follower.until(2);
 }
 
 #[test]
-fn a_request_is_followed_through_the_logs_as_json() {
-    let parsed =
-        |line: &str| -> Value { serde_json::from_str(line).unwrap_or_else(|e| panic!("not JSON ({e}): {line}")) };
-    let cluster = follow("json", |line, part| {
-        let line = parsed(line);
-        assert_eq!(line["level"], "INFO", "{line}");
-        let fields = &line["fields"];
-        assert!(fields["request"] == part || fields["name"] == part, "{line}");
-        fields["request"].as_str().unwrap().to_owned()
-    });
-    for node in cluster.nodes() {
-        let log = std::fs::read_to_string(node.dir.join("cairnd.log")).unwrap();
-        // The last line may be on its way.
-        let (whole, _) = log.rsplit_once('\n').unwrap();
-        whole.lines().for_each(|line| assert!(parsed(line).is_object(), "{line}"));
-    }
+fn follower_replaces_an_existing_file_only_with_force() {
+    let cluster = Cluster::start(1, 0);
+    let file = files::random(&cluster.scratch(), "state", 1000, 1);
+    Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "0"]).arg(&file)).expect(0);
+    let out = cluster.scratch().join("copy");
+    fs::write(&out, "precious").unwrap();
+    let command = |more: &[&str]| {
+        let mut command = cluster.command("n1", ["follow", "app/state", "--out"]);
+        command.arg(&out).args(more);
+        command
+    };
+    let error = Run::of(&mut command(&[])).expect(2).error();
+    assert!(error["hint"].as_str().unwrap().contains("--force"), "{error}");
+    assert_eq!(fs::read(&out).unwrap(), b"precious");
+    Follower::start(command(&["--force"])).until(1);
+    files::same(&out, &file);
+}
+
+#[test]
+fn follower_waits_for_its_node() {
+    let mut cluster = Cluster::start(3, 0);
+    let file = files::random(&cluster.scratch(), "state", 1000, 1);
+    Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "1"]).arg(&file)).expect(0);
+    cluster.kill("n3");
+    let follower = Follower::start(cluster.command("n3", ["follow", "app/state"]));
+    let message = follower.next_stderr_line();
+    assert!(message.starts_with("waiting for a reply: "), "{message}");
+    cluster.revive("n3");
+    follower.until(1);
+}
+
+#[test]
+fn follower_waits_while_its_path_cannot_be_written() {
+    let cluster = Cluster::start(1, 0);
+    let save = |seed: u64| {
+        let file = files::random(&cluster.scratch(), "state", 1000, seed);
+        Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "0"]).arg(&file)).expect(0);
+    };
+    let folder = cluster.scratch().join("volume");
+    let follow = || {
+        let mut command = cluster.command("n1", ["follow", "app/state", "--out"]);
+        command.arg(folder.join("copy"));
+        command
+    };
+    save(1);
+    // An error at start-up is fatal.
+    let error = Run::of(&mut follow()).expect(1).error();
+    assert_eq!(error["code"], "io", "{error}");
+
+    fs::create_dir(&folder).unwrap();
+    let follower = Follower::start(follow());
+    follower.until(1);
+    let away = cluster.scratch().join("away");
+    fs::rename(&folder, &away).unwrap();
+    save(2);
+    let message = follower.next_stderr_line();
+    assert!(message.starts_with("waiting to try again: cannot write to"), "{message}");
+    fs::rename(&away, &folder).unwrap();
+    assert_eq!(follower.until(2)["applied"], 2);
+    files::same(&folder.join("copy"), &cluster.scratch().join("state"));
+    assert_eq!(follower.stderr_lines(), [""; 0], "the error must be reported only once");
+}
+
+#[test]
+fn storage_only_node_refuses_to_follow() {
+    let cluster = Cluster::start(1, 1);
+    let file = files::random(&cluster.scratch(), "state", 10, 1);
+    Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "0"]).arg(&file)).expect(0);
+    let error = cluster.cairn("s1", ["follow", "app/state"]).expect(4).error();
+    assert!(error["message"].as_str().unwrap().contains("storage-only"), "{error}");
 }

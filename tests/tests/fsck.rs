@@ -1,4 +1,4 @@
-//! `cairnd fsck`: the folder of a node that does not run, checked without a change.
+//! `cairnd fsck` checks the data directory of a stopped node without modifying it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,19 +14,19 @@ use cairn_tests::{Run, bins, files, prepared, store};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Two blocks and a bit.
+/// Slightly more than two blocks.
 const SIZE: u64 = 2 * files::BLOCK + 5;
 
 fn fsck(dir: &Path, format: &str) -> Run {
     Run::of(Command::new(bins::cairnd()).args(["fsck", "-o", format, "--dir"]).arg(dir))
 }
 
-/// What a check finds, with every key of it.
+/// Runs a check, asserts that its output has all keys, and returns its findings.
 #[track_caller]
 fn findings(dir: &Path, code: i32) -> Vec<Value> {
     let before = listing(dir);
     let run = fsck(dir, "json").expect(code);
-    assert_eq!(listing(dir), before, "a check changes nothing");
+    assert_eq!(listing(dir), before, "fsck must not modify the directory");
     let document = run.json();
     for key in ["dir", "node", "cluster", "copies", "bytes", "findings", "left_out"] {
         assert!(document.get(key).is_some(), "{key} is missing: {document}");
@@ -41,7 +41,7 @@ fn findings(dir: &Path, code: i32) -> Vec<Value> {
     findings
 }
 
-/// The one finding about `what`.
+/// Returns the only finding about `what`.
 #[track_caller]
 fn only<'a>(findings: &'a [Value], what: &str) -> &'a Value {
     let found: Vec<_> = findings.iter().filter(|finding| finding["what"] == what).collect();
@@ -49,11 +49,11 @@ fn only<'a>(findings: &'a [Value], what: &str) -> &'a Value {
     found[0]
 }
 
-fn says(finding: &Value, key: &str, part: &str) {
-    assert!(finding[key].as_str().unwrap().contains(part), "{part:?} in {finding}");
+fn assert_has(finding: &Value, key: &str, part: &str) {
+    assert!(finding[key].as_str().unwrap().contains(part), "{part:?} is missing from {finding}");
 }
 
-/// Every file under a folder: its size, and when it was changed.
+/// Returns the size and modification time of every file under `dir`.
 fn listing(dir: &Path) -> BTreeMap<PathBuf, (u64, Option<std::time::SystemTime>)> {
     fn walk(dir: &Path, found: &mut BTreeMap<PathBuf, (u64, Option<std::time::SystemTime>)>) {
         for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
@@ -71,14 +71,14 @@ fn listing(dir: &Path) -> BTreeMap<PathBuf, (u64, Option<std::time::SystemTime>)
     found
 }
 
-/// The folders of nodes that were stopped, to be damaged in copies.
+/// The data directory of a stopped node. Tests damage copies of it.
 struct Stopped {
     dir: PathBuf,
     scratch: PathBuf,
 }
 
 impl Stopped {
-    /// A copy of the folder, damaged.
+    /// Copies the data directory, applies `damage` to the copy and returns its path.
     fn damaged(&self, name: &str, damage: impl FnOnce(&Path)) -> PathBuf {
         let to = self.scratch.join(name);
         let copied = Command::new("cp").arg("-a").arg(&self.dir).arg(&to).status().unwrap();
@@ -104,14 +104,14 @@ fn shorten(path: &Path, by: u64) {
     file.set_len(file.metadata().unwrap().len() - by).unwrap();
 }
 
-/// The log's file with the most in it.
+/// Returns the largest file of the Raft log.
 fn chunk(dir: &Path) -> PathBuf {
     let chunks = listing(&dir.join("log")).into_iter().filter(|(path, _)| !path.ends_with("ballast"));
     chunks.max_by_key(|(_, (size, _))| *size).unwrap().0
 }
 
 #[test]
-fn every_part_of_a_stopped_nodes_folder_is_checked() {
+fn fsck_detects_damage_in_every_part_of_a_data_directory() {
     let small = [("n3", "raft.snapshot_every", "20")];
     let cluster = prepared::start(3, 0, &small);
     let mut digests = Vec::new();
@@ -120,7 +120,7 @@ fn every_part_of_a_stopped_nodes_folder_is_checked() {
         cluster.cairn("n1", ["save".as_ref(), format!("app/{seed}").as_ref(), file.as_os_str()]).expect(0);
         digests.push(files::digest(&file));
     }
-    // What it holds it also knows of.
+    // This read ensures that n3 has applied the commits of all its copies.
     cluster.show("n3", "app/3");
     let node = cluster.node("n3");
     until("there is a snapshot", || {
@@ -128,53 +128,53 @@ fn every_part_of_a_stopped_nodes_folder_is_checked() {
         node.dir.join("snapshots/state").exists().then_some(())
     });
 
-    // While it runs it keeps its folder to itself.
+    // A running node locks its data directory.
     let running = fsck(&node.dir, "json").expect(4);
-    assert!(running.error()["message"].as_str().unwrap().contains("another daemon runs"), "{running:?}");
+    assert!(running.error()["message"].as_str().unwrap().contains("another daemon is running"), "{running:?}");
 
     cluster.signal("n3", Signal::TERM);
-    until("the node has ended", || gone(node.pid).then_some(()));
+    until("the node has exited", || gone(node.pid).then_some(()));
     let whole = fsck(&node.dir, "json").expect(0).json();
     assert_eq!((&whole["node"], &whole["copies"], &whole["bytes"]), (&"n3".into(), &4.into(), &(4 * SIZE).into()));
     assert_eq!(whole["cluster"], cluster.cairn("n1", ["cluster", "status"]).expect(0).json()["cluster"]);
     assert_eq!(findings(&node.dir, 0), [Value::Null; 0]);
-    assert!(fsck(&node.dir, "table").expect(0).text().contains("all is well"));
+    assert!(fsck(&node.dir, "table").expect(0).text().contains("no problems found"));
     assert_eq!(fsck(&node.dir, "jsonl").expect(0).text(), "");
 
     let stopped = Stopped { dir: node.dir, scratch: cluster.scratch() };
     let digest = digests[0].as_str();
-    copies(&stopped, digest);
-    metadata(&stopped);
-    folders(&stopped);
-    unreadable(&stopped, digest);
+    check_copies(&stopped, digest);
+    check_metadata(&stopped);
+    check_directories(&stopped);
+    check_read_errors(&stopped, digest);
 }
 
-fn copies(stopped: &Stopped, digest: &str) {
+fn check_copies(stopped: &Stopped, digest: &str) {
     let dir = stopped.damaged("flipped-seg", |dir| flip(&copy_of(dir, digest), files::BLOCK + 7));
     let all = findings(&dir, 6);
-    says(only(&all, "copy"), "problem", "block 1 does not match");
-    says(only(&all, "copy"), "problem", "version 1 of app/0");
-    says(only(&all, "copy"), "node_will", "until it is asked for");
+    assert_has(only(&all, "copy"), "problem", "block 1 does not match");
+    assert_has(only(&all, "copy"), "problem", "version 1 of app/0");
+    assert_has(only(&all, "copy"), "node_will", "until it is requested");
     let lines = fsck(&dir, "jsonl").expect(6).text();
     assert_eq!(lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect::<Vec<_>>(), all);
     assert!(fsck(&dir, "table").expect(6).text().contains("damage was found"));
 
     let dir = stopped.damaged("shorter-seg", |dir| shorten(&copy_of(dir, digest), 1));
-    says(only(&findings(&dir, 6), "copy"), "problem", "bytes, and should have");
+    assert_has(only(&findings(&dir, 6), "copy"), "problem", "bytes instead of");
 
     let dir = stopped.damaged("flipped-toc", |dir| flip(&copy_of(dir, digest).with_extension("toc"), 60));
     let all = findings(&dir, 6);
-    says(only(&all, "table"), "node_will", "quarantine");
+    assert_has(only(&all, "table"), "node_will", "quarantine");
 
     let dir = stopped.damaged("no-seg", |dir| fs::remove_file(copy_of(dir, digest)).unwrap());
-    says(only(&findings(&dir, 6), "copy"), "node_will", "tell the cluster that the copy is missing");
+    assert_has(only(&findings(&dir, 6), "copy"), "node_will", "report the copy as missing");
 
-    // Bytes alone look like a copy that was begun; but the cluster counts on this one.
+    // Bytes without a block table look like a partial copy, but the state machine refers to this one.
     let dir = stopped.damaged("no-toc", |dir| {
         fs::remove_file(copy_of(dir, digest).with_extension("toc")).unwrap();
     });
     let all = findings(&dir, 6);
-    says(only(&all, "copy"), "problem", "the cluster counts on this copy, and it is not here");
+    assert_has(only(&all, "copy"), "problem", "the cluster refers to this copy, but it does not exist");
     assert_eq!(only(&all, "orphan")["bad"], false);
     assert_eq!(only(&all, "catalogue")["bad"], false);
 
@@ -187,7 +187,7 @@ fn copies(stopped: &Stopped, digest: &str) {
     let all = findings(&dir, 0);
     assert_eq!(all.iter().filter(|finding| finding["what"] == "orphan").count(), 2, "{all:?}");
 
-    // A version that no build knows yet, with the checksum that belongs to it.
+    // A record with a future format version and a valid checksum.
     let dir = stopped.damaged("newer-toc", |dir| {
         let toc = copy_of(dir, digest).with_extension("toc");
         let newer = cairn_store::record::Kind { version: 9, ..cairn_store::disk::TOC_KIND };
@@ -195,50 +195,50 @@ fn copies(stopped: &Stopped, digest: &str) {
         fs::write(&toc, cairn_store::record::encode(newer, &7_u8).unwrap()).unwrap();
     });
     let all = findings(&dir, 6);
-    says(only(&all, "table"), "problem", "version 9");
-    says(only(&all, "table"), "node_will", "not start");
+    assert_has(only(&all, "table"), "problem", "version 9");
+    assert_has(only(&all, "table"), "node_will", "not start");
 }
 
-/// The folder of copies that a copy lies in.
+/// Returns the name of the shard directory that contains `copy`.
 fn shard(copy: &Path) -> String {
     copy.parent().unwrap().file_name().unwrap().to_string_lossy().into_owned()
 }
 
-fn metadata(stopped: &Stopped) {
+fn check_metadata(stopped: &Stopped) {
     let dir = stopped.damaged("flipped-log", |dir| {
         let chunk = chunk(dir);
         flip(&chunk, fs::metadata(&chunk).unwrap().len() / 2);
     });
-    says(only(&findings(&dir, 6), "log"), "node_will", "not start");
+    assert_has(only(&findings(&dir, 6), "log"), "node_will", "not start");
 
     let dir = stopped.damaged("torn-log", |dir| shorten(&chunk(dir), 3));
     let all = findings(&dir, 0);
-    says(only(&all, "log"), "node_will", "cut it off");
+    assert_has(only(&all, "log"), "node_will", "truncate it");
 
     let dir = stopped.damaged("flipped-snapshot", |dir| flip(&dir.join("snapshots/state"), 40));
-    says(only(&findings(&dir, 6), "snapshot"), "node_will", "not start");
+    assert_has(only(&findings(&dir, 6), "snapshot"), "node_will", "not start");
 
     let dir = stopped.damaged("newer-snapshot", |dir| {
         let newer = cairn_store::record::Kind { tag: *b"RAFT", version: 9 };
         fs::write(dir.join("snapshots/state"), cairn_store::record::encode(newer, &7_u8).unwrap()).unwrap();
     });
-    says(only(&findings(&dir, 6), "snapshot"), "problem", "version 9");
+    assert_has(only(&findings(&dir, 6), "snapshot"), "problem", "version 9");
 
     let dir = stopped.damaged("no-log", |dir| {
         fs::remove_dir_all(dir.join("log")).unwrap();
         fs::create_dir(dir.join("log")).unwrap();
     });
-    says(only(&findings(&dir, 6), "log"), "problem", "it is empty, and the snapshot is not");
+    assert_has(only(&findings(&dir, 6), "log"), "problem", "it is empty, but the snapshot is not");
     let start = || {
         let refused = Run::of(Command::new(bins::cairnd()).args(["start", "--config"]).arg(dir.join("cairnd.toml")));
-        let told = refused.expect(1).stderr;
-        assert!(told.contains("this node ran before"), "it must not vote a second time: {told}");
+        let stderr = refused.expect(1).stderr;
+        assert!(stderr.contains("this node has run before"), "the node must not vote a second time: {stderr}");
     };
     start();
     fs::remove_file(dir.join("snapshots/state")).unwrap();
-    says(only(&findings(&dir, 6), "log"), "problem", "it is empty, and copies lie here");
+    assert_has(only(&findings(&dir, 6), "log"), "problem", "it is empty, but copies exist");
     start();
-    // Nor without the list of what lies there.
+    // The node also refuses to start without its catalogue.
     fs::remove_dir_all(dir.join("catalogue")).unwrap();
     fs::create_dir(dir.join("catalogue")).unwrap();
     start();
@@ -247,28 +247,28 @@ fn metadata(stopped: &Stopped) {
         let text = fs::read_to_string(dir.join("node.toml")).unwrap();
         fs::write(dir.join("node.toml"), text.replace("founder = false", "founder = true")).unwrap();
     });
-    says(only(&findings(&dir, 6), "identity"), "problem", "does not match its checksum");
+    assert_has(only(&findings(&dir, 6), "identity"), "problem", "does not match its checksum");
 
     let dir = stopped.damaged("no-identity", |dir| fs::remove_file(dir.join("node.toml")).unwrap());
-    says(only(&findings(&dir, 6), "identity"), "problem", "it is gone");
+    assert_has(only(&findings(&dir, 6), "identity"), "problem", "it is missing");
 
     let dir = stopped.damaged("flipped-catalogue", |dir| {
         let db = dir.join("catalogue/db");
         let bytes = fs::read(&db).unwrap();
         fs::write(&db, vec![0x5a; bytes.len()]).unwrap();
     });
-    says(only(&findings(&dir, 6), "catalogue"), "node_will", "make it anew");
+    assert_has(only(&findings(&dir, 6), "catalogue"), "node_will", "rebuild it");
 
     let dir = stopped.damaged("no-catalogue", |dir| {
         fs::remove_dir_all(dir.join("catalogue")).unwrap();
         fs::create_dir(dir.join("catalogue")).unwrap();
     });
-    assert_eq!(findings(&dir, 0), [Value::Null; 0], "it is only a cache");
+    assert_eq!(findings(&dir, 0), [Value::Null; 0], "the catalogue is only a cache");
 }
 
-fn folders(stopped: &Stopped) {
+fn check_directories(stopped: &Stopped) {
     let dir = stopped.damaged("no-quarantine", |dir| fs::remove_dir_all(dir.join("quarantine")).unwrap());
-    says(only(&findings(&dir, 6), "folder"), "node_will", "not start");
+    assert_has(only(&findings(&dir, 6), "folder"), "node_will", "not start");
 
     let dir = stopped.damaged("linked-lock", |dir| {
         fs::remove_file(dir.join("lock")).unwrap();
@@ -277,17 +277,17 @@ fn folders(stopped: &Stopped) {
     fsck(&dir, "json").expect(1);
 
     let missing = fsck(&stopped.scratch.join("nowhere"), "json").expect(1);
-    assert!(missing.error()["message"].as_str().unwrap().contains("there is no such folder"), "{missing:?}");
+    assert!(missing.error()["message"].as_str().unwrap().contains("no such directory"), "{missing:?}");
     let empty = stopped.scratch.join("empty");
     fs::create_dir(&empty).unwrap();
     let nobody = fsck(&empty, "json").expect(1);
     assert!(nobody.error()["message"].as_str().unwrap().contains("holds no node"), "{nobody:?}");
-    assert!(listing(&empty).is_empty(), "nothing was made there");
+    assert!(listing(&empty).is_empty(), "fsck must not create files");
     fsck(&empty, "xml").expect(2);
 }
 
-/// What the disk cannot read is a finding, and the rest is checked all the same.
-fn unreadable(stopped: &Stopped, digest: &str) {
+/// A read error becomes a finding, and the check continues.
+fn check_read_errors(stopped: &Stopped, digest: &str) {
     let dir = stopped.damaged("no-folder", |dir| {
         let shard = copy_of(dir, digest).parent().unwrap().to_owned();
         fs::remove_dir_all(&shard).unwrap();
@@ -295,42 +295,42 @@ fn unreadable(stopped: &Stopped, digest: &str) {
         flip(&chunk(dir), 40);
     });
     let all = findings(&dir, 6);
-    says(about(&all, "Not a directory"), "node_will", "not start");
-    assert_eq!(only(&all, "log")["bad"], true, "what comes before was told too");
-    // Another copy may have lain in that folder.
+    assert_has(about(&all, "Not a directory"), "node_will", "not start");
+    assert_eq!(only(&all, "log")["bad"], true, "damage before the error must be reported too");
+    // The shard directory may have held another copy too.
     let left = store::below(&dir.join("segments")).iter().filter(|path| path.ends_with(".toc")).count();
     assert!(left > 0);
-    assert_eq!(fsck(&dir, "json").json()["copies"], left, "and what comes after is checked");
+    assert_eq!(fsck(&dir, "json").json()["copies"], left, "the check must continue after the error");
 
     let dir = stopped.damaged("bad-sectors", |_| {});
     let (log, copy) = (chunk(&dir), copy_of(&dir, digest));
     let Some(bad) = Mount::unreadable(&log) else { return };
     let all = findings(&dir, 6);
-    says(only(&all, "log"), "problem", "Input/output error");
-    says(only(&all, "log"), "problem", log.to_str().unwrap());
-    says(only(&all, "log"), "node_will", "not start");
+    assert_has(only(&all, "log"), "problem", "Input/output error");
+    assert_has(only(&all, "log"), "problem", log.to_str().unwrap());
+    assert_has(only(&all, "log"), "node_will", "not start");
     drop(bad);
     for (path, what) in [(copy.with_extension("toc"), "table"), (copy, "copy")] {
         let bad = Mount::unreadable(&path).unwrap();
-        // A file of a process tells no size.
+        // The file that simulates the read error is in `/proc` and has size 0.
         let problem = if what == "copy" { "it has 0 bytes" } else { "Input/output error" };
-        says(only(&findings(&dir, 6), what), "problem", problem);
+        assert_has(only(&findings(&dir, 6), what), "problem", problem);
         drop(bad);
     }
     let db = Mount::unreadable(&dir.join("catalogue/db")).unwrap();
-    says(only(&findings(&dir, 6), "catalogue"), "node_will", "make it anew");
+    assert_has(only(&findings(&dir, 6), "catalogue"), "node_will", "rebuild it");
     drop(db);
     assert_eq!(findings(&dir, 0), [Value::Null; 0]);
 
-    // A disk that can only be read is checked like any other.
+    // A read-only file system can be checked too.
     let at = stopped.scratch.join("read-only");
     let mounted = Mount::read_only(&dir, &at).unwrap();
     assert_eq!(findings(&at, 0), [Value::Null; 0]);
-    // Whoever runs there by another way keeps it to itself.
+    // A lock taken through another mount is still respected.
     let lock = fs::File::open(dir.join("lock")).unwrap();
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
     let running = fsck(&at, "json").expect(4);
-    assert!(running.error()["message"].as_str().unwrap().contains("another daemon runs"), "{running:?}");
+    assert!(running.error()["message"].as_str().unwrap().contains("another daemon is running"), "{running:?}");
     drop(lock);
     fs::remove_file(dir.join("lock")).unwrap();
     assert_eq!(findings(&at, 0), [Value::Null; 0]);
@@ -338,7 +338,7 @@ fn unreadable(stopped: &Stopped, digest: &str) {
 }
 
 #[test]
-fn the_node_does_what_a_check_says() {
+fn node_handles_damage_as_fsck_predicts() {
     let mut cluster = prepared::start(3, 0, &[]);
     let mut digests = Vec::new();
     for (seed, name) in NAMES.iter().enumerate() {
@@ -346,12 +346,12 @@ fn the_node_does_what_a_check_says() {
         cluster.cairn("n1", ["save".as_ref(), name.as_ref(), file.as_os_str()]).expect(0);
         digests.push(files::digest(&file));
     }
-    // What n3 was asked for it has applied.
+    // These reads ensure that n3 has applied all commits.
     for name in NAMES {
         cluster.show("n3", name);
     }
     let dir = cluster.node("n3").dir;
-    // Killed, as a power cut would: nothing is wrong with that.
+    // A crash leaves no damage.
     cluster.kill("n3");
     fsck(&dir, "json").expect(0);
 
@@ -362,30 +362,30 @@ fn the_node_does_what_a_check_says() {
     fs::remove_file(alone.with_extension("toc")).unwrap();
     flip(&flipped, 7);
     let all = findings(&dir, 6);
-    says(only(&all, "table"), "node_will", "put the copy into quarantine, and tell the cluster that it is corrupt");
-    says(about(&all, "the bytes that it describes are gone"), "node_will", "the copy is missing");
-    says(about(&all, "it is not here"), "node_will", "tell the cluster that it is missing");
-    says(about(&all, "never finished"), "node_will", "remove it");
-    says(about(&all, "block 0 does not match"), "node_will", "keep it until it is asked for");
+    assert_has(only(&all, "table"), "node_will", "quarantine the copy and, if the cluster refers to it, report");
+    assert_has(about(&all, "its data file is missing"), "node_will", "report the copy as missing");
+    assert_has(about(&all, "but it does not exist"), "node_will", "report the copy as missing");
+    assert_has(about(&all, "never finished"), "node_will", "remove it");
+    assert_has(about(&all, "block 0 does not match"), "node_will", "keep it until it is requested");
 
     cluster.revive("n3");
-    let told = |copy: &Path, finding: &str| {
+    let until_reported = |copy: &Path, finding: &str| {
         let id = copy.file_stem().unwrap().to_str().unwrap().to_owned();
-        until(&format!("n3 tells that {id} is {finding}"), || {
+        until(&format!("n3 reports {id} as {finding}"), || {
             let log = fs::read_to_string(dir.join("revived.log")).unwrap_or_default();
-            let tells = |line: &str| line.contains(&id) && line.contains(&format!("finding={finding}"));
-            log.lines().any(tells).then_some(())
+            let reports = |line: &str| line.contains(&id) && line.contains(&format!("finding={finding}"));
+            log.lines().any(reports).then_some(())
         });
     };
-    told(&table, "Corrupt");
-    told(&bytes, "Missing");
-    told(&alone, "Missing");
-    assert!(!alone.exists(), "bytes without a .toc are a half");
+    until_reported(&table, "Corrupt");
+    until_reported(&bytes, "Missing");
+    until_reported(&alone, "Missing");
+    assert!(!alone.exists(), "bytes without a block table are a partial copy and must be deleted");
     cluster.cairn("n3", ["load", NAMES[3]]).expect(0);
-    assert!(!flipped.exists(), "a good copy has taken its place");
-    // All that was lost is made again, and what was put aside goes.
+    assert!(!flipped.exists(), "the corrupt copy must have been replaced");
+    // All lost copies are re-replicated, and the quarantined files are deleted.
     for name in NAMES {
-        until(&format!("{name} on n3 is good again"), || {
+        until(&format!("{name} is durable on n3 again"), || {
             cluster.holders("n1", name).contains(&("n3".into(), "durable".into())).then_some(())
         });
     }
@@ -393,22 +393,22 @@ fn the_node_does_what_a_check_says() {
 
     let pid = cluster.node("n3").pid;
     cluster.signal("n3", Signal::TERM);
-    until("the node has ended", || gone(pid).then_some(()));
+    until("the node has exited", || gone(pid).then_some(()));
     findings(&dir, 0);
 }
 
 const NAMES: [&str; 4] = ["table", "bytes", "alone", "flipped"];
 
-/// The one finding with these words.
+/// Returns the first finding whose problem contains `words`.
 #[track_caller]
 fn about<'a>(findings: &'a [Value], words: &str) -> &'a Value {
-    let said = |finding: &&Value| finding["problem"].as_str().unwrap().contains(words);
-    findings.iter().find(said).unwrap_or_else(|| panic!("{words:?} in {findings:?}"))
+    let has_words = |finding: &&Value| finding["problem"].as_str().unwrap().contains(words);
+    findings.iter().find(has_words).unwrap_or_else(|| panic!("{words:?} is missing from {findings:?}"))
 }
 
-/// Whatever happens to the list of what lies here, the node makes it anew by itself.
+/// The node rebuilds its catalogue automatically after any kind of damage.
 #[test]
-fn a_damaged_catalogue_is_made_anew() {
+fn damaged_catalogue_is_rebuilt() {
     let mut cluster = prepared::start(1, 0, &[]);
     let file = files::random(&cluster.scratch(), "file", SIZE, 7);
     let words = ["save".as_ref(), "app/state".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];
@@ -416,33 +416,34 @@ fn a_damaged_catalogue_is_made_anew() {
     let node = cluster.node("n1").dir;
     let (db, marker) = (node.join("catalogue/db"), node.join("catalogue/marker"));
     let garbage = |path: &Path| fs::write(path, vec![0x5a; fs::read(path).unwrap().len()]).unwrap();
-    // Whether it can be told that something is wrong: what is not there may never have been.
+    // The flag is true if fsck can detect the damage. Without a marker, the catalogue may simply never have been
+    // built.
     let damages: [(&str, bool, &dyn Fn()); 7] = [
         ("garbage", true, &|| garbage(&db)),
-        ("cut off", true, &|| shorten(&db, fs::metadata(&db).unwrap().len() / 2)),
-        ("a byte of an entry", true, &|| {
+        ("truncated", true, &|| shorten(&db, fs::metadata(&db).unwrap().len() / 2)),
+        ("a corrupt entry", true, &|| {
             let at = fs::read(&db).unwrap().windows(4).position(|tag| tag == b"HELD").unwrap();
             flip(&db, at as u64 + 20);
         }),
         ("no database", true, &|| fs::remove_file(&db).unwrap()),
-        ("a byte of its marker", true, &|| flip(&marker, 12)),
+        ("a corrupt marker", true, &|| flip(&marker, 12)),
         ("no marker", false, &|| fs::remove_file(&marker).unwrap()),
-        ("nothing", false, &|| {
+        ("an empty directory", false, &|| {
             fs::remove_dir_all(node.join("catalogue")).unwrap();
             fs::create_dir(node.join("catalogue")).unwrap();
         }),
     ];
-    for (what, told, damage) in damages {
+    for (what, is_detectable, damage) in damages {
         let pid = cluster.node("n1").pid;
         cluster.signal("n1", Signal::TERM);
-        until("the node has ended", || gone(pid).then_some(()));
+        until("the node has exited", || gone(pid).then_some(()));
         fsck(&node, "json").expect(0);
         damage();
         let run = fsck(&node, "json");
         let found = run.json()["findings"].as_array().unwrap().clone();
-        assert_eq!(!found.is_empty(), told, "{what}: {run:?}");
-        if told {
-            says(only(&found, "catalogue"), "node_will", "make it anew from the .toc files");
+        assert_eq!(!found.is_empty(), is_detectable, "{what}: {run:?}");
+        if is_detectable {
+            assert_has(only(&found, "catalogue"), "node_will", "rebuild it from the .toc files");
         }
         cluster.revive("n1");
         let out = cluster.scratch().join("loaded");
@@ -452,6 +453,6 @@ fn a_damaged_catalogue_is_made_anew() {
     }
     let pid = cluster.node("n1").pid;
     cluster.signal("n1", Signal::TERM);
-    until("the node has ended", || gone(pid).then_some(()));
+    until("the node has exited", || gone(pid).then_some(()));
     assert_eq!(findings(&node, 0), [Value::Null; 0]);
 }

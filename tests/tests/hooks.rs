@@ -1,4 +1,4 @@
-//! Commands that the user gives `cairn run`: around each save, as the snapshot, and as the health check.
+//! The hooks of `cairn run`: commands before and after each save, the snapshot command and the health check.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ fn start(cluster: &Cluster, more: &[&str], script: &str) -> (Agent, PathBuf) {
 }
 
 #[test]
-fn nothing_is_saved_unless_the_command_before_it_succeeds() {
+fn save_happens_only_if_the_before_save_hook_succeeds() {
     let cluster = Cluster::start(1, 0);
     let hooks = [
         "--before-save",
@@ -29,7 +29,7 @@ fn nothing_is_saved_unless_the_command_before_it_succeeds() {
     let (mut agent, path) = start(&cluster, &hooks, script);
     let failed = agent.until("save_failed");
     let message = failed["message"].as_str().unwrap();
-    assert!(message.contains("--before-save failed") && message.contains("not now"), "{failed}");
+    assert!(message.contains("--before-save command failed") && message.contains("not now"), "{failed}");
     fs::write(path.with_extension("ok"), "").unwrap();
     agent.until("saved");
     agent.signal(Signal::TERM);
@@ -38,7 +38,7 @@ fn nothing_is_saved_unless_the_command_before_it_succeeds() {
 }
 
 #[test]
-fn a_command_writes_the_snapshot() {
+fn snapshot_command_provides_the_saved_state() {
     let cluster = Cluster::start(2, 0);
     // The application keeps its state in another file, and reads the path only when it starts.
     let script = r#"echo "begins with $(cat "$CAIRN_STATE" 2> /dev/null)"; echo live > "$CAIRN_STATE.live"
@@ -51,19 +51,19 @@ fn a_command_writes_the_snapshot() {
     agent.end().expect(0);
     let other = cluster.scratch().join("other");
     let next = Agent::start(cluster.command("n2", words("app", &other, &FAST, script)));
-    assert_eq!(next.until_said("begins with "), "last", "the last snapshot is taken before the application ends");
+    assert_eq!(next.until_output("begins with "), "last", "the last snapshot must precede the application's exit");
 }
 
 #[test]
-fn an_application_that_does_not_answer_is_started_again() {
+fn application_that_fails_its_health_check_is_restarted() {
     let cluster = Cluster::start(1, 0);
     let script = r#"echo begins; trap 'exit 0' TERM; while :; do sleep 0.05; done"#;
     let check = r#"[ ! -e "$CAIRN_STATE.sick" ] && : > "$CAIRN_STATE.healthy""#;
     let health = ["--health", check, "--health-every", "100ms", "--health-failures", "2"];
     let (mut agent, path) = start(&cluster, &health, script);
     agent.until("started");
-    // Failures count from the first success on: an application may need time to start.
-    until("it has answered", || path.with_extension("healthy").exists().then_some(()));
+    // Failures count only after the first success, because an application may need time to start.
+    until("a health check has succeeded", || path.with_extension("healthy").exists().then_some(()));
     fs::write(path.with_extension("sick"), "").unwrap();
     let stopped = agent.until("stopping");
     assert!(stopped["message"].as_str().unwrap().contains("the health check failed 2 times"), "{stopped}");

@@ -1,4 +1,4 @@
-//! Health and metrics over HTTP: what a probe, a failover controller and Prometheus get to hear.
+//! The HTTP health and metrics routes, as used by probes, failover controllers and Prometheus.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -7,42 +7,42 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use cairn_tests::wait::{PATIENCE, until};
+use cairn_tests::wait::{WAIT_TIMEOUT, until};
 use cairn_tests::{Cluster, Run, Shared, bins, files, prepared};
 use serde_json::Value;
 
 static CLUSTER: Shared = Shared::new(3, 0);
 
-/// Three blocks and a bit.
+/// Slightly more than three blocks.
 const SIZE: u64 = 3 * files::BLOCK + 5;
 
-/// Sends one request, and gives the answer's status and body.
-fn ask(cluster: &Cluster, node: &str, line: &str) -> io::Result<(u16, String)> {
-    ask_for(cluster, node, line, "*/*")
+/// Sends one request and returns the status and body of the response.
+fn request(cluster: &Cluster, node: &str, line: &str) -> io::Result<(u16, String)> {
+    request_accepting(cluster, node, line, "*/*")
 }
 
-/// The same of one who takes only these types.
-fn ask_for(cluster: &Cluster, node: &str, line: &str, types: &str) -> io::Result<(u16, String)> {
+/// Sends one request with `types` as its `Accept` header.
+fn request_accepting(cluster: &Cluster, node: &str, line: &str, types: &str) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(cluster.node(node).http)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     write!(stream, "{line} HTTP/1.1\r\nHost: cairn\r\nAccept: {types}\r\n\r\n")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
     let body = text.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
-    status.zip(body).ok_or_else(|| io::Error::other(format!("no answer: {text:?}")))
+    status.zip(body).ok_or_else(|| io::Error::other(format!("no response: {text:?}")))
 }
 
 #[track_caller]
 fn get(cluster: &Cluster, node: &str, path: &str) -> (u16, String) {
-    ask(cluster, node, &format!("GET {path}")).unwrap()
+    request(cluster, node, &format!("GET {path}")).unwrap()
 }
 
-/// Waits for an answer with this status, and gives its body.
+/// Waits until `path` responds with `status`, and returns the body.
 #[track_caller]
 pub(crate) fn until_status(cluster: &Cluster, node: &str, path: &str, status: u16) -> String {
-    until(&format!("{path} of {node} is {status}"), || {
-        ask(cluster, node, &format!("GET {path}")).ok().and_then(|(is, body)| (is == status).then_some(body))
+    until(&format!("{path} on {node} returns {status}"), || {
+        request(cluster, node, &format!("GET {path}")).ok().and_then(|(is, body)| (is == status).then_some(body))
     })
 }
 
@@ -50,7 +50,7 @@ fn json(body: &str) -> Value {
     serde_json::from_str(body).unwrap()
 }
 
-/// One sample of `/metrics`, by everything that stands before its value.
+/// Returns the value of one series in `/metrics`. `name` includes the labels.
 #[track_caller]
 pub(crate) fn sample(cluster: &Cluster, node: &str, name: &str) -> f64 {
     let (status, text) = get(cluster, node, "/metrics");
@@ -68,7 +68,7 @@ fn save(cluster: &Cluster, node: &str, name: &str, replicas: &str) -> PathBuf {
 }
 
 #[test]
-fn a_healthy_cluster_says_so_at_every_node() {
+fn healthy_cluster_passes_all_probes_on_every_node() {
     let cluster = CLUSTER.get();
     for node in ["n1", "n2", "n3"] {
         assert_eq!(get(&cluster, node, "/livez"), (200, "ok\n".into()));
@@ -80,12 +80,12 @@ fn a_healthy_cluster_says_so_at_every_node() {
         for path in ["/", "/livez/", "/health", "/metrics/cluster", "/%2e%2e/node.toml"] {
             assert_eq!(get(&cluster, node, path).0, 404, "{path}");
         }
-        assert_eq!(ask(&cluster, node, "POST /livez").unwrap().0, 405);
+        assert_eq!(request(&cluster, node, "POST /livez").unwrap().0, 405);
     }
 }
 
 #[test]
-fn metrics_follow_what_happens() {
+fn metrics_count_saves_and_loads() {
     let cluster = CLUSTER.get();
     let all = |name: &str| ["n1", "n2", "n3"].map(|node| sample(&cluster, node, name)).iter().sum::<f64>();
     let (sent, received) =
@@ -93,7 +93,7 @@ fn metrics_follow_what_happens() {
     let before = (all(sent), all(received));
     save(&cluster, "n1", "measured", "2");
     let two = (2 * SIZE) as f64;
-    assert!(all(sent) >= before.0 + two && all(received) >= before.1 + two, "two copies went over the network");
+    assert!(all(sent) >= before.0 + two && all(received) >= before.1 + two, "two copies must have been transferred");
     assert!(sample(&cluster, "n1", "cairn_save_duration_seconds_count") >= 1.0);
     let loads = sample(&cluster, "n2", "cairn_load_duration_seconds_count");
     cluster.cairn("n2", ["load", "measured"]).expect(0);
@@ -101,22 +101,23 @@ fn metrics_follow_what_happens() {
 
     let (_, text) = get(&cluster, "n1", "/metrics");
     assert!(text.contains("\n# TYPE cairn_transfer_bytes_total counter\n") && !text.contains("# EOF"), "{text}");
-    let (_, open) = ask_for(&cluster, "n1", "GET /metrics", "application/openmetrics-text; version=1.0.0").unwrap();
+    let (_, open) =
+        request_accepting(&cluster, "n1", "GET /metrics", "application/openmetrics-text; version=1.0.0").unwrap();
     assert!(open.contains("\n# TYPE cairn_transfer_bytes counter\n") && open.ends_with("# EOF\n"), "{open}");
-    assert!(!text.contains("measured"), "no segment is named: {text}");
+    assert!(!text.contains("measured"), "metrics must not contain segment names: {text}");
     assert!(sample(&cluster, "n1", "cairn_segments{state=\"replicated\"}") >= 1.0);
     assert_eq!(sample(&cluster, "n3", "cairn_raft_has_leader"), 1.0);
     assert!(sample(&cluster, "n1", "cairn_store_free_bytes") > 0.0);
 }
 
 #[test]
-fn bytes_that_do_not_verify_are_counted() {
+fn checksum_failures_are_counted() {
     let cluster = Cluster::start(3, 0);
     let file = save(&cluster, "n1", "damaged", "1");
     let digest = files::digest(&file);
     let holders = cluster.holders("n1", "damaged");
     let holder = holders.iter().map(|(node, _)| node.as_str()).find(|node| *node != "n1").unwrap();
-    // The owner itself finds its own copy bad, and takes the other one.
+    // The owner detects that its own copy is corrupt and fetches the other one.
     let copy = cluster.copy_on("n1", &digest).unwrap();
     fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).unwrap();
     let mut bytes = fs::read(&copy).unwrap();
@@ -130,7 +131,7 @@ fn bytes_that_do_not_verify_are_counted() {
 }
 
 #[test]
-fn a_lost_node_and_a_lost_quorum_are_told_and_never_kill_the_living() {
+fn lost_node_and_lost_quorum_are_reported_but_never_fail_livez() {
     let cluster = Cluster::start(3, 0);
     save(&cluster, "n1", "watched", "2");
     until_status(&cluster, "n1", "/health/cluster", 200);
@@ -144,18 +145,18 @@ fn a_lost_node_and_a_lost_quorum_are_told_and_never_kill_the_living() {
         let reasons = health["reasons"].as_array().unwrap().clone();
         reasons.iter().any(|reason| reason == "node n3 is down").then_some(reasons)
     });
-    let told = cluster.cairn("n1", ["cluster", "health"]).expect(1).json();
-    assert_eq!(told["reasons"].as_array().unwrap(), &reasons, "the command says the same");
+    let cli_health = cluster.cairn("n1", ["cluster", "health"]).expect(1).json();
+    assert_eq!(cli_health["reasons"].as_array().unwrap(), &reasons, "`cluster health` must give the same reasons");
     assert_eq!(sample(&cluster, "n1", "cairn_segments_under_replicated"), 1.0);
     assert_eq!(sample(&cluster, "n1", "cairn_segments{state=\"under_replicated\"}"), 1.0);
     assert_eq!(sample(&cluster, "n1", "cairn_replication_queue_bytes"), SIZE as f64);
     assert!(sample(&cluster, "n1", "cairn_replication_lag_seconds") > 0.0);
-    // A majority serves on.
+    // With a majority the node stays ready.
     assert_eq!(until_status(&cluster, "n1", "/readyz", 200), "ok\n");
 
     cluster.kill("n2");
     let text = until_status(&cluster, "n1", "/readyz", 503);
-    assert!(text.contains("leader failed: ") && !text.contains("disk"), "only what failed is told: {text}");
+    assert!(text.contains("leader failed: ") && !text.contains("disk"), "only failed checks may be listed: {text}");
     let (status, verbose) = get(&cluster, "n1", "/readyz?verbose=1");
     assert_eq!((status, verbose.lines().count()), (503, 4), "{verbose}");
     assert!(verbose.contains("node ok\nleader failed: ") && verbose.ends_with("disk ok\n"), "{verbose}");
@@ -166,7 +167,7 @@ fn a_lost_node_and_a_lost_quorum_are_told_and_never_kill_the_living() {
 }
 
 #[test]
-fn a_disk_below_its_reserve_is_not_ready_but_alive() {
+fn node_below_its_disk_reserve_is_live_but_not_ready() {
     let cluster = prepared::start(1, 0, &[("n1", "limits.reserve", "1000000GiB")]);
     let text = until_status(&cluster, "n1", "/readyz", 503);
     assert!(
@@ -179,12 +180,12 @@ fn a_disk_below_its_reserve_is_not_ready_but_alive() {
 }
 
 #[test]
-fn whatever_comes_in_at_the_port_the_node_lives_on() {
-    // Its own: meanwhile nobody else would get a place.
+fn invalid_http_input_does_not_stop_the_node() {
+    // Use a separate cluster, because this test takes all connection slots.
     let cluster = Cluster::start(1, 0);
     let connect = || {
         let stream = TcpStream::connect(cluster.node("n1").http).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         stream
     };
     let long = format!("GET /livez HTTP/1.1\r\nHost: {}\r\n\r\n", "x".repeat(1 << 20));
@@ -193,7 +194,7 @@ fn whatever_comes_in_at_the_port_the_node_lives_on() {
     let garbage = fs::read(garbage).unwrap();
     for bytes in [&garbage, long.as_bytes(), big, b"\r\n\r\n\r\n", b"GET", b"GET /livez HTTP/9.9\r\n\r\n", b"\0"] {
         let mut stream = connect();
-        // The node may close while it is still being written to.
+        // The node may close the connection during the write.
         let _ = stream.write_all(bytes);
         let _ = stream.shutdown(std::net::Shutdown::Write);
         let mut answer = Vec::new();
@@ -201,19 +202,23 @@ fn whatever_comes_in_at_the_port_the_node_lives_on() {
         assert!(!answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));
         assert_eq!(get(&cluster, "n1", "/livez").0, 200);
     }
-    // Who says nothing, or too little, is left in time, and more of them than there are places stop nobody for long.
+    // Idle and incomplete requests time out, so even more of them than the connection limit block others only
+    // briefly.
     let mut silent: Vec<TcpStream> = std::iter::repeat_with(connect).take(400).collect();
     let _ = silent[0].write_all(b"GET /livez HTTP/1.1\r\n");
     assert_eq!(until_status(&cluster, "n1", "/livez", 200), "ok\n");
     for mut stream in silent {
         let read = stream.read(&mut [0; 256]);
-        assert!(!matches!(read, Err(ref e) if e.kind() == io::ErrorKind::WouldBlock), "it was not left: {read:?}");
+        assert!(
+            !matches!(read, Err(ref e) if e.kind() == io::ErrorKind::WouldBlock),
+            "the connection is still open: {read:?}"
+        );
     }
     cluster.cairn("n1", ["node", "ls"]).expect(0);
 }
 
 #[test]
-fn an_address_in_use_is_said_before_anything_is_done() {
+fn start_fails_if_the_http_address_is_in_use() {
     let cluster = Cluster::start(1, 0);
     let node = cluster.node("n1");
     cluster.kill("n1");

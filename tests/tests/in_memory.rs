@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use cairn_tests::{Run, bins, prepared, skipped};
 
 #[test]
-fn a_data_directory_in_memory_gives_a_warning() {
+fn data_directory_in_memory_gives_a_warning() {
     let shared = Path::new("/dev/shm");
     let Ok(folder) = tempfile::tempdir_in(shared) else {
-        return skipped("no file system in memory can be written to at /dev/shm");
+        return skipped("/dev/shm is not a writable in-memory file system");
     };
     let ports: Vec<u16> = prepared::free_ports(3).collect();
     let config = folder.path().join("cairnd.toml");
@@ -35,5 +35,8 @@ fn a_data_directory_in_memory_gives_a_warning() {
     let warning = lines.find(|line| line.contains("is in memory") || line.contains(" ready "));
     node.kill().unwrap();
     node.wait().unwrap();
-    assert!(warning.is_some_and(|line| line.contains("WARN") && line.contains("is in memory")), "`start` warns too");
+    assert!(
+        warning.is_some_and(|line| line.contains("WARN") && line.contains("is in memory")),
+        "`start` must warn too"
+    );
 }

@@ -1,4 +1,4 @@
-//! A copy comes back from a replica node into the local storage of the node where the application resumes.
+//! A load brings a copy from a replica into the local storage of the node where the application resumes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -21,8 +21,8 @@ fn save(cluster: &Cluster, name: &str, file: &Path, replicas: &str) -> Value {
     Run::of(command.arg(file)).expect(0).json()
 }
 
-/// A segment of n1 with one replica; and an executor that has no copy of it.
-fn away_from_here(cluster: &Cluster, name: &str, seed: u64) -> (PathBuf, &'static str) {
+/// Saves a segment on n1 with one replica. Returns its source file and an executor that has no copy.
+fn save_elsewhere(cluster: &Cluster, name: &str, seed: u64) -> (PathBuf, &'static str) {
     let file = files::random(&cluster.scratch(), name, SIZE, seed);
     let saved = save(cluster, name, &file, "1");
     let here = if saved["replicas"][0]["node"] == "n2" { "n3" } else { "n2" };
@@ -30,8 +30,8 @@ fn away_from_here(cluster: &Cluster, name: &str, seed: u64) -> (PathBuf, &'stati
     (file, here)
 }
 
-/// That a load brought `file` into the local storage of `node`, from others.
-fn came_to(cluster: &Cluster, loaded: &Value, node: &str, file: &Path) {
+/// Asserts that a load brought `file` from other holders into the local storage of `node`.
+fn assert_loaded_on(cluster: &Cluster, loaded: &Value, node: &str, file: &Path) {
     let holders: Vec<String> =
         cluster.holders("n1", loaded["name"].as_str().unwrap()).into_iter().map(|h| h.0).collect();
     let sources = loaded["sources"].as_array().unwrap();
@@ -50,9 +50,9 @@ fn came_to(cluster: &Cluster, loaded: &Value, node: &str, file: &Path) {
 }
 
 #[tokio::test]
-async fn the_application_of_another_node_loads_through_its_own_service() {
+async fn client_library_loads_on_a_node_without_a_copy() {
     let cluster = CLUSTER.get();
-    let (file, here) = away_from_here(&cluster, "by-program", 1);
+    let (file, here) = save_elsewhere(&cluster, "by-program", 1);
     let socket = format!("unix:{}", cluster.node(here).dir.join("cairnd.sock").display());
     let client = Client::new(vec![socket], Duration::from_secs(30));
     let name: cairn_store::name::Name = "by-program".parse().unwrap();
@@ -71,12 +71,12 @@ async fn the_application_of_another_node_loads_through_its_own_service() {
 }
 
 #[test]
-fn a_shell_on_another_node_loads() {
+fn command_line_loads_on_a_node_without_a_copy() {
     let cluster = CLUSTER.get();
-    let (file, here) = away_from_here(&cluster, "by-shell", 2);
+    let (file, here) = save_elsewhere(&cluster, "by-shell", 2);
     let run = cluster.cairn(here, ["load", "by-shell"]).expect(0);
     let loaded = run.json();
-    came_to(&cluster, &loaded, here, &file);
+    assert_loaded_on(&cluster, &loaded, here, &file);
     let mut keys: Vec<_> = loaded.as_object().unwrap().keys().map(String::as_str).collect();
     keys.sort_unstable();
     let mut expected = [
@@ -95,38 +95,38 @@ fn a_shell_on_another_node_loads() {
     ];
     expected.sort_unstable();
     assert_eq!(keys, expected);
-    // It lies here now, and is not fetched again.
+    // The copy is now local and is not fetched again.
     let again = cluster.cairn(here, ["load", "by-shell"]).expect(0).json();
     assert_eq!(again["sources"], serde_json::json!([{"node": here, "bytes": SIZE}]));
     assert_eq!(again["path"], loaded["path"]);
 }
 
 #[test]
-fn a_controller_has_another_node_load() {
+fn load_with_on_places_the_copy_on_another_node() {
     let cluster = CLUSTER.get();
     for (asked, seed) in [("n1", 3), ("s1", 4)] {
         let name = format!("for-another-by-{asked}");
-        let (file, there) = away_from_here(&cluster, &name, seed);
+        let (file, there) = save_elsewhere(&cluster, &name, seed);
         let loaded = cluster.cairn(asked, ["load", &name, "--on", there]).expect(0).json();
-        came_to(&cluster, &loaded, there, &file);
+        assert_loaded_on(&cluster, &loaded, there, &file);
     }
     let error = cluster.cairn("n1", ["load", "for-another-by-n1", "--on", "n9"]).expect(3).error();
     assert_eq!(error["code"], "not_found");
 }
 
 #[test]
-fn a_controller_gets_the_bytes_themselves_from_the_node_that_loaded_them() {
+fn load_with_on_and_out_also_delivers_the_bytes_to_the_caller() {
     let cluster = CLUSTER.get();
-    let (file, there) = away_from_here(&cluster, "bytes-too", 5);
+    let (file, there) = save_elsewhere(&cluster, "bytes-too", 5);
     let out = cluster.scratch().join("bytes-too-out");
     let mut command = cluster.command("n1", ["load", "bytes-too", "--on", there, "--out"]);
     let loaded = Run::of(command.arg(&out)).expect(0).json();
-    came_to(&cluster, &loaded, there, &file);
+    assert_loaded_on(&cluster, &loaded, there, &file);
     files::same(&out, &file);
 }
 
 #[test]
-fn an_older_version_loads_while_it_is_kept() {
+fn older_version_loads_while_it_is_retained() {
     let cluster = CLUSTER.get();
     let first = files::random(&cluster.scratch(), "versions-1", SIZE, 6);
     let second = files::random(&cluster.scratch(), "versions-2", SIZE, 7);
@@ -146,9 +146,9 @@ fn an_older_version_loads_while_it_is_kept() {
 }
 
 #[test]
-fn a_range_goes_through_a_pipe_and_the_report_beside_it() {
+fn range_goes_to_stdout_and_the_report_to_stderr() {
     let cluster = CLUSTER.get();
-    let (file, here) = away_from_here(&cluster, "range", 8);
+    let (file, here) = save_elsewhere(&cluster, "range", 8);
     let bytes = fs::read(&file).unwrap();
     let block = 1 << 20;
     for (offset, length) in
@@ -169,9 +169,9 @@ fn a_range_goes_through_a_pipe_and_the_report_beside_it() {
 }
 
 #[test]
-fn what_is_there_already_is_replaced_only_by_force() {
+fn existing_output_is_replaced_only_with_force() {
     let cluster = CLUSTER.get();
-    let (file, here) = away_from_here(&cluster, "force", 9);
+    let (file, here) = save_elsewhere(&cluster, "force", 9);
     let folder = cluster.scratch().join("force-out");
     fs::create_dir(&folder).unwrap();
     let out = folder.join("out");
@@ -184,14 +184,14 @@ fn what_is_there_already_is_replaced_only_by_force() {
     assert_eq!(fs::read(&out).unwrap(), b"precious");
     load(&["--force"]).expect(0);
     files::same(&out, &file);
-    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "nothing half-made stays beside it");
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "no partial file may remain");
 }
 
 #[test]
-fn a_link_is_the_copy_itself_and_cannot_be_written() {
+fn link_output_is_a_read_only_hard_link_to_the_copy() {
     let cluster = CLUSTER.get();
-    let (file, here) = away_from_here(&cluster, "link", 10);
-    // On a node that pulled its copy, and on the owner, whose copy is the file of the spool.
+    let (file, here) = save_elsewhere(&cluster, "link", 10);
+    // Test a node that pulled its copy, and the owner, whose copy is the former spool file.
     for node in [here, "n1"] {
         let out = cluster.scratch().join(format!("link-on-{node}"));
         let mut command = cluster.command(node, ["load", "link", "--link", "--out"]);
@@ -204,7 +204,7 @@ fn a_link_is_the_copy_itself_and_cannot_be_written() {
 }
 
 #[test]
-fn without_a_quorum_only_a_stale_load_succeeds_and_says_so() {
+fn without_a_quorum_only_a_stale_load_succeeds_and_is_marked_stale() {
     let cluster = Cluster::start(3, 1);
     let client = Client::new(vec![cluster.node("n1").endpoint], Duration::from_secs(30));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -212,7 +212,7 @@ fn without_a_quorum_only_a_stale_load_succeeds_and_says_so() {
     runtime.block_on(client.drain(&"n3".parse().unwrap(), true)).unwrap();
     let file = files::random(&cluster.scratch(), "stale", SIZE, 11);
     assert_eq!(save(&cluster, "stale", &file, "1")["replicas"][0]["node"], "s1");
-    // What n2 was asked for it has seen.
+    // This read ensures that n2 has applied the commit.
     cluster.show("n2", "stale");
     cluster.kill("n1");
     cluster.kill("n3");
@@ -224,11 +224,15 @@ fn without_a_quorum_only_a_stale_load_succeeds_and_says_so() {
     assert_eq!((&loaded["stale"], &loaded["claimed"]), (&true.into(), &false.into()));
     assert_eq!(loaded["sources"], serde_json::json!([{"node": "s1", "bytes": SIZE}]));
     let path = Path::new(loaded["path"].as_str().unwrap());
-    assert_eq!(path.parent().unwrap(), cluster.node("n2").dir.join("spool"), "the caller's, to remove");
+    assert_eq!(
+        path.parent().unwrap(),
+        cluster.node("n2").dir.join("spool"),
+        "the caller owns the file and must remove it"
+    );
     files::same(path, &file);
     let out = cluster.scratch().join("stale-out");
     let mut command = cluster.command("n2", ["load", "stale", "--stale", "--out"]);
     Run::of(command.arg(&out)).expect(0);
     files::same(&out, &file);
-    assert_eq!(cluster.spooled("n2").len(), 1, "a delivered load leaves nothing in the spool");
+    assert_eq!(cluster.spooled("n2").len(), 1, "a load with --out must leave nothing in the spool");
 }

@@ -1,14 +1,9 @@
-//! What Cairn does, shown with real processes: a file for each behaviour. All are one program, so that they are
-//! linked once, and what waits in one file leaves the processors to another.
+//! Behaviour tests with real processes, one file for each behaviour. They form a single test binary, so they are
+//! linked once and tests from different files can run in parallel.
 //!
 //! `cargo test -p cairn-tests takeover::` runs one file.
 
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a test that panics has failed, as it should"
-)]
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
 mod addresses;
 mod bad_agents;
@@ -18,11 +13,11 @@ mod bad_outputs;
 mod bad_sources;
 mod bad_wire;
 mod bench;
-mod by_hand;
 mod commands;
-mod copied;
+mod compatibility;
+mod connection_limit;
+mod copied_data_dir;
 mod crash_all;
-mod crowd;
 mod data_dir;
 mod databases;
 mod dead_clients;
@@ -33,6 +28,7 @@ mod failover;
 mod follow;
 mod fsck;
 mod global;
+mod global_recovery;
 mod hooks;
 mod http;
 mod in_memory;
@@ -40,34 +36,35 @@ mod interrupted;
 mod kubernetes;
 mod leases;
 mod load_elsewhere;
+mod manual_setup;
 mod members;
 mod memory;
 mod no_quorum;
 mod node_down;
 mod ocf;
 mod operations;
-mod pins;
+mod partial_states;
 mod pipes;
 mod placement;
 mod readme;
 mod real_input;
-mod reborn;
 mod recipe;
 mod recovery;
 mod released_data;
 mod repair;
 mod replaced;
 mod replication;
+mod request_tracing;
 mod rolling;
 mod s3;
 mod soak;
 mod spool;
 mod sqlite;
-mod standby;
+mod state_origin;
 mod storage_only;
 mod systemd;
 mod takeover;
-mod ten;
+mod ten_nodes;
 mod terminal;
 mod tidy;
 mod trees;
@@ -77,5 +74,3 @@ mod upgrade;
 mod verification;
 mod versions;
 mod watch;
-mod whole_states;
-mod whose_state;

@@ -1,4 +1,4 @@
-//! Nodes are emptied, removed, and looked at before they are stopped.
+//! Draining nodes, removing them, and checking whether they can be stopped for maintenance.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -28,7 +28,7 @@ fn voters(cluster: &Cluster, at: &str) -> usize {
     nodes(cluster, at).iter().filter(|node| node["voter"] == true).count()
 }
 
-/// What `cairnd` says of a node's folder.
+/// Runs `cairnd` with the configuration of `node`.
 fn daemon(cluster: &Cluster, node: &str, args: &[&str]) -> Run {
     let config = cluster.dir().join(node).join("cairnd.toml");
     let mut command = Command::new(bins::cairnd());
@@ -37,17 +37,17 @@ fn daemon(cluster: &Cluster, node: &str, args: &[&str]) -> Run {
 }
 
 #[test]
-fn an_emptied_node_has_nothing_and_is_removed_for_good() {
+fn drained_node_holds_nothing_and_its_removal_is_permanent() {
     let cluster = Cluster::start(3, 2);
     let (file, digest) = save(&cluster, "n2", "app/state", "2");
     save(&cluster, "n2", "app/alone", "0");
 
-    let rehearsed = cluster.cairn("n1", ["node", "drain", "n2", "--dry-run"]).expect(0).json();
-    assert_eq!((&rehearsed["draining"], &rehearsed["owned"]), (&json!(false), &json!(2)), "{rehearsed}");
-    assert_eq!(rehearsed["blocking"].as_array().unwrap().len(), 4, "two copies and two names: {rehearsed}");
-    assert_eq!(cluster.show("n1", "app/state")["owner"], "n2", "a rehearsal changes nothing");
+    let dry_run = cluster.cairn("n1", ["node", "drain", "n2", "--dry-run"]).expect(0).json();
+    assert_eq!((&dry_run["draining"], &dry_run["owned"]), (&json!(false), &json!(2)), "{dry_run}");
+    assert_eq!(dry_run["blocking"].as_array().unwrap().len(), 4, "two copies and two names: {dry_run}");
+    assert_eq!(cluster.show("n1", "app/state")["owner"], "n2", "a dry run must change nothing");
 
-    // Nothing is done without a word, where there is nobody to ask.
+    // Without a terminal to confirm on, the drain requires `--yes`.
     let error = cluster.cairn("n1", ["node", "drain", "n2"]).expect(2).error();
     assert!(error["hint"].as_str().unwrap().contains("--yes"), "{error}");
     let drained = cluster.cairn("n1", ["node", "drain", "n2", "--yes"]).expect(0).json();
@@ -61,18 +61,18 @@ fn an_emptied_node_has_nothing_and_is_removed_for_good() {
         let holders = cluster.holders("n1", name);
         assert!(holders.len() == copies && holders.iter().all(|(node, _)| node != "n2"), "{holders:?}");
     }
-    until("the copies are off its disk", || cluster.copies("n2").is_empty().then_some(()));
+    until("the copies are deleted from n2", || cluster.copies("n2").is_empty().then_some(()));
 
-    // It takes over nothing, and gets nothing.
+    // A draining node cannot claim names and receives no copies.
     let error = cluster.cairn("n2", ["claim", "app/state"]).expect(4).error();
-    assert!(error["message"].as_str().unwrap().contains("being emptied"), "{error}");
+    assert!(error["message"].as_str().unwrap().contains("being drained"), "{error}");
     Run::of(cluster.command("n2", ["save", "new"]).arg(&file)).expect(4);
     let error = Run::of(cluster.command("n1", ["save", "new", "--replicas", "4"]).arg(&file)).expect(7).error();
-    assert!(error["message"].as_str().unwrap().contains("only 3 can take one (1 being emptied)"), "{error}");
+    assert!(error["message"].as_str().unwrap().contains("only 3 can take one (1 being drained)"), "{error}");
     let claimed = cluster.cairn("n3", ["claim", "app/state"]).expect(0).json();
     assert_eq!((&claimed["owner"], &claimed["epoch"]), (&json!("n3"), &json!(2)));
 
-    // Emptying can end, and begin again.
+    // A drain can be cancelled and started again.
     let undrained = cluster.cairn("n1", ["node", "undrain", "n2"]).expect(0).json();
     assert_eq!((&undrained["draining"], &undrained["drained"]), (&json!(false), &json!(false)));
     cluster.until_state("n1", "n2", "up");
@@ -80,8 +80,8 @@ fn an_emptied_node_has_nothing_and_is_removed_for_good() {
     cluster.cairn("n1", ["node", "drain", "n2", "--yes"]).expect(0);
 
     let pid = cluster.node("n2").pid;
-    let rehearsed = cluster.cairn("n1", ["node", "remove", "n2", "--dry-run"]).expect(0).json();
-    assert_eq!((&rehearsed["removed"], &rehearsed["lost"]), (&json!(false), &json!(0)), "{rehearsed}");
+    let dry_run = cluster.cairn("n1", ["node", "remove", "n2", "--dry-run"]).expect(0).json();
+    assert_eq!((&dry_run["removed"], &dry_run["lost"]), (&json!(false), &json!(0)), "{dry_run}");
     cluster.cairn("n1", ["node", "remove", "n2"]).expect(2);
     let removed = cluster.cairn("n1", ["node", "remove", "n2", "--yes"]).expect(0).json();
     let all = json!({
@@ -91,31 +91,35 @@ fn an_emptied_node_has_nothing_and_is_removed_for_good() {
     assert_eq!(removed, all);
     assert_eq!(names(&cluster, "n1"), ["n1", "n3", "s1", "s2"]);
     assert_eq!(voters(&cluster, "n1") % 2, 1);
-    until("its process has ended by itself", || gone(pid).then_some(()));
+    until("the removed node has exited by itself", || gone(pid).then_some(()));
     cluster.cairn("n1", ["node", "remove", "n2", "--yes"]).expect(3);
 
-    // Its folder is refused, by whom it was a member of and by itself.
+    // The old data directory can neither start nor join again.
     let started = daemon(&cluster, "n2", &["start"]).expect(4);
-    assert!(started.stderr.contains("was removed") && started.stderr.contains("empty folder"), "{}", started.stderr);
+    assert!(
+        started.stderr.contains("was removed") && started.stderr.contains("empty directory"),
+        "{}",
+        started.stderr
+    );
     let joined = daemon(&cluster, "n2", &["join", "--seed", &cluster.node("n1").endpoint]).expect(4);
     assert!(joined.stderr.contains("was removed"), "{}", joined.stderr);
 
-    // The machine comes back as another node, under the same name.
+    // With an empty data directory the machine joins as a new node under the same name.
     let dir = cluster.node("n2").dir;
     let config = std::fs::read_to_string(dir.join("cairnd.toml")).unwrap();
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::create_dir(&dir).unwrap();
     std::fs::write(dir.join("cairnd.toml"), config).unwrap();
     let joined = daemon(&cluster, "n2", &["join", "--seed", &cluster.node("n1").endpoint]).expect(0);
-    assert!(joined.text().contains("#6"), "ids are not used again: {}", joined.text());
+    assert!(joined.text().contains("#6"), "node ids must not be reused: {}", joined.text());
     assert_eq!(names(&cluster, "n1"), ["n1", "n3", "s1", "s2", "n2"]);
     assert!(cluster.copy_on("n3", &digest).is_some() || cluster.copy_on("n1", &digest).is_some());
 }
 
 #[test]
-fn the_leader_hands_over_and_is_removed_while_saves_go_on() {
+fn leader_is_removed_while_saves_continue() {
     let cluster = Cluster::start(4, 0);
-    // Three vote, and the fourth inherits.
+    // Three nodes are voters, and the fourth replaces the removed one.
     let leader = cluster.leader("n1");
     let others: Vec<String> =
         ["n1", "n2", "n3", "n4"].map(str::to_owned).into_iter().filter(|node| *node != leader).collect();
@@ -135,14 +139,14 @@ fn the_leader_hands_over_and_is_removed_while_saves_go_on() {
 }
 
 #[test]
-fn what_would_be_lost_is_not_removed_unless_it_is_dead_and_forced() {
+fn node_with_the_only_copy_is_removed_only_if_it_is_down_and_forced() {
     let mut cluster = Cluster::start(3, 1);
     save(&cluster, "n3", "only/here", "0");
     save(&cluster, "n3", "everywhere", "2");
     let error = cluster.cairn("n1", ["node", "remove", "n3", "--yes", "--force"]).expect(4).error();
     assert!(error["message"].as_str().unwrap().contains("version 1 of only/here"), "{error}");
     assert!(error["hint"].as_str().unwrap().contains("node drain n3"), "{error}");
-    assert_eq!(cluster.show("n1", "only/here")["owner"], "n3", "what is refused changes nothing");
+    assert_eq!(cluster.show("n1", "only/here")["owner"], "n3", "a refused removal must change nothing");
 
     cluster.kill("n3");
     cluster.until_state("n1", "n3", "down");
@@ -155,24 +159,30 @@ fn what_would_be_lost_is_not_removed_unless_it_is_dead_and_forced() {
     assert_eq!((&removed["removed"], &removed["lost"]), (&json!(true), &json!(1)));
     assert_eq!(names(&cluster, "n1"), ["n1", "n2", "s1"]);
     assert_eq!(cluster.holders("n1", "only/here"), []);
-    until("the rest is repaired", || (cluster.show("n1", "everywhere")["under_replicated"] == false).then_some(()));
-    // It cannot come back, neither with all the others, which tell it, nor alone, once it has heard of it.
+    until("the other segment is repaired", || {
+        (cluster.show("n1", "everywhere")["under_replicated"] == false).then_some(())
+    });
+    // The node cannot return. Its peers report the removal to it, and afterwards it refuses to start even on its own.
     cluster.crash_all_and_restart(3, 1);
     let mark = cluster.node("n3").dir.join("removed");
-    until("it has heard of its removal", || mark.exists().then_some(()));
+    until("n3 has recorded its removal", || mark.exists().then_some(()));
     cluster.crash_all_and_restart(3, 1);
-    assert_eq!(cluster.node("n3").pid, 0, "it was not started again");
+    assert_eq!(cluster.node("n3").pid, 0, "n3 must not be restarted");
     assert_eq!(names(&cluster, "n1"), ["n1", "n2", "s1"]);
     cluster.crash_all();
     let started = daemon(&cluster, "n3", &["start"]).expect(4);
-    assert!(started.stderr.contains("was removed") && started.stderr.contains("empty folder"), "{}", started.stderr);
+    assert!(
+        started.stderr.contains("was removed") && started.stderr.contains("empty directory"),
+        "{}",
+        started.stderr
+    );
     let fsck =
         Run::of(Command::new(bins::cairnd()).args(["fsck", "-o", "json", "--dir"]).arg(mark.parent().unwrap()));
     assert!(fsck.expect(0).text().contains("the node was removed from its cluster"));
 }
 
 #[test]
-fn what_cannot_be_done_to_a_node_is_told() {
+fn impossible_node_operations_fail_with_a_reason() {
     let cluster = Cluster::start(3, 0);
     save(&cluster, "n1", "held", "2");
     for args in [["node", "drain", "nope", "--yes"], ["node", "remove", "nope", "--yes"]] {
@@ -182,16 +192,16 @@ fn what_cannot_be_done_to_a_node_is_told() {
     cluster.cairn("n1", ["node", "undrain", "nope"]).expect(3);
     cluster.cairn("n1", ["node", "check", "nope", "--maintenance"]).expect(3);
 
-    // Three copies of three nodes: there is nowhere to go, and it says so for as long as it waits.
+    // With three copies on three nodes there is no target. The drain reports this while it waits.
     let waited = cluster.cairn("n1", ["--timeout", "3s", "node", "drain", "n3", "--yes"]).expect(5);
-    let stuck = "no other node is up, stays";
+    let stuck = "no other node is up, not draining";
     let message = waited.error()["message"].as_str().unwrap().to_owned();
     assert!(message.contains("n3 still has 1 copy") && message.contains(stuck), "{message}");
-    assert_eq!(waited.stderr.lines().count(), 1, "an error is one object: {}", waited.stderr);
+    assert_eq!(waited.stderr.lines().count(), 1, "an error must be a single JSON object: {}", waited.stderr);
     let mut plain = Command::new(bins::cairn());
     plain.args(["--endpoint", &cluster.node("n1").endpoint, "--timeout", "5s", "node", "drain", "n3", "--yes"]);
-    let told = Run::of(&mut plain).expect(5).stderr;
-    assert!(told.contains(&format!("waiting: version 1 of held: {stuck}")), "{told}");
+    let stderr = Run::of(&mut plain).expect(5).stderr;
+    assert!(stderr.contains(&format!("waiting: version 1 of held: {stuck}")), "{stderr}");
     cluster.cairn("n1", ["node", "drain", "n2", "--yes", "--detach"]).expect(0);
     let error = cluster.cairn("n1", ["node", "drain", "n1", "--yes", "--detach"]).expect(4).error();
     assert!(error["message"].as_str().unwrap().contains("n1 is the last node"), "{error}");
@@ -199,7 +209,7 @@ fn what_cannot_be_done_to_a_node_is_told() {
         cluster.cairn("n1", ["node", "undrain", node]).expect(0);
     }
 
-    // One of three voters may be stopped; with one down, none.
+    // One of three voters may be stopped, unless another one is already down.
     let fine = cluster.cairn("n1", ["node", "check", "n2", "--maintenance"]).expect(0).json();
     assert_eq!(fine, json!({"node": "n2", "ok": true, "reasons": []}));
     cluster.kill("n3");
@@ -210,7 +220,7 @@ fn what_cannot_be_done_to_a_node_is_told() {
     assert!(reason.contains("2 of 3 voters must be up, and without n2 only 1"), "{reason}");
     let error = cluster.cairn("n1", ["node", "remove", "n2", "--yes"]).expect(4).error();
     assert!(error["message"].as_str().unwrap().contains("2 of 3 voters must be up"), "{error}");
-    // The dead one may go: the two others decide, and one of them votes on.
+    // The dead node can be removed. The other two form a quorum, and one of them remains a voter.
     cluster.cairn("n1", ["node", "remove", "n3", "--yes"]).expect(0);
     assert_eq!((names(&cluster, "n1").len(), voters(&cluster, "n1")), (2, 1));
 }

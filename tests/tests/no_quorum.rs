@@ -1,4 +1,5 @@
-//! Too few nodes: what cannot be done is said in time, with what may have come of it; what can be done is done.
+//! With too few nodes, impossible requests fail within their time-out and report whether they may have taken effect.
+//! All other requests succeed.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 static CLUSTER: Shared = Shared::new(3, 0);
-static TURN: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 
 fn save(cluster: &Cluster, node: &str, name: &str, file: &Path, more: &[&str]) -> Run {
     let mut command = cluster.command(node, ["save", name]);
@@ -21,7 +22,7 @@ fn file(cluster: &Cluster, name: &str) -> PathBuf {
 }
 
 #[test]
-fn a_node_that_nobody_knows_is_not_found() {
+fn load_on_an_unknown_node_is_not_found() {
     let cluster = CLUSTER.get();
     let file = file(&cluster, "somewhere");
     save(&cluster, "n1", "somewhere", &file, &[]).expect(0);
@@ -40,24 +41,24 @@ fn more_copies_than_nodes_can_hold_are_refused_and_the_name_is_free_again() {
     assert_eq!((&error["code"], &error["outcome"]), (&"durability".into(), &"none".into()));
     assert!(error["hint"].as_str().unwrap().contains("--replicas"), "{error}");
     cluster.cairn("n2", ["show", "many"]).expect(3);
-    // Fewer may be acknowledged, and then so many are wanted still.
+    // A weaker `--ack` succeeds, and the requested number of replicas stays the target.
     let saved = save(&cluster, "n2", "many", &file, &["--replicas", "3", "--ack", "quorum"]).expect(0).json();
     assert_eq!((&saved["owner"], &saved["version"]), (&"n2".into(), &1.into()));
     let shown = cluster.show("n1", "many");
     assert_eq!((&shown["replicas_wanted"], &shown["under_replicated"]), (&3.into(), &true.into()));
-    // Of a name that exists, the version before stays.
+    // For an existing name, the previous version stays the newest.
     save(&cluster, "n2", "many", &file, &["--replicas", "3"]).expect(7);
     assert_eq!(cluster.show("n1", "many")["head"], 1);
 }
 
 #[test]
-fn a_target_that_dies_during_the_save_is_not_silently_left_out() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn target_that_dies_during_the_save_is_not_silently_left_out() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let cluster = Cluster::start(3, 0);
     let file = file(&cluster, "two-of-two");
     let victim = if cluster.leader("n1") == "n3" { "n2" } else { "n3" };
     cluster.kill(victim);
-    // It is not marked as down yet, so it is chosen, fails, and there is nobody in its place.
+    // The node is not yet marked as down, so it is chosen as a target and fails. No other node can replace it.
     let strict = ["--ack", "all"];
     let error = save(&cluster, "n1", "two-of-two", &file, &strict).expect(7).error();
     assert_eq!((&error["code"], &error["outcome"]), (&"durability".into(), &"none".into()));
@@ -71,8 +72,8 @@ fn a_target_that_dies_during_the_save_is_not_silently_left_out() {
 }
 
 #[test]
-fn without_a_quorum_only_stale_loads_are_served_and_everything_else_ends_in_time() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn without_a_quorum_only_stale_loads_succeed_and_other_requests_time_out() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let mut cluster = Cluster::start(3, 1);
     let file = file(&cluster, "alone");
     for name in ["alone", "doomed"] {
@@ -112,7 +113,7 @@ fn without_a_quorum_only_stale_loads_are_served_and_everything_else_ends_in_time
             });
         }
     });
-    // One that is silent is as good as gone, and does not hold the answer up.
+    // A suspended node counts as unreachable and does not delay the reply.
     cluster.signal("s1", Signal::STOP);
     let peers = cluster.cairn("n1", ["cluster", "peers", "--timeout", "5s"]).expect(0).json();
     cluster.signal("s1", Signal::CONT);
@@ -129,31 +130,31 @@ fn without_a_quorum_only_stale_loads_are_served_and_everything_else_ends_in_time
     let loaded = cluster.cairn("n1", args).expect(0).json();
     assert_eq!((&loaded["stale"], &loaded["claimed"], &loaded["version"]), (&true.into(), &false.into(), &1.into()));
     files::same(&file, &out);
-    assert_eq!(cluster.spooled("n1"), [""; 0], "nothing is left in the spool");
+    assert_eq!(cluster.spooled("n1"), [""; 0], "the spool must be empty");
     cluster.cairn("n1", ["load", "alone", "--stale", "--claim"]).expect(2);
-    // Without an output the file in the spool is what was asked for.
+    // Without `--out`, the result is the file in the spool.
     let loaded = cluster.cairn("n1", ["load", "alone", "--stale"]).expect(0).json();
     files::same(&file, Path::new(loaded["path"].as_str().unwrap()));
 
-    // With one more there is a majority, and it goes on.
+    // One more node restores the majority.
     cluster.revive("n2");
-    let saved = until("saves go on", || {
+    let saved = until("a save succeeds", || {
         let run = save(&cluster, "n1", "alone", &file, &["--replicas", "1"]);
         (run.code == 0).then(|| run.json())
     });
     assert!(saved["version"].as_u64().unwrap() >= 2, "{saved}");
-    // What was asked without a quorum, and not known to be done, happened at most once.
+    // The save with an unknown outcome was applied at most once.
     assert!(saved["version"].as_u64().unwrap() <= 3, "{saved}");
 }
 
 #[test]
-fn a_node_that_cannot_be_reached_is_said_to_be_so() {
+fn unreachable_endpoint_is_reported_as_unavailable() {
     let cluster = CLUSTER.get();
     let nobody = format!("unix:{}", cluster.scratch().join("nobody").display());
     let run = Run::of(&mut run::cairn(&nobody, ["--timeout", "300ms", "ls"])).expect(5);
     let error = run.error();
     assert_eq!((&error["code"], &error["retryable"]), (&"unavailable".into(), &true.into()));
-    // Of several endpoints one is enough.
+    // One reachable endpoint is enough.
     let both = format!("{nobody},{}", cluster.node("n1").endpoint);
     Run::of(&mut run::cairn(&both, ["ls"])).expect(0);
 }

@@ -1,4 +1,5 @@
-//! Three nodes bear the loss of one: a save with default options succeeds, and says that a copy is missing.
+//! A three-node cluster tolerates the loss of one node: a save with default options succeeds and reports the missing
+//! copy.
 
 use std::process::Command;
 
@@ -13,8 +14,8 @@ fn save(cluster: &Cluster, name: &str, seed: u64, more: &[&str]) -> Run {
     Run::of(cluster.command("n1", ["save", name]).arg(file).args(more))
 }
 
-/// Checks a save that has one copy on another node.
-fn is_degraded(run: Run) -> Value {
+/// Asserts that a save succeeded with only one replica and printed a warning.
+fn assert_degraded(run: Run) -> Value {
     let run = run.expect(0);
     assert!(run.stderr.starts_with("warning: ") && run.stderr.contains("node n3 is down"), "{}", run.stderr);
     let saved = run.json();
@@ -24,19 +25,19 @@ fn is_degraded(run: Run) -> Value {
 }
 
 #[test]
-fn a_save_succeeds_while_one_of_three_nodes_is_down() {
+fn save_succeeds_while_one_of_three_nodes_is_down() {
     let mut cluster = Cluster::start(3, 0);
     assert_eq!(save(&cluster, "app", 1, &[]).expect(0).json()["under_replicated"], false);
     cluster.kill("n3");
-    // Before the leader has marked it, and afterwards.
-    is_degraded(save(&cluster, "app", 2, &[]));
+    // Save both before and after the leader marks n3 as down.
+    assert_degraded(save(&cluster, "app", 2, &[]));
     cluster.until_state("n1", "n3", "down");
     let id = ["--request-id", "nightly"];
-    let first = is_degraded(save(&cluster, "app", 3, &id));
+    let first = assert_degraded(save(&cluster, "app", 3, &id));
     let shown = cluster.show("n1", "app");
     assert_eq!((&shown["replicas_wanted"], &shown["under_replicated"]), (&2.into(), &true.into()));
 
-    // Options that were given are promises.
+    // Explicit options are strict.
     for strict in [["--ack", "all"], ["--replicas", "2"]] {
         assert_eq!(save(&cluster, "app", 4, &strict).expect(7).error()["code"], "durability");
     }
@@ -53,24 +54,24 @@ fn a_save_succeeds_while_one_of_three_nodes_is_down() {
             assert_eq!(again[key], first[key], "{key}: {again}");
         }
     }
-    until("the missing copy is made", || (cluster.show("n1", "app")["under_replicated"] == false).then_some(()));
+    until("the missing copy is repaired", || (cluster.show("n1", "app")["under_replicated"] == false).then_some(()));
 }
 
 #[test]
-fn a_stream_that_is_read_once_is_saved_while_a_node_is_down() {
+fn standard_input_is_saved_while_a_node_is_down() {
     let cluster = Cluster::start(3, 0);
     cluster.kill("n3");
     let file = files::random(&cluster.scratch(), "state", SIZE, 1);
     let mut cat = Command::new("cat").arg(&file).stdout(std::process::Stdio::piped()).spawn().unwrap();
     let mut save = cluster.command("n1", ["save", "app", "-"]);
-    let saved = is_degraded(save.stdin(cat.stdout.take().unwrap()).output().unwrap().into());
+    let saved = assert_degraded(save.stdin(cat.stdout.take().unwrap()).output().unwrap().into());
     cat.wait().unwrap();
     assert_eq!(saved["digest"], files::digest(&file));
     assert_eq!(cluster.spooled("n1"), [""; 0]);
 }
 
 #[test]
-fn a_cluster_with_too_few_members_still_refuses() {
+fn default_save_fails_in_a_cluster_with_too_few_members() {
     let cluster = Cluster::start(2, 0);
     let error = save(&cluster, "app", 1, &[]).expect(7).error();
     assert_eq!((&error["code"], &error["outcome"]), (&"durability".into(), &"none".into()), "{error}");

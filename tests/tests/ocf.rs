@@ -1,4 +1,4 @@
-//! The Pacemaker agent: every action, by hand, on machines whose nodes are real, as Pacemaker would call it.
+//! The Pacemaker resource agent. The tests call each action as Pacemaker would, against real nodes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 static CLUSTER: Shared = Shared::new(3, 0);
 
-/// What the agent answers with.
+/// The OCF exit codes.
 const SUCCESS: i32 = 0;
 const GENERIC: i32 = 1;
 const ARGS: i32 = 2;
@@ -25,13 +25,13 @@ const FAILED_PROMOTED: i32 = 9;
 const PARAMETERS: [&str; 8] = ["name", "state", "endpoint", "every", "replicas", "lease", "cairn", "user"];
 const ACTIONS: [&str; 8] = ["start", "stop", "promote", "demote", "monitor", "notify", "meta-data", "validate-all"];
 
-/// Where resource-agents has the rules of descriptions.
-const RULES: &str = "/usr/share/resource-agents";
+/// Directory in which resource-agents installs the meta-data schemas.
+const SCHEMAS: &str = "/usr/share/resource-agents";
 
-/// A machine: a node, and the folders that are its own.
+/// A simulated machine: a node and its own directories.
 struct Machine {
     dir: PathBuf,
-    /// Of the agent, without the prefix.
+    /// The agent's parameters, without the `OCF_RESKEY_` prefix.
     parameters: Vec<(&'static str, String)>,
 }
 
@@ -40,7 +40,7 @@ fn agent() -> PathBuf {
 }
 
 impl Machine {
-    /// That of a node, for the state of `name`.
+    /// Creates the machine of `node` for the state `name`.
     fn new(cluster: &Cluster, node: &str, name: &str) -> Self {
         let dir = cluster.scratch().join(name).join(node);
         fs::create_dir_all(&dir).unwrap();
@@ -51,13 +51,13 @@ impl Machine {
             ("endpoint", cluster.node(node).endpoint),
             ("every", "100ms".to_owned()),
             ("cairn", text(&bins::cairn())),
-            // In milliseconds; as Pacemaker tells it.
+            // In milliseconds, as Pacemaker passes it.
             ("CRM_meta_timeout", "60000".to_owned()),
         ];
         Self { dir, parameters }
     }
 
-    /// The same, with another value of a parameter.
+    /// Overrides a parameter.
     fn with(mut self, name: &'static str, value: &str) -> Self {
         self.parameters.retain(|(known, _)| *known != name);
         self.parameters.push((name, value.to_owned()));
@@ -66,7 +66,7 @@ impl Machine {
 
     fn command(&self, action: &str) -> Command {
         let mut command = Command::new(agent());
-        // So that what Debian ships with it is not needed.
+        // Avoid a dependency on the shell functions of resource-agents.
         command.arg(action).env("OCF_FUNCTIONS_DIR", &self.dir).env("OCF_RESOURCE_INSTANCE", "state:0");
         command.env("HA_RSCTMP", self.dir.join("run"));
         for (name, value) in &self.parameters {
@@ -75,21 +75,21 @@ impl Machine {
         command
     }
 
-    /// Insists on what an action answers.
+    /// Runs an action and asserts its exit code.
     #[track_caller]
     fn act(&self, action: &str, code: i32) -> Run {
         Run::of(&mut self.command(action)).expect(code)
     }
 
-    /// The same, and on words about why.
+    /// Runs an action and asserts its exit code and exit reason.
     #[track_caller]
     fn refuse(&self, action: &str, code: i32, why: &str) {
         let run = self.act(action, code);
         assert!(run.stderr.contains("ocf-exit-reason:") && run.stderr.contains(why), "{action}: {run:?}");
     }
 
-    fn until_monitor_says(&self, code: i32) {
-        until(&format!("the monitor says {code}"), || {
+    fn until_monitor_returns(&self, code: i32) {
+        until(&format!("the monitor returns {code}"), || {
             (Run::of(&mut self.command("monitor")).code == code).then_some(())
         });
     }
@@ -99,12 +99,12 @@ impl Machine {
     }
 
     fn write(&self, text: &str) {
-        // As an application should: nobody sees half of it.
+        // Replace the state atomically, as an application should.
         fs::write(self.path("next"), text).unwrap();
         fs::rename(self.path("next"), self.path("state")).unwrap();
     }
 
-    /// What is in a file; nothing if there is none.
+    /// Returns the contents of a file, or an empty string if it does not exist.
     fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
@@ -113,22 +113,22 @@ impl Machine {
         until(&format!("the state is {text:?}"), || (self.read("state") == text).then_some(()));
     }
 
-    /// The process that does the work.
+    /// Returns the agent's background process.
     fn process(&self) -> Pid {
         let text = self.read("run/cairn-state/pid");
-        text.trim().parse().ok().and_then(Pid::from_raw).unwrap_or_else(|| panic!("there is no process: {text:?}"))
+        text.trim().parse().ok().and_then(Pid::from_raw).unwrap_or_else(|| panic!("invalid pid file: {text:?}"))
     }
 
-    /// Sends a signal to the process, and waits until a killed one is gone.
+    /// Sends a signal to the background process. After SIGKILL, waits until it has exited.
     fn signal(&self, signal: Signal) {
         let process = self.process();
         kill_process(process, signal).unwrap();
         if signal == Signal::KILL {
-            until("the process is gone", || test_kill_process(process).is_err().then_some(()));
+            until("the process has exited", || test_kill_process(process).is_err().then_some(()));
         }
     }
 
-    /// The epoch in the application's file.
+    /// Returns the epoch from the application's epoch file.
     #[track_caller]
     fn epoch(&self) -> u64 {
         let text = self.read("state.epoch");
@@ -137,7 +137,7 @@ impl Machine {
 }
 
 impl Drop for Machine {
-    /// A test that failed leaves nothing running.
+    /// Stops the agent, so that a failed test leaves no process running.
     fn drop(&mut self) {
         if self.path("run").exists() {
             let mut stop = self.command("stop");
@@ -152,10 +152,10 @@ fn head(cluster: &Cluster, at: &str, name: &str) -> u64 {
 }
 
 #[test]
-fn the_state_goes_where_the_promotion_goes() {
+fn state_follows_the_promotion() {
     let cluster = Cluster::start(3, 0);
     let name = "app/moving";
-    // Its own node first.
+    // The machine's own node comes first.
     let all = ["n1", "n2", "n3"].map(|node| cluster.node(node).endpoint).join(",");
     let one = Machine::new(&cluster, "n1", name).with("endpoint", &all).with("replicas", "1");
     let two = Machine::new(&cluster, "n2", name).with("replicas", "1");
@@ -167,7 +167,7 @@ fn the_state_goes_where_the_promotion_goes() {
         machine.act("stop", SUCCESS);
     }
 
-    // The first state is on n1; twice is once.
+    // The initial state is on n1. Actions are idempotent.
     one.write("one");
     for machine in [&one, &one, &two] {
         machine.act("start", SUCCESS);
@@ -175,7 +175,7 @@ fn the_state_goes_where_the_promotion_goes() {
     }
     let process = one.process();
     one.act("start", SUCCESS);
-    assert_eq!(one.process(), process, "another was started");
+    assert_eq!(one.process(), process, "a second process was started");
     one.act("notify", SUCCESS);
     for _ in 0..2 {
         one.act("promote", SUCCESS);
@@ -186,15 +186,15 @@ fn the_state_goes_where_the_promotion_goes() {
     let shown = cluster.show("n3", name);
     assert_eq!((&shown["owner"], &shown["epoch"]), (&"n1".into(), &first.into()));
 
-    // What changes is saved, and comes to the other machine; what does not change is not.
+    // A changed state is saved and reaches the other machine. An unchanged state is not saved again.
     two.until_state("one");
     assert_eq!(head(&cluster, "n3", name), 1);
     one.write("two");
-    until("it is saved", || (head(&cluster, "n3", name) == 2).then_some(()));
+    until("version 2 is saved", || (head(&cluster, "n3", name) == 2).then_some(()));
     two.until_state("two");
     one.act("monitor", PROMOTED);
 
-    // A process that was killed is missed; a demotion saves what it did not.
+    // The monitor detects a killed process, and the demotion saves the remaining changes.
     one.signal(Signal::KILL);
     one.act("monitor", FAILED_PROMOTED);
     one.write("three");
@@ -202,15 +202,15 @@ fn the_state_goes_where_the_promotion_goes() {
     one.act("demote", SUCCESS);
     one.act("monitor", SUCCESS);
     assert_eq!(head(&cluster, "n3", name), 3);
-    assert!(cluster.show("n3", name)["owner"].is_null(), "it is not released");
-    assert!(!one.path("state.epoch").exists(), "n1 has an epoch");
+    assert!(cluster.show("n3", name)["owner"].is_null(), "the name was not released");
+    assert!(!one.path("state.epoch").exists(), "n1 still has an epoch file");
     two.act("promote", SUCCESS);
     assert_eq!(two.read("state"), "three");
     let second = two.epoch();
-    assert!(second > first, "{second} follows {first}");
+    assert!(second > first, "epoch {second} must be above {first}");
     two.act("monitor", PROMOTED);
 
-    // Back to n1, whose node dies then: the others know that n2 has it.
+    // Promote n1 again, then kill its node. Its monitor learns from the other nodes that n2 has taken over.
     two.write("four");
     two.act("demote", SUCCESS);
     one.act("promote", SUCCESS);
@@ -220,9 +220,10 @@ fn the_state_goes_where_the_promotion_goes() {
     two.act("promote", SUCCESS);
     assert_eq!((two.read("state"), two.epoch()), ("four".into(), second + 2));
     two.act("monitor", PROMOTED);
-    one.refuse("monitor", FAILED_PROMOTED, &format!("was taken over: n2 owns it, in epoch {}", second + 2));
+    one.refuse("monitor", FAILED_PROMOTED, &format!("was taken over: n2 owns it in epoch {}", second + 2));
 
-    // The machine of the dead node can be stopped, and stands by again: an error would ban it, also when the node is back.
+    // Stop and start must succeed on the machine of the dead node. An error would ban the machine, even after the
+    // node returns.
     let one = one.with("CRM_meta_timeout", "5000");
     one.act("stop", SUCCESS);
     one.act("monitor", NOT_RUNNING);
@@ -231,7 +232,7 @@ fn the_state_goes_where_the_promotion_goes() {
     one.act("monitor", SUCCESS);
     one.act("stop", SUCCESS);
 
-    // A stop of the promoted one saves, too.
+    // Stopping the promoted instance saves too.
     two.write("five");
     two.act("stop", SUCCESS);
     two.act("monitor", NOT_RUNNING);
@@ -243,7 +244,7 @@ fn the_state_goes_where_the_promotion_goes() {
 }
 
 #[test]
-fn a_lease_keeps_others_off_and_a_lost_one_fails_the_monitor() {
+fn lease_blocks_other_promotions_and_losing_it_fails_the_monitor() {
     let cluster = CLUSTER.get();
     let name = "app/leased";
     let machine = |node| Machine::new(&cluster, node, name).with("lease", "4s");
@@ -254,34 +255,34 @@ fn a_lease_keeps_others_off_and_a_lost_one_fails_the_monitor() {
     one.act("promote", SUCCESS);
     let lease = cluster.show("n3", name)["lease"].clone();
     assert_eq!(lease["owner"], "n1");
-    // It waits for longer than a lease, in vain, and follows on.
+    // The promotion waits for more than one lease duration and fails. The instance keeps following.
     two.refuse("promote", GENERIC, "owned by node n1 under a lease");
     two.act("monitor", SUCCESS);
     one.act("monitor", PROMOTED);
 
-    // A process that hangs loses it; n2 waits for that.
+    // A hung process loses its lease, and n2 waits for that.
     one.signal(Signal::STOP);
     let two = two.with("CRM_meta_timeout", "60000");
     two.act("promote", SUCCESS);
     one.signal(Signal::CONT);
-    one.until_monitor_says(FAILED_PROMOTED);
+    one.until_monitor_returns(FAILED_PROMOTED);
     one.write("not saved");
     one.act("demote", SUCCESS);
     one.act("monitor", SUCCESS);
     assert_eq!(one.read("state.replaced"), "not saved");
     one.until_state("one");
 
-    // One that ends is missed.
+    // The monitor detects a killed process.
     two.signal(Signal::KILL);
     two.act("monitor", FAILED_PROMOTED);
     two.act("stop", SUCCESS);
-    assert!(cluster.show("n3", name)["lease"].is_null(), "it is not released");
+    assert!(cluster.show("n3", name)["lease"].is_null(), "the lease was not released");
     one.act("promote", SUCCESS);
     one.act("stop", SUCCESS);
 }
 
 #[test]
-fn who_was_taken_over_saves_nothing_and_loses_nothing() {
+fn former_owner_saves_nothing_and_keeps_its_unsaved_state() {
     let cluster = CLUSTER.get();
     let name = "app/taken";
     let one = Machine::new(&cluster, "n1", name);
@@ -290,12 +291,16 @@ fn who_was_taken_over_saves_nothing_and_loses_nothing() {
     one.act("promote", SUCCESS);
     let epoch = one.epoch();
     cluster.cairn("n2", ["claim", name]).expect(0);
-    one.refuse("monitor", FAILED_PROMOTED, &format!("was taken over: n2 owns it, in epoch {}", epoch + 1));
+    one.refuse("monitor", FAILED_PROMOTED, &format!("was taken over: n2 owns it in epoch {}", epoch + 1));
     one.act("promote", GENERIC);
     one.act("start", GENERIC);
     one.write("too late");
     until("the save is refused", || {
-        Run::of(&mut one.command("monitor")).expect(FAILED_PROMOTED).stderr.contains("no longer ours").then_some(())
+        Run::of(&mut one.command("monitor"))
+            .expect(FAILED_PROMOTED)
+            .stderr
+            .contains("no longer owned by this node")
+            .then_some(())
     });
     assert_eq!(head(&cluster, "n3", name), 1);
     one.act("demote", SUCCESS);
@@ -303,7 +308,7 @@ fn who_was_taken_over_saves_nothing_and_loses_nothing() {
     one.until_state("one");
     assert_eq!(one.read("state.replaced"), "too late");
 
-    // As after a power cut: nothing runs, and nobody knows what was saved.
+    // Simulate a power cut: no process runs, and there is no record of what was saved.
     one.act("promote", SUCCESS);
     one.signal(Signal::KILL);
     fs::remove_dir_all(one.path("run")).unwrap();
@@ -311,10 +316,10 @@ fn who_was_taken_over_saves_nothing_and_loses_nothing() {
     one.act("monitor", NOT_RUNNING);
     one.act("start", SUCCESS);
     one.until_state("one");
-    // Earlier copies stay.
+    // States that were moved aside earlier are kept.
     assert_eq!((one.read("state.replaced"), one.read("state.replaced-2")), ("too late".into(), "unsaved".into()));
 
-    // A removal is no reason to go on either.
+    // Removing the name also fails the monitor.
     one.act("promote", SUCCESS);
     cluster.cairn("n1", ["rm", name, "--yes"]).expect(0);
     one.refuse("monitor", FAILED_PROMOTED, "was removed");
@@ -322,13 +327,13 @@ fn who_was_taken_over_saves_nothing_and_loses_nothing() {
 }
 
 #[test]
-fn an_instance_of_0_1_0_is_ended_and_its_last_state_saved() {
+fn instance_started_by_0_1_0_is_stopped_and_its_last_state_saved() {
     let cluster = CLUSTER.get();
     let name = "app/upgraded";
     let one = Machine::new(&cluster, "n1", name);
     one.write("one");
     cluster.cairn("n1", ["save", name, one.path("state").to_str().unwrap()]).expect(0);
-    // That release had a process for each task, and noted its id and when it began.
+    // Release 0.1.0 ran one process for each task and recorded its pid and start time.
     let run = one.path("run/cairn-state");
     fs::create_dir_all(&run).unwrap();
     let mut saver = Command::new("setsid").args(["sh", "-c", "sleep 600; :", "saver"]).spawn().unwrap();
@@ -349,7 +354,7 @@ fn an_instance_of_0_1_0_is_ended_and_its_last_state_saved() {
 }
 
 #[test]
-fn a_first_state_may_come_later_and_be_a_folder() {
+fn first_state_can_appear_after_the_promotion_and_be_a_directory() {
     let cluster = CLUSTER.get();
     let name = "app/later";
     let (one, two) = (Machine::new(&cluster, "n1", name), Machine::new(&cluster, "n2", name));
@@ -358,7 +363,7 @@ fn a_first_state_may_come_later_and_be_a_folder() {
     one.act("promote", SUCCESS);
     one.act("monitor", PROMOTED);
     assert_eq!(one.read("state.epoch"), "0\n");
-    // Nothing was saved, and there is nothing to be released.
+    // Nothing has been saved, so there is nothing to release.
     one.act("demote", SUCCESS);
     one.act("promote", SUCCESS);
     fs::create_dir(one.path("next")).unwrap();
@@ -366,13 +371,13 @@ fn a_first_state_may_come_later_and_be_a_folder() {
     fs::rename(one.path("next"), one.path("state")).unwrap();
     until("the first version is saved", || (one.epoch() > 0).then_some(()));
     one.act("monitor", PROMOTED);
-    until("it came to n2", || (two.read("state/part") == "one").then_some(()));
+    until("the state has reached n2", || (two.read("state/part") == "one").then_some(()));
     fs::write(one.path("state/part"), "two").unwrap();
     one.act("demote", SUCCESS);
     two.act("promote", SUCCESS);
     assert_eq!(two.read("state/part"), "two");
 
-    // Two begin with nothing; the name is whose state is there first.
+    // Two instances start without a state. The first one to have a state gets the name.
     let begin = |node| Machine::new(&cluster, node, "app/first");
     let (slow, fast) = (begin("n1"), begin("n3"));
     slow.act("start", SUCCESS);
@@ -380,7 +385,7 @@ fn a_first_state_may_come_later_and_be_a_folder() {
     slow.act("promote", SUCCESS);
     fast.write("first");
     fast.act("promote", SUCCESS);
-    slow.until_monitor_says(FAILED_PROMOTED);
+    slow.until_monitor_returns(FAILED_PROMOTED);
     fast.act("monitor", PROMOTED);
     for machine in [one, two, slow, fast] {
         machine.act("stop", SUCCESS);
@@ -388,15 +393,15 @@ fn a_first_state_may_come_later_and_be_a_folder() {
 }
 
 #[test]
-fn a_first_state_that_nobody_could_save_is_put_aside_for_anothers() {
+fn unsaved_first_state_is_moved_aside_for_another_nodes_state() {
     let cluster = CLUSTER.get();
     let name = "app/unsaved";
-    // More copies than there are nodes for.
+    // More replicas than the cluster has nodes.
     let one = Machine::new(&cluster, "n1", name).with("replicas", "5");
     one.act("start", SUCCESS);
     one.act("promote", SUCCESS);
     one.write("mine");
-    // The machine is reset.
+    // Simulate a reset of the machine.
     one.signal(Signal::KILL);
     fs::remove_dir_all(one.path("run")).unwrap();
     one.act("start", SUCCESS);
@@ -412,7 +417,7 @@ fn a_first_state_that_nobody_could_save_is_put_aside_for_anothers() {
 }
 
 #[test]
-fn a_first_state_whose_promotion_failed_is_not_overwritten() {
+fn first_state_whose_promotion_failed_is_not_overwritten() {
     let cluster = CLUSTER.get();
     let name = "app/refused";
     let (one, two) = (Machine::new(&cluster, "n1", name).with("replicas", "5"), Machine::new(&cluster, "n2", name));
@@ -427,7 +432,7 @@ fn a_first_state_whose_promotion_failed_is_not_overwritten() {
 }
 
 #[test]
-fn a_demotion_without_a_quorum_fails_and_the_stop_after_it_does_not() {
+fn demotion_without_a_quorum_fails_and_the_stop_after_it_does_not() {
     let cluster = Cluster::start(3, 0);
     let one = Machine::new(&cluster, "n1", "app/alone").with("replicas", "1").with("CRM_meta_timeout", "5000");
     one.write("one");
@@ -442,11 +447,11 @@ fn a_demotion_without_a_quorum_fails_and_the_stop_after_it_does_not() {
     one.act("stop", SUCCESS);
     one.act("monitor", NOT_RUNNING);
     assert_eq!(one.read("state"), "two");
-    assert!(!one.path("state.epoch").exists() && !one.path("run/cairn-state").exists(), "something is left");
+    assert!(!one.path("state.epoch").exists() && !one.path("run/cairn-state").exists(), "the stop left files behind");
 }
 
 #[test]
-fn what_is_wrong_is_told_apart() {
+fn each_kind_of_misconfiguration_has_its_ocf_exit_code() {
     let cluster = CLUSTER.get();
     let machine = || Machine::new(&cluster, "n1", "app/wrong");
     let wrong = [
@@ -465,7 +470,7 @@ fn what_is_wrong_is_told_apart() {
         ("replicas", "-1", CONFIGURED),
         ("lease", "999ms", CONFIGURED),
         ("lease", "61min", CONFIGURED),
-        // On this machine only.
+        // Errors that apply only to this machine.
         ("state", "/there/is/none", ARGS),
         ("state", "/dev/null", ARGS),
         ("user", "there-is-none", ARGS),
@@ -478,20 +483,21 @@ fn what_is_wrong_is_told_apart() {
             assert_eq!(run.code, code, "{action} with {parameter}={value:?}: {run:?}");
             assert!(run.stderr.contains("ocf-exit-reason:"), "{run:?}");
         }
-        // A probe of a machine on which nothing can run, and a stop there, are no failures.
+        // A probe and a stop must not fail on a machine that cannot run the resource.
         machine.act("stop", SUCCESS);
         machine.with("CRM_meta_interval", "0").act("monitor", NOT_RUNNING);
     }
     machine().act("migrate_to", UNIMPLEMENTED);
 
-    // Its node does not answer: that is no fault of the machine's, which would ban it. It waits, and is not promoted.
+    // An unreachable node must not count as a fault of the machine, which would ban it. The instance waits and cannot
+    // be promoted.
     let dead = machine().with("endpoint", "127.0.0.1:1").with("CRM_meta_timeout", "2000");
     dead.act("start", SUCCESS);
     dead.act("monitor", SUCCESS);
     dead.act("promote", GENERIC);
     dead.act("stop", SUCCESS);
 
-    // The program goes while it runs: all the same it can be stopped.
+    // The instance can be stopped even if the program disappears while it runs.
     let machine = machine();
     machine.write("one");
     machine.act("start", SUCCESS);
@@ -503,24 +509,24 @@ fn what_is_wrong_is_told_apart() {
 }
 
 #[test]
-fn the_description_is_valid_and_whole() {
-    // It is asked for without a configuration.
-    let told = Run::of(Command::new(agent()).arg("meta-data")).expect(0).text();
-    assert!(told.starts_with("<?xml version=\"1.0\"?>\n"), "{told}");
+fn meta_data_is_valid_and_complete() {
+    // `meta-data` is called without parameters.
+    let xml = Run::of(Command::new(agent()).arg("meta-data")).expect(0).text();
+    assert!(xml.starts_with("<?xml version=\"1.0\"?>\n"), "{xml}");
     let named = |tag: &str| -> Vec<&str> {
         let open = format!("<{tag} name=\"");
-        told.split(open.as_str()).skip(1).filter_map(|rest| rest.split('"').next()).collect()
+        xml.split(open.as_str()).skip(1).filter_map(|rest| rest.split('"').next()).collect()
     };
     assert_eq!(named("parameter"), PARAMETERS);
     for action in ACTIONS {
         assert!(named("action").contains(&action), "{action} is missing");
     }
     for role in ["Promoted", "Unpromoted"] {
-        assert!(told.contains(&format!("role=\"{role}\"")), "no monitor of {role}");
+        assert!(xml.contains(&format!("role=\"{role}\"")), "no monitor for role {role}");
     }
-    // Every element that is opened is closed, in turn.
+    // Check that the elements are properly nested.
     let mut open = Vec::new();
-    for tag in told.split('<').skip(1).filter_map(|rest| rest.split('>').next()) {
+    for tag in xml.split('<').skip(1).filter_map(|rest| rest.split('>').next()) {
         let word = tag.trim_start_matches('/').split_whitespace().next().unwrap();
         match (tag.starts_with('/'), tag.ends_with('/') || tag.starts_with(['?', '!'])) {
             (true, _) => assert_eq!(open.pop(), Some(word)),
@@ -528,20 +534,21 @@ fn the_description_is_valid_and_whole() {
             (false, true) => {}
         }
     }
-    assert!(open.is_empty(), "{open:?} stay open");
-    let (page, folder) = (agent().with_file_name("README.md"), Path::new(RULES));
+    assert!(open.is_empty(), "{open:?} are not closed");
+    let page = agent().with_file_name("README.md");
+    let folder = Path::new(SCHEMAS);
     let page = fs::read_to_string(page).unwrap();
     for parameter in PARAMETERS {
-        assert!(page.contains(&format!("| `{parameter}` |")), "README.md does not tell of {parameter}");
+        assert!(page.contains(&format!("| `{parameter}` |")), "README.md does not document {parameter}");
     }
 
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("meta-data.xml");
-    fs::write(&path, &told).unwrap();
+    fs::write(&path, &xml).unwrap();
     for (option, rules) in [("--dtdvalid", "ra-api-1.dtd"), ("--relaxng", "metadata.rng")] {
         let rules = folder.join(rules);
-        if !rules.exists() || !is_there("xmllint") {
-            skipped(format_args!("there is no xmllint, or no {}", rules.display()));
+        if !rules.exists() || !is_installed("xmllint") {
+            skipped(format_args!("xmllint or {} is missing", rules.display()));
             continue;
         }
         let mut lint = Command::new("xmllint");
@@ -550,15 +557,16 @@ fn the_description_is_valid_and_whole() {
     }
 }
 
-/// The tester of resource-agents, and with it the functions that this agent uses where they are installed.
+/// Runs the tester of resource-agents. This also covers the shell functions that the agent uses when they are
+/// installed.
 #[test]
-fn the_tester_of_others_is_content() {
-    if !is_there("ocf-tester") || !is_there("xmllint") {
-        skipped("there is no ocf-tester here, or no xmllint, which it needs");
+fn ocf_tester_passes() {
+    if !is_installed("ocf-tester") || !is_installed("xmllint") {
+        skipped("ocf-tester or xmllint is not installed");
         return;
     }
     let cluster = CLUSTER.get();
-    // The tester wants everybody to be able to read the agent.
+    // The tester requires the agent to be world-readable.
     let scratch = tempfile::tempdir().unwrap();
     fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let copy = scratch.path().join("cairn");
@@ -570,11 +578,11 @@ fn the_tester_of_others_is_content() {
     for (name, value) in machine.parameters.iter().filter(|(name, _)| PARAMETERS.contains(name)) {
         tester.arg("-o").arg(format!("{name}={value}"));
     }
-    let told = Run::of(tester.arg(&copy)).expect(0).text();
-    assert!(told.contains("passed all tests"), "{told}");
+    let output = Run::of(tester.arg(&copy)).expect(0).text();
+    assert!(output.contains("passed all tests"), "{output}");
 }
 
-fn is_there(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|folder| folder.join(program).exists())
 }

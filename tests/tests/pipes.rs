@@ -1,4 +1,4 @@
-//! Pipes of unknown length, in and out: `pg_dump | cairn save …`, `cairn load --out - | …`.
+//! Saving from and loading to pipes of unknown length: `pg_dump | cairn save …`, `cairn load --out - | …`.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 
 static CLUSTER: Shared = Shared::new(3, 0);
 
-/// The client's peak, far below what goes through it.
+/// Limit on the client's peak memory, below the amount of data that it streams.
 const PEAK_KIB_MAX: u64 = 48 << 10;
 const LARGE: u64 = 64 << 20;
 
-/// `head -c … | cairn save NAME -`
+/// Runs `head -c … | cairn save NAME -`.
 fn piped(cluster: &Cluster, name: &str, file: &Path, more: &[&str]) -> Run {
     let mut head = Command::new("head").args(["-c", "1G"]).arg(file).stdout(Stdio::piped()).spawn().unwrap();
     let mut save = cluster.command("n1", ["save", name, "-"]);
@@ -27,14 +27,14 @@ fn piped(cluster: &Cluster, name: &str, file: &Path, more: &[&str]) -> Run {
     output.into()
 }
 
-/// A save whose input the test writes.
-fn begun(cluster: &Cluster, name: &str) -> Child {
+/// Starts a save whose standard input the test writes.
+fn start_save(cluster: &Cluster, name: &str) -> Child {
     let mut command = cluster.command("n1", ["save", name, "-"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
 #[test]
-fn what_goes_in_through_a_pipe_comes_out_of_one() {
+fn bytes_saved_from_a_pipe_load_unchanged_to_a_pipe() {
     let cluster = CLUSTER.alone();
     for size in [0, 1, files::BLOCK + 1, LARGE] {
         let name = format!("pipe-{size}");
@@ -46,13 +46,13 @@ fn what_goes_in_through_a_pipe_comes_out_of_one() {
         let mut load = load.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut cmp = Command::new("cmp");
         let same = cmp.arg("-").arg(&file).stdin(load.stdout.take().unwrap()).status().unwrap();
-        assert!(same.success() && load.wait().unwrap().success(), "{size} bytes come back");
+        assert!(same.success() && load.wait().unwrap().success(), "the load of {size} bytes failed or differs");
         assert_eq!(cluster.spooled("n1"), [""; 0]);
     }
 }
 
 #[test]
-fn who_closes_the_pipe_has_read_enough() {
+fn load_succeeds_silently_if_the_reader_closes_the_pipe() {
     let cluster = CLUSTER.alone();
     let file = files::random(&cluster.scratch(), "enough", LARGE, 3);
     piped(&cluster, "enough", &file, &[]).expect(0);
@@ -64,25 +64,25 @@ fn who_closes_the_pipe_has_read_enough() {
 }
 
 #[test]
-fn a_backup_goes_through_pipes_too() {
+fn meta_backup_and_inspect_work_through_pipes() {
     let cluster = CLUSTER.alone();
     let made = cluster.cairn("n1", ["meta", "backup", "-"]).expect(0);
     let file = cluster.scratch().join("backup");
     std::fs::write(&file, &made.stdout).unwrap();
     let mut inspect = cluster.command("n2", ["meta", "inspect", "-"]);
     let seen = Run::from(inspect.stdin(File::open(&file).unwrap()).output().unwrap()).expect(0).json();
-    let told: Value = serde_json::from_str(&made.stderr).unwrap();
-    assert_eq!((&seen, &seen["nodes"]), (&told, &json!(["n1", "n2", "n3"])));
+    let report: Value = serde_json::from_str(&made.stderr).unwrap();
+    assert_eq!((&seen, &seen["nodes"]), (&report, &json!(["n1", "n2", "n3"])));
 }
 
 #[test]
-fn the_client_stays_small_however_much_comes() {
+fn client_memory_stays_bounded_for_a_large_input() {
     let cluster = CLUSTER.alone();
     let file = files::random(&cluster.scratch(), "much", LARGE, 2);
-    let mut save = begun(&cluster, "much");
+    let mut save = start_save(&cluster, "much");
     let mut input = save.stdin.take().unwrap();
     std::io::copy(&mut File::open(&file).unwrap(), &mut input).unwrap();
-    // All but a pipe's worth is read by now, and the process is still there to be asked.
+    // The client has read everything except the pipe buffer and is still running, so its peak can be measured.
     let peak = peak_kib(save.id());
     drop(input);
     Run::from(save.wait_with_output().unwrap()).expect(0);
@@ -90,13 +90,13 @@ fn the_client_stays_small_however_much_comes() {
 }
 
 #[test]
-fn a_read_that_is_interrupted_leaves_nothing() {
+fn save_interrupted_while_reading_leaves_nothing() {
     let cluster = CLUSTER.alone();
-    let mut save = begun(&cluster, "cut");
+    let mut save = start_save(&cluster, "cut");
     let mut input = save.stdin.take().unwrap();
     input.write_all(&vec![7; 3 << 20]).unwrap();
-    until("the spool has it", || (!cluster.spooled("n1").is_empty()).then_some(()));
-    // The input stays open: the read never ends by itself.
+    until("the spool file exists", || (!cluster.spooled("n1").is_empty()).then_some(()));
+    // The input stays open, so only the signal can end the read.
     kill_process(Pid::from_raw(i32::try_from(save.id()).unwrap()).unwrap(), Signal::TERM).unwrap();
     let run = Run::from(save.wait_with_output().unwrap()).expect(143);
     assert_eq!(run.error()["code"], "interrupted");
@@ -106,7 +106,7 @@ fn a_read_that_is_interrupted_leaves_nothing() {
 }
 
 #[test]
-fn an_input_that_cannot_be_read_is_refused() {
+fn unreadable_input_is_refused() {
     let cluster = CLUSTER.alone();
     let mut save = cluster.command("n1", ["save", "unread", "-"]);
     let run = Run::from(save.stdin(File::open(cluster.scratch()).unwrap()).output().unwrap()).expect(1);
@@ -121,11 +121,11 @@ fn an_input_that_cannot_be_read_is_refused() {
 
 /// `cairn load --version TYPO … | cairn save NAME -` must not replace the last good version.
 #[test]
-fn an_empty_input_is_refused_unless_it_is_allowed() {
+fn empty_input_is_refused_unless_it_is_allowed() {
     let cluster = CLUSTER.alone();
     let file = files::random(&cluster.scratch(), "good", 10, 5);
     piped(&cluster, "good", &file, &[]).expect(0);
-    // A standard input that is closed looks like /dev/null.
+    // A closed standard input behaves like /dev/null.
     for input in ["< /dev/null", "<&-", "< \"$3\"", ": |"] {
         let line = match input.strip_suffix('|') {
             Some(writer) => format!("{writer} | \"$1\" -o json --endpoint \"$2\" save good -"),
@@ -144,7 +144,7 @@ fn an_empty_input_is_refused_unless_it_is_allowed() {
 }
 
 #[test]
-fn a_request_id_that_repeats_must_bring_the_same_bytes() {
+fn repeated_request_id_with_different_bytes_is_a_conflict() {
     let cluster = CLUSTER.alone();
     let one = files::random(&cluster.scratch(), "one", 3 << 20, 3);
     let other = files::random(&cluster.scratch(), "other", 3 << 20, 4);
@@ -157,12 +157,12 @@ fn a_request_id_that_repeats_must_bring_the_same_bytes() {
     assert_eq!(cluster.spooled("n1"), [""; 0]);
 }
 
-/// A node that fails may have linked the client's file, and an error of its disk is told only once: the next process
-/// would take for written what is lost.
+/// A node may crash after it has linked the client's file, and the kernel reports a write error only once. The
+/// restarted node must not treat the lost data as durable.
 #[test]
-fn what_the_disk_lost_of_a_pipe_is_not_saved_by_the_next_process() {
+fn piped_data_lost_to_a_disk_error_is_not_saved_after_a_node_restart() {
     if !Command::new("strace").args(["-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success()) {
-        skipped("no strace, or it may not trace: apt-get install strace");
+        skipped("strace is missing or not permitted to trace: apt-get install strace");
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -178,14 +178,14 @@ fn what_the_disk_lost_of_a_pipe_is_not_saved_by_the_next_process() {
         traced.arg(save.get_program()).args(save.get_args()).env_remove("CAIRN_ENDPOINTS").env_remove("CAIRN_EPOCH");
         let mut traced = traced.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         traced.stdin.take().unwrap().write_all(name.as_bytes()).unwrap();
-        until("the node has ended in the middle of the save", || site.hosts[0].ended());
+        until("the node has crashed during the save", || site.hosts[0].ended());
         site.start(0).unwrap();
-        let told = Run::from(traced.wait_with_output().unwrap());
+        let ended = Run::from(traced.wait_with_output().unwrap());
         let shown = Run::of(&mut run::cairn(&endpoint, ["show", name]));
         if name == "kept" {
-            assert_eq!(told.expect(0).json()["digest"], shown.expect(0).json()["versions"][0]["digest"]);
+            assert_eq!(ended.expect(0).json()["digest"], shown.expect(0).json()["versions"][0]["digest"]);
         } else {
-            let error = told.expect(1).error();
+            let error = ended.expect(1).error();
             assert!(error["message"].as_str().unwrap().contains("Input/output error"), "{error}");
             assert_eq!(shown.expect(0).json()["versions"], json!([]));
         }

@@ -1,4 +1,4 @@
-//! Which nodes get the copies: other zones first, in them rather the emptier ones, never one that cannot or should not.
+//! Placement of copies: other zones come first, then emptier nodes. Full, draining and down nodes are never chosen.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,13 +25,13 @@ fn save(cluster: &Cluster, name: &str, size: u64, replicas: u8) -> Run {
     Run::of(command.arg(file))
 }
 
-/// Where the copies on other nodes went.
+/// Saves on n1 and returns the nodes that received a replica.
 fn placed(cluster: &Cluster, name: &str, size: u64, replicas: u8) -> BTreeSet<String> {
     let saved = save(cluster, name, size, replicas).expect(0).json();
     let nodes = saved["replicas"].as_array().unwrap().iter().map(|r| r["node"].as_str().unwrap().to_owned());
     let nodes: BTreeSet<_> = nodes.collect();
     assert_eq!(nodes.len(), usize::from(replicas), "{saved}");
-    assert!(!nodes.contains("n1"), "the owner's own copy is not one on another node");
+    assert!(!nodes.contains("n1"), "the owner's copy must not count as a replica");
     nodes
 }
 
@@ -64,15 +64,18 @@ fn copies_spread_over_zones_and_avoid_full_draining_and_down_nodes() {
     let cluster = prepared::start(3, 2, &settings);
     assert_eq!((&node(&cluster, "s2")["zone"], &node(&cluster, "s2")["capacity"]), (&"c".into(), &(4 * MIB).into()));
 
-    // Two copies: one in each of the zones that are not the owner's.
+    // One replica goes to each zone other than the owner's.
     for count in 0..4 {
         let nodes = placed(&cluster, &format!("zones/{count}"), MIB, 2);
         assert!(nodes.contains("s2") && !nodes.contains("n2"), "{nodes:?}");
     }
 
-    // By now s2 is full: its zone is no use any more.
+    // s2 is now full, so its zone is no longer available.
     let nodes = placed(&cluster, "full", MIB, 2);
-    assert!(!nodes.contains("s2") && nodes.contains("n2"), "zone b once, then the emptiest of all: {nodes:?}");
+    assert!(
+        !nodes.contains("s2") && nodes.contains("n2"),
+        "expected one node of zone b, then the emptiest node: {nodes:?}"
+    );
     let health = cluster.cairn("n1", ["cluster", "health"]).expect(1).json();
     assert!(health["reasons"].to_string().contains("s2 is full"), "{health}");
     assert_eq!(save(&cluster, "too/many", MIB, 4).expect(7).error()["code"], "durability");
@@ -90,7 +93,7 @@ fn copies_spread_over_zones_and_avoid_full_draining_and_down_nodes() {
 }
 
 #[test]
-fn a_node_that_comes_back_with_other_settings_is_placed_by_them() {
+fn placement_uses_the_new_zone_of_a_restarted_node() {
     let mut cluster =
         prepared::start(1, 2, &[("n1", "node.zone", "a"), ("s1", "node.zone", "a"), ("s2", "node.zone", "b")]);
     assert_eq!(placed(&cluster, "before", 1000, 1), set(&["s2"]));
@@ -101,12 +104,12 @@ fn a_node_that_comes_back_with_other_settings_is_placed_by_them() {
     cluster.revive("s1");
     until("the cluster knows the new zone", || (node(&cluster, "s1")["zone"] == "c").then_some(()));
     cluster.until_state("n1", "s1", "up");
-    // Both zones are as far away now; s2 has bytes already.
+    // Both nodes are now in other zones than the owner, and s1 is emptier.
     assert_eq!(placed(&cluster, "after", 1000, 1), set(&["s1"]));
 }
 
-/// The only half-made copy among the nodes that are not the owner: one without a table of contents.
-fn half_made(cluster: &Cluster) -> Option<(String, PathBuf)> {
+/// Returns a partial copy (one without a block table) on a node other than the owner, with the name of that node.
+fn partial_copy(cluster: &Cluster) -> Option<(String, PathBuf)> {
     fn find(dir: &Path) -> Option<PathBuf> {
         fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).find_map(|path| {
             match path.is_dir() {
@@ -120,8 +123,8 @@ fn half_made(cluster: &Cluster) -> Option<(String, PathBuf)> {
     others.into_iter().find_map(|node| Some((node.name.clone(), find(&node.dir.join("segments"))?)))
 }
 
-/// Stops a target in the middle of a push, for as long as it likes or for good; the save must not need it.
-fn loses_a_target(cluster: &mut Cluster, name: &str, for_good: bool) {
+/// Suspends a target during a push, and kills it if `for_good` is set. The save must succeed without it.
+fn fail_target_during_push(cluster: &mut Cluster, name: &str, for_good: bool) {
     const SIZE: u64 = 256 * MIB;
     let file = files::random(&cluster.scratch(), name, SIZE, 9);
     for attempt in 0..10 {
@@ -129,13 +132,13 @@ fn loses_a_target(cluster: &mut Cluster, name: &str, for_good: bool) {
         let mut command = cluster.command("n1", ["save", &name, "--replicas", "1"]);
         let process =
             command.arg(&file).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let (victim, half) = until("a target takes bytes in", || {
-            let begun = half_made(cluster)?;
+        let (victim, partial) = until("a target is receiving bytes", || {
+            let begun = partial_copy(cluster)?;
             cluster.signal(&begun.0, Signal::STOP);
             Some(begun)
         });
-        if !half.exists() || half.with_extension("toc").exists() {
-            // It was faster.
+        if !partial.exists() || partial.with_extension("toc").exists() {
+            // The push finished first. Try again.
             cluster.signal(&victim, Signal::CONT);
             Run::from(process.wait_with_output().unwrap()).expect(0);
             continue;
@@ -149,26 +152,31 @@ fn loses_a_target(cluster: &mut Cluster, name: &str, for_good: bool) {
         assert_ne!(replicas[0]["node"], victim, "{saved}");
         assert_eq!((&saved["version"], &saved["digest"]), (&1.into(), &files::digest(&file).into()));
         let other = replicas[0]["node"].as_str().unwrap();
-        assert!(cluster.copy_on(other, &files::digest(&file)).is_some(), "{other} says so and has no copy");
-        // What came back holds nothing of it: a half is discarded, and what was whole already is a stray.
+        assert!(
+            cluster.copy_on(other, &files::digest(&file)).is_some(),
+            "{other} is listed as a replica but has no copy"
+        );
+        // The returning node does not become a holder: a partial copy is discarded, and a complete one is orphaned.
         match for_good {
             true => cluster.revive(&victim),
             false => cluster.signal(&victim, Signal::CONT),
         }
-        until("no half is left", || (!half.exists() || half.with_extension("toc").exists()).then_some(()));
+        until("no partial copy remains", || {
+            (!partial.exists() || partial.with_extension("toc").exists()).then_some(())
+        });
         cluster.until_state("n1", &victim, "up");
         let holders = cluster.holders("n1", &name);
         assert!(holders.len() == 2 && holders.iter().all(|(node, _)| *node != victim), "{holders:?}");
         return;
     }
-    panic!("no target was ever caught in the middle");
+    panic!("the push always finished before the target could be suspended");
 }
 
 #[test]
-fn a_target_that_fails_on_the_way_is_replaced_by_another_node() {
-    // A silent target is given up well before the client gives up, which has the default patience.
+fn target_that_fails_during_a_push_is_replaced_by_another_node() {
+    // The node must time out a suspended target well before the client's default time-out.
     let settings = ["n1", "n2", "n3", "s1"].map(|name| (name, "limits.idle", "10s"));
     let mut cluster = prepared::start(3, 1, &settings);
-    loses_a_target(&mut cluster, "killed", true);
-    loses_a_target(&mut cluster, "silent", false);
+    fail_target_during_push(&mut cluster, "killed", true);
+    fail_target_during_push(&mut cluster, "silent", false);
 }

@@ -1,17 +1,17 @@
-//! The README's walk, as it stands there.
+//! Runs the README's walkthrough verbatim.
 
 use cairn_tests::bins::CRASH_POINTS;
 use cairn_tests::walk;
 
 #[test]
-fn the_walk_runs_as_it_stands_there() {
+fn readme_walkthrough_runs_as_written() {
     let readme = include_str!("../../README.md");
     let section = readme.split("\n## ").find(|section| section.starts_with("Five minutes")).expect("the section");
-    // The same programs as those of all tests: else they would be built a second time.
+    // Use the same profile and features as the other tests, to avoid building the programs twice.
     let cargo = format!("cargo() {{ command cargo \"$@\" --workspace --profile test --features {CRASH_POINTS}; }}");
     let script = format!("{cargo}\ntrap 'kill %1 2>/dev/null; wait' EXIT\n{}", walk::blocks(section, 4));
-    let told = walk::run(&script, &[]).expect(0).text();
+    let output = walk::run(&script, &[]).expect(0).text();
     for expected in ["n1 (durable)", "identical", "owner     n2", "VERSION"] {
-        assert!(told.contains(expected), "{expected:?} is missing: {told}");
+        assert!(output.contains(expected), "{expected:?} is missing: {output}");
     }
 }

@@ -1,15 +1,15 @@
-//! The commands of `docs/failover.md`, as they stand there.
+//! Runs the commands of `docs/failover.md` verbatim.
 
 use cairn_tests::{bins, walk};
 
 #[test]
-fn a_controller_needs_the_command_line_only() {
+fn failover_recipe_runs_as_written() {
     let recipe = walk::blocks(include_str!("../../docs/failover.md"), 4);
     let programs = bins::cairn().parent().unwrap().to_owned();
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
-    let tidy = "trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT";
-    let told = walk::run(&format!("{tidy}\n{recipe}"), &[("PATH", path)]).expect(0).text();
+    let cleanup = "trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT";
+    let output = walk::run(&format!("{cleanup}\n{recipe}"), &[("PATH", path)]).expect(0).text();
     for expected in ["\"owner\":\"n1\"", "owner     n2", "version   2", "\"type\":\"owner\""] {
-        assert!(told.contains(expected), "{expected:?} is missing: {told}");
+        assert!(output.contains(expected), "{expected:?} is missing: {output}");
     }
 }

@@ -1,8 +1,8 @@
-//! What users of release 0.1.0 stored opens whole: a node's folder with a lease and a pin, a backup of the metadata, and the
-//! global storage.
+//! Data stored by release 0.1.0 opens intact: a data directory with a lease and a pin, a metadata backup, and global
+//! storage.
 //!
-//! `tests/released/0.1.0/data.tar` has all three, as the programs of that release wrote them: `n1` (the folder), `backup`, and
-//! `tier` (the storage). [`data_dir`](crate::data_dir) opens more folders.
+//! `tests/released/0.1.0/data.tar` contains all three as that release wrote them: `n1` (the data directory), `backup`
+//! and `tier` (global storage). [`data_dir`](crate::data_dir) tests further data directories.
 
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
-/// The versions, with the seeds and sizes of their bytes.
+/// The versions in the fixture: name, version, and the seed and size of the contents.
 const VERSIONS: [(&str, u64, u64, u64); 3] =
     [("old/leased", 1, 1, 5000), ("old/pinned", 1, 2, 0), ("old/pinned", 2, 3, 70_000)];
 
@@ -26,9 +26,9 @@ fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released/0.1.0/data.tar")
 }
 
-/// `UPDATE_FIXTURE=1` writes it, with the programs that `CAIRN_RELEASED` names.
+/// Writes the fixture if `UPDATE_FIXTURE` is set, using the programs in `CAIRN_RELEASED`.
 #[test]
-fn release_0_1_0_leaves_its_data() {
+fn fixture_of_0_1_0_is_written_on_request() {
     if std::env::var_os("UPDATE_FIXTURE").is_none() {
         return;
     }
@@ -39,7 +39,7 @@ fn release_0_1_0_leaves_its_data() {
     prepared::configure(dir.path(), 1, 0, &[("n1", "global.url", &store::url_of(&tier))]);
     let cluster = Cluster::start_by(&cairnd, dir, 1, 0);
     let (scratch, node) = (cluster.scratch(), cluster.node("n1"));
-    let say = |words: &str| {
+    let run = |words: &str| {
         let mut command = Command::new(&cairn);
         command.current_dir(&scratch).args(["-o", "json", "--endpoint", &node.endpoint]).args(words.split(' '));
         Run::of(&mut command).expect(0);
@@ -47,13 +47,13 @@ fn release_0_1_0_leaves_its_data() {
     store::until_reached(&cluster, "n1", 1);
     for (name, _, seed, size) in VERSIONS {
         files::random(&scratch, "bytes", size, seed);
-        say(&format!("save {name} bytes --replicas 0 --ack global --archive always"));
+        run(&format!("save {name} bytes --replicas 0 --ack global --archive always"));
     }
-    say("pin old/pinned --version 1");
-    say("claim old/leased --lease 1h");
-    say("meta backup backup");
+    run("pin old/pinned --version 1");
+    run("claim old/leased --lease 1h");
+    run("meta backup backup");
     cluster.signal("n1", Signal::TERM);
-    until("the node has ended", || gone(node.pid).then_some(()));
+    until("the node has exited", || gone(node.pid).then_some(()));
 
     let left = TempDir::new().unwrap();
     for (from, to) in
@@ -76,7 +76,7 @@ fn unpacked() -> TempDir {
     dir
 }
 
-/// Loads every version, from nodes or from the global storage.
+/// Loads and compares every version. `from` holds the flags that select the source.
 fn assert_loaded(cluster: &Cluster, from: &[&str]) {
     let scratch = cluster.scratch();
     for (name, version, seed, size) in VERSIONS {
@@ -88,7 +88,7 @@ fn assert_loaded(cluster: &Cluster, from: &[&str]) {
 }
 
 #[test]
-fn a_folder_and_the_global_storage_of_0_1_0_are_opened() {
+fn data_directory_and_global_storage_of_0_1_0_open() {
     let dir = unpacked();
     let url = store::url_of(&dir.path().join("tier"));
     let cluster = Tiered { nodes: 1, storage: 0, ..Tiered::at(&url) }.start_in(dir);
@@ -111,7 +111,7 @@ fn a_folder_and_the_global_storage_of_0_1_0_are_opened() {
 }
 
 #[test]
-fn a_new_cluster_begins_with_a_backup_of_0_1_0() {
+fn new_cluster_restores_a_backup_of_0_1_0() {
     let dir = unpacked();
     fs::remove_dir_all(dir.path().join("n1")).unwrap();
     let (url, backup) = (store::url_of(&dir.path().join("tier")), dir.path().join("backup"));

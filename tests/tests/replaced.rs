@@ -1,4 +1,5 @@
-//! A load or a follower keeps a directory that it replaces, or asks first.
+//! A load or a follower never discards a directory that it replaces: it moves the directory aside, and on a terminal
+//! it asks first.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use cairn_tests::{Cluster, Run, Shared, bins, files, killed};
 
 static CLUSTER: Shared = Shared::new(1, 0);
 
-/// Saves the next version of a folder with these files.
+/// Saves a directory with these files as the next version.
 fn save(cluster: &Cluster, name: &str, contents: &[(&str, &str)]) {
     let root = tempfile::tempdir_in(cluster.scratch()).unwrap();
     contents.iter().for_each(|(file, text)| fs::write(root.path().join(file), text).unwrap());
@@ -20,7 +21,7 @@ fn load(cluster: &Cluster, name: &str, out: &Path, more: &[&str]) -> Run {
     Run::of(cluster.command("n1", ["load", name]).args(more).arg("--out").arg(out))
 }
 
-/// An empty folder for the outputs of one test.
+/// Creates an empty directory for the outputs of one test.
 fn home(cluster: &Cluster, name: &str) -> PathBuf {
     let home = cluster.scratch().join(name);
     fs::create_dir(&home).unwrap();
@@ -28,7 +29,7 @@ fn home(cluster: &Cluster, name: &str) -> PathBuf {
 }
 
 #[test]
-fn an_empty_folder_is_no_obstacle() {
+fn load_into_an_empty_directory_needs_no_force() {
     let cluster = CLUSTER.get();
     save(&cluster, "into/empty", &[("a", "1")]);
     let home = home(&cluster, "empty");
@@ -36,14 +37,14 @@ fn an_empty_folder_is_no_obstacle() {
     load(&cluster, "into/empty", &home.join("out"), &[]).expect(0);
     assert_eq!(files::names(&home.join("out")), ["a"]);
     assert_eq!(files::names(&home), ["out"]);
-    // The working directory of a shell is not replaced under its feet.
+    // The caller's working directory is never replaced.
     let mut inside = cluster.command("n1", ["load", "into/empty", "--out", "."]);
     let error = Run::of(inside.current_dir(home.join("out"))).expect(2).error();
     assert!(error["hint"].as_str().unwrap().contains("../NAME"), "{error}");
 }
 
 #[test]
-fn a_folder_with_files_of_its_own_stays_beside_the_new_one() {
+fn replaced_directory_with_unsaved_files_is_moved_aside() {
     let cluster = CLUSTER.get();
     save(&cluster, "over/mine", &[("a", "1"), ("b", "1")]);
     let home = home(&cluster, "mine");
@@ -55,12 +56,12 @@ fn a_folder_with_files_of_its_own_stays_beside_the_new_one() {
     assert!(error["hint"].as_str().unwrap().contains("kept as"), "{error}");
     assert_eq!(files::names(&out), ["notes"]);
 
-    let told = load(&cluster, "over/mine", &out, &["--force"]).expect(0).stderr;
+    let stderr = load(&cluster, "over/mine", &out, &["--force"]).expect(0).stderr;
     let kept = home.join("out.replaced");
-    assert!(told.contains(&format!("kept at {}", kept.display())), "{told}");
+    assert!(stderr.contains(&format!("kept at {}", kept.display())), "{stderr}");
     assert_eq!((files::names(&out), files::names(&kept)), (vec!["a".into(), "b".into()], vec!["notes".into()]));
 
-    // A version that was not changed since it was loaded needs no copy.
+    // A directory that is unchanged since it was loaded is not kept.
     save(&cluster, "over/mine", &[("a", "22")]);
     assert_eq!(load(&cluster, "over/mine", &out, &["--force"]).expect(0).stderr, "");
     assert_eq!(
@@ -89,7 +90,7 @@ fn no_file_is_lost_if_the_command_is_killed() {
     killed::at_every_step(prepare, |is_killed| {
         let kept = home.join("out.replaced/notes");
         assert!(out.is_dir() && (kept.exists() || out.join("notes").exists()), "{:?}", files::names(&home));
-        // The next load completes it, and removes nothing else.
+        // The next load completes the replacement and deletes no other files.
         load(&cluster, "killed", &out, &["--force"]).expect(0);
         let mut folders = fs::read_dir(&home).unwrap().map(|entry| entry.unwrap().path());
         assert!(folders.any(|folder| folder.join("notes").exists()), "{:?}", files::names(&home));
@@ -102,7 +103,7 @@ fn no_file_is_lost_if_the_command_is_killed() {
 }
 
 #[test]
-fn a_follower_keeps_what_was_there_before_it() {
+fn follower_moves_an_existing_directory_aside() {
     let cluster = CLUSTER.get();
     save(&cluster, "followed", &[("a", "1")]);
     let home = home(&cluster, "follow");
@@ -113,7 +114,7 @@ fn a_follower_keeps_what_was_there_before_it() {
     follow.arg(&out);
     let follower = Follower::start(follow);
     follower.until(1);
-    assert!(follower.next_complaint().contains("out.replaced"));
+    assert!(follower.next_stderr_line().contains("out.replaced"));
     save(&cluster, "followed", &[("b", "2")]);
     follower.until(2);
     assert_eq!(
@@ -124,7 +125,7 @@ fn a_follower_keeps_what_was_there_before_it() {
 }
 
 #[test]
-fn a_terminal_is_asked_before_anything_is_replaced() {
+fn load_on_a_terminal_asks_before_it_replaces_a_directory() {
     let cluster = CLUSTER.get();
     save(&cluster, "asked", &[("a", "1")]);
     let home = home(&cluster, "asked");
@@ -139,7 +140,7 @@ fn a_terminal_is_asked_before_anything_is_replaced() {
     );
     for (answer, code) in [("n", 1), ("y", 0)] {
         let mut terminal = Terminal::start(&line);
-        terminal.until_shown("Replace it, and keep it as");
+        terminal.until_shown("Replace it, and keep the old one as");
         assert_eq!(files::names(&out), ["notes"]);
         terminal.type_line(answer);
         let (ended, shown) = terminal.end();

@@ -1,4 +1,4 @@
-//! Registering makes the service send the bytes, point to point, to other nodes, which store them durably.
+//! A save sends its bytes directly from the owner to other nodes, which store them durably.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -27,7 +27,7 @@ fn same_keys(value: &Value, expected: &[&str]) {
     assert_eq!(sorted(&keys(value)), sorted(expected), "{value}");
 }
 
-/// The nodes of a list of `{"node","state"}`, all durable.
+/// Returns the nodes in a list of `{"node","state"}` objects, and asserts that all are durable.
 fn durable(list: &Value) -> BTreeSet<String> {
     let list = list.as_array().unwrap();
     for holder in list {
@@ -35,11 +35,11 @@ fn durable(list: &Value) -> BTreeSet<String> {
         assert_eq!(holder["state"], "durable", "{holder}");
     }
     let nodes: BTreeSet<_> = list.iter().map(|holder| holder["node"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(nodes.len(), list.len(), "a node counts once");
+    assert_eq!(nodes.len(), list.len(), "a node must be listed only once");
     nodes
 }
 
-/// Saves with so many replicas, and follows the bytes to every node.
+/// Saves with `count` replicas and checks the copies on every node.
 fn with_replicas(count: u64) {
     let cluster = CLUSTER.get();
     let name = format!("replicas/{count}");
@@ -49,9 +49,9 @@ fn with_replicas(count: u64) {
 
     let replicas = durable(&saved["replicas"]);
     assert_eq!(replicas.len() as u64, count);
-    assert!(!replicas.contains("n1"), "the owner is not its own replica");
+    assert!(!replicas.contains("n1"), "the owner must not be its own replica");
     assert_eq!((&saved["size"], &saved["digest"]), (&SIZE.into(), &digest.as_str().into()));
-    assert_eq!(saved["bytes_sent"], count * SIZE, "once to each replica, straight from the owner");
+    assert_eq!(saved["bytes_sent"], count * SIZE, "the owner must send the bytes once to each replica");
 
     let shown = cluster.show("n2", &name);
     let mut expected = replicas.clone();
@@ -63,7 +63,7 @@ fn with_replicas(count: u64) {
 
     for node in NODES {
         match (cluster.copy_on(node, &digest), expected.contains(node)) {
-            // A copy exists only if its table of contents does.
+            // A copy exists only if its block table does.
             (Some(copy), true) => assert!(copy.with_extension("toc").exists(), "{}", copy.display()),
             (None, false) => {}
             (copy, _) => panic!("{node} has {copy:?}, holders are {expected:?}"),
@@ -81,7 +81,7 @@ fn two_other_nodes_get_a_copy_by_default() {
 }
 
 #[test]
-fn no_other_node_gets_a_copy_when_none_is_asked_for() {
+fn zero_replicas_leave_only_the_owners_copy() {
     with_replicas(0);
 }
 
@@ -101,7 +101,7 @@ fn every_other_node_gets_a_copy() {
 }
 
 #[test]
-fn every_acknowledgement_waits_for_as_many_copies_as_it_says_and_all_come_in_the_end() {
+fn each_ack_level_waits_for_its_copies_and_the_rest_follow() {
     let cluster = CLUSTER.get();
     for (ack, least, seed) in [("all", 3, 10), ("quorum", 2, 11), ("one", 1, 12), ("local", 0, 13)] {
         let name = format!("ack/{ack}");
@@ -110,20 +110,23 @@ fn every_acknowledgement_waits_for_as_many_copies_as_it_says_and_all_come_in_the
         let at_once = durable(&saved["replicas"]);
         assert!(at_once.len() >= least, "{ack}: {saved}");
         assert_eq!(saved["ack"], ack);
-        assert!(cluster.copy_on("n3", &files::digest(&file)).is_some(), "{ack}: the owner's own copy comes first");
-        until("late copies are known too", || (cluster.holders("n1", &name).len() == 4).then_some(()));
+        assert!(
+            cluster.copy_on("n3", &files::digest(&file)).is_some(),
+            "{ack}: the owner's own copy is always required"
+        );
+        until("the late copies are recorded", || (cluster.holders("n1", &name).len() == 4).then_some(()));
         let shown = cluster.show("n1", &name);
         assert_eq!((durable(&shown["holders"]).len(), &shown["under_replicated"]), (4, &false.into()));
     }
 }
 
 #[test]
-fn a_target_that_fails_after_an_early_answer_is_replaced() {
+fn target_that_fails_after_an_early_acknowledgement_is_replaced() {
     let cluster = Cluster::start(3, 2);
     let others = ["n2", "n3", "s1", "s2"];
     let file = files::random(&cluster.scratch(), "fill", SIZE, 40);
     let filled = durable(&save(&cluster, "n1", "fill", &file, &["--replicas", "3"]).expect(0).json()["replicas"]);
-    // The emptiest node is among three of four for certain. It has just stopped, and nobody knows.
+    // The emptiest node is certain to be one of the three targets. Suspend it, so that it is not yet marked as down.
     let stopped = others.into_iter().find(|node| !filled.contains(*node)).unwrap();
     cluster.signal(stopped, Signal::STOP);
     let file = files::random(&cluster.scratch(), "late", SIZE, 41);
@@ -139,7 +142,7 @@ fn a_target_that_fails_after_an_early_answer_is_replaced() {
 }
 
 #[test]
-fn what_is_printed_has_the_keys_of_the_contract_and_no_others() {
+fn json_output_has_exactly_the_documented_keys() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "keys", 1000, 20);
     let saved = save(&cluster, "n1", "keys", &file, &["--label", "team=blue"]).expect(0).json();
@@ -216,7 +219,7 @@ fn what_is_printed_has_the_keys_of_the_contract_and_no_others() {
 }
 
 #[test]
-fn fewer_copies_than_asked_for_are_never_made_silently() {
+fn save_never_silently_makes_fewer_copies_than_requested() {
     let cluster = Cluster::start(3, 0);
     let file = files::random(&cluster.scratch(), "thin", SIZE, 30);
     save(&cluster, "n1", "old", &file, &[]).expect(0);
@@ -228,12 +231,12 @@ fn fewer_copies_than_asked_for_are_never_made_silently() {
         assert_eq!((&error["code"], &error["outcome"]), (&"durability".into(), &"none".into()), "{error}");
         assert!(error["message"].as_str().unwrap().contains("2 other nodes"), "{error}");
         match head {
-            // Nothing was committed, and a name that this save made new is free again.
+            // Nothing was committed, and a name that this save registered is free again.
             None => drop(cluster.cairn("n1", ["show", name]).expect(3)),
             Some(head) => assert_eq!(cluster.show("n1", name)["head"], head),
         }
     }
-    // Who asks for a weaker acknowledgement gets it, and is told what is missing.
+    // With a weaker `--ack` the save succeeds, and the missing copy is reported.
     let args = ["--replicas", "2", "--ack", "one", "--if-version", "0"];
     let saved = save(&cluster, "n1", "new", &file, &args).expect(0).json();
     assert_eq!(durable(&saved["replicas"]), BTreeSet::from(["n2".to_owned()]));

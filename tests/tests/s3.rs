@@ -1,4 +1,4 @@
-//! The global tier on a server of S3 that is down, slow, full of errors, killed, emptied, or does not let anybody in.
+//! Global storage on an S3 server that is down, slow, failing, killed, missing its bucket or denying access.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -8,15 +8,15 @@ use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, files};
 use serde_json::{Value, json};
 
-/// One request.
+/// Object size that is uploaded in a single request.
 const SMALL: u64 = 300_000;
-/// Three parts.
+/// Object size that is uploaded in three parts.
 const LARGE: u64 = 20 * files::BLOCK + 5;
-/// Five parts: more than are sent at once.
+/// Object size that is uploaded in five parts, which is more than are sent concurrently.
 const HUGE: u64 = 36 * files::BLOCK;
 
-/// An executor and a storage-only node that use this server.
-fn two(s3: &S3, settings: &[(&str, &str)]) -> Cluster {
+/// Starts an executor and a storage-only node that use this server.
+fn start_two_nodes(s3: &S3, settings: &[(&str, &str)]) -> Cluster {
     Tiered { nodes: 1, storage: 1, settings, env: &s3.env(), ..Tiered::at(&s3.url()) }.start()
 }
 
@@ -24,12 +24,12 @@ fn file(cluster: &Cluster, name: &str, size: u64, seed: u64) -> PathBuf {
     files::random(&cluster.scratch(), &format!("{}-{seed}", name.replace('/', "-")), size, seed)
 }
 
-/// `save NAME`, asked of n1.
+/// Runs `save NAME` on n1.
 fn save(cluster: &Cluster, name: &str, file: &Path, more: &[&str]) -> Run {
     Run::of(cluster.command("n1", ["save", name, "--replicas", "1"]).args(more).arg(file))
 }
 
-/// The same, of new bytes, without waiting for the tier.
+/// Saves a new random file without waiting for global storage, and returns its path.
 #[track_caller]
 fn saved(cluster: &Cluster, name: &str, size: u64, seed: u64) -> PathBuf {
     let file = file(cluster, name, size, seed);
@@ -37,7 +37,7 @@ fn saved(cluster: &Cluster, name: &str, size: u64, seed: u64) -> PathBuf {
     file
 }
 
-/// Insists that a save that waits for the tier is refused, with these words, and leaves nothing.
+/// Asserts that a save with `--ack global` fails with a message that contains `words`, and commits nothing.
 #[track_caller]
 fn refused(cluster: &Cluster, words: &str) {
     let file = file(cluster, "asked", SMALL, 99);
@@ -48,31 +48,31 @@ fn refused(cluster: &Cluster, words: &str) {
     cluster.cairn("n1", ["show", "app/asked"]).expect(3);
 }
 
-/// Insists that a version is in the tier, in the end, as it was saved. Gives its key.
+/// Waits until version 1 is archived, asserts that the object equals `file`, and returns its key.
 #[track_caller]
-fn arrives(cluster: &Cluster, s3: &S3, name: &str, file: &Path) -> String {
+fn until_uploaded(cluster: &Cluster, s3: &S3, name: &str, file: &Path) -> String {
     let key = store::until_archived(cluster, "n1", name, 1);
     files::same(&s3.object(&key), file);
     key
 }
 
-/// Loads at a node, insists that the bytes are these, and gives the sources.
+/// Loads on node `at`, asserts that the bytes equal `expected`, and returns the sources.
 #[track_caller]
-fn loads(cluster: &Cluster, at: &str, name: &str, more: &[&str], expected: &Path) -> Value {
+fn assert_loads(cluster: &Cluster, at: &str, name: &str, more: &[&str], expected: &Path) -> Value {
     let out = cluster.scratch().join(format!("{}-at-{at}", name.replace('/', "-")));
-    let told = Run::of(cluster.command(at, ["load", name, "--force", "--out"]).arg(&out).args(more)).expect(0);
+    let loaded = Run::of(cluster.command(at, ["load", name, "--force", "--out"]).arg(&out).args(more)).expect(0);
     files::same(&out, expected);
-    told.json()["sources"].clone()
+    loaded.json()["sources"].clone()
 }
 
 #[track_caller]
-fn nothing_is_lost(cluster: &Cluster) {
-    let told = store::status(cluster, "n1");
-    assert_eq!((&told["lost"], &told["waiting"]), (&json!(0), &json!(0)), "{told}");
+fn assert_nothing_lost(cluster: &Cluster) {
+    let status = store::status(cluster, "n1");
+    assert_eq!((&status["lost"], &status["waiting"]), (&json!(0), &json!(0)), "{status}");
 }
 
 #[test]
-fn versions_go_there_come_back_and_go_with_what_is_removed() {
+fn versions_are_uploaded_loaded_and_deleted_with_their_segment() {
     let s3 = S3::start();
     let settings = [("global.sweep_every", "1s")];
     let cluster = Tiered { settings: &settings, env: &s3.env(), ..Tiered::at(&s3.url()) }.start();
@@ -81,130 +81,130 @@ fn versions_go_there_come_back_and_go_with_what_is_removed() {
         let file = file(&cluster, name, size, 1);
         let saved = save(&cluster, name, &file, &["--ack", "global"]).expect(0).json();
         assert_eq!(saved["archived"], true, "{saved}");
-        arrives(&cluster, &s3, name, &file);
-        let sources = loads(&cluster, "n2", name, &["--from", "global"], &file);
+        until_uploaded(&cluster, &s3, name, &file);
+        let sources = assert_loads(&cluster, "n2", name, &["--from", "global"], &file);
         assert_eq!(sources, json!([{ "node": "global", "bytes": size }]));
     }
     let later = saved(&cluster, "app/later", LARGE, 2);
-    arrives(&cluster, &s3, "app/later", &later);
-    assert_eq!(s3.parts(), 0, "no upload is left over");
+    until_uploaded(&cluster, &s3, "app/later", &later);
+    assert_eq!(s3.parts(), 0, "no unfinished upload may remain");
 
-    // No node has a copy that verifies.
+    // Corrupt the copies on all nodes.
     let digest = files::digest(&later);
     let held: Vec<String> = cluster.holders("n1", "app/later").into_iter().map(|(node, _)| node).collect();
     for node in &held {
         files::flip(&cluster.copy_on(node, &digest).unwrap(), 0);
     }
     let here = ["n2", "n3"].into_iter().find(|node| !held.iter().any(|holder| holder == node)).unwrap();
-    let sources = loads(&cluster, here, "app/later", &[], &later);
+    let sources = assert_loads(&cluster, here, "app/later", &[], &later);
     assert_eq!(sources, json!([{ "node": "global", "bytes": LARGE }]));
 
     assert_eq!(s3.objects().len(), 4);
     cluster.cairn("n1", ["rm", "app/large", "--yes"]).expect(0);
-    until("what was removed is gone from there", || (s3.objects().len() == 3).then_some(()));
+    until("the object of the removed segment is deleted", || (s3.objects().len() == 3).then_some(()));
 }
 
 #[test]
-fn a_server_that_is_down_stops_nobody_who_did_not_ask_for_it() {
+fn server_outage_fails_only_saves_that_wait_for_global_storage() {
     let mut s3 = S3::start();
     s3.kill();
-    let cluster = two(&s3, &[]);
+    let cluster = start_two_nodes(&s3, &[]);
     let first = saved(&cluster, "app/first", SMALL, 1);
-    // With the reason: the node has tried it.
-    store::until_unhealthy(&cluster, "n1", "node n1 does not reach the global tier: ");
-    refused(&cluster, "does not reach its global tier");
+    // The trailing colon waits for a reason, which shows that the node has tried to connect.
+    store::until_unhealthy(&cluster, "n1", "node n1 cannot reach global storage: ");
+    refused(&cluster, "cannot reach its global storage");
     s3.restart();
-    arrives(&cluster, &s3, "app/first", &first);
+    until_uploaded(&cluster, &s3, "app/first", &first);
     store::until_healthy(&cluster, "n1");
 
     s3.kill();
     let second = saved(&cluster, "app/second", LARGE, 2);
-    refused(&cluster, "global tier");
-    store::until_unhealthy(&cluster, "n1", "node n1 does not reach the global tier");
-    loads(&cluster, "n1", "app/first", &[], &first);
+    refused(&cluster, "global storage");
+    store::until_unhealthy(&cluster, "n1", "node n1 cannot reach global storage");
+    assert_loads(&cluster, "n1", "app/first", &[], &first);
     s3.restart();
-    arrives(&cluster, &s3, "app/second", &second);
+    until_uploaded(&cluster, &s3, "app/second", &second);
     store::until_healthy(&cluster, "n1");
-    nothing_is_lost(&cluster);
+    assert_nothing_lost(&cluster);
 }
 
 #[test]
-fn a_slow_server_holds_up_only_who_waits_for_it_and_not_for_ever() {
+fn slow_server_delays_only_saves_that_wait_for_it_until_they_time_out() {
     let s3 = S3::start();
-    let cluster = two(&s3, &[("limits.idle", "4s")]);
+    let cluster = start_two_nodes(&s3, &[("limits.idle", "4s")]);
     store::until_reached(&cluster, "n1", 2);
-    // Minutes for each object.
+    // At this rate each object takes minutes.
     s3.faults(json!({ "rate": 1000, "only": "PUT" }));
     let names = ["app/1", "app/2", "app/3", "app/4"];
     let all: Vec<PathBuf> = (1..).zip(names).map(|(seed, name)| saved(&cluster, name, SMALL, seed)).collect();
-    refused(&cluster, "did not answer in time");
+    refused(&cluster, "the request timed out");
     for name in names {
         assert_eq!(store::object(&cluster, "n1", name, 1), Value::Null, "{name}");
     }
     s3.heal();
     for (name, file) in names.into_iter().zip(&all) {
-        arrives(&cluster, &s3, name, file);
+        until_uploaded(&cluster, &s3, name, file);
     }
-    nothing_is_lost(&cluster);
+    assert_nothing_lost(&cluster);
 }
 
 #[test]
-fn an_upload_that_the_servers_death_cut_off_is_done_later() {
+fn upload_interrupted_by_a_server_crash_is_retried() {
     let mut s3 = S3::start();
-    let cluster = two(&s3, &[]);
+    let cluster = start_two_nodes(&s3, &[]);
     store::until_reached(&cluster, "n1", 2);
     s3.faults(json!({ "rate": 4 << 20, "only": "PUT" }));
     let file = saved(&cluster, "app/huge", HUGE, 1);
     until("a part has arrived", || (s3.parts() > 0).then_some(()));
     s3.kill();
-    assert_eq!(s3.objects(), [""; 0], "not all of them have");
+    assert_eq!(s3.objects(), [""; 0], "the upload must still be incomplete");
     assert_eq!(store::object(&cluster, "n1", "app/huge", 1), Value::Null);
     s3.heal();
     s3.restart();
-    arrives(&cluster, &s3, "app/huge", &file);
-    assert_eq!(loads(&cluster, "n1", "app/huge", &["--from", "global"], &file)[0]["node"], "global");
-    nothing_is_lost(&cluster);
+    until_uploaded(&cluster, &s3, "app/huge", &file);
+    assert_eq!(assert_loads(&cluster, "n1", "app/huge", &["--from", "global"], &file)[0]["node"], "global");
+    assert_nothing_lost(&cluster);
 }
 
 #[test]
-fn an_upload_whose_node_dies_is_done_by_another_one() {
+fn upload_is_taken_over_when_its_node_dies() {
     let s3 = S3::start();
-    let cluster = two(&s3, &[("limits.down_after", "2s")]);
+    let cluster = start_two_nodes(&s3, &[("limits.down_after", "2s")]);
     store::until_reached(&cluster, "n1", 2);
     s3.faults(json!({ "rate": 4 << 20, "only": "PUT" }));
     let file = saved(&cluster, "app/huge", HUGE, 1);
     until("a part has arrived", || (s3.parts() > 0).then_some(()));
-    // It falls to a node that only stores, if one has a copy.
+    // A storage-only holder is preferred for the upload, so s1 is the uploader.
     cluster.kill("s1");
-    assert_eq!(s3.objects(), [""; 0], "not all of them have");
+    assert_eq!(s3.objects(), [""; 0], "the upload must still be incomplete");
     s3.heal();
-    arrives(&cluster, &s3, "app/huge", &file);
+    until_uploaded(&cluster, &s3, "app/huge", &file);
 }
 
 #[test]
-fn whom_the_server_does_not_let_in_says_so() {
+fn wrong_credentials_are_reported_without_leaking_them() {
     let s3 = S3::start();
     let wrong = s3.wrong_env();
     let mut cluster = Tiered { nodes: 1, storage: 1, env: &wrong, ..Tiered::at(&s3.url()) }.start();
     let file = saved(&cluster, "app/state", SMALL, 1);
     store::until_unhealthy(&cluster, "n1", "refuses access");
     refused(&cluster, "refuses access");
-    let told = store::until_status(&cluster, "n1", "both nodes say why", |told| {
-        let nodes = told["nodes"].as_array().unwrap();
+    let status = store::until_status(&cluster, "n1", "both nodes report the reason", |status| {
+        let nodes = status["nodes"].as_array().unwrap();
         nodes.len() == 2 && nodes.iter().all(|node| node["failure"].to_string().contains("refuses access"))
     });
-    assert!(wrong.iter().any(|(_, value)| value == "guessed") && !told.to_string().contains("guessed"), "{told}");
+    assert!(wrong.iter().any(|(_, value)| value == "guessed") && !status.to_string().contains("guessed"), "{status}");
     assert_eq!(s3.objects(), [""; 0]);
     cluster.set_env(s3.env());
     cluster.crash_all_and_restart(1, 1);
-    arrives(&cluster, &s3, "app/state", &file);
+    until_uploaded(&cluster, &s3, "app/state", &file);
     store::until_healthy(&cluster, "n1");
 }
 
 #[test]
-fn a_server_that_fails_now_and_then_or_throttles_gets_everything_in_the_end() {
+fn all_uploads_complete_despite_intermittent_errors_and_throttling() {
     let s3 = S3::start();
-    let cluster = two(&s3, &[]);
+    let cluster = start_two_nodes(&s3, &[]);
     store::until_reached(&cluster, "n1", 2);
     let faults = [
         json!({ "status": 503, "every": 3 }),
@@ -220,81 +220,81 @@ fn a_server_that_fails_now_and_then_or_throttles_gets_everything_in_the_end() {
         };
         let all: Vec<(String, PathBuf)> = (1..).zip([SMALL, LARGE, 1, SMALL]).map(of).collect();
         for (name, file) in &all {
-            arrives(&cluster, &s3, name, file);
+            until_uploaded(&cluster, &s3, name, file);
         }
         let (name, file) = &all[1];
-        loads(&cluster, "n1", name, &["--from", "global"], file);
+        assert_loads(&cluster, "n1", name, &["--from", "global"], file);
     }
     s3.heal();
     store::until_healthy(&cluster, "n1");
-    nothing_is_lost(&cluster);
+    assert_nothing_lost(&cluster);
 }
 
 #[test]
-fn what_was_done_and_not_answered_does_no_harm() {
+fn lost_replies_to_completed_uploads_are_harmless() {
     let s3 = S3::start();
-    let cluster = two(&s3, &[]);
+    let cluster = start_two_nodes(&s3, &[]);
     store::until_reached(&cluster, "n1", 2);
     s3.faults(json!({ "lost": true, "every": 2, "only": "PUT" }));
     let small = saved(&cluster, "app/small", SMALL, 1);
-    arrives(&cluster, &s3, "app/small", &small);
+    until_uploaded(&cluster, &s3, "app/small", &small);
 
-    // The object is whole, and nobody hears of it.
+    // The multipart upload completes, but the reply is lost.
     let before = s3.objects().len();
     s3.faults(json!({ "lost": true, "only": "POST", "key_contains": "uploadId=" }));
     let large = saved(&cluster, "app/large", LARGE, 2);
-    until("the server has made it an object", || (s3.objects().len() > before).then_some(()));
+    until("the server has assembled the object", || (s3.objects().len() > before).then_some(()));
     s3.heal();
-    arrives(&cluster, &s3, "app/large", &large);
+    until_uploaded(&cluster, &s3, "app/large", &large);
     for (name, file) in [("app/small", &small), ("app/large", &large)] {
-        loads(&cluster, "n1", name, &["--from", "global"], file);
+        assert_loads(&cluster, "n1", name, &["--from", "global"], file);
     }
-    nothing_is_lost(&cluster);
+    assert_nothing_lost(&cluster);
 }
 
 #[test]
-fn a_bucket_that_is_gone_is_told_and_nothing_is_given_up() {
+fn missing_bucket_is_reported_and_no_object_is_marked_lost() {
     let s3 = S3::start();
-    // What is missing would be noticed at once.
-    let cluster = two(&s3, &[("global.sweep_every", "1s")]);
+    // Sweep often, so that a missing object would be noticed immediately.
+    let cluster = start_two_nodes(&s3, &[("global.sweep_every", "1s")]);
     store::until_reached(&cluster, "n1", 2);
     let before = saved(&cluster, "app/before", SMALL, 1);
-    let key = arrives(&cluster, &s3, "app/before", &before);
+    let key = until_uploaded(&cluster, &s3, "app/before", &before);
     s3.take_bucket();
-    refused(&cluster, "global tier");
+    refused(&cluster, "global storage");
     let after = saved(&cluster, "app/after", SMALL, 2);
-    store::until_unhealthy(&cluster, "n1", "node n1 does not reach the global tier");
+    store::until_unhealthy(&cluster, "n1", "node n1 cannot reach global storage");
     cluster.cairn("n1", ["load", "app/before", "--from", "global", "--timeout", "5s"]).expect(5);
-    loads(&cluster, "n1", "app/before", &[], &before);
-    refused(&cluster, "global tier");
+    assert_loads(&cluster, "n1", "app/before", &[], &before);
+    refused(&cluster, "global storage");
 
     s3.give_bucket();
-    arrives(&cluster, &s3, "app/after", &after);
+    until_uploaded(&cluster, &s3, "app/after", &after);
     store::until_healthy(&cluster, "n1");
-    nothing_is_lost(&cluster);
-    assert_eq!(arrives(&cluster, &s3, "app/before", &before), key, "it is the same object");
-    loads(&cluster, "n1", "app/before", &["--from", "global"], &before);
+    assert_nothing_lost(&cluster);
+    assert_eq!(until_uploaded(&cluster, &s3, "app/before", &before), key, "the object must not be uploaded again");
+    assert_loads(&cluster, "n1", "app/before", &["--from", "global"], &before);
 }
 
 #[test]
-fn what_was_altered_cut_or_broken_off_there_is_never_served() {
+fn corrupt_or_truncated_object_is_never_served() {
     let s3 = S3::start();
-    let cluster = two(&s3, &[]);
+    let cluster = start_two_nodes(&s3, &[]);
     store::until_reached(&cluster, "n1", 2);
     let mut damaged = Vec::new();
     for (seed, (name, size)) in (1..).zip([("app/altered", LARGE), ("app/cut", LARGE), ("app/short", SMALL)]) {
         let file = saved(&cluster, name, size, seed);
-        let key = arrives(&cluster, &s3, name, &file);
+        let key = until_uploaded(&cluster, &s3, name, &file);
         damaged.push((name, file, key));
     }
 
-    // An answer that breaks off is not the object's fault.
+    // A truncated response does not mark the object as corrupt.
     let (name, file, key) = &damaged[0];
     s3.faults(json!({ "cut": 65_536, "only": "GET", "key_contains": "/objects/" }));
     cluster.cairn("n1", ["load", *name, "--from", "global", "--timeout", "5s"]).expect(5);
     s3.heal();
-    loads(&cluster, "n1", name, &["--from", "global"], file);
-    assert_eq!(arrives(&cluster, &s3, name, file), *key, "it is the same object");
+    assert_loads(&cluster, "n1", name, &["--from", "global"], file);
+    assert_eq!(until_uploaded(&cluster, &s3, name, file), *key, "the object must not be uploaded again");
 
     for (name, _, key) in &damaged {
         let object = s3.object(key);
@@ -308,13 +308,13 @@ fn what_was_altered_cut_or_broken_off_there_is_never_served() {
     for (name, file, _) in &damaged {
         let error = cluster.cairn("n1", ["load", *name, "--from", "global"]).expect(6).error();
         assert_eq!(error["code"], "corrupt", "{name}: {error}");
-        let sources = loads(&cluster, "n1", name, &[], file);
+        let sources = assert_loads(&cluster, "n1", name, &[], file);
         assert!(!sources.to_string().contains("global"), "{name}: {sources}");
     }
     for (name, file, key) in &damaged {
-        let anew = store::until_archived_as(&cluster, "n1", name, 1, |found| found != key);
-        files::same(&s3.object(&anew), file);
-        loads(&cluster, "n1", name, &["--from", "global"], file);
+        let new_key = store::until_archived_as(&cluster, "n1", name, 1, |found| found != key);
+        files::same(&s3.object(&new_key), file);
+        assert_loads(&cluster, "n1", name, &["--from", "global"], file);
     }
-    nothing_is_lost(&cluster);
+    assert_nothing_lost(&cluster);
 }

@@ -1,4 +1,4 @@
-//! A short pass of each soak that needs no special disk: the long ones are run on demand (see docs/testing.md).
+//! A short run of each soak test that needs no special disk. Long runs are started manually (see docs/testing.md).
 
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
@@ -6,16 +6,16 @@ use std::sync::{Mutex, PoisonError};
 use cairn_tests::{Run, bins, skipped};
 use serde_json::Value;
 
-/// Each keeps two cores busy.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serialises the soak runs, because each keeps two cores busy.
+static SERIAL: Mutex<()> = Mutex::new(());
 
-/// What `soak` says if it could not be tried here.
+/// Exit code of `soak` when it cannot run on this machine.
 const SKIPPED: i32 = 77;
 
-/// Runs it to its end; none if it could not be tried here.
+/// Runs `soak` and returns its report, or `None` if it cannot run on this machine.
 #[track_caller]
 fn soak(words: &[&str]) -> Option<Value> {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let mut command = Command::new(env!("CARGO_BIN_EXE_soak"));
     command.args(["-o", "json", "--programs"]).arg(bins::folder()).args(words);
     let run = Run::of(&mut command);
@@ -33,7 +33,7 @@ fn count(report: &Value, what: &str) -> u64 {
     found.map_or(0, |count| count["count"].as_u64().unwrap())
 }
 
-/// What no simulation runs has run.
+/// Asserts that the run exercised the code paths that the simulation does not cover.
 #[track_caller]
 fn assert_real_paths(report: &Value) {
     for what in ["MiB by sendfile", "MiB by O_DIRECT", "  saves acknowledged", "loads of acknowledged versions"] {
@@ -49,15 +49,15 @@ fn nothing_acknowledged_is_lost_when_nodes_are_killed() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_nodes_end_at_any_step_of_their_work() {
-    // Others at every run.
+fn nothing_acknowledged_is_lost_when_nodes_abort_at_crash_points() {
+    // Each run samples different crash points.
     const POINTS: usize = 8;
     let sample = POINTS.to_string();
     let Some(report) = soak(&["crash", "--hits", "1", "--sample", &sample]) else { return };
     let hits = report["counts"].as_array().unwrap().iter();
     let hit = hits.filter(|count| count["what"].as_str().unwrap().starts_with("hits of ") && count["count"] != 0);
     assert_eq!(hit.count(), POINTS, "{report}");
-    // So short a pass may save little; long ones tell how much went by the real paths.
+    // A run this short may save too little to cover every IO path. The long runs check that.
     assert!(count(&report, "audits") > 0 && count(&report, "  saves acknowledged") > 0, "{report}");
 }
 
@@ -69,19 +69,19 @@ fn nothing_acknowledged_is_lost_when_the_power_is_cut() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_nodes_stand_still() {
+fn nothing_acknowledged_is_lost_when_nodes_stall() {
     let report = soak(&["stall", "--rounds", "2", "--seconds", "40"]).unwrap();
     assert!(count(&report, "rounds") > 0, "{report}");
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_nodes_do_not_hear_each_other() {
+fn nothing_acknowledged_is_lost_in_a_network_partition() {
     let Some(report) = soak(&["partition", "--rounds", "2", "--seconds", "40"]) else { return };
     assert!(count(&report, "rounds") > 0, "{report}");
 }
 
 #[test]
-fn an_application_goes_on_when_its_node_is_lost_again_and_again() {
+fn application_survives_repeated_node_failures() {
     let report = soak(&["failover", "--rounds", "2", "--lease", "4s"]).unwrap();
     let rounds =
         count(&report, "rounds in which a follower was lost") + count(&report, "rounds in which the leader was lost");

@@ -1,4 +1,4 @@
-//! An application, a process of its own, puts its state into its node's local storage and registers it.
+//! An application in a separate process writes its state into its node's spool and saves it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,8 +33,8 @@ fn copying(path: &Path) -> Source {
     Source::File { path: path.into(), take: false }
 }
 
-/// That `saved` is `file`, on its owner and on every replica, each with a copy of its own.
-fn is_kept(cluster: &Cluster, saved: &Saved, file: &Path, replicas: usize) {
+/// Asserts that the owner and every replica each hold a copy of `file`.
+fn assert_stored(cluster: &Cluster, saved: &Saved, file: &Path, replicas: usize) {
     assert_eq!(saved.digest.to_string(), files::digest(file));
     assert_eq!((saved.owner.as_ref().unwrap().as_str(), saved.replicas.len()), ("n1", replicas));
     let nodes = saved.replicas.iter().map(|r| r.node.as_str()).chain([saved.owner.as_ref().unwrap().as_str()]);
@@ -44,34 +44,34 @@ fn is_kept(cluster: &Cluster, saved: &Saved, file: &Path, replicas: usize) {
     }
 }
 
-fn is_tidy(cluster: &Cluster, node: &str, before: &[String]) {
+fn assert_spool_clean(cluster: &Cluster, node: &str, before: &[String]) {
     let left: Vec<_> = cluster.spooled(node).into_iter().filter(|name| !before.contains(name)).collect();
-    assert_eq!(left, [""; 0], "the spool of {node} is not tidy");
+    assert_eq!(left, [""; 0], "files remain in the spool of {node}");
 }
 
 #[tokio::test]
-async fn a_program_saves_over_the_unix_socket() {
+async fn client_library_saves_over_the_unix_socket() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "over-unix", 3_000_001, 1);
     let client = over_unix(&cluster.node("n1"));
     let saved = client.save(SaveOptions::new("over/unix".parse().unwrap(), copying(&file))).await.unwrap();
-    is_kept(&cluster, &saved, &file, 2);
-    assert!(file.exists(), "a copy was asked for");
+    assert_stored(&cluster, &saved, &file, 2);
+    assert!(file.exists(), "the source must be copied, not moved");
 }
 
 #[tokio::test]
-async fn a_program_saves_over_loopback_tcp() {
+async fn client_library_saves_over_loopback_tcp() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "over-tcp", 3_000_001, 2);
     let client = over_tcp(&cluster.node("n1"));
     let saved = client.save(SaveOptions::new("over/tcp".parse().unwrap(), copying(&file))).await.unwrap();
-    is_kept(&cluster, &saved, &file, 2);
+    assert_stored(&cluster, &saved, &file, 2);
     let shown = client.show(&"over/tcp".parse().unwrap()).await.unwrap();
     assert_eq!((shown.segment, shown.summary.head), (saved.segment, Some(saved.version)));
 }
 
 #[tokio::test]
-async fn a_program_writes_straight_into_local_storage_and_registers_what_lies_there() {
+async fn file_written_directly_into_the_spool_becomes_the_owners_copy() {
     let cluster = CLUSTER.get();
     let client = over_unix(&cluster.node("n1"));
     let spool = client.spool().await.unwrap();
@@ -85,14 +85,14 @@ async fn a_program_writes_straight_into_local_storage_and_registers_what_lies_th
     assert!(cluster.spooled("n1").contains(&spooled.name().to_owned()));
     let saved = client.save(SaveOptions::new("straight".parse().unwrap(), Source::Spooled(spooled))).await.unwrap();
 
-    is_kept(&cluster, &saved, &cluster.scratch().join("straight"), 2);
-    assert!(!path.exists(), "it is the service's now");
+    assert_stored(&cluster, &saved, &cluster.scratch().join("straight"), 2);
+    assert!(!path.exists(), "the node must take the file out of the spool");
     let own = cluster.copy_on("n1", &saved.digest.to_string()).unwrap();
-    assert_eq!(fs::metadata(own).unwrap().ino(), inode, "the very file became the owner's copy");
+    assert_eq!(fs::metadata(own).unwrap().ino(), inode, "the owner's copy must be the same inode");
 }
 
-/// A save of `spooled` through the node at the other end, whoever's spool it is in.
-async fn ask_for(client: &Client, name: &str, file: &str) -> Result<Saved, cairn_client::api::Error> {
+/// Requests a save of the spool file `file` from the client's node, without checking which spool contains it.
+async fn request_save(client: &Client, name: &str, file: &str) -> Result<Saved, cairn_client::api::Error> {
     let request = SaveRequest {
         request: request::new_id(),
         wait: Duration::from_secs(30),
@@ -125,24 +125,24 @@ async fn spooled_on(client: &Client, bytes: &[u8]) -> Spooled {
 }
 
 #[tokio::test]
-async fn local_storage_belongs_to_its_node_alone() {
+async fn node_saves_only_files_from_its_own_spool() {
     let cluster = CLUSTER.get();
     let (one, two) = (over_tcp(&cluster.node("n1")), over_tcp(&cluster.node("n2")));
     let spooled = spooled_on(&one, b"of n1").await;
     let absolute = spooled.path().to_str().unwrap().to_owned();
     let beside = format!("../../n1/spool/{}", spooled.name());
     for file in [spooled.name(), &absolute, &beside, "..", ".node", "", "../cairnd.toml"] {
-        let refused = ask_for(&two, "not/of-n2", file).await.unwrap_err();
+        let refused = request_save(&two, "not/of-n2", file).await.unwrap_err();
         assert_eq!(refused.code, Code::Invalid, "{file:?}: {refused}");
         assert!(refused.hint.is_some());
     }
     cluster.cairn("n2", ["show", "not/of-n2"]).expect(3);
-    let saved = ask_for(&one, "of/n1", spooled.name()).await.unwrap();
+    let saved = request_save(&one, "of/n1", spooled.name()).await.unwrap();
     assert_eq!((saved.owner.as_ref().unwrap().as_str(), saved.size), ("n1", 5));
 }
 
 #[test]
-fn a_shell_saves() {
+fn shell_script_saves_through_the_command_line() {
     let cluster = CLUSTER.get();
     let before = cluster.spooled("n3");
     let file = files::random(&cluster.scratch(), "by-shell", 1_500_000, 4);
@@ -159,23 +159,23 @@ fn a_shell_saves() {
     assert_eq!((&shown["owner"], &shown["head"]), (&"n3".into(), &1.into()));
     assert_eq!(shown["labels"], serde_json::json!({"app": "shell"}));
     assert!(file.exists());
-    is_tidy(&cluster, "n3", &before);
+    assert_spool_clean(&cluster, "n3", &before);
 }
 
 #[test]
-fn what_is_moved_is_taken_and_not_copied() {
+fn save_with_move_takes_the_file_without_copying_it() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "moved", 1_234_567, 5);
     let (digest, inode) = (files::digest(&file), fs::metadata(&file).unwrap().ino());
     let run = cluster.cairn("n1", ["save".as_ref(), "moved".as_ref(), file.as_os_str(), "--move".as_ref()]);
     assert_eq!(run.expect(0).json()["digest"], digest);
-    assert!(!file.exists(), "it was to be moved");
+    assert!(!file.exists(), "the source must be moved");
     let own = cluster.copy_on("n1", &digest).unwrap();
-    assert_eq!(fs::metadata(own).unwrap().ino(), inode, "the very file became the owner's copy");
+    assert_eq!(fs::metadata(own).unwrap().ino(), inode, "the owner's copy must be the same inode");
 }
 
 #[test]
-fn a_move_that_is_asked_for_again_has_the_same_result() {
+fn retried_move_returns_the_same_result() {
     let cluster = CLUSTER.get();
     let path = cluster.scratch().join("again");
     let save_as = |id| {
@@ -188,14 +188,14 @@ fn a_move_that_is_asked_for_again_has_the_same_result() {
     let missing = save_as("too early").expect(1).error();
     assert!(missing["message"].as_str().unwrap().contains("No such file"), "{missing}");
     files::random(&cluster.scratch(), "again", 1_234_567, 9);
-    // A refusal is the last word on its request.
+    // A refusal is final for its request id.
     let refused = save_as("too early").expect(4).error();
     assert!(refused["message"].as_str().unwrap().contains("was refused before"), "{refused}");
     assert!(path.exists());
     let first = keys(save().expect(0).json());
     assert!(!path.exists());
     assert_eq!(keys(save().expect(0).json()), first);
-    // The same id for other bytes would be silently lost.
+    // Reusing the id for different bytes is a conflict. Otherwise those bytes would be lost silently.
     let other = files::random(&cluster.scratch(), "again", 1_234_567, 10);
     let digest = files::digest(&other);
     let error = save().expect(4).error();
@@ -205,7 +205,7 @@ fn a_move_that_is_asked_for_again_has_the_same_result() {
 }
 
 #[test]
-fn what_was_moved_comes_back_when_the_save_fails() {
+fn failed_move_restores_its_source() {
     let cluster = CLUSTER.get();
     let before = cluster.spooled("n2");
     let file = files::random(&cluster.scratch(), "given-back", 1_234_567, 6);
@@ -217,30 +217,29 @@ fn what_was_moved_comes_back_when_the_save_fails() {
     let now = fs::metadata(&file).unwrap();
     assert_eq!((now.ino(), now.mode(), now.gid()), (seen.ino(), seen.mode(), seen.gid()));
     assert_eq!(files::digest(&file), digest);
-    is_tidy(&cluster, "n2", &before);
+    assert_spool_clean(&cluster, "n2", &before);
     cluster.cairn("n2", ["show", "given/back"]).expect(3);
 }
 
 #[test]
-fn what_was_to_be_moved_is_not_lost_with_its_client() {
+fn source_of_a_move_survives_a_killed_client() {
     let cluster = Cluster::start(3, 0);
     let file = files::random(&cluster.scratch(), "killed", 1_234_567, 12);
     let digest = files::digest(&file);
-    // A target that says nothing keeps the save from its end.
+    // A suspended target keeps the save from finishing.
     cluster.signal("n3", Signal::STOP);
     let mut command = cluster.command("n1", ["save", "killed", "--move"]);
     let mut client = command.arg(&file).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    until("the save begins", || (!cluster.spooled("n1").is_empty()).then_some(()));
+    until("the save has started", || (!cluster.spooled("n1").is_empty()).then_some(()));
     client.kill().unwrap();
     client.wait().unwrap();
     assert_eq!(files::digest(&file), digest);
     cluster.signal("n3", Signal::CONT);
 }
 
-/// A save by a client that sees another machine's file system looks like this to the client: the spool that the node
-/// tells of is not there, or belongs to another node.
+/// Simulates a client on another machine: the spool that the node reports is missing or belongs to another node.
 #[tokio::test]
-async fn an_application_on_another_machine_is_told_where_to_save() {
+async fn save_from_another_machine_is_refused_with_a_hint() {
     let cluster = Cluster::start(1, 0);
     let node = cluster.node("n1");
     let file = files::random(&cluster.scratch(), "far", 1000, 7);
@@ -260,22 +259,22 @@ async fn an_application_on_another_machine_is_told_where_to_save() {
         assert!(matches!(&fault, Fault::Request(error) if error.code == Code::Invalid), "{fault}");
         cluster.cairn("n1", ["show", "far"]).expect(3);
     }
-    // The same save succeeds once the storage is the node's own again.
+    // The same save succeeds once the spool's marker is restored.
     fs::write(&mark, right).unwrap();
     let args = ["save".as_ref(), "far".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];
     cluster.cairn("n1", args).expect(0);
 }
 
 #[test]
-fn an_application_that_dies_leaves_the_service_as_it_was() {
+fn killed_client_does_not_block_a_later_save() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "dies", 64 << 20, 8);
     let mut command = cluster.command("n4", ["save".as_ref(), "dies".as_ref(), file.as_os_str()]);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    until("the application has begun", || (!cluster.spooled("n4").is_empty()).then_some(()));
+    until("the client has created its spool file", || (!cluster.spooled("n4").is_empty()).then_some(()));
     child.kill().unwrap();
     child.wait().unwrap();
-    // Whether the service was asked already or not: it answers, and the name can be used.
+    // The node replies and the name is usable, whether or not the first request reached it.
     let args = ["save".as_ref(), "dies".as_ref(), file.as_os_str()];
     let saved = cluster.cairn("n4", args).expect(0).json();
     assert_eq!(saved["digest"], files::digest(&file));

@@ -1,4 +1,4 @@
-//! An SQLite database is loaded where an older one was. SQLite must not apply the files that the older one left there.
+//! Loading an SQLite database over an older one. SQLite must not apply the older database's sidecar files to it.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn save_newer(cluster: &Cluster) {
 }
 
 #[test]
-fn an_unfinished_log_is_not_applied_to_a_newer_database() {
+fn leftover_wal_is_not_applied_to_a_newer_database() {
     let cluster = CLUSTER.alone();
     save_newer(&cluster);
     for is_orphan in [false, true] {
@@ -31,11 +31,11 @@ fn an_unfinished_log_is_not_applied_to_a_newer_database() {
         if is_orphan {
             fs::rename(&out, folder.join("moved-by-hand")).unwrap();
         }
-        let told = load(&cluster, &out, if is_orphan { &[] } else { &["--force"] }).expect(0).stderr;
+        let stderr = load(&cluster, &out, if is_orphan { &[] } else { &["--force"] }).expect(0).stderr;
         assert_eq!(files::sqlite_check(&out), ("ok".into(), NEWER_ROWS));
-        // A log without its database may belong to one that was renamed: it stays.
+        // A WAL without its database may belong to one that was renamed, so it is kept.
         let wal = folder.join("db.replaced-wal");
-        assert_eq!((wal.exists(), told.contains(wal.to_str().unwrap())), (is_orphan, is_orphan), "{told}");
+        assert_eq!((wal.exists(), stderr.contains(wal.to_str().unwrap())), (is_orphan, is_orphan), "{stderr}");
         if is_orphan {
             fs::rename(wal, folder.join("moved-by-hand-wal")).unwrap();
             assert_eq!(files::sqlite_check(&folder.join("moved-by-hand")), ("ok".into(), 20));
@@ -50,7 +50,7 @@ fn an_unfinished_log_is_not_applied_to_a_newer_database() {
 }
 
 #[test]
-fn one_whole_database_is_there_if_the_command_is_killed() {
+fn killed_load_leaves_one_intact_database() {
     const OLDER_ROWS: u32 = 20;
     let cluster = CLUSTER.alone();
     save_newer(&cluster);
@@ -66,7 +66,7 @@ fn one_whole_database_is_there_if_the_command_is_killed() {
         command
     };
     killed::at_every_step(prepare, |is_killed| {
-        // Nothing, the older one with its log, or the newer one without it.
+        // The path holds nothing, the older database with its WAL, or the newer one without it.
         let found = out.exists().then(|| files::sqlite_check(&out));
         let older = || files::sqlite_check(&folder.join("db.replaced"));
         match found {
@@ -82,7 +82,7 @@ fn one_whole_database_is_there_if_the_command_is_killed() {
 }
 
 #[test]
-fn a_follower_replaces_a_database_with_its_log() {
+fn follower_replaces_a_database_together_with_its_wal() {
     let cluster = CLUSTER.alone();
     save_newer(&cluster);
     let out = cluster.scratch().join("followed");

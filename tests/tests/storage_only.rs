@@ -1,4 +1,4 @@
-//! Nodes that cannot run applications hold and serve copies, and nothing else.
+//! Storage-only nodes hold and serve copies. They cannot save, load or own a name.
 
 use std::fs;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 static CLUSTER: Shared = Shared::new(3, 1);
 
-fn refused(run: Run) {
+fn assert_refused(run: Run) {
     let run = run.expect(4);
     let error = run.error();
     assert_eq!((&error["code"], &error["retryable"]), (&"conflict".into(), &false.into()), "{error}");
@@ -22,8 +22,8 @@ fn refused(run: Run) {
     assert!(error["hint"].as_str().unwrap().contains("executor"), "{error}");
 }
 
-/// A segment with copies everywhere, s1 among them.
-fn everywhere(cluster: &Cluster, name: &str, seed: u64) -> String {
+/// Saves a segment with a copy on every node, including s1, and returns its digest.
+fn save_everywhere(cluster: &Cluster, name: &str, seed: u64) -> String {
     let file = files::random(&cluster.scratch(), name, 2_000_000, seed);
     let args = ["save".as_ref(), name.as_ref(), file.as_os_str(), "--replicas".as_ref(), "3".as_ref()];
     let saved = cluster.cairn("n1", args).expect(0).json();
@@ -31,35 +31,35 @@ fn everywhere(cluster: &Cluster, name: &str, seed: u64) -> String {
 }
 
 #[test]
-fn it_owns_nothing_it_is_asked_to_save() {
+fn storage_only_node_refuses_saves() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "unowned", 1000, 1);
-    refused(cluster.cairn("s1", ["save".as_ref(), "unowned".as_ref(), file.as_os_str()]));
+    assert_refused(cluster.cairn("s1", ["save".as_ref(), "unowned".as_ref(), file.as_os_str()]));
     cluster.cairn("n1", ["show", "unowned"]).expect(3);
     assert_eq!(cluster.spooled("s1"), [""; 0]);
 }
 
 #[test]
-fn it_is_no_place_to_load_for_whoever_asks() {
+fn storage_only_node_is_refused_as_the_target_of_a_load() {
     let cluster = CLUSTER.get();
-    everywhere(&cluster, "unloadable", 2);
+    save_everywhere(&cluster, "unloadable", 2);
     let out = cluster.scratch().join("unloadable-out");
-    refused(cluster.cairn("s1", ["load", "unloadable"]));
-    refused(cluster.cairn("s1", ["load", "unloadable", "--stale"]));
-    refused(cluster.cairn("s1", ["load".as_ref(), "unloadable".as_ref(), "--out".as_ref(), out.as_os_str()]));
-    refused(cluster.cairn("n1", ["load", "unloadable", "--on", "s1"]));
-    refused(cluster.cairn("n2", ["load", "unloadable", "--on", "s1", "--claim"]));
+    assert_refused(cluster.cairn("s1", ["load", "unloadable"]));
+    assert_refused(cluster.cairn("s1", ["load", "unloadable", "--stale"]));
+    assert_refused(cluster.cairn("s1", ["load".as_ref(), "unloadable".as_ref(), "--out".as_ref(), out.as_os_str()]));
+    assert_refused(cluster.cairn("n1", ["load", "unloadable", "--on", "s1"]));
+    assert_refused(cluster.cairn("n2", ["load", "unloadable", "--on", "s1", "--claim"]));
     assert!(!out.exists());
     let shown = cluster.show("n1", "unloadable");
     assert_eq!((&shown["owner"], &shown["epoch"]), (&"n1".into(), &1.into()));
 }
 
 #[test]
-fn it_takes_no_ownership_over() {
+fn storage_only_node_refuses_claims() {
     let cluster = CLUSTER.get();
-    everywhere(&cluster, "unclaimable", 3);
-    refused(cluster.cairn("s1", ["claim", "unclaimable"]));
-    refused(cluster.cairn("s1", ["load", "unclaimable", "--claim"]));
+    save_everywhere(&cluster, "unclaimable", 3);
+    assert_refused(cluster.cairn("s1", ["claim", "unclaimable"]));
+    assert_refused(cluster.cairn("s1", ["load", "unclaimable", "--claim"]));
     let shown = cluster.show("n1", "unclaimable");
     assert_eq!((&shown["owner"], &shown["epoch"]), (&"n1".into(), &1.into()));
     let listed = cluster.cairn("n1", ["ls", "--owner", "s1"]).expect(0).json();
@@ -67,22 +67,22 @@ fn it_takes_no_ownership_over() {
 }
 
 #[tokio::test]
-async fn a_program_gets_the_same_typed_refusals() {
+async fn client_library_gets_the_same_refusals_as_typed_errors() {
     let cluster = CLUSTER.get();
-    let digest = everywhere(&cluster, "typed", 4);
+    let digest = save_everywhere(&cluster, "typed", 4);
     let client = Client::new(vec![cluster.node("s1").endpoint], Duration::from_secs(30));
     let conflict = |fault: &Fault| matches!(fault, Fault::Request(error) if error.code == Code::Conflict);
     let source = Source::File { path: cluster.scratch().join("typed"), take: false };
     let saved = client.save(SaveOptions::new("typed".parse().unwrap(), source)).await;
     assert!(conflict(&saved.unwrap_err()));
     assert!(conflict(&client.load(LoadOptions::new("typed".parse().unwrap())).await.unwrap_err()));
-    // It answers questions as any node does.
+    // Queries work as on any other node.
     let shown = client.show(&"typed".parse().unwrap()).await.unwrap();
     assert_eq!(shown.summary.digest.unwrap().to_string(), digest);
 }
 
 #[test]
-fn it_is_a_member_without_a_vote() {
+fn storage_only_node_is_a_non_voting_member() {
     let cluster = CLUSTER.get();
     let listed = cluster.cairn("s1", ["node", "ls"]).expect(0).json();
     for node in listed["nodes"].as_array().unwrap() {
@@ -93,7 +93,7 @@ fn it_is_a_member_without_a_vote() {
 }
 
 #[test]
-fn it_alone_keeps_a_state_whose_owner_is_gone_and_serves_it() {
+fn storage_only_node_serves_the_last_copy_after_the_owner_is_killed() {
     let cluster = Cluster::start(3, 1);
     let client = Client::new(vec![cluster.node("n1").endpoint], Duration::from_secs(30));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -106,7 +106,7 @@ fn it_alone_keeps_a_state_whose_owner_is_gone_and_serves_it() {
     assert_eq!(saved["replicas"], serde_json::json!([{"node": "s1", "state": "durable"}]));
     let digest = files::digest(&file);
     files::same(&cluster.copy_on("s1", &digest).unwrap(), &file);
-    // Who is being emptied takes nothing over.
+    // End the drains, because a draining node cannot claim a name.
     for node in ["n2", "n3"] {
         runtime.block_on(client.drain(&node.parse().unwrap(), false)).unwrap();
     }

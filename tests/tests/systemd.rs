@@ -1,4 +1,4 @@
-//! The units of `deploy/systemd`: what `systemd-analyze` finds in them, and whether the programs understand them.
+//! Checks the units in `deploy/systemd` with `systemd-analyze`, and that the programs accept their command lines.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,10 +10,10 @@ use tempfile::TempDir;
 
 const UNITS: [&str; 2] = ["cairnd.service", "cairn-run@.service"];
 
-/// From this version on `systemd-analyze` looks at files where no systemd runs.
+/// The first systemd version whose `systemd-analyze` works without a running systemd.
 const OFFLINE_SINCE: u32 = 250;
 
-/// The most exposure that is allowed, in tenths: 0 is none, 100 all there is.
+/// Maximum exposure level, in tenths: 0 is fully sandboxed and 100 is unrestricted.
 const EXPOSURE_MAX_TENTHS: u32 = 20;
 
 fn folder() -> PathBuf {
@@ -24,7 +24,7 @@ fn text(file: &str) -> String {
     fs::read_to_string(folder().join(file)).unwrap()
 }
 
-/// What stands behind `KEY=` in a unit's only line with that key.
+/// Returns the value of `key`, which must occur exactly once in the unit.
 fn value(unit: &str, key: &str) -> String {
     let text = text(unit);
     let found: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix(key)?.strip_prefix('=')).collect();
@@ -32,7 +32,7 @@ fn value(unit: &str, key: &str) -> String {
     found[0].to_owned()
 }
 
-/// The program that a unit starts, where it was built.
+/// Returns the build path of the program that a unit starts.
 fn program(unit: &str) -> PathBuf {
     match value(unit, "ExecStart").split_whitespace().next() {
         Some("/usr/bin/cairnd") => bins::cairnd(),
@@ -41,7 +41,7 @@ fn program(unit: &str) -> PathBuf {
     }
 }
 
-/// The units, with their programs where they were built.
+/// Writes copies of the units that start the programs of this build.
 fn units_of_this_build() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     for unit in UNITS {
@@ -55,16 +55,16 @@ fn units_of_this_build() -> TempDir {
     dir
 }
 
-/// Whether there is a `systemd-analyze` that is new enough; says so if not.
+/// Returns whether a recent enough `systemd-analyze` is installed, and reports a skip if not.
 fn can_analyze() -> bool {
-    let told = Command::new("systemd-analyze").arg("--version").output();
-    let told = told.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    // "systemd 252 (252.38-1~deb12u1)"; others write "257.5".
+    let output = Command::new("systemd-analyze").arg("--version").output();
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    // For example "systemd 252 (252.38-1~deb12u1)". Some distributions print "257.5".
     let digits = |word: &str| word.chars().take_while(char::is_ascii_digit).collect::<String>();
-    let version = told.split_whitespace().nth(1).and_then(|word| digits(word).parse::<u32>().ok());
+    let version = text.split_whitespace().nth(1).and_then(|word| digits(word).parse::<u32>().ok());
     let can = version.is_some_and(|version| version >= OFFLINE_SINCE);
     if !can {
-        skipped(format_args!("there is no systemd-analyze of systemd {OFFLINE_SINCE} or newer here"));
+        skipped(format_args!("systemd-analyze {OFFLINE_SINCE} or newer is not installed"));
     }
     can
 }
@@ -76,21 +76,21 @@ fn analyze<const N: usize>(words: [&str; N]) -> Command {
     command
 }
 
-/// What `PROGRAM WORDS… --help` lists.
+/// Returns the flags that `PROGRAM WORDS… --help` lists.
 fn flags(program: &Path, words: &[&str]) -> BTreeSet<String> {
     let help = Run::of(Command::new(program).args(words).arg("--help")).expect(0).text();
     let words = help.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     words.filter(|word| word.starts_with("--")).map(str::to_owned).collect()
 }
 
-/// Every flag in a command line, up to what is not ours any more.
-fn asked(line: &str) -> Vec<&str> {
+/// Returns the flags of a command line, up to a `--`.
+fn used_flags(line: &str) -> Vec<&str> {
     let ours = line.split_whitespace().take_while(|word| *word != "--");
     ours.filter(|word| word.starts_with("--")).collect()
 }
 
 #[test]
-fn verify_finds_nothing() {
+fn systemd_analyze_verify_reports_no_problems() {
     if !can_analyze() {
         return;
     }
@@ -98,15 +98,15 @@ fn verify_finds_nothing() {
     for unit in UNITS {
         let mut command = analyze(["verify", "--recursive-errors=no"]);
         let run = Run::of(command.arg(dir.path().join(unit))).expect(0);
-        // Units of this machine that ours name are not ours to judge.
-        let said = [run.text(), run.stderr].concat();
-        let of_ours: Vec<&str> = said.lines().filter(|line| line.contains("cairn")).collect();
-        assert!(of_ours.is_empty(), "{unit}: {said}");
+        // Ignore findings about this machine's own units that ours refer to.
+        let output = [run.text(), run.stderr].concat();
+        let of_ours: Vec<&str> = output.lines().filter(|line| line.contains("cairn")).collect();
+        assert!(of_ours.is_empty(), "{unit}: {output}");
     }
 }
 
 #[test]
-fn the_units_expose_little() {
+fn units_stay_within_the_exposure_limit() {
     if !can_analyze() {
         return;
     }
@@ -115,43 +115,44 @@ fn the_units_expose_little() {
         let mut command = analyze(["security", "--offline=true"]);
         command.arg(format!("--threshold={EXPOSURE_MAX_TENTHS}")).arg(dir.path().join(unit));
         let run = Run::of(&mut command).expect(0);
-        let told = run.text();
+        let output = run.text();
         // "→ Overall exposure level for cairnd.service: 1.1 OK :-)"
-        let line = told.lines().find(|line| line.contains("Overall exposure level")).unwrap_or_default();
+        let line = output.lines().find(|line| line.contains("Overall exposure level")).unwrap_or_default();
         let level = line.split_once(": ").and_then(|(_, rest)| rest.split_whitespace().next()?.parse::<f64>().ok());
-        assert!(level.is_some_and(|level| level * 10.0 <= f64::from(EXPOSURE_MAX_TENTHS)), "{unit}: {told}");
+        assert!(level.is_some_and(|level| level * 10.0 <= f64::from(EXPOSURE_MAX_TENTHS)), "{unit}: {output}");
     }
 }
 
 #[test]
-fn the_programs_know_every_flag() {
+fn programs_accept_every_flag_in_the_units() {
     for unit in UNITS {
         let line = value(unit, "ExecStart");
-        let (asked, command) = (asked(&line), line.split_whitespace().nth(1).unwrap());
-        assert!(!asked.is_empty(), "{unit}: {line}");
+        let used = used_flags(&line);
+        let command = line.split_whitespace().nth(1).unwrap();
+        assert!(!used.is_empty(), "{unit}: {line}");
         let known = flags(&program(unit), &[command]);
-        for flag in asked {
+        for flag in used {
             assert!(known.contains(flag), "{unit}: `{command} --help` does not list {flag}: {known:?}");
         }
     }
-    // What the page has the agent told.
+    // Also check the agent options in the README's examples.
     let (page, known) = (text("README.md"), flags(&bins::cairn(), &["run"]));
-    let told: Vec<&str> =
-        page.lines().filter_map(|line| line.strip_prefix("CAIRN_RUN_OPTIONS=")).flat_map(asked).collect();
-    assert!(!told.is_empty());
-    for flag in told {
+    let documented: Vec<&str> =
+        page.lines().filter_map(|line| line.strip_prefix("CAIRN_RUN_OPTIONS=")).flat_map(used_flags).collect();
+    assert!(!documented.is_empty());
+    for flag in documented {
         assert!(known.contains(flag), "README.md: `run --help` does not list {flag}: {known:?}");
     }
 }
 
 #[test]
-fn what_a_person_must_mend_is_not_tried_again() {
+fn configuration_and_usage_errors_prevent_a_restart() {
     let gone = tempfile::tempdir().unwrap();
     let config = gone.path().join("cairnd.toml");
     let mut start = Command::new(bins::cairnd());
     start.args(["start", "--config"]).arg(&config);
     let mut run = Command::new(bins::cairn());
-    // As the unit does it if no command is set.
+    // The command line that the unit produces if no command is set.
     run.args(["run", "app/state", "--state"]).arg(gone.path().join("state")).arg("--");
     for (unit, command, code) in [(UNITS[0], &mut start, 78), (UNITS[1], &mut run, 2)] {
         let code = Run::of(command).expect(code).code.to_string();

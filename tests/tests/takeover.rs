@@ -1,4 +1,4 @@
-//! The main job: what an application saved outlives its node, whichever node that is and whenever it dies.
+//! The core guarantee: a saved state survives the loss of any node at any time.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,12 +9,12 @@ use cairn_tests::{Cluster, Run, files};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Every test here kills nodes of a cluster of its own; one cluster at a time is load enough.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serialises these tests to limit the load. Each one kills nodes in a cluster of its own.
+static SERIAL: Mutex<()> = Mutex::new(());
 
 const EXECUTORS: [&str; 3] = ["n1", "n2", "n3"];
 
-/// An executor that is none of these.
+/// Returns an executor that is not in `names`.
 fn other_than(names: &[&str]) -> &'static str {
     EXECUTORS.into_iter().find(|name| !names.contains(name)).unwrap()
 }
@@ -23,33 +23,36 @@ fn save(cluster: &Cluster, node: &str, name: &str, file: &Path) -> Value {
     cluster.cairn(node, ["save".as_ref(), name.as_ref(), file.as_os_str()]).expect(0).json()
 }
 
-/// Takes a name over on `node`, into a new file.
+/// Loads and claims `name` on `node`, into a new file.
 fn take_over(cluster: &Cluster, node: &str, name: &str) -> (Value, PathBuf) {
     let out = cluster.scratch().join(format!("{node}-{}", name.replace('/', "-")));
     let args = ["load".as_ref(), name.as_ref(), "--claim".as_ref(), "--out".as_ref(), out.as_os_str()];
     (cluster.cairn(node, args).expect(0).json(), out)
 }
 
-/// Saves a database through `owner`, kills `victim`, and resumes on `heir`; then the old owner comes back.
-fn story(cluster: &mut Cluster, owner: &str, victim: &str, heir: &str) {
+/// Saves a database through `owner`, kills `victim` and resumes on `heir`. If the owner was killed, it then restarts.
+fn check_takeover(cluster: &mut Cluster, owner: &str, victim: &str, successor: &str) {
     let database = files::sqlite(&cluster.scratch(), "bank.db", 20_000);
     let saved = save(cluster, owner, "bank/main", &database);
     assert_eq!((&saved["version"], &saved["epoch"], &saved["owner"]), (&1.into(), &1.into(), &owner.into()));
 
     cluster.kill(victim);
-    let (loaded, resumed) = take_over(cluster, heir, "bank/main");
-    assert_eq!((&loaded["claimed"], &loaded["owner"], &loaded["epoch"]), (&true.into(), &heir.into(), &2.into()));
+    let (loaded, resumed) = take_over(cluster, successor, "bank/main");
+    assert_eq!(
+        (&loaded["claimed"], &loaded["owner"], &loaded["epoch"]),
+        (&true.into(), &successor.into(), &2.into())
+    );
     assert_eq!(loaded["digest"], files::digest(&database));
     files::same(&database, &resumed);
     assert_eq!(files::sqlite_check(&resumed), ("ok".into(), 20_000));
 
-    // The application goes on from there, with as many copies as before.
+    // The application continues with the same number of replicas.
     let next = files::sqlite(&cluster.scratch(), "next.db", 20_001);
-    let saved = save(cluster, heir, "bank/main", &next);
+    let saved = save(cluster, successor, "bank/main", &next);
     assert_eq!((&saved["version"], &saved["epoch"]), (&2.into(), &2.into()));
     assert_eq!(saved["replicas"].as_array().unwrap().len(), 2);
 
-    // Whoever comes back learns that it is not the owner any more, and loads what came after it.
+    // The former owner can no longer save, and loads the newer version.
     if victim == owner {
         cluster.revive(victim);
         let args = ["save".as_ref(), "bank/main".as_ref(), database.as_os_str()];
@@ -62,34 +65,34 @@ fn story(cluster: &mut Cluster, owner: &str, victim: &str, heir: &str) {
 }
 
 #[test]
-fn the_owner_is_killed() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn takeover_succeeds_after_the_owner_is_killed() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let mut cluster = Cluster::start(3, 1);
     let leader = cluster.leader("n1");
     let owner = other_than(&[&leader]);
-    story(&mut cluster, owner, owner, other_than(&[&leader, owner]));
+    check_takeover(&mut cluster, owner, owner, other_than(&[&leader, owner]));
 }
 
 #[test]
-fn the_leader_is_killed() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn takeover_succeeds_after_the_leader_is_killed() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let mut cluster = Cluster::start(3, 1);
     let leader = cluster.leader("n1");
     let owner = other_than(&[&leader]);
-    story(&mut cluster, owner, &leader, other_than(&[&leader, owner]));
-    let heir = other_than(&[&leader, owner]);
-    assert_ne!(cluster.leader(heir), leader, "another node leads by now");
+    check_takeover(&mut cluster, owner, &leader, other_than(&[&leader, owner]));
+    let successor = other_than(&[&leader, owner]);
+    assert_ne!(cluster.leader(successor), leader, "another node must be the leader");
 }
 
 #[test]
-fn the_owner_that_leads_is_killed() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn takeover_succeeds_after_an_owner_that_is_also_leader_is_killed() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let mut cluster = Cluster::start(3, 1);
     let leader = cluster.leader("n1");
-    story(&mut cluster, &leader, &leader, other_than(&[&leader]));
+    check_takeover(&mut cluster, &leader, &leader, other_than(&[&leader]));
 }
 
-/// The segment that a process has open.
+/// Returns the `.seg` file that a process has open.
 fn open_segment(pid: i32) -> Option<PathBuf> {
     fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().find_map(|entry| {
         let target = fs::read_link(entry.path()).ok()?;
@@ -97,27 +100,27 @@ fn open_segment(pid: i32) -> Option<PathBuf> {
     })
 }
 
-/// The bytes that a process has written, to files above all.
+/// Returns the number of bytes that a process has written, mostly to files.
 fn written(pid: i32) -> u64 {
     let counts = fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
     counts.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
 }
 
 #[test]
-fn a_holder_is_killed_in_the_middle_of_a_load_and_another_one_goes_on() {
+fn load_resumes_from_another_holder_when_its_source_is_killed() {
     const SIZE: u64 = 256 << 20;
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let mut cluster = Cluster::start(3, 1);
     let file = files::random(&cluster.scratch(), "large", SIZE, 1);
-    // On a busy machine the load may be over before it was stopped: then once more, with another name.
+    // On a busy machine the load may finish before it is suspended. Retry with another name in that case.
     let resumed = (1..=5).any(|attempt| kill_a_source(&mut cluster, &file, SIZE, &format!("large-{attempt}")));
-    assert!(resumed, "no load could be caught in the middle");
+    assert!(resumed, "the load always finished before it could be suspended");
 }
 
-/// From here on a load has verified blocks, in bytes.
-const BEGUN: u64 = 8 << 20;
+/// Number of bytes written after which a load is certain to have verified some blocks.
+const STARTED_BYTES: u64 = 8 << 20;
 
-/// Whether the kill came in the middle; if so, everything about the load is asserted.
+/// Kills the source of a running load and asserts that the load resumes. Returns false if the load was too fast.
 fn kill_a_source(cluster: &mut Cluster, file: &Path, size: u64, name: &str) -> bool {
     let args = ["save".as_ref(), name.as_ref(), file.as_os_str(), "--replicas".as_ref(), "1".as_ref()];
     let saved = cluster.cairn("n1", args).expect(0).json();
@@ -129,12 +132,13 @@ fn kill_a_source(cluster: &mut Cluster, file: &Path, size: u64, name: &str) -> b
     let out = cluster.scratch().join(format!("{name}.out"));
     let mut command = cluster.command(loader, ["load".as_ref(), name.as_ref(), "--out".as_ref(), out.as_os_str()]);
     let load = std::thread::spawn(move || Run::of(&mut command));
-    // Stopped while it writes, it takes no more than the sockets hold, and a source has it open.
-    while written(pid) - before < BEGUN && !load.is_finished() {
+    // Suspend the loading node while it writes. The transfer then stalls on full socket buffers, and the source keeps
+    // its copy open.
+    while written(pid) - before < STARTED_BYTES && !load.is_finished() {
         std::hint::spin_loop();
     }
     cluster.signal(loader, Signal::STOP);
-    let caught = open_segment(pid).filter(|_| (BEGUN..size - (64 << 20)).contains(&(written(pid) - before)));
+    let caught = open_segment(pid).filter(|_| (STARTED_BYTES..size - (64 << 20)).contains(&(written(pid) - before)));
     let source = ["n1", &holder].into_iter().find(|name| {
         let open = open_segment(cluster.node(name).pid);
         open.is_some_and(|path| fs::metadata(path).is_ok_and(|m| m.size() == size))
@@ -146,22 +150,22 @@ fn kill_a_source(cluster: &mut Cluster, file: &Path, size: u64, name: &str) -> b
         cluster.cairn("n1", ["rm", name, "--yes"]).expect(0);
         return false;
     };
-    let begun = fs::metadata(&path).unwrap().ino();
+    let inode = fs::metadata(&path).unwrap().ino();
     cluster.kill(&source);
     cluster.signal(loader, Signal::CONT);
 
     let loaded = load.join().unwrap().expect(0).json();
     files::same(file, &out);
     let sources = loaded["sources"].as_array().unwrap();
-    let given = |node: &str| {
+    let bytes_from = |node: &str| {
         let of = sources.iter().filter(|s| s["node"] == node).map(|s| s["bytes"].as_u64().unwrap());
         of.sum::<u64>()
     };
     let other = if source == "n1" { &holder } else { "n1" };
     assert_eq!(sources.len(), 2, "{sources:?}");
-    assert!(given(&source) >= files::BLOCK, "{sources:?}");
-    assert_eq!(given(&source) + given(other), size, "nothing was sent twice: {sources:?}");
+    assert!(bytes_from(&source) >= files::BLOCK, "{sources:?}");
+    assert_eq!(bytes_from(&source) + bytes_from(other), size, "no byte may be sent twice: {sources:?}");
     let path = loaded["path"].as_str().unwrap();
-    assert_eq!(fs::metadata(path).unwrap().ino(), begun, "it went on in the same file");
+    assert_eq!(fs::metadata(path).unwrap().ino(), inode, "the load must resume in the same file");
     true
 }

@@ -1,4 +1,4 @@
-//! What a terminal shows of work that lasts, and a pipe does not: bytes, rate and time left.
+//! Long operations show progress (bytes, rate and remaining time) on a terminal, but not in a pipe.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -11,16 +11,16 @@ use cairn_tests::{Cluster, Run, bins, files, prepared, run};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Far more than is read until a bar is seen.
+/// File size: far more than the tests read before the progress bar appears.
 const SIZE: u64 = 64 << 20;
 
-/// `cairn` as a shell's word, asking a node.
+/// Returns a shell command prefix that runs `cairn` against `node`.
 fn cairn(cluster: &Cluster, node: &str) -> String {
     let endpoint = cluster.node(node).endpoint;
     format!("env NO_COLOR=1 {} -o json --endpoint {endpoint}", bins::cairn().display())
 }
 
-/// A pipe with a name. Held open for both, so that nobody waits for the other side.
+/// Creates a named pipe and opens it for reading and writing, so that no `open` blocks.
 fn pipe(path: PathBuf) -> (PathBuf, File) {
     rustix::fs::mknodat(rustix::fs::CWD, &path, rustix::fs::FileType::Fifo, 0o600.into(), 0).unwrap();
     let file = File::options().read(true).write(true).open(&path).unwrap();
@@ -30,24 +30,24 @@ fn pipe(path: PathBuf) -> (PathBuf, File) {
 #[track_caller]
 fn assert_bar(shown: &str, what: &str) {
     for part in [what, "64.00 MiB", "/s,", "left"] {
-        assert!(shown.contains(part), "{part:?} in {shown:?}");
+        assert!(shown.contains(part), "{part:?} is missing from {shown:?}");
     }
     // A colour is `ESC [ … m`.
     for rest in shown.split("\u{1b}[").skip(1) {
         let end = rest.find(|c: char| c.is_ascii_alphabetic()).unwrap();
-        assert_ne!(rest.as_bytes()[end], b'm', "NO_COLOR, and a colour: {shown:?}");
+        assert_ne!(rest.as_bytes()[end], b'm', "colour was used despite NO_COLOR: {shown:?}");
     }
 }
 
 #[test]
-fn a_load_that_lasts_shows_a_bar_on_a_terminal_and_none_in_a_pipe() {
+fn long_load_shows_progress_on_a_terminal_but_not_in_a_pipe() {
     let cluster = Cluster::start(1, 0);
     let scratch = cluster.scratch();
     let file = files::random(&scratch, "long", SIZE, 1);
     let args = ["save".as_ref(), "long".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];
     cluster.cairn("n1", args).expect(0);
 
-    // The one in a pipe begins first, so it has lasted longer than the other when that shows its bar.
+    // The piped load starts first, so it has run longer than the other one when that shows its progress bar.
     let mut piped = cluster.command("n1", ["load", "long", "--out", "-"]);
     let mut piped = piped.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut from_piped = piped.stdout.take().unwrap();
@@ -62,20 +62,20 @@ fn a_load_that_lasts_shows_a_bar_on_a_terminal_and_none_in_a_pipe() {
         other += from_terminal.read(&mut buffer).unwrap() as u64;
         terminal.shown().contains("left").then_some(())
     });
-    assert!(one < SIZE && other < SIZE, "both still go on");
+    assert!(one < SIZE && other < SIZE, "both loads must still be running");
     from_piped.read_to_end(&mut Vec::new()).unwrap();
     std::io::copy(&mut from_terminal.take(SIZE - other), &mut std::io::sink()).unwrap();
     let (code, shown) = terminal.end();
     assert_eq!(code, 0, "{shown}");
     assert_bar(&shown, "writing [");
     let run = Run::from(piped.wait_with_output().unwrap()).expect(0);
-    let said: Value = serde_json::from_str(&run.stderr).unwrap_or_else(|e| panic!("{e}: {:?}", run.stderr));
-    assert_eq!(said["size"], SIZE);
+    let report: Value = serde_json::from_str(&run.stderr).unwrap_or_else(|e| panic!("{e}: {:?}", run.stderr));
+    assert_eq!(report["size"], SIZE);
 }
 
 #[test]
-fn who_waits_for_a_node_is_told_so_on_a_terminal_and_not_in_a_pipe() {
-    // Nobody listens there.
+fn wait_for_a_node_is_shown_on_a_terminal_but_not_in_a_pipe() {
+    // Nothing listens on this port.
     let endpoint = format!("127.0.0.1:{}", prepared::free_ports(1).start);
     let line = format!("{} ls --endpoint {endpoint} --timeout 4s", bins::cairn().display());
     let terminal = Terminal::start(&line);
@@ -88,12 +88,13 @@ fn who_waits_for_a_node_is_told_so_on_a_terminal_and_not_in_a_pipe() {
 }
 
 #[test]
-fn a_save_that_lasts_shows_a_bar_on_a_terminal_and_none_in_a_pipe() {
-    // A node that says nothing for a while holds a save up, and is neither given up nor taken for dead.
-    let patient = ["n1", "s1"].map(|node| ["handshake", "idle", "down_after"].map(|key| (node, key)));
-    let patient: Vec<_> = patient.as_flattened().iter().map(|(node, key)| (*node, format!("limits.{key}"))).collect();
-    let patient: Vec<_> = patient.iter().map(|(node, key)| (*node, key.as_str(), "80s")).collect();
-    let cluster = prepared::start(1, 1, &patient);
+fn long_save_shows_progress_on_a_terminal_but_not_in_a_pipe() {
+    // A suspended node stalls the save. Long time-outs keep it from being dropped as a target or marked as down.
+    let timeouts = ["n1", "s1"].map(|node| ["handshake", "idle", "down_after"].map(|key| (node, key)));
+    let timeouts: Vec<_> =
+        timeouts.as_flattened().iter().map(|(node, key)| (*node, format!("limits.{key}"))).collect();
+    let timeouts: Vec<_> = timeouts.iter().map(|(node, key)| (*node, key.as_str(), "80s")).collect();
+    let cluster = prepared::start(1, 1, &timeouts);
     let file = files::random(&cluster.scratch(), "long", SIZE, 2);
     let out = cluster.scratch().join("out.json");
     cluster.signal("s1", Signal::STOP);
@@ -108,7 +109,7 @@ fn a_save_that_lasts_shows_a_bar_on_a_terminal_and_none_in_a_pipe() {
     assert_eq!(code, 0, "{shown}");
     assert_bar(&shown, "sending [");
     let saved: Value = serde_json::from_slice(&fs::read(&out).unwrap()).unwrap();
-    assert_eq!(saved["size"], SIZE, "the data is on stdout, the bar is not");
+    assert_eq!(saved["size"], SIZE, "stdout must contain only the result");
     let run = Run::from(piped.wait_with_output().unwrap()).expect(0);
     assert_eq!((run.json()["size"].as_u64(), run.stderr.as_str()), (Some(SIZE), ""));
 }

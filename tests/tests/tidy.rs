@@ -1,10 +1,11 @@
-//! The structure that ARCHITECTURE.md promises: imports run one way, the pure core is pure, files are small.
+//! Checks the structure that ARCHITECTURE.md describes: imports run one way, the core has no side effects, and files
+//! are small.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each crate, and those it may import.
+/// Each crate and the crates that it may import.
 const EDGES: [(&str, &[&str]); 7] = [
     ("store", &[]),
     ("client", &["store"]),
@@ -15,14 +16,14 @@ const EDGES: [(&str, &[&str]); 7] = [
     ("fuzz", &["parsers"]),
 ];
 
-/// What `tests` may use of `sim`: what was told to clients, and the rules that it is judged by.
-const OF_SIM: [&str; 4] = ["expect", "history", "invariants", "linear"];
+/// The modules of `sim` that `tests` may use: the history of replies to clients, and its checkers.
+const SIM_MODULES: [&str; 4] = ["expect", "history", "invariants", "linear"];
 
-/// What `store::meta` and `store::plan` may import of their own crate: the vocabulary, and themselves.
-const VOCABULARY: [&str; 11] =
+/// The modules of `store` that `store::meta` and `store::plan` may import: the basic types, and themselves.
+const BASIC_MODULES: [&str; 11] =
     ["name", "id", "lease", "level", "time", "digest", "segment", "archive", "node", "record", "meta"];
 
-/// What has no place in pure code.
+/// Items that pure code must not use.
 const IMPURE: [&str; 12] = [
     "std::fs",
     "std::net",
@@ -38,17 +39,17 @@ const IMPURE: [&str; 12] = [
     "Uuid::n",
 ];
 
-/// The only files that may hold `unsafe`.
+/// The only files that may contain `unsafe`.
 const UNSAFE: [&str; 1] = ["client/src/writers.rs"];
 
-/// From here on a file must be split (tests aside).
+/// Maximum number of lines in a source file, not counting its tests.
 const LINES_MAX: usize = 500;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Where a crate lies.
+/// Returns the directory of a crate.
 fn folder(name: &str) -> PathBuf {
     match name {
         "parsers" | "fuzz" => root().join("tests").join(name),
@@ -56,7 +57,7 @@ fn folder(name: &str) -> PathBuf {
     }
 }
 
-/// The files of a crate, or of a part of it; not those of crates within.
+/// Returns the Rust files under `dir`, excluding nested crates.
 fn sources(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
@@ -77,7 +78,7 @@ fn short(path: &Path) -> String {
     path.strip_prefix(root()).unwrap().display().to_string()
 }
 
-/// The lines of code, without comments.
+/// Returns the lines of a file that are not comments.
 fn code(path: &Path) -> Vec<String> {
     let text = fs::read_to_string(path).unwrap();
     text.lines().filter(|line| !line.trim_start().starts_with("//")).map(str::to_owned).collect()
@@ -105,18 +106,18 @@ fn crates_import_leftward_only() {
 }
 
 #[test]
-fn tests_use_only_the_judgement_of_the_simulation() {
+fn tests_use_only_the_checkers_of_the_simulation() {
     for path in sources(&root().join("tests")).into_iter().filter(|path| !path.ends_with("tidy.rs")) {
         for line in code(&path) {
             let Some((_, used)) = line.split_once("cairn_sim::") else { continue };
             let module = used.split([':', ';', '{']).next().unwrap_or_default();
-            assert!(OF_SIM.contains(&module), "{}: uses cairn_sim::{module}", short(&path));
+            assert!(SIM_MODULES.contains(&module), "{}: uses cairn_sim::{module}", short(&path));
         }
     }
 }
 
 #[test]
-fn crash_points_are_listed_and_in_no_ordinary_build() {
+fn crash_points_are_listed_and_absent_from_normal_builds() {
     let table = fs::read_to_string(root().join("store/src/crash.rs")).unwrap();
     let (_, table) = table.split_once("pub const POINTS").unwrap();
     let named =
@@ -126,7 +127,7 @@ fn crash_points_are_listed_and_in_no_ordinary_build() {
     for path in ["store/src", "node/src"].iter().flat_map(|folder| sources(&root().join(folder))) {
         for line in code(&path) {
             let Some((_, rest)) = line.split_once("crash_point!(") else { continue };
-            // One place serves the files of copies and snapshots.
+            // One call site serves both block tables and snapshots.
             match rest.strip_prefix("&of_file(path, \"") {
                 Some(step) => {
                     let step = step.split('"').next().unwrap();
@@ -139,17 +140,17 @@ fn crash_points_are_listed_and_in_no_ordinary_build() {
         }
     }
     assert!(listed.len() > 50);
-    assert_eq!(listed, marked, "store/src/crash.rs lists the points that there are");
+    assert_eq!(listed, marked, "store/src/crash.rs must list exactly the crash points in the code");
 
-    // Nothing of it is compiled unless tests are.
+    // Crash points are compiled only in test builds.
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut tree = std::process::Command::new(cargo);
     tree.args(["tree", "--workspace", "--locked", "--offline", "-e", "normal,build", "--prefix", "none"]);
-    let told = tree.current_dir(root()).output().unwrap();
-    assert!(told.status.success(), "{}", String::from_utf8_lossy(&told.stderr));
-    let told = String::from_utf8(told.stdout).unwrap();
-    assert!(told.lines().any(|line| line.starts_with("cairn-node ")), "{told}");
-    assert!(!told.lines().any(|line| line.starts_with("fail ")), "an ordinary build has crash points");
+    let output = tree.current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = String::from_utf8(output.stdout).unwrap();
+    assert!(output.lines().any(|line| line.starts_with("cairn-node ")), "{output}");
+    assert!(!output.lines().any(|line| line.starts_with("fail ")), "a normal build includes crash points");
 }
 
 #[test]
@@ -157,7 +158,7 @@ fn meta_and_plan_are_pure() {
     for folder in ["meta", "plan"] {
         let files: Vec<_> =
             sources(&root().join("store/src").join(folder)).into_iter().filter(|path| !is_test(path)).collect();
-        assert!(files.len() > 5, "store/src/{folder} is not where it was");
+        assert!(files.len() > 5, "store/src/{folder} has too few files: was it moved?");
         for path in files {
             for line in code(&path).iter().take_while(|line| !line.contains("#[cfg(test)]")) {
                 for impure in IMPURE {
@@ -166,7 +167,7 @@ fn meta_and_plan_are_pure() {
                 let Some(import) = line.trim().strip_prefix("use crate::") else { continue };
                 let module = import.split([':', ';', '{']).next().unwrap_or_default();
                 let own = module == folder;
-                let allowed = VOCABULARY.contains(&module) && (module != "meta" || folder == "meta");
+                let allowed = BASIC_MODULES.contains(&module) && (module != "meta" || folder == "meta");
                 assert!(own || allowed, "{}: imports crate::{module}", short(&path));
             }
         }
@@ -192,30 +193,34 @@ fn nothing_is_unsafe_or_unfinished() {
 }
 
 #[test]
-fn files_are_small_and_roots_have_maps() {
-    // The fuzz targets are a line each.
+fn source_files_are_small_and_have_a_module_comment() {
+    // The fuzz targets are one-liners.
     for (name, _) in EDGES.iter().filter(|(name, _)| *name != "fuzz") {
         for path in sources(&folder(name).join("src")).into_iter().filter(|path| !is_test(path)) {
             let text = fs::read_to_string(&path).unwrap();
             let lines = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines().count();
             assert!(lines <= LINES_MAX, "{} has {lines} lines: split it", short(&path));
-            assert!(text.starts_with("//!"), "{} does not say what it is for", short(&path));
+            assert!(text.starts_with("//!"), "{} does not start with a module comment", short(&path));
         }
     }
 }
 
-/// The bugs that the simulation is to catch are patches: each must still fit the sources.
+/// The planted bugs that the simulation must catch are patches. Each must still apply to the sources.
 #[test]
-fn every_plant_fits() {
+fn every_planted_bug_applies_to_the_sources() {
     let mut count = 0;
     for entry in fs::read_dir(root().join("sim/plants")).unwrap().map(Result::unwrap) {
         let (path, text) = (entry.path(), fs::read_to_string(entry.path()).unwrap());
         count += 1;
         let rule = text.lines().next().unwrap();
         assert!(rule.contains(": "), "{}: its first line is not RULE: BUG", short(&path));
-        if let Some(story) = text.lines().find_map(|line| line.strip_prefix("Scenario: ")) {
-            let stories = fs::read_to_string(root().join("sim/src/scenarios.rs")).unwrap();
-            assert!(stories.contains(&format!("play!({story},")), "{}: there is no story {story}", short(&path));
+        if let Some(scenario) = text.lines().find_map(|line| line.strip_prefix("Scenario: ")) {
+            let scenarios = fs::read_to_string(root().join("sim/src/scenarios.rs")).unwrap();
+            assert!(
+                scenarios.contains(&format!("play!({scenario},")),
+                "{}: unknown scenario {scenario}",
+                short(&path)
+            );
         }
         for file in text.split("\n--- a/").skip(1) {
             let (name, hunks) = file.split_once('\n').unwrap();
@@ -224,15 +229,15 @@ fn every_plant_fits() {
                 let lines = hunk.lines().skip(1).filter_map(|line| line.strip_prefix([' ', '-']));
                 let before: String = lines.flat_map(|line| [line, "\n"]).collect();
                 let places = source.matches(&before).count();
-                assert!(places == 1, "{} fits in {places} places of {name}:\n{before}", short(&path));
+                assert!(places == 1, "{} matches {places} places in {name}:\n{before}", short(&path));
             }
         }
     }
-    assert!(count >= 16, "there are {count}");
+    assert!(count >= 16, "found only {count} planted bugs");
 }
 
 #[test]
-fn the_machine_it_was_written_on_is_not_in_it() {
+fn sources_contain_no_developer_machine_paths() {
     let mut texts = Vec::new();
     for name in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"] {
         texts.push(root().join(name));
@@ -243,7 +248,7 @@ fn the_machine_it_was_written_on_is_not_in_it() {
     for path in texts.into_iter().filter(|path| !path.ends_with("tidy.rs")) {
         let text = fs::read_to_string(&path).unwrap();
         for place in ["/root/", "/home/", "/work/"] {
-            assert!(!text.contains(place), "{} names {place}", short(&path));
+            assert!(!text.contains(place), "{} contains the path {place}", short(&path));
         }
     }
 }

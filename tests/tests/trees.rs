@@ -1,4 +1,4 @@
-//! A folder is saved and comes back as it was, on another node and over the data plane.
+//! A saved directory is restored unchanged, on another node and over the data plane.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -24,11 +24,12 @@ fn load(cluster: &Cluster, name: &str, out: &Path, more: &[&str]) -> Run {
     Run::of(cluster.command("n2", ["load", name]).args(more).arg("--out").arg(out))
 }
 
-/// What an entry is: type and mode, time, what it holds or names, which names share its inode.
-type Seen = (u32, (i64, i64), Vec<u8>, Option<PathBuf>);
+/// A directory entry: its type and mode, modification time, digest or link target, and the first path that shares its
+/// inode.
+type Entry = (u32, (i64, i64), Vec<u8>, Option<PathBuf>);
 
-/// All that is in a folder, the folder itself first.
-fn seen(root: &Path) -> BTreeMap<PathBuf, Seen> {
+/// Returns every entry under `root`, starting with `root` itself.
+fn entries(root: &Path) -> BTreeMap<PathBuf, Entry> {
     let (mut all, mut inodes) = (BTreeMap::new(), BTreeMap::new());
     let mut waiting = vec![root.to_owned()];
     let mut paths = Vec::new();
@@ -60,7 +61,7 @@ fn set_time(path: &Path, seconds: i64, nanos: i64) {
     utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).unwrap();
 }
 
-/// A folder with everything that a tree can hold.
+/// Creates a directory with every kind of entry that a tree can hold.
 fn every_kind(root: &Path) {
     fs::create_dir(root).unwrap();
     let at = |name: &str| root.join(name);
@@ -74,7 +75,7 @@ fn every_kind(root: &Path) {
         fs::write(at(name), text).unwrap();
     }
     fs::write(root.join(OsStr::from_bytes(b"not\xff\xfeutf-8")), "z").unwrap();
-    // Around the length that a header holds, and far above it.
+    // Name lengths around the limit of a tar header, and far above it.
     for length in [99, 100, 101, 255] {
         fs::write(at(&"n".repeat(length)), length.to_string()).unwrap();
         symlink("t".repeat(length), at(&format!("to-{length}"))).unwrap();
@@ -112,30 +113,30 @@ fn every_kind(root: &Path) {
 }
 
 #[test]
-fn a_tree_of_every_kind_comes_back() {
+fn tree_with_every_kind_of_entry_round_trips() {
     let cluster = CLUSTER.alone();
     let root = cluster.scratch().join("every-kind");
     every_kind(&root);
-    let before = seen(&root);
+    let before = entries(&root);
     let saved = save(&cluster, "tree/all", &root, &[]).expect(0).json();
     assert_eq!((&saved["kind"], &saved["version"]), (&"tree".into(), &1.into()));
-    assert!(saved["size"].as_u64().unwrap() < SPARSE, "holes are not sent: {saved}");
+    assert!(saved["size"].as_u64().unwrap() < SPARSE, "holes must not be sent: {saved}");
     assert_eq!(cluster.spooled("n1"), [""; 0]);
     let out = cluster.scratch().join("every-kind-back");
     let loaded = load(&cluster, "tree/all", &out, &[]).expect(0).json();
     assert_eq!((&loaded["kind"], &loaded["digest"]), (&"tree".into(), &saved["digest"]));
-    assert_eq!(seen(&out), before);
+    assert_eq!(entries(&out), before);
     for name in ["sparse", "holes"] {
         let there = out.join(name).metadata().unwrap();
         assert!(there.len() == SPARSE && there.blocks() * 512 < 1 << 20, "{name}: {}", there.blocks());
     }
-    // What came back is the same stream again.
+    // Saving the restored tree produces the same stream.
     assert_eq!(save(&cluster, "tree/again", &out, &[]).expect(0).json()["digest"], saved["digest"]);
     assert_eq!(save(&cluster, "tree/all", &root, &[]).expect(0).json()["version"], 2);
 }
 
 #[test]
-fn the_stream_is_one_that_tar_reads() {
+fn tar_can_extract_the_stream_of_a_tree() {
     let cluster = CLUSTER.alone();
     let root = cluster.scratch().join("for-tar");
     every_kind(&root);
@@ -146,14 +147,14 @@ fn the_stream_is_one_that_tar_reads() {
     let mut load = load.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut tar = Command::new("tar");
     tar.args(["-xp", "-f", "-", "-C"]).arg(&out).stdin(load.stdout.take().unwrap());
-    // It may wonder at a time before 1970, and keeps it.
+    // tar may warn about a time before 1970, but preserves it.
     Run::from(tar.output().unwrap()).expect(0);
     assert!(load.wait().unwrap().success());
-    assert_eq!(seen(&out), seen(&root));
+    assert_eq!(entries(&out), entries(&root));
 }
 
 #[test]
-fn ten_thousand_small_files_come_back() {
+fn ten_thousand_small_files_round_trip() {
     let cluster = CLUSTER.alone();
     let root = cluster.scratch().join("many");
     for folder in 0..100 {
@@ -166,18 +167,18 @@ fn ten_thousand_small_files_come_back() {
     save(&cluster, "tree/many", &root, &["--replicas", "1"]).expect(0);
     let out = cluster.scratch().join("many-back");
     load(&cluster, "tree/many", &out, &[]).expect(0);
-    let (before, after) = (seen(&root), seen(&out));
+    let (before, after) = (entries(&root), entries(&out));
     assert_eq!(before.len(), 10_101);
     assert!(before == after);
 }
 
 #[test]
-fn a_tree_is_fetched_from_another_machine() {
+fn tree_is_fetched_by_a_client_on_another_machine() {
     let cluster = CLUSTER.alone();
     let root = cluster.scratch().join("far");
     every_kind(&root);
     save(&cluster, "tree/far", &root, &[]).expect(0);
-    // A mark that cannot be read stands for another machine.
+    // Without the spool's marker, the client treats the node as remote.
     let mark = cluster.node("n3").dir.join("spool/.node");
     let (mark, aside) = (mark.clone(), mark.with_extension("aside"));
     fs::rename(&mark, &aside).unwrap();
@@ -185,11 +186,11 @@ fn a_tree_is_fetched_from_another_machine() {
     let run = Run::of(cluster.command("n3", ["load", "tree/far", "--out"]).arg(&out));
     fs::rename(&aside, &mark).unwrap();
     run.expect(0);
-    assert_eq!(seen(&out), seen(&root));
+    assert_eq!(entries(&out), entries(&root));
 }
 
 #[test]
-fn what_is_at_the_path_is_replaced_only_if_asked() {
+fn tree_replaces_an_existing_path_only_with_force() {
     let cluster = CLUSTER.alone();
     let scratch = cluster.scratch().join("replace");
     let (root, out) = (scratch.join("root"), scratch.join("out"));
@@ -200,13 +201,13 @@ fn what_is_at_the_path_is_replaced_only_if_asked() {
     load(&cluster, "tree/new", &out, &[]).expect(2);
     assert!(out.join("old").exists());
     load(&cluster, "tree/new", &out, &["--force"]).expect(0);
-    assert_eq!(seen(&out), seen(&root));
-    // A file, or a link, has to go as well; a link's target stays.
+    assert_eq!(entries(&out), entries(&root));
+    // A file or symbolic link is replaced too. The link's target is kept.
     let link = scratch.join("link");
     symlink(&root, &link).unwrap();
     load(&cluster, "tree/new", &link, &["--force"]).expect(0);
     assert!(link.symlink_metadata().unwrap().is_dir());
-    // And a folder is not replaced by a file, whatever is claimed.
+    // A file never replaces a directory, and the failed load does not claim the name.
     let file = files::random(&scratch, "file", 10, 1);
     cluster.cairn("n1", ["save".as_ref(), "tree/file".as_ref(), file.as_os_str()]).expect(0);
     let error = load(&cluster, "tree/file", &out, &["--force", "--claim"]).expect(2).error();
@@ -219,12 +220,12 @@ fn what_is_at_the_path_is_replaced_only_if_asked() {
     assert_eq!(cluster.show("n1", "tree/new")["owner"], "n1");
     let mut left: Vec<_> = fs::read_dir(&scratch).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     left.sort();
-    assert_eq!(left, ["file", "link", "link.replaced", "out", "out.replaced", "root"], "nothing else is left");
+    assert_eq!(left, ["file", "link", "link.replaced", "out", "out.replaced", "root"], "no other file may remain");
     assert!(scratch.join("out.replaced/old/closed").exists());
 }
 
 #[test]
-fn what_a_tree_cannot_hold_is_refused_by_its_path() {
+fn special_file_in_a_tree_is_refused_with_its_path() {
     let cluster = CLUSTER.alone();
     let root = cluster.scratch().join("odd-tree");
     fs::create_dir_all(root.join("a/b")).unwrap();
@@ -245,17 +246,17 @@ fn what_a_tree_cannot_hold_is_refused_by_its_path() {
     let error = save(&cluster, "tree/odd", &root, &["--move"]).expect(2).error();
     assert!(error["message"].as_str().unwrap().contains("is a directory"), "{error}");
     assert!(root.join("a/b").exists());
-    // The kind of a name stays.
+    // The kind of a name cannot change.
     save(&cluster, "tree/odd", &root, &[]).expect(0);
     let file = files::random(&cluster.scratch(), "odd-file", 10, 1);
     assert_eq!(save(&cluster, "tree/odd", &file, &[]).expect(4).error()["code"], "conflict");
 }
 
 #[test]
-fn a_folder_that_an_agent_made_is_no_state_yet() {
+fn empty_directory_created_by_the_agent_is_not_saved() {
     let cluster = CLUSTER.alone();
     let folder = cluster.scratch().join("state");
-    // The first one ends before it has any.
+    // The first command exits before it writes any state.
     for script in ["true", "echo $CAIRN_VERSION >> $CAIRN_STATE/begun", "echo $CAIRN_VERSION >> $CAIRN_STATE/begun"] {
         let mut run = cluster.command("n1", ["run", "trees/new", "--state"]);
         run.arg(format!("{}/", folder.display()));

@@ -1,4 +1,4 @@
-//! A name is unique in the cluster, whoever asks for it, wherever and whenever.
+//! A name is unique in the cluster, even under concurrent requests on different nodes.
 
 use std::fs;
 use std::process::{Child, Stdio};
@@ -8,10 +8,10 @@ use cairn_tests::{Cluster, Run};
 
 const CLIENTS: usize = 100;
 
-/// One cluster at a time is load enough.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serialises these tests to limit the load.
+static SERIAL: Mutex<()> = Mutex::new(());
 
-/// One of many that want the same name, as something new.
+/// One of many clients that try to register the same name.
 struct Client {
     number: usize,
     node: String,
@@ -25,7 +25,7 @@ impl Client {
         Self { number, node: node.into(), process }
     }
 
-    /// The same words for a first try and for a retry.
+    /// Returns the save command, which is identical for the first attempt and for a retry.
     fn command(cluster: &Cluster, number: usize, node: &str, name: &str) -> std::process::Command {
         let file = cluster.scratch().join(format!("client-{number}"));
         fs::write(&file, format!("the state of client {number}")).unwrap();
@@ -41,8 +41,8 @@ impl Client {
     }
 }
 
-/// Exactly one has the name, everybody else was told so.
-fn one_winner(cluster: &Cluster, name: &str, ended: Vec<(usize, String, Run)>) {
+/// Asserts that exactly one client got the name and that all others got a conflict.
+fn assert_one_winner(cluster: &Cluster, name: &str, ended: Vec<(usize, String, Run)>) {
     assert_eq!(ended.len(), CLIENTS);
     let (won, lost): (Vec<_>, Vec<_>) = ended.into_iter().partition(|(.., run)| run.code == 0);
     for (number, node, run) in lost {
@@ -63,7 +63,7 @@ fn one_winner(cluster: &Cluster, name: &str, ended: Vec<(usize, String, Run)>) {
     assert_eq!((&shown["head"], &shown["owner"]), (&1.into(), &node.as_str().into()));
     assert_eq!((&shown["segment"], &shown["versions"][0]["digest"]), (&saved["segment"], &digest.into()));
 
-    // Who won and did not hear of it asks again, and gets the same answer: not a conflict with itself.
+    // A retry by the winner, as after a lost reply, returns the same result and not a conflict.
     let again = Run::of(&mut Client::command(cluster, *number, node, name)).expect(0).json();
     for key in ["segment", "version", "epoch", "digest", "owner", "size", "ack", "replicas"] {
         assert_eq!(again[key], saved[key], "{key}");
@@ -73,18 +73,18 @@ fn one_winner(cluster: &Cluster, name: &str, ended: Vec<(usize, String, Run)>) {
 }
 
 #[test]
-fn a_hundred_clients_on_all_nodes_race_for_one_name() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn exactly_one_of_a_hundred_racing_clients_gets_the_name() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let cluster = Cluster::start(3, 0);
     let nodes = ["n1", "n2", "n3"];
     let start = |number: usize| Client::start(&cluster, number, nodes[number % nodes.len()], "the/only");
     let clients: Vec<_> = (0..CLIENTS).map(start).collect();
-    one_winner(&cluster, "the/only", clients.into_iter().map(Client::end).collect());
+    assert_one_winner(&cluster, "the/only", clients.into_iter().map(Client::end).collect());
 }
 
 #[test]
-fn the_leader_dies_while_a_hundred_clients_race_for_one_name() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn exactly_one_racing_client_gets_the_name_when_the_leader_dies() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let mut cluster = Cluster::start(3, 1);
     let leader = cluster.leader("n1");
     let nodes: Vec<_> = ["n1", "n2", "n3"].into_iter().filter(|name| *name != leader).collect();
@@ -93,9 +93,9 @@ fn the_leader_dies_while_a_hundred_clients_race_for_one_name() {
     cluster.kill(&leader);
     clients.extend((CLIENTS / 2..CLIENTS).map(start));
     let ended: Vec<_> = clients.into_iter().map(Client::end).collect();
-    one_winner(&cluster, "the/only", ended);
+    assert_one_winner(&cluster, "the/only", ended);
 
-    // The node that was away learns it too; and what a restarted owner forgot, the cluster remembers.
+    // The restarted leader learns the result. The cluster still has the winner's reply after the owner restarts.
     cluster.revive(&leader);
     let shown = cluster.show(&leader, "the/only");
     let owner = shown["owner"].as_str().unwrap().to_owned();
@@ -113,8 +113,8 @@ fn the_leader_dies_while_a_hundred_clients_race_for_one_name() {
 }
 
 #[test]
-fn a_name_is_free_again_once_it_is_removed_and_was_never_taken_by_a_save_that_failed() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn name_is_free_after_a_failed_first_save_and_after_removal() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let cluster = Cluster::start(2, 0);
     let file = cluster.scratch().join("file");
     fs::write(&file, "state").unwrap();
@@ -129,5 +129,5 @@ fn a_name_is_free_again_once_it_is_removed_and_was_never_taken_by_a_save_that_fa
     let second = save("n1", "1").expect(0).json();
     assert_ne!(first["segment"], second["segment"]);
     assert_eq!((&second["owner"], &second["version"]), (&"n1".into(), &1.into()));
-    assert!(second["epoch"].as_u64() > first["epoch"].as_u64(), "an epoch never comes back");
+    assert!(second["epoch"].as_u64() > first["epoch"].as_u64(), "an epoch must never be reused");
 }

@@ -1,4 +1,4 @@
-//! An agent that cannot save its application's state shows that to its node, which says so in health and metrics.
+//! An agent that cannot save its application's state reports this to its node, which shows it in health and metrics.
 
 use std::time::{Duration, SystemTime};
 
@@ -22,13 +22,13 @@ fn reasons(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn an_unsaved_state_is_a_reason_until_it_is_saved_or_its_agent_ends() {
+fn unsaved_state_is_unhealthy_until_it_is_saved_or_its_agent_exits() {
     let cluster = CLUSTER.get();
     let failures = "cairn_agent_failed_saves_total{code=\"unavailable\"}";
     let spool = cluster.node("n1").dir.join("spool");
     let mut file = StatusFile::create(&spool, &"app/state".parse().unwrap()).unwrap();
     until("the node sees the agent", || (sample(&cluster, "n1", "cairn_agents") == 1.0).then_some(()));
-    assert_eq!(reasons(&cluster), [""; 0], "an idle application is no reason");
+    assert_eq!(reasons(&cluster), [""; 0], "an idle application must be healthy");
 
     let idle = AgentStatus::new("app/state".parse().unwrap(), Some(Duration::from_secs(10)));
     let unsaved = AgentStatus {
@@ -40,19 +40,23 @@ fn an_unsaved_state_is_a_reason_until_it_is_saved_or_its_agent_ends() {
     file.write(&unsaved).unwrap();
     let health = until_status(&cluster, "n1", "/health/cluster", 503);
     assert!(health.contains("the state of app/state on n1 has changed and has not been saved since"), "{health}");
-    let told = cluster.cairn("n1", ["cluster", "health"]).expect(1).json();
-    assert!(told["reasons"][0].as_str().unwrap().ends_with(": no quorum answers"), "{told}");
+    let cli_health = cluster.cairn("n1", ["cluster", "health"]).expect(1).json();
+    assert!(cli_health["reasons"][0].as_str().unwrap().ends_with(": no quorum answers"), "{cli_health}");
     assert!(sample(&cluster, "n1", "cairn_agent_unsaved_seconds") >= 300.0);
     assert_eq!((sample(&cluster, "n1", "cairn_agents_overdue"), sample(&cluster, "n1", failures)), (1.0, 1.0));
 
     let saved = AgentStatus { saved_at: Some(minutes_ago(0)), failed_saves: unsaved.failed_saves.clone(), ..idle };
     file.write(&saved).unwrap();
-    until("it is saved", || reasons(&cluster).is_empty().then_some(()));
+    until("the cluster is healthy again", || reasons(&cluster).is_empty().then_some(()));
     assert_eq!(sample(&cluster, "n1", "cairn_agent_unsaved_seconds"), 0.0);
 
     file.write(&unsaved).unwrap();
-    until("it is a reason again", || (!reasons(&cluster).is_empty()).then_some(()));
+    until("the cluster is unhealthy again", || (!reasons(&cluster).is_empty()).then_some(()));
     drop(file);
-    until("the agent has ended", || (sample(&cluster, "n1", "cairn_agents") == 0.0).then_some(()));
-    assert_eq!((reasons(&cluster).len(), sample(&cluster, "n1", failures)), (0, 1.0), "counts stay");
+    until("the node no longer sees the agent", || (sample(&cluster, "n1", "cairn_agents") == 0.0).then_some(()));
+    assert_eq!(
+        (reasons(&cluster).len(), sample(&cluster, "n1", failures)),
+        (0, 1.0),
+        "the counter must outlive the agent"
+    );
 }

@@ -106,7 +106,7 @@ fn a_cluster_of_0_1_0_is_upgraded_while_applications_work() {
     let mut cluster = start_released(&old, &NODES);
     let refused = run::cairn(&cluster.node("n1").endpoint, ["cluster", "upgrade"]);
     let refused = Run::of(&mut { refused }).expect(2);
-    assert!(refused.stderr.contains("runs cairnd 0.1.0, which does not know this request"), "{refused:?}");
+    assert!(refused.stderr.contains("runs cairnd 0.1.0, which does not support this request"), "{refused:?}");
 
     // An agent of that release keeps its lease all the time.
     let endpoints: Vec<String> = EXECUTORS.map(|node| cluster.node(node).endpoint).into();

@@ -1,4 +1,4 @@
-//! Wrong bytes are never served: every byte is verified when it is received and when it is loaded.
+//! Corrupt bytes are never served: every byte is verified when it is received and when it is loaded.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,10 +11,10 @@ use serde_json::Value;
 
 static CLUSTER: Shared = Shared::new(3, 1);
 
-/// Three blocks and a bit.
+/// Slightly more than three blocks.
 const SIZE: u64 = 3 * files::BLOCK + 5;
 
-/// A segment owned by n1 whose only other copy is on the storage node, which every loader asks first.
+/// A segment owned by n1 whose only replica is on the storage-only node, which loads try first.
 struct Subject {
     name: String,
     file: PathBuf,
@@ -22,9 +22,9 @@ struct Subject {
 }
 
 fn subject(cluster: &Cluster, name: &str) -> Subject {
-    // Placement balances; sooner or later it is the storage node's turn.
+    // Placement balances the nodes, so it eventually chooses the storage-only node.
     let mut attempt = 0;
-    let (name, file) = until("the storage node is chosen", || {
+    let (name, file) = until("the storage-only node is chosen", || {
         attempt += 1;
         let name = format!("{name}-{attempt}");
         let seed = u64::from_le_bytes(blake3::hash(name.as_bytes()).as_bytes()[..8].try_into().unwrap());
@@ -47,7 +47,7 @@ impl Subject {
         own.join("out")
     }
 
-    /// Loads it, insists on the right bytes, and tells how many came from each of these nodes.
+    /// Loads the segment on `node`, verifies the bytes, and returns how many came from each node in `from`.
     fn load(&self, cluster: &Cluster, node: &str, from: [&str; 2]) -> [u64; 2] {
         let out = self.out(cluster);
         let args = ["load".as_ref(), self.name.as_ref(), "--out".as_ref(), out.as_os_str()];
@@ -58,9 +58,9 @@ impl Subject {
         let of = |name: &str| {
             sources.iter().filter(|s| s["node"] == name).map(|s| s["bytes"].as_u64().unwrap()).sum::<u64>()
         };
-        let given = from.map(of);
-        assert_eq!(given.iter().sum::<u64>(), SIZE, "{sources:?}");
-        given
+        let bytes_from = from.map(of);
+        assert_eq!(bytes_from.iter().sum::<u64>(), SIZE, "{sources:?}");
+        bytes_from
     }
 
     fn until_state(&self, cluster: &Cluster, node: &str, state: &str) {
@@ -72,22 +72,22 @@ impl Subject {
 }
 
 #[test]
-fn a_flipped_bit_at_a_holder_is_found_and_another_source_goes_on() {
+fn flipped_bit_on_a_holder_is_detected_and_the_load_resumes_from_another() {
     let cluster = CLUSTER.get();
     let subject = subject(&cluster, "flipped");
     flip(&subject.copy(&cluster, "s1"), 2 * files::BLOCK + 77);
-    // Two good blocks came before the bad one; they are not sent again.
+    // The two intact blocks before the corrupt one are not sent again.
     assert_eq!(subject.load(&cluster, "n2", ["s1", "n1"]), [2 * files::BLOCK, SIZE - 2 * files::BLOCK]);
     subject.until_state(&cluster, "s1", "corrupt");
     let shown = cluster.show("n3", &subject.name);
     assert_eq!(shown["under_replicated"], true);
     assert!(shown["waiting_for"].as_str().unwrap().contains("s1 is corrupt"), "{shown}");
     let beside = fs::read_dir(subject.out(&cluster).parent().unwrap()).unwrap();
-    assert_eq!(beside.count(), 1, "nothing half-made stays");
+    assert_eq!(beside.count(), 1, "no partial file may remain");
 }
 
 #[test]
-fn a_flipped_bit_in_the_table_of_a_copy_is_found() {
+fn flipped_bit_in_a_block_table_is_detected() {
     let cluster = CLUSTER.get();
     let subject = subject(&cluster, "table");
     let toc = subject.copy(&cluster, "s1").with_extension("toc");
@@ -98,7 +98,7 @@ fn a_flipped_bit_in_the_table_of_a_copy_is_found() {
 }
 
 #[test]
-fn a_copy_that_became_shorter_is_found() {
+fn truncated_copy_is_detected() {
     let cluster = CLUSTER.get();
     let subject = subject(&cluster, "shorter");
     let copy = subject.copy(&cluster, "s1");
@@ -109,22 +109,22 @@ fn a_copy_that_became_shorter_is_found() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_owners_own_copy_is_found() {
+fn flipped_bit_in_the_owners_copy_is_detected() {
     let cluster = CLUSTER.get();
     let subject = subject(&cluster, "own");
     let own = subject.copy(&cluster, "n1");
     flip(&own, 0);
     let bad = files::digest(&own);
     assert_eq!(subject.load(&cluster, "n1", ["s1", "n1"]), [SIZE, 0]);
-    // The good copy has taken the bad one's place with that; nothing else has to be asked for.
+    // The load has replaced the corrupt copy, so no separate repair is needed.
     let holders = cluster.holders("n2", &subject.name);
     assert!(holders.contains(&("n1".into(), "durable".into())), "{holders:?}");
     assert_eq!(cluster.show("n2", &subject.name)["under_replicated"], false);
-    assert_ne!(subject.copy(&cluster, "n1"), own, "under another id");
+    assert_ne!(subject.copy(&cluster, "n1"), own, "the new copy must have a new id");
     fs::remove_file(subject.out(&cluster)).unwrap();
     assert_eq!(subject.load(&cluster, "n1", ["s1", "n1"]), [0, SIZE]);
     let quarantine = cluster.node("n1").dir.join("quarantine");
-    until("the bad copy is gone", || {
+    until("the corrupt copy is deleted", || {
         let names = fs::read_dir(&quarantine).unwrap().map(|entry| entry.unwrap().path());
         let bad = |path: &PathBuf| files::digest_of(path).is_ok_and(|digest| digest == bad);
         names.into_iter().all(|path| !bad(&path)).then_some(())
@@ -132,7 +132,7 @@ fn a_flipped_bit_in_the_owners_own_copy_is_found() {
 }
 
 #[test]
-fn the_loss_of_the_only_copy_is_told() {
+fn loss_of_the_only_copy_is_reported() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "only", SIZE, 77);
     let args = ["save".as_ref(), "only".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];
@@ -142,25 +142,25 @@ fn the_loss_of_the_only_copy_is_told() {
     let shown = cluster.show("n2", "only");
     assert_eq!(shown["under_replicated"], true, "{shown}");
     assert!(shown["waiting_for"].as_str().unwrap().contains("n1 is corrupt"), "{shown}");
-    let told = || {
+    let assert_reported = || {
         let health = cluster.cairn("n3", ["cluster", "health"]).expect(1).json();
-        // Beside those of other tests.
+        // Other tests share this cluster and add their own reasons.
         let lost = |reason: &&Value| reason.to_string().contains("under-replicated, and no good copy is left");
-        let told = health["reasons"].as_array().unwrap().iter().find(lost);
-        assert!(told.is_some_and(|reason| reason.to_string().contains("version 1 of only")), "{health}");
+        let found = health["reasons"].as_array().unwrap().iter().find(lost);
+        assert!(found.is_some_and(|reason| reason.to_string().contains("version 1 of only")), "{health}");
     };
-    told();
+    assert_reported();
 
-    // An older version that is kept is told of as well.
+    // The loss is also reported for an older version that is retained.
     cluster.cairn("n1", ["pin", "only", "--version", "1"]).expect(0);
     let next = files::random(&cluster.scratch(), "only-next", SIZE, 78);
     Run::of(cluster.command("n1", ["save", "only"]).arg(&next)).expect(0);
     assert_eq!(cluster.show("n2", "only")["under_replicated"], false);
-    told();
+    assert_reported();
 }
 
 #[test]
-fn a_deleted_copy_is_missing() {
+fn load_marks_a_deleted_copy_as_missing() {
     let cluster = CLUSTER.get();
     let subject = subject(&cluster, "deleted");
     fs::remove_file(subject.copy(&cluster, "s1")).unwrap();
@@ -169,7 +169,7 @@ fn a_deleted_copy_is_missing() {
 }
 
 #[test]
-fn a_deleted_copy_is_found_missing_before_anybody_asks_for_it() {
+fn deleted_copy_is_marked_as_missing_without_a_load() {
     let cluster = CLUSTER.get();
     let subject = subject(&cluster, "unasked");
     fs::remove_file(subject.copy(&cluster, "s1")).unwrap();
@@ -177,7 +177,7 @@ fn a_deleted_copy_is_found_missing_before_anybody_asks_for_it() {
 }
 
 #[test]
-fn when_no_copy_verifies_nothing_is_delivered() {
+fn load_delivers_nothing_if_every_copy_is_corrupt() {
     let cluster = CLUSTER.get();
     let subject = subject(&cluster, "lost");
     for node in ["n1", "s1"] {
@@ -192,7 +192,7 @@ fn when_no_copy_verifies_nothing_is_delivered() {
         assert_eq!((&error["code"], &error["retryable"]), (&"corrupt".into(), &false.into()), "{error}");
     }
     let piped = cluster.cairn("n3", ["load", &subject.name, "--out", "-"]).expect(6);
-    assert!(piped.stdout.is_empty(), "not a byte that does not verify");
+    assert!(piped.stdout.is_empty(), "no unverified byte may be written");
     assert!(!out.exists());
     subject.until_state(&cluster, "n1", "corrupt");
     subject.until_state(&cluster, "s1", "corrupt");
@@ -200,8 +200,8 @@ fn when_no_copy_verifies_nothing_is_delivered() {
         let error = cluster.cairn(node, ["load", &subject.name]).expect(6).error();
         let message = error["message"].as_str().unwrap();
         for holder in ["n1: ", "s1: "] {
-            let told = message.split(holder).nth(1).unwrap_or_default().split(';').next().unwrap();
-            assert!(told.contains("in quarantine"), "{holder}{message}");
+            let detail = message.split(holder).nth(1).unwrap_or_default().split(';').next().unwrap();
+            assert!(detail.contains("in quarantine"), "{holder}{message}");
         }
     }
     let health = cluster.cairn("n3", ["cluster", "health"]).expect(1).json();

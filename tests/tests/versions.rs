@@ -1,4 +1,4 @@
-//! A new version is committed atomically: by the owner, in its epoch, on the head that it knows; or not at all.
+//! A new version is committed atomically, and only by the owner, in the current epoch and on the expected head.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 static CLUSTER: Shared = Shared::new(3, 1);
 
-/// A file whose every word is `number`: a mix of two versions cannot be taken for either.
+/// Creates a file that repeats `number`, so that a mix of two versions is detectable.
 fn self_describing(dir: &Path, number: u64) -> PathBuf {
     let path = dir.join(format!("describes-itself-{number}"));
     fs::write(&path, number.to_le_bytes().repeat(3 * (1 << 17) + 5)).unwrap();
@@ -30,7 +30,7 @@ fn save(cluster: &Cluster, node: &str, name: &str, file: &Path, more: &[&str]) -
     Run::of(command.arg(file).args(more))
 }
 
-/// A small file of its own for each text.
+/// Creates a small file that contains `text`.
 fn small(cluster: &Cluster, text: &str) -> PathBuf {
     let path = cluster.scratch().join(format!("small-{}", blake3::hash(text.as_bytes()).to_hex()));
     fs::write(&path, text).unwrap();
@@ -63,13 +63,13 @@ fn readers_see_the_old_version_or_the_new_one_and_never_a_mix() {
             scope.spawn(move || {
                 let mut newest = 0;
                 loop {
-                    // Looked at first: a load that begins when all is saved sees the last one.
+                    // Read the flag first: a load that starts after the last save must see the last version.
                     let last = over.load(Ordering::SeqCst);
                     let loaded = cluster.cairn(node, ["load", "atomic", "--out", "-"]).expect(0);
                     let seen = described_by(&loaded.stdout);
-                    let told: Value = serde_json::from_str(&loaded.stderr).unwrap();
-                    assert_eq!(told["version"], seen, "it is what it is said to be");
-                    assert_eq!(told["digest"], blake3::hash(&loaded.stdout).to_hex().as_str());
+                    let report: Value = serde_json::from_str(&loaded.stderr).unwrap();
+                    assert_eq!(report["version"], seen, "the reported version must match the bytes");
+                    assert_eq!(report["digest"], blake3::hash(&loaded.stdout).to_hex().as_str());
                     assert!(seen >= newest, "{node} saw {newest}, then {seen}");
                     newest = seen;
                     if last {
@@ -91,7 +91,7 @@ fn readers_see_the_old_version_or_the_new_one_and_never_a_mix() {
 }
 
 #[test]
-fn versions_count_without_gaps_whatever_is_refused_between_them() {
+fn refused_saves_leave_no_gaps_in_version_numbers() {
     let cluster = CLUSTER.get();
     let file = small(&cluster, "counted");
     for version in 1..=3_u64 {
@@ -105,7 +105,7 @@ fn versions_count_without_gaps_whatever_is_refused_between_them() {
 }
 
 #[test]
-fn the_newest_k_versions_are_kept_and_older_bytes_go() {
+fn newest_k_versions_are_kept_and_older_copies_are_deleted() {
     let cluster = CLUSTER.get();
     let files: Vec<_> =
         (1..=4).map(|n| files::random(&cluster.scratch(), &format!("kept-{n}"), 100_000, n)).collect();
@@ -115,7 +115,7 @@ fn the_newest_k_versions_are_kept_and_older_bytes_go() {
     assert_eq!(versions(&cluster, "n2", "kept"), [3, 4]);
     let old = files::digest(&files[0]);
     for node in ["n1", "n2", "n3", "s1"] {
-        until("the bytes of the first version are gone", || cluster.copy_on(node, &old).is_none().then_some(()));
+        until("the copies of the first version are deleted", || cluster.copy_on(node, &old).is_none().then_some(()));
     }
     let gone = cluster.cairn("n2", ["load", "kept", "--version", "2"]).expect(3).error();
     assert_eq!(gone["code"], "not_found");
@@ -133,7 +133,7 @@ fn the_newest_k_versions_are_kept_and_older_bytes_go() {
 }
 
 #[test]
-fn if_version_is_the_head_that_must_stand() {
+fn if_version_must_match_the_head() {
     let cluster = CLUSTER.get();
     let file = small(&cluster, "expected");
     conflict(save(&cluster, "n1", "expected", &file, &["--if-version", "3"]));
@@ -146,7 +146,7 @@ fn if_version_is_the_head_that_must_stand() {
 }
 
 #[test]
-fn of_two_saves_on_the_same_head_one_is_committed() {
+fn only_one_of_two_racing_saves_on_the_same_head_commits() {
     let cluster = CLUSTER.get();
     let (a, b) = (small(&cluster, "raced a"), small(&cluster, "raced b"));
     save(&cluster, "n1", "raced", &a, &[]).expect(0);
@@ -162,7 +162,7 @@ fn of_two_saves_on_the_same_head_one_is_committed() {
 }
 
 #[test]
-fn a_load_with_claim_raises_the_epoch_and_ends_the_old_ownership() {
+fn load_with_claim_raises_the_epoch_and_ends_the_old_ownership() {
     let cluster = CLUSTER.get();
     let file = small(&cluster, "claimed");
     save(&cluster, "n1", "claimed", &file, &[]).expect(0);
@@ -178,7 +178,7 @@ fn a_load_with_claim_raises_the_epoch_and_ends_the_old_ownership() {
 }
 
 #[test]
-fn ownership_is_claimed_and_released_without_bytes() {
+fn claim_and_release_change_ownership_without_a_load() {
     let cluster = CLUSTER.get();
     let file = small(&cluster, "released");
     save(&cluster, "n1", "released", &file, &[]).expect(0);
@@ -187,7 +187,7 @@ fn ownership_is_claimed_and_released_without_bytes() {
     let shown = cluster.show("n2", "released");
     assert_eq!((&shown["owner"], &shown["epoch"]), (&Value::Null, &1.into()));
     let refused = conflict(save(&cluster, "n1", "released", &file, &[]));
-    assert!(refused["message"].as_str().unwrap().contains("nobody owns it"), "{refused}");
+    assert!(refused["message"].as_str().unwrap().contains("it has no owner"), "{refused}");
     conflict(cluster.cairn("n1", ["release", "released", "--epoch", "1"]));
 
     let claimed = cluster.cairn("n3", ["claim", "released"]).expect(0).json();
@@ -199,13 +199,13 @@ fn ownership_is_claimed_and_released_without_bytes() {
 }
 
 #[test]
-fn a_save_in_a_stale_epoch_is_refused() {
+fn save_in_a_stale_epoch_is_refused() {
     let cluster = CLUSTER.get();
     let file = small(&cluster, "fenced");
     conflict(save(&cluster, "n1", "fenced", &file, &["--epoch", "1"]));
     save(&cluster, "n1", "fenced", &file, &[]).expect(0);
     cluster.cairn("n1", ["claim", "fenced"]).expect(0);
-    // The same node owns it still; what the application holds is an older ownership.
+    // The same node is still the owner, but the application holds an older epoch.
     let refused = conflict(save(&cluster, "n1", "fenced", &file, &["--epoch", "1"]));
     assert!(refused["message"].as_str().unwrap().contains("is 2"), "{refused}");
     let mut by_variable = cluster.command("n1", ["save", "fenced"]);
@@ -213,14 +213,14 @@ fn a_save_in_a_stale_epoch_is_refused() {
     let mut by_variable = cluster.command("n1", ["save", "fenced"]);
     assert_eq!(Run::of(by_variable.arg(&file).env("CAIRN_EPOCH", "2")).expect(0).json()["epoch"], 2);
     assert_eq!(save(&cluster, "n1", "fenced", &file, &["--epoch", "2"]).expect(0).json()["version"], 3);
-    // What `cairn run` tells its command is the epoch of one name.
+    // The `CAIRN_EPOCH` that `cairn run` sets applies only to the name in `CAIRN_NAME`.
     let mut of_another = cluster.command("n1", ["save", "fenced"]);
     of_another.arg(&file).envs([("CAIRN_EPOCH", "1"), ("CAIRN_NAME", "another")]);
     Run::of(&mut of_another).expect(0);
 }
 
 #[test]
-fn a_name_that_is_registered_again_starts_above_its_last_epoch() {
+fn name_that_is_registered_again_starts_above_its_last_epoch() {
     let cluster = CLUSTER.get();
     let file = small(&cluster, "reborn");
     let first = save(&cluster, "n1", "reborn", &file, &[]).expect(0).json();
@@ -234,7 +234,7 @@ fn a_name_that_is_registered_again_starts_above_its_last_epoch() {
 }
 
 #[test]
-fn the_same_request_gives_the_same_version() {
+fn same_request_gives_the_same_version() {
     let cluster = CLUSTER.get();
     let file = small(&cluster, "repeated");
     let request = ["--request-id", "nightly-2026-01-01"];
@@ -244,7 +244,7 @@ fn the_same_request_gives_the_same_version() {
         assert_eq!(first[key], again[key], "{key}");
     }
     assert_eq!(versions(&cluster, "n1", "repeated"), [1]);
-    // At the same time, too.
+    // The same holds for concurrent requests.
     let request = ["--request-id", "nightly-2026-01-02"];
     let both: Vec<Value> = std::thread::scope(|scope| {
         let asked: Vec<_> =
@@ -254,11 +254,14 @@ fn the_same_request_gives_the_same_version() {
     assert_eq!(both, [2, 2]);
     assert_eq!(cluster.show("n1", "repeated")["head"], 2);
     conflict(save(&cluster, "n1", "another-name", &file, &request));
-    assert!(cluster.spooled("n1").iter().all(|name| name.starts_with("cairn-")), "only what is under way");
+    assert!(
+        cluster.spooled("n1").iter().all(|name| name.starts_with("cairn-")),
+        "only files of pending saves may remain"
+    );
 }
 
 #[test]
-fn a_pinned_version_is_kept_whatever_comes_after_it() {
+fn pinned_version_is_kept_until_it_is_unpinned() {
     let cluster = CLUSTER.get();
     let files: Vec<_> =
         (1..=4).map(|n| files::random(&cluster.scratch(), &format!("pinned-{n}"), 100_000, 40 + n)).collect();
@@ -276,12 +279,14 @@ fn a_pinned_version_is_kept_whatever_comes_after_it() {
     cluster.cairn("n3", words).expect(0);
     files::same(&out, &files[0]);
 
-    // What only the pin held goes, bytes and all.
+    // Unpinning removes the version and its copies.
     cluster.cairn("n3", ["unpin", "pinned"]).expect(0);
     assert_eq!(versions(&cluster, "n1", "pinned"), [4]);
     let old = files::digest(&files[0]);
     for node in ["n1", "n2", "n3", "s1"] {
-        until("the bytes of the unpinned version are gone", || cluster.copy_on(node, &old).is_none().then_some(()));
+        until("the copies of the unpinned version are deleted", || {
+            cluster.copy_on(node, &old).is_none().then_some(())
+        });
     }
     cluster.cairn("n1", ["unpin", "pinned", "--version", "1"]).expect(3);
     saved(&files[0]);

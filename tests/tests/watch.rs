@@ -1,18 +1,19 @@
-//! Every committed change is told, in order and at least once, on whatever node; a gap is told too.
+//! A watch on any node reports every committed change in order and at least once. It also reports a gap in the
+//! history.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 
-use cairn_tests::wait::PATIENCE;
+use cairn_tests::wait::WAIT_TIMEOUT;
 use cairn_tests::{Cluster, Run, Shared, prepared, run};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 static CLUSTER: Shared = Shared::new(3, 0);
 
-/// A `cairn watch` that runs.
+/// A running `cairn watch`.
 struct Watcher {
     child: Child,
     lines: Receiver<String>,
@@ -27,18 +28,22 @@ impl Watcher {
         Self { child, lines }
     }
 
-    /// The next line, with all its keys.
+    /// Returns the next event and asserts that it has all keys.
     #[track_caller]
     fn next(&self) -> Value {
-        let line = self.lines.recv_timeout(PATIENCE).unwrap();
-        let news: Value = serde_json::from_str(&line).unwrap();
-        let keys: Vec<&String> = news.as_object().unwrap().keys().collect();
+        let line = self.lines.recv_timeout(WAIT_TIMEOUT).unwrap();
+        let event: Value = serde_json::from_str(&line).unwrap();
+        let keys: Vec<&String> = event.as_object().unwrap().keys().collect();
         assert_eq!(keys, ["at", "epoch", "name", "owner", "revision", "type", "version"], "{line}");
-        news
+        event
     }
 
     fn end(mut self) -> i32 {
-        assert_eq!(self.lines.recv_timeout(PATIENCE), Err(RecvTimeoutError::Disconnected), "nothing more is printed");
+        assert_eq!(
+            self.lines.recv_timeout(WAIT_TIMEOUT),
+            Err(RecvTimeoutError::Disconnected),
+            "expected no further output"
+        );
         self.child.wait().unwrap().code().unwrap()
     }
 }
@@ -57,75 +62,76 @@ fn save(cluster: &Cluster, node: &str, name: &str, keep: &str) {
     Run::of(cluster.command(node, ["save", name]).arg(file).args(args)).expect(0);
 }
 
-/// An event without its revision and time, in short.
-fn short(news: &Value) -> String {
-    let text = |key: &str| news[key].as_str().map_or_else(|| news[key].to_string(), str::to_owned);
+/// Formats an event without its revision and time.
+fn short(event: &Value) -> String {
+    let text = |key: &str| event[key].as_str().map_or_else(|| event[key].to_string(), str::to_owned);
     ["type", "name", "version", "epoch", "owner"].map(text).join(" ")
 }
 
 #[test]
-fn every_change_of_a_name_is_told_in_order_and_again_from_any_revision() {
+fn watch_reports_every_change_in_order_and_replays_from_any_revision() {
     let cluster = CLUSTER.get();
-    save(&cluster, "n1", "told/a", "1");
-    save(&cluster, "n1", "told/a", "1");
-    save(&cluster, "n1", "untold", "1");
-    cluster.cairn("n1", ["pin", "told/a", "--version", "2"]).expect(0);
-    cluster.cairn("n1", ["unpin", "told/a"]).expect(0);
-    cluster.cairn("n2", ["claim", "told/a"]).expect(0);
-    cluster.cairn("n2", ["release", "told/a", "--epoch", "2"]).expect(0);
-    cluster.cairn("n3", ["rm", "told/a", "--yes"]).expect(0);
-    let watcher = Watcher::start(&mut cluster.command("n3", ["watch", "told/", "--from", "1"]));
+    save(&cluster, "n1", "watched/a", "1");
+    save(&cluster, "n1", "watched/a", "1");
+    save(&cluster, "n1", "unwatched", "1");
+    cluster.cairn("n1", ["pin", "watched/a", "--version", "2"]).expect(0);
+    cluster.cairn("n1", ["unpin", "watched/a"]).expect(0);
+    cluster.cairn("n2", ["claim", "watched/a"]).expect(0);
+    cluster.cairn("n2", ["release", "watched/a", "--epoch", "2"]).expect(0);
+    cluster.cairn("n3", ["rm", "watched/a", "--yes"]).expect(0);
+    let watcher = Watcher::start(&mut cluster.command("n3", ["watch", "watched/", "--from", "1"]));
     let expected = [
-        "created told/a null 1 n1",
-        "version told/a 1 1 n1",
-        "version told/a 2 1 n1",
-        "removed told/a 1 1 n1",
-        "pinned told/a 2 1 n1",
-        "unpinned told/a 2 1 n1",
-        "owner told/a 2 2 n2",
-        "owner told/a 2 2 null",
-        "removed told/a null 2 null",
+        "created watched/a null 1 n1",
+        "version watched/a 1 1 n1",
+        "version watched/a 2 1 n1",
+        "removed watched/a 1 1 n1",
+        "pinned watched/a 2 1 n1",
+        "unpinned watched/a 2 1 n1",
+        "owner watched/a 2 2 n2",
+        "owner watched/a 2 2 null",
+        "removed watched/a null 2 null",
     ];
-    let told: Vec<Value> = expected.iter().map(|_| watcher.next()).collect();
-    assert_eq!(told.iter().map(short).collect::<Vec<_>>(), expected);
-    let revisions: Vec<u64> = told.iter().map(|news| news["revision"].as_u64().unwrap()).collect();
+    let events: Vec<Value> = expected.iter().map(|_| watcher.next()).collect();
+    assert_eq!(events.iter().map(short).collect::<Vec<_>>(), expected);
+    let revisions: Vec<u64> = events.iter().map(|event| event["revision"].as_u64().unwrap()).collect();
     assert!(revisions.is_sorted());
-    assert!(told.iter().all(|news| news["at"].as_str().unwrap().ends_with('Z')));
-    // On another node, from a revision that made two changes: both come again, and nothing from before.
+    assert!(events.iter().all(|event| event["at"].as_str().unwrap().ends_with('Z')));
+    // Replay on another node from a revision with two changes: both are repeated, and no earlier one.
     assert_eq!(revisions[2], revisions[3]);
-    let again = Watcher::start(&mut cluster.command("n1", ["watch", "told/", "--from", &revisions[2].to_string()]));
-    for news in &told[2..] {
-        assert_eq!(again.next(), *news);
+    let again =
+        Watcher::start(&mut cluster.command("n1", ["watch", "watched/", "--from", &revisions[2].to_string()]));
+    for event in &events[2..] {
+        assert_eq!(again.next(), *event);
     }
 }
 
 #[test]
-fn a_watch_begins_now_and_outlives_the_node_that_answers() {
+fn watch_starts_at_the_current_revision_and_survives_the_loss_of_its_node() {
     let mut cluster = Cluster::start(3, 0);
     save(&cluster, "n2", "before", "2");
     let endpoints = ["n1", "n2"].map(|name| cluster.node(name).endpoint).join(",");
     let watcher = Watcher::start(&mut run::cairn(&endpoints, ["watch"]));
     let connected = |sent: &mut u64| {
-        // Until the watch has begun, what happens is before "now".
+        // Changes made before the watch has started are not reported.
         *sent += 1;
         save(&cluster, "n2", &format!("now-{sent}"), "2");
         watcher.lines.try_recv().ok()
     };
     let mut sent = 0;
-    let first = cairn_tests::wait::until("the watch has begun", || connected(&mut sent));
+    let first = cairn_tests::wait::until("the watch has started", || connected(&mut sent));
     assert!(!first.contains("before"), "{first}");
     cluster.kill("n1");
     save(&cluster, "n2", "after", "2");
     while watcher.next()["name"] != "after" {}
     assert_eq!(short(&watcher.next()), "version after 1 1 n2");
-    // Whoever is interrupted says so; the shell knows it by the code.
+    // The exit code shows the interruption.
     kill_process(Pid::from_child(&watcher.child), Signal::INT).unwrap();
     assert_eq!(watcher.end(), 130);
     cluster.revive("n1");
 }
 
 #[test]
-fn history_that_is_gone_ends_the_watch_with_relist() {
+fn watch_from_a_compacted_revision_ends_with_relist() {
     let every = ["n1", "n2", "n3"].map(|node| (node, "raft.snapshot_every", "40"));
     let mut cluster = prepared::start(3, 0, &every);
     save(&cluster, "n1", "a", "2");
@@ -141,19 +147,19 @@ fn history_that_is_gone_ends_the_watch_with_relist() {
     let next = relist["revision"].as_u64().unwrap();
     assert!(next > 120, "{relist}");
     assert_eq!(watcher.end(), 0);
-    // From there on it goes on; so does a watch on a node that was never down.
+    // A watch from the reported revision works, including on a node that was never down.
     cluster.cairn("n1", ["pin", "a", "--version", "1"]).expect(0);
     for node in ["n1", "n3"] {
         let watcher = Watcher::start(&mut cluster.command(node, ["watch", "--from", &next.to_string()]));
         assert_eq!(short(&watcher.next()), "pinned a 1 1 n1", "{node}");
     }
-    // What the cluster has not reached is of another history.
+    // A future revision must come from a different history.
     let watcher = Watcher::start(&mut cluster.command("n1", ["watch", "--from", "1000000"]));
     assert_eq!(watcher.next()["type"], "relist");
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_it_and_wrong_words_are_told() {
+fn watch_exits_on_a_closed_pipe_and_rejects_invalid_arguments() {
     let cluster = CLUSTER.get();
     save(&cluster, "n1", "read/a", "2");
     let mut command = cluster.command("n1", ["watch", "read/", "--from", "1"]);
@@ -161,7 +167,7 @@ fn a_reader_that_goes_away_ends_it_and_wrong_words_are_told() {
     let mut line = String::new();
     BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert!(line.contains("created"), "{line}");
-    // The pipe is closed now, whether anything happens or not.
+    // The watch detects the closed pipe without a further event.
     assert_eq!(child.wait().unwrap().code(), Some(0));
     for wrong in [["watch", "../x"], ["watch", "--from=yesterday"], ["watch", "--from=-1"]] {
         assert_eq!(cluster.cairn("n1", wrong).expect(2).error()["code"], "invalid", "{wrong:?}");

@@ -6,74 +6,74 @@ use serde::Serialize;
 use super::mark::Mark;
 use crate::fault::Fault;
 
-/// An action. Those that name an answer are followed by exactly one such event.
+/// A request to the driver. If an action lists replies, the driver sends exactly one of these events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Show the name and what is at the path. Answer: `Seen` or `Failed`.
+    /// Fetch the segment's details and check the path. Reply: `Seen` or `Failed`.
     Look {
         /// Wait for a change first.
         wait: bool,
-        /// Look at the path too.
+        /// Also check the path.
         path: bool,
     },
-    /// Bring the newest version to this node. Answer: `Received` or `Failed`.
+    /// Load the newest version to this node. Reply: `Received` or `Failed`.
     Receive {
-        /// Bring it to the path too. A state there that is not a copy of a version is put aside.
+        /// Also write it to the path. Existing state that is not a copy of a version is moved aside.
         to_path: bool,
     },
-    /// Write the mark beside the path, durably. There is no answer.
+    /// Durably write the mark next to the path. There is no reply.
     Write(Mark),
-    /// Become the owner. Answer: `Claimed`, `Refused` or `Failed`; from then on `Renewed` and `LeaseLost`.
+    /// Claim the name. Reply: `Claimed`, `Refused` or `Failed`. `Renewed` and `LeaseLost` may follow.
     Claim {
         /// The epoch that must be current. `None`: the name must be new, and is registered.
         if_epoch: Option<Epoch>,
     },
-    /// Start the command. Answer: `Started` or `NotStarted`, then `Ended`.
+    /// Start the command. Reply: `Started` or `NotStarted`, then `Ended`.
     Start(Option<Version>),
     /// Send a signal to the command.
     Signal(i32),
     /// Kill the command and its descendants.
     Kill,
-    /// Run the health check. Answer: `Checked`.
+    /// Run the health check. Reply: `Checked`.
     CheckHealth,
-    /// Look at what is at the path. Answer: `Inspected` or `NotSaved`. A save that is under way is given up.
+    /// Inspect the state at the path, and abandon any save in progress. Reply: `Inspected` or `NotSaved`.
     Inspect {
-        /// The application runs: a command that writes snapshots can be used.
+        /// Whether the application is running, so that a snapshot command can be used.
         live: bool,
     },
-    /// Pin a version. Answer: `Pinned` or `NotPinned`.
+    /// Pin a version. Reply: `Pinned` or `NotPinned`.
     Pin(Version),
-    /// Remove a pin that this agent set. Answer: `Unpinned` or `NotPinned`.
+    /// Remove a pin that this agent set. Reply: `Unpinned` or `NotPinned`.
     Unpin(Version),
-    /// Save what was inspected, and sync it at the path: after a power cut nothing older may be there than the newest
-    /// version. Answer: `Saved` or `NotSaved`.
+    /// Save the inspected state, and sync it at the path so that a power cut cannot leave it older than the newest
+    /// version. Reply: `Saved` or `NotSaved`.
     Save {
-        /// How many copies to wait for. `None`: as the user chose.
+        /// The copies to wait for. `None` uses the user's setting.
         ack: Option<Ack>,
     },
-    /// Move what is at the path aside, and bring the newest version there that is older than this. `None`: the newest
-    /// of all. Answer: `WentBack` or `Failed`.
+    /// Move the state at the path aside and load the newest version that is older than this one. `None` loads the
+    /// newest version. Reply: `WentBack` or `Failed`.
     GoBack(Option<Version>),
-    /// Give up the name, which is owned in this epoch. Answer: `Released`.
+    /// Release the name, which is owned in this epoch. Reply: `Released`.
     Release(Epoch),
     /// Show the user a message.
     Say(Note),
-    /// End the agent. Nothing follows.
+    /// Exit the agent. No events follow.
     Exit(Exit),
 }
 
-/// A line for the user.
+/// A message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// The event.
+    /// The type of event.
     pub topic: Topic,
     /// The epoch of the ownership.
     pub epoch: Option<Epoch>,
     /// The newest version.
     pub version: Option<Version>,
-    /// The same in words.
+    /// Human-readable description.
     pub text: String,
-    /// Whether to leave it out if it is the last line of its topic again.
+    /// Whether to suppress the message if it repeats the previous one of its topic.
     pub once: bool,
 }
 
@@ -81,50 +81,50 @@ pub struct Note {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Topic {
-    /// The cluster does not answer, or something else has to pass.
+    /// The agent is waiting for the cluster to reply or for another transient error to clear.
     Waiting,
-    /// Another node has the lease.
+    /// Another node holds the lease.
     StandingBy,
-    /// A version came to the path.
+    /// A version was written to the path.
     Applied,
-    /// The former content of the path was moved aside.
+    /// The previous content of the path was moved aside.
     Replaced,
     /// This node owns the name.
     Claimed,
-    /// The command runs.
+    /// The command has started.
     Started,
     /// A version was saved.
     Saved,
-    /// A save failed, or had to wait. It is retried.
+    /// A save failed or was deferred. It will be retried.
     SaveFailed,
-    /// A signal asks this agent to end.
+    /// The agent received a signal to exit.
     Ending,
-    /// The command has ended.
+    /// The command has exited.
     Ended,
-    /// The command is started again after a pause.
+    /// The command will be restarted after a delay.
     Restarting,
-    /// The lease was not renewed in time: the command is asked to end.
+    /// The command is being stopped, for example because the lease was not renewed in time.
     Stopping,
     /// The lease is lost.
     Lost,
-    /// The lease was given up.
+    /// The lease was released.
     Released,
 }
 
-/// How an agent ends.
+/// The result with which an agent exits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// All is done and saved.
+    /// The agent finished and its state is saved.
     Done,
     /// The command failed, or its last state was not saved.
     Failed {
         /// The exit code: the command's, or 1.
         code: u8,
-        /// The failure.
+        /// Description of the failure.
         message: String,
-        /// The next thing to try.
+        /// Suggested next step.
         hint: String,
     },
-    /// Something else failed.
+    /// Any other failure.
     Fault(Fault),
 }

@@ -1,7 +1,7 @@
-//! Claimed: the agent owns the name, and brings the newest version to the path before the command starts.
+//! Claimed: the agent owns the name, and writes the newest version to the path before it starts the command.
 //!
-//! A state that this agent's last command left there stays, if no other node has owned the name since: it is newer than
-//! the newest version. Under a name without versions, what is at the path becomes the first one.
+//! State left by this agent's last command is kept if no other node has owned the name since, because it is newer
+//! than the newest version. If the name has no versions, the state at the path becomes the first one.
 
 use std::time::Duration;
 
@@ -9,38 +9,38 @@ use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
 use super::event::{Event, Lease, Order};
-use super::good::Good;
-use super::machine::{Context, Leaving, Own, PAUSE, Phase};
+use super::machine::{Context, Leaving, Own, Phase, RETRY_DELAY};
 use super::mark::Here;
+use super::pins::Good;
 use super::running::Running;
 use super::saves::{Goal, Progress, Saves};
 use super::saving::Saving;
 use crate::fault::Fault;
 
-/// How long a takeover that makes no progress is retried.
+/// Time for which a takeover that makes no progress is retried.
 pub(super) const STALLED_MAX: Duration = Duration::from_secs(30);
 
-/// A name that was claimed.
+/// The phase between a successful claim and the start of the command.
 #[derive(Debug)]
 pub(super) struct Claimed {
     pub(super) own: Own,
     step: Step,
     here: Here,
-    /// When the present attempt began.
+    /// Start of the current attempt.
     begun: Duration,
-    /// When the takeover is given up if it makes no progress.
+    /// Time at which the takeover is abandoned if it makes no progress.
     until: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The state at the path is saved.
+    /// The state at the path is being saved.
     SavingFirst,
-    /// The newest version comes to the path.
+    /// The newest version is being written to the path.
     Receiving,
-    /// Something failed, and is tried again at this time.
+    /// A step failed and is retried at this time.
     Pausing(Duration),
-    /// The state is there. The claim may have taken longer than the lease allows: then a renewal is awaited.
+    /// The state is in place. If the claim used up too much of the lease, the agent waits for a renewal.
     Settling,
 }
 
@@ -56,12 +56,12 @@ impl Claimed {
         claimed.prepare(context)
     }
 
-    /// Begins what is left to do before the command may start.
+    /// Starts the remaining work before the command can run.
     fn prepare(mut self, context: &mut Context<'_>) -> Phase {
         self.begun = context.now;
         match (self.here, self.own.saves.version) {
             (Here::Nothing, None) | (Here::Ours { doubtful: Some(_) }, Some(_)) => return self.settle(context),
-            // The last state of a command that had ended in order was not saved.
+            // Save the first state, or the unsaved last state of a command that exited cleanly.
             (_, None) | (Here::Ours { doubtful: None }, Some(_)) => {
                 self.step = Step::SavingFirst;
                 self.own.saves.begin(context, Goal::Finished);
@@ -99,8 +99,8 @@ impl Claimed {
             (Step::Pausing(at), Event::Tick) if at <= context.now => return self.prepare(context),
             (Step::Receiving, Event::Received { version, print, .. }) => {
                 if version < self.own.saves.version {
-                    // It is committed, but was not there when this node looked.
-                    self.step = Step::Pausing(context.now + PAUSE);
+                    // A newer version is committed, but this node had not seen it when it loaded.
+                    self.step = Step::Pausing(context.now + RETRY_DELAY);
                     return Phase::Claimed(self);
                 }
                 self.own.saves.version = version;
@@ -121,7 +121,7 @@ impl Claimed {
         Phase::Claimed(self)
     }
 
-    /// Gives up the name before the command has started. A state that is newer than the newest version is saved first.
+    /// Releases the name before the command has started. State that is newer than the newest version is saved first.
     fn leave(self, context: &mut Context<'_>, order: Order) -> Phase {
         match (order, self.here) {
             (Order::End(_), Here::Ours { doubtful: Some(_) }) => {
@@ -134,31 +134,31 @@ impl Claimed {
         }
     }
 
-    /// Retries what can pass. A standby that fails for longer leaves the name to another node.
+    /// Retries after a transient error. A standby that keeps failing leaves the name to another node.
     fn failed(mut self, context: &mut Context<'_>, fault: Fault) -> Phase {
         if context.now.saturating_sub(self.begun) > STALLED_MAX {
-            // Bytes arrived, or it would have failed sooner.
+            // The attempt made progress, or it would have failed sooner.
             self.until = context.now + STALLED_MAX;
         }
         // A cluster manager may choose another node.
         let may_wait = !context.settings.managed || fault.retryable();
         if may_wait && context.may_pass(&fault) && context.now < self.until {
-            context.say_once(Topic::Waiting, self.own.saves.version, format!("waiting, and trying again: {fault}"));
-            self.step = Step::Pausing(context.now + PAUSE);
+            context.say_once(Topic::Waiting, self.own.saves.version, format!("retrying after an error: {fault}"));
+            self.step = Step::Pausing(context.now + RETRY_DELAY);
             return Phase::Claimed(self);
         }
         if context.settings.managed || context.may_pass(&fault) && context.settings.standby {
             context.say(
                 Topic::Waiting,
                 self.own.saves.version,
-                format!("this node leaves the name to others: {fault}"),
+                format!("releasing the name so that another node can take over: {fault}"),
             );
             return Leaving::stand_by(context);
         }
         Leaving::exit(context, Exit::Fault(fault))
     }
 
-    /// Starts the command, once the lease lasts long enough.
+    /// Starts the command once enough of the lease remains.
     fn settle(mut self, context: &mut Context<'_>) -> Phase {
         self.step = Step::Settling;
         match self.own.lease {

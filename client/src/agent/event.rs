@@ -12,82 +12,83 @@ use super::mark::Here;
 use crate::fault::Fault;
 use crate::lease::{Moment, Term};
 
-/// An event. Times are on the same clock as the `now` of [`Machine::handle`](super::Machine::handle).
+/// An input to the machine. Times use the same clock as the `now` of [`Machine::handle`](super::Machine::handle).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The time of [`Machine::wake_at`](super::Machine::wake_at) has come.
+    /// The time returned by [`Machine::wake_at`](super::Machine::wake_at) has been reached.
     Tick,
-    /// A signal or a cluster manager requests something.
+    /// A request from a signal or a cluster manager.
     Order(Order),
 
-    /// Answer to `Look`: the name, if it is registered, and what is at the path.
+    /// Reply to `Look`: the segment, if it is registered, and the origin of the state at the path.
     Seen(Option<Seen>, Here),
-    /// Answer to `Receive`: the newest version is on this node, and at the path if that was asked for.
+    /// Reply to `Receive`: the newest version is on this node, and at the path if requested.
     Received {
-        /// Its number.
+        /// The version number.
         version: Option<Version>,
-        /// The digest of the version at the path. `None`: none was brought there.
+        /// The digest of the version at the path. `None` if no version was written there.
         digest: Option<Digest>,
-        /// The content of the path now.
+        /// The current fingerprint of the path.
         print: Option<Print>,
     },
-    /// Answer to `Claim`: this node owns the name.
+    /// Reply to `Claim`: this node owns the name.
     Claimed {
         /// The epoch of the ownership.
         epoch: Epoch,
         /// The newest version.
         head: Option<Version>,
     },
-    /// Answer to `Claim`: another node was first, or the claim is not possible.
+    /// Reply to `Claim`: another node was first, or the claim is not possible.
     Refused(Fault),
-    /// Answer to `Look`, `Receive`, `Claim` or `GoBack`: it failed.
+    /// Reply to `Look`, `Receive`, `Claim` or `GoBack`: the action failed.
     Failed(Fault),
-    /// Answer to `GoBack`: the version that is at the path now, and how that looks. `None`: there is no older one.
+    /// Reply to `GoBack`: the version that is now at the path, and its fingerprint. `None` if there is no older
+    /// version.
     WentBack(Option<(Version, Print)>),
-    /// Answer to `Release`. A lease that was not released ends by itself.
+    /// Reply to `Release`. A lease that could not be released expires by itself.
     Released(Result<(), Fault>),
 
     /// The lease was granted or renewed.
     Renewed(Lease),
-    /// The cluster reported that the lease is over.
+    /// The cluster reported that the lease has ended.
     LeaseLost(Fault),
 
-    /// The command runs.
+    /// The command has started with this process id.
     Started(i32),
     /// The command could not be started.
     NotStarted(String),
-    /// The lease was not renewed in time, and the guard asked the command to end.
+    /// The lease was not renewed in time, and the guard has asked the command to stop.
     Late,
-    /// The command and all its descendants are gone; and what is at the path now.
+    /// The command and all its descendants have exited. Includes the current fingerprint of the path.
     Ended(Ended, Option<Print>),
-    /// Answer to `CheckHealth`: the application answers, or why not.
+    /// Reply to `CheckHealth`: success, or the reason why the check failed.
     Checked(Result<(), String>),
 
-    /// Answer to `Inspect`: what is at the path. `None`: nothing.
+    /// Reply to `Inspect`: the state at the path. `None` if there is none.
     Inspected(Option<Look>),
-    /// Answer to `Save`: the newest version, which has the bytes that were found.
+    /// Reply to `Save`: the newest version now has the inspected content.
     Saved {
-        /// Its number.
+        /// The version number.
         version: Version,
-        /// Its size in bytes. `None`: it had been saved before.
+        /// Size in bytes. `None` if the content had already been saved.
         new: Option<u64>,
-        /// Fewer copies than requested are durable, because a node is down.
+        /// Whether fewer copies than requested are durable because a node is down.
         under_replicated: bool,
     },
-    /// Answer to `Inspect` or `Save`: it failed.
+    /// Reply to `Inspect` or `Save`: the action failed.
     NotSaved(Unsaved),
-    /// Answer to `Pin`: the version is pinned, by this agent (`true`) or by another user before.
+    /// Reply to `Pin`: the version is pinned, by this agent (`true`) or earlier by another user.
     Pinned(Version, bool),
-    /// Answer to `Unpin`.
+    /// Reply to `Unpin`.
     Unpinned(Version),
-    /// Answer to `Pin` or `Unpin`: it failed.
+    /// Reply to `Pin` or `Unpin`: the action failed.
     NotPinned(Fault),
 }
 
 /// A request to an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// End, and the command too, by this signal.
+    /// Stop the command with this signal, and exit.
     End(i32),
     /// Save now.
     Save,
@@ -95,20 +96,20 @@ pub enum Order {
     Pass(i32),
     /// Claim the name (from a cluster manager).
     Promote,
-    /// Save, give up the name, and follow it again (from a cluster manager).
+    /// Save, release the name and return to standby (from a cluster manager).
     Demote,
-    /// Give up the order that is under way: its time is over (from a cluster manager).
+    /// Abandon the current order, which has timed out (from a cluster manager).
     Cancel,
 }
 
-/// A name in the cluster, as a standby sees it.
+/// A segment, as seen by a standby.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// The epoch.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// The owner.
+    /// The current owner, if there is one.
     pub owner: Option<NodeName>,
-    /// Whether the owner is the node of this agent.
+    /// Whether the owner is this agent's node.
     pub ours: bool,
     /// The remaining time of the owner's lease. `None`: there is no lease.
     pub lease: Option<Duration>,
@@ -120,14 +121,14 @@ pub struct Seen {
     pub pinned: BTreeSet<Version>,
 }
 
-/// When a lease has to be renewed, and when the command must have ended if it was not.
+/// The deadlines of a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// A renewal is due.
+    /// Time at which a renewal is due.
     pub renew_at: Duration,
-    /// The guard asks the command to end.
+    /// Time at which the guard asks the command to stop.
     pub stop_at: Duration,
-    /// The guard kills the command. Afterwards another node may own the name.
+    /// Time at which the guard kills the command. Afterwards another node may own the name.
     pub kill_at: Duration,
 }
 
@@ -138,33 +139,33 @@ impl From<Term> for Lease {
     }
 }
 
-/// How a command ended.
+/// The exit status of a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Ended {
-    /// Its exit code.
+    /// The exit code, if the command exited by itself.
     pub code: Option<i32>,
-    /// The signal that ended it.
+    /// The signal that terminated the command, if any.
     pub signal: Option<i32>,
-    /// Number of processes it left behind, which were killed.
+    /// Number of processes that the command left behind and that were killed.
     pub left: usize,
 }
 
 impl Ended {
-    /// Whether a signal ended it that is no request to end.
+    /// Returns whether the command was terminated by a signal other than SIGHUP, SIGINT or SIGTERM.
     pub(super) fn is_crash(&self) -> bool {
         let requests = [Signal::HUP, Signal::INT, Signal::TERM].map(Signal::as_raw);
         self.signal.is_some_and(|signal| !requests.contains(&signal))
     }
 
-    /// The exit code that a shell gives such an end.
+    /// Returns the exit code that a shell would report, but never 0.
     pub(super) fn exit_code(&self) -> u8 {
         let code = self.code.or(self.signal.map(|signal| 128 + signal)).unwrap_or(1);
-        // Code 0 is a failure only for the processes it left behind.
+        // Code 0 gets here only if the command left processes behind, which counts as a failure.
         u8::try_from(code).ok().filter(|code| *code != 0).unwrap_or(1)
     }
 
-    /// The same in words.
-    pub(super) fn in_words(&self) -> String {
+    /// Describes the exit status for messages.
+    pub(super) fn describe(&self) -> String {
         let how = match (self.code, self.signal) {
             (Some(code), _) => format!("ended with code {code}"),
             (None, Some(signal)) => format!("was ended by signal {signal}"),
@@ -178,19 +179,19 @@ impl Ended {
     }
 }
 
-/// Distinguishes one content of the path from another.
+/// A fingerprint of the state at the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Print {
-    /// The file or folder itself: another one after a rename.
+    /// Identity of the file or directory. It changes when the path is replaced by a rename.
     pub file: u64,
-    /// Sizes, times and inodes of all that is in it.
+    /// Hash of the sizes, times and inodes of its contents.
     pub content: u64,
-    /// Whether every change shows in `content`. Otherwise the bytes have to be compared.
+    /// Whether `content` reflects every change. If not, the bytes must be compared.
     pub sure: bool,
 }
 
 impl Print {
-    /// Whether nothing has changed since `before`.
+    /// Returns whether the state is certainly unchanged since `before`.
     pub fn is_still(&self, before: &Self) -> bool {
         self.sure && before.sure && self == before
     }
@@ -199,29 +200,29 @@ impl Print {
 /// Whether a process has a file of the state open for writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer {
-    /// No process has.
+    /// No process has a file open for writing.
     None,
-    /// A process has.
+    /// A process has a file open for writing.
     Open,
     /// The file system or the file's owner does not permit the test.
     Unknown,
 }
 
-/// The content of the path.
+/// The result of inspecting the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Look {
-    /// Its content.
+    /// The fingerprint of the state.
     pub print: Print,
-    /// Whether it is still being written.
+    /// Whether the state is still being written.
     pub writer: Writer,
-    /// Whether a save of it is always consistent, also after a crash: a database snapshot.
+    /// Whether a save is always consistent, even after a crash, as with a database snapshot.
     pub sound: bool,
 }
 
-/// Why the state was not saved.
+/// The reason why the state was not saved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unsaved {
-    /// The ownership is over: nothing more can be saved under it.
+    /// The ownership has ended, so no further saves are possible.
     Lost(Fault),
     /// A later save may succeed.
     Failed(Fault),

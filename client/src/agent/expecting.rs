@@ -1,7 +1,7 @@
-//! Expecting: a cluster manager has promoted this agent, and the name is not registered.
+//! Expecting: a cluster manager has promoted this agent, but the name is not registered yet.
 //!
-//! The application creates the first state later, as a file or as a folder. Only then is the name registered, for that kind
-//! of state. If another node registers it before, this node's promotion is over.
+//! The application creates the first state later, as a file or a directory. Only then is the name registered, with
+//! that kind. If another node registers it first, this node's promotion ends.
 
 use std::time::Duration;
 
@@ -9,24 +9,24 @@ use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
 use super::event::{Event, Order, Seen};
-use super::good::Good;
-use super::machine::{Context, Leaving, Own, PAUSE, Phase};
+use super::machine::{Context, Leaving, Own, Phase, RETRY_DELAY};
 use super::mark::{Held, Here};
+use super::pins::Good;
 use super::running::Running;
 use super::saves::Saves;
 use super::standby::{Standby, owner_of};
 
-/// A promotion without a state.
+/// The phase of a promoted agent that has no state yet.
 #[derive(Debug)]
 pub(super) struct Expecting {
     step: Step,
-    /// The order that ends the promotion. A state that exists by then is saved first.
+    /// The order that ends the promotion. Any state that exists by then is saved first.
     leaving: Option<Order>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The path is looked at again at this time.
+    /// The path is checked again at this time.
     Pausing(Duration),
     Looking,
     Claiming,
@@ -34,7 +34,7 @@ enum Step {
 
 impl Expecting {
     pub(super) fn start(context: &mut Context<'_>) -> Phase {
-        // A state that is never registered is this agent's all the same.
+        // Mark the state as this agent's, even if it is never registered.
         context.memory.set_held(Epoch::default(), Held::Running);
         context.write();
         let name = &context.memory.name;
@@ -43,7 +43,7 @@ impl Expecting {
         Self { step: Step::Looking, leaving: None }.pause(context)
     }
 
-    /// Whether an order ends the promotion.
+    /// Returns whether an order is ending the promotion.
     pub(super) fn is_leaving(&self) -> bool {
         self.leaving.is_some()
     }
@@ -75,8 +75,8 @@ impl Expecting {
             // Another node may have registered the name.
             (Step::Claiming, Event::Refused(_)) => self.look(context),
             (_, Event::Failed(fault)) => {
-                context.say_once(Topic::Waiting, None, format!("waiting, and trying again: {fault}"));
-                self.step = Step::Pausing(context.now + PAUSE);
+                context.say_once(Topic::Waiting, None, format!("retrying after an error: {fault}"));
+                self.step = Step::Pausing(context.now + RETRY_DELAY);
             }
             _ => {}
         }
@@ -89,7 +89,7 @@ impl Expecting {
     }
 
     fn pause(mut self, context: &Context<'_>) -> Phase {
-        self.step = Step::Pausing(context.now + context.settings.every.unwrap_or(PAUSE));
+        self.step = Step::Pausing(context.now + context.settings.every.unwrap_or(RETRY_DELAY));
         Phase::Expecting(self)
     }
 
@@ -103,11 +103,11 @@ impl Expecting {
                 };
             }
             None => None,
-            // The application saved by itself, through this node.
+            // The application saved its state itself, through this node.
             Some(seen) if seen.ours => Some(seen.epoch),
             Some(seen) => {
                 let why = format!("{} registered it in epoch {}", owner_of(&seen), seen.epoch);
-                let phase = Leaving::deposed(context, &why);
+                let phase = Leaving::lost_under_manager(context, &why);
                 return self.leave(context, phase);
             }
         };
@@ -116,7 +116,7 @@ impl Expecting {
         Phase::Expecting(self)
     }
 
-    /// The application runs already: nothing is brought to the path, and its state is saved at the interval.
+    /// Enters the running phase. The application is already running, so nothing is written to the path.
     fn claimed(self, context: &mut Context<'_>, epoch: Epoch, head: Option<Version>) -> Phase {
         context.epoch = Some(epoch);
         context.say(Topic::Claimed, head, format!("this node owns the name, in epoch {epoch}"));
@@ -125,7 +125,7 @@ impl Expecting {
         self.leave(context, phase)
     }
 
-    /// Carries out an order that came before the answer.
+    /// Executes an order that arrived before the reply.
     fn leave(self, context: &mut Context<'_>, phase: Phase) -> Phase {
         match self.leaving {
             None => phase,

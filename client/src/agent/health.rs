@@ -1,17 +1,17 @@
-//! The health check of a command that runs.
+//! Health checks of a running command.
 
 use std::time::Duration;
 
 use super::action::Action;
-use super::good::STEADY;
 use super::machine::Context;
+use super::pins::STEADY;
 
-/// The checks of one run of a command.
+/// The health check state for one run of a command.
 #[derive(Debug)]
 pub(super) struct Health {
-    /// When the next check begins. `None`: there is no check, or one is under way.
+    /// Start of the next check. `None` if checks are disabled or one is in progress.
     next: Option<Duration>,
-    /// Failures count from the first success on, or from this time: an application may need time to start.
+    /// Time from which failures count, brought forward by the first success. An application may need time to start.
     counts_at: Duration,
     failures: u32,
     failed: bool,
@@ -23,7 +23,7 @@ impl Health {
         Self { next, counts_at: context.now + STEADY, failures: 0, failed: false }
     }
 
-    /// Whether the command counts as crashed.
+    /// Returns whether the command counts as crashed.
     pub(super) fn failed(&self) -> bool {
         self.failed
     }
@@ -39,7 +39,7 @@ impl Health {
         }
     }
 
-    /// Takes a result. Returns why the command counts as crashed, if it does from now on.
+    /// Records a result. Returns the reason if this result makes the command count as crashed.
     pub(super) fn checked(&mut self, context: &Context<'_>, result: Result<(), String>) -> Option<String> {
         self.next = context.settings.health_every.map(|every| context.now + every);
         let Err(why) = result else {

@@ -1,4 +1,4 @@
-//! The machine: dispatches events to its phase, and keeps what outlives a phase.
+//! The state machine: dispatches events to the current phase, and holds the state that outlives a phase.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use super::standby::Standby;
 use crate::api::{Code, Error};
 use crate::fault::Fault;
 
-/// Pause before a cluster or a file system that failed is tried again.
-pub(super) const PAUSE: Duration = Duration::from_secs(1);
+/// Delay before retrying after a cluster or file system error.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A failover agent's life cycle.
 #[derive(Debug)]
@@ -32,27 +32,27 @@ pub struct Machine {
     phase: Phase,
 }
 
-/// The present activity of an agent.
+/// The current phase of an agent.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// It does not own the name.
+    /// The agent does not own the name.
     Standby(Standby),
-    /// It owns the name, and the newest version comes to the path.
+    /// The agent owns the name and is writing the newest version to the path.
     Claimed(Claimed),
-    /// A cluster manager promoted it, and there is no state yet.
+    /// A cluster manager has promoted the agent, but there is no state yet.
     Expecting(Expecting),
-    /// The command runs, or is about to be started again; its state is saved at the interval.
+    /// The command is running or about to be restarted. Its state is saved periodically.
     Running(Box<Running>),
-    /// The command has ended, and its last state is saved.
+    /// The command has exited, and its last state is being saved.
     Saving(Saving),
-    /// The name is given up, or lost.
+    /// The name is being released, or was lost.
     Leaving(Leaving),
-    /// The agent has ended.
+    /// The agent has exited.
     Done,
 }
 
 impl Machine {
-    /// The machine and its first actions. `mark` is what an earlier agent left beside the path.
+    /// Returns a new machine and its first actions. `mark` is the mark that an earlier agent left next to the path.
     pub fn start(now: Duration, settings: Settings, name: Name, mark: Option<Mark>) -> (Self, Vec<Action>) {
         let resumed = settings.managed && settings.resumed;
         let memory = Memory { name, written: mark.clone(), mark, resumed, trouble: None };
@@ -61,7 +61,7 @@ impl Machine {
         (machine, actions)
     }
 
-    /// Takes an event, and returns what to do about it.
+    /// Handles an event and returns the resulting actions.
     pub fn handle(&mut self, now: Duration, event: Event) -> Vec<Action> {
         if let Event::Order(Order::Promote | Order::Demote) = event {
             self.memory.trouble = None;
@@ -79,7 +79,7 @@ impl Machine {
         actions
     }
 
-    /// When to call [`Machine::handle`] with [`Event::Tick`], if nothing happens before.
+    /// Returns when to call [`Machine::handle`] with [`Event::Tick`], unless another event occurs first.
     pub fn wake_at(&self) -> Option<Duration> {
         match &self.phase {
             Phase::Standby(standby) => standby.wake_at(),
@@ -91,7 +91,7 @@ impl Machine {
         }
     }
 
-    /// The name of the phase: `standby`, `claimed`, `running`, `stopping`, `saving` or `done`.
+    /// Returns the name of the phase: `standby`, `claimed`, `running`, `stopping`, `saving` or `done`.
     pub fn phase(&self) -> &'static str {
         match &self.phase {
             Phase::Standby(_) => "standby",
@@ -103,7 +103,7 @@ impl Machine {
         }
     }
 
-    /// The epoch and the newest version of the ownership. `None`: the agent does not own the name.
+    /// Returns the epoch and the newest version, or `None` if the agent does not own the name.
     pub fn owned(&self) -> Option<(Epoch, Option<Version>)> {
         let own = match &self.phase {
             Phase::Claimed(claimed) => &claimed.own,
@@ -114,7 +114,7 @@ impl Machine {
         Some((own.epoch, own.saves.version))
     }
 
-    /// The role under a cluster manager.
+    /// Returns the role to report to a cluster manager.
     pub fn role(&self) -> Role {
         match &self.phase {
             Phase::Standby(standby) if standby.is_promoted() => Role::Promoting,
@@ -127,12 +127,12 @@ impl Machine {
         }
     }
 
-    /// Why the last order of a cluster manager is not carried out, or the ownership is over.
+    /// Returns the reason why a cluster manager's last order has not completed, or why the ownership ended.
     pub fn trouble(&self) -> Option<&str> {
         self.memory.trouble.as_deref()
     }
 
-    /// The newest version that a standby has brought to the path.
+    /// Returns the newest version that a standby has written to the path.
     pub fn received(&self) -> Option<Version> {
         match &self.phase {
             Phase::Standby(standby) => standby.received(),
@@ -140,7 +140,7 @@ impl Machine {
         }
     }
 
-    /// The status that the node of this agent shows.
+    /// Returns the status to report to this agent's node.
     pub fn status(&self) -> Status {
         match &self.phase {
             Phase::Running(running) => running.own.saves.unsaved.status(),
@@ -164,7 +164,7 @@ impl Phase {
     }
 }
 
-/// The memory of an agent beyond one ownership: the name, and the mark beside the path.
+/// The state that outlives an ownership: the name, and the mark next to the path.
 #[derive(Debug)]
 pub(super) struct Memory {
     pub(super) name: Name,
@@ -176,7 +176,7 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// The versions that this agent has pinned.
+    /// Returns the versions that this agent has pinned.
     pub(super) fn pins(&self) -> BTreeSet<Version> {
         self.mark.as_ref().map(|mark| mark.pins.clone()).unwrap_or_default()
     }
@@ -187,52 +187,53 @@ impl Memory {
         }
     }
 
-    /// The newest pinned version that is known to be good.
+    /// Records the newest pinned version that is known to be good.
     pub(super) fn set_good(&mut self, good: Option<Version>) {
         if let Some(mark) = &mut self.mark {
             mark.good = good;
         }
     }
 
-    /// The state at the path is no longer worth more than the newest version.
+    /// Records that the newest version takes precedence over the state at the path.
     pub(super) fn set_outdated(&mut self, epoch: Epoch) {
         self.set(epoch, Held::Copy, None);
     }
 
-    /// The state at the path belongs to this epoch, and was written last by a command.
+    /// Records that the state at the path belongs to this epoch and was last written by a command.
     pub(super) fn set_held(&mut self, epoch: Epoch, held: Held) {
         self.set(epoch, held, None);
     }
 
-    /// A version is about to take the place of the state at the path.
+    /// Records that a version is about to replace the state at the path.
     pub(super) fn expect_copy(&mut self, epoch: Epoch) {
         if self.mark.as_ref().is_none_or(|mark| mark.held != Held::Copy) {
             self.set(epoch, Held::Copy, None);
         }
     }
 
-    /// A version was brought to the path.
+    /// Records that a version was written to the path.
     pub(super) fn set_copy(&mut self, digest: Option<Digest>) {
         if let Some(mark) = self.mark.as_mut().filter(|mark| mark.held == Held::Copy && digest.is_some()) {
             mark.digest = digest;
         }
     }
 
-    /// A claim is sent for the name in this epoch: the next epoch may be this agent's.
+    /// Records that a claim is being sent in this epoch, so the next epoch may be this agent's.
     pub(super) fn set_claiming(&mut self, epoch: Option<Epoch>) {
         if let Some(mark) = &mut self.mark {
             (mark.epoch, mark.claiming) = (epoch.unwrap_or(mark.epoch), true);
         }
     }
 
-    /// The name is owned in this epoch, and the state at the path is still the newest.
+    /// Records that the name is owned in this epoch and the state at the path is still the newest.
     pub(super) fn set_claimed(&mut self, epoch: Epoch) {
         if let Some(mark) = &mut self.mark {
             (mark.epoch, mark.claiming) = (epoch, false);
         }
     }
 
-    /// A snapshot was saved while the path looked like this: that is older than the newest version until it changes.
+    /// Records the path's fingerprint when a snapshot was saved. Until it changes, the path is older than the newest
+    /// version.
     pub(super) fn set_snapshot(&mut self, content: u64) {
         if let Some(mark) = &mut self.mark {
             mark.snapshot = Some(content);
@@ -247,12 +248,12 @@ impl Memory {
     }
 }
 
-/// The tools of a phase while it handles an event.
+/// The context in which a phase handles an event.
 pub(super) struct Context<'a> {
     pub(super) now: Duration,
     pub(super) settings: &'a Settings,
     pub(super) memory: &'a mut Memory,
-    /// The epoch that notes name.
+    /// The epoch to include in notes.
     pub(super) epoch: Option<Epoch>,
     actions: &'a mut Vec<Action>,
 }
@@ -276,7 +277,7 @@ impl Context<'_> {
         self.note(topic, version, text.into(), false);
     }
 
-    /// The same, unless it is the last note of this topic again.
+    /// Like [`Context::say`], but suppressed if it repeats the previous note of this topic.
     pub(super) fn say_once(&mut self, topic: Topic, version: Option<Version>, text: impl Into<String>) {
         self.note(topic, version, text.into(), true);
     }
@@ -293,7 +294,8 @@ impl Context<'_> {
         Phase::Done
     }
 
-    /// Whether a standby may retry after this: all that can pass, also errors of its own disk.
+    /// Returns whether to retry after this error. A standby retries all transient errors, including local disk
+    /// errors.
     pub(super) fn may_pass(&self, fault: &Fault) -> bool {
         let passing = match fault {
             Fault::File(_) => true,
@@ -303,28 +305,28 @@ impl Context<'_> {
     }
 }
 
-/// An ownership.
+/// The state of one ownership.
 #[derive(Debug)]
 pub(super) struct Own {
     pub(super) epoch: Epoch,
-    /// `None`: the name was claimed without one.
+    /// `None` if the name was claimed without a lease.
     pub(super) lease: Option<Lease>,
     pub(super) saves: Saves,
 }
 
-/// The name is given up, or lost.
+/// The phase in which the name is being released, or was lost.
 #[derive(Debug)]
 pub(super) struct Leaving(After);
 
-/// The next step once the name is given up.
+/// The next step after the ownership ends.
 #[derive(Debug)]
 enum After {
-    /// The next ownership.
+    /// Return to standby.
     Standby,
-    /// The ownership is over, and the application still runs: the cluster manager has to stop it first.
+    /// Wait for the demotion. The application is still running, and the cluster manager must stop it first.
     Demotion,
     Exit(Exit),
-    /// The lease is lost. The present owner of the name decides which error this is.
+    /// Exit after a lost lease. The name's current owner determines the error code.
     Explain {
         epoch: Epoch,
         message: String,
@@ -333,25 +335,25 @@ enum After {
 }
 
 impl Leaving {
-    /// Gives up the name, then ends.
+    /// Releases the name, then exits.
     pub(super) fn exit(context: &mut Context<'_>, exit: Exit) -> Phase {
         context.act(Action::Release(context.epoch.unwrap_or_default()));
         Phase::Leaving(Self(After::Exit(exit)))
     }
 
-    /// Gives up the name, then follows it again.
+    /// Releases the name, then returns to standby.
     pub(super) fn stand_by(context: &mut Context<'_>) -> Phase {
         context.act(Action::Release(context.epoch.unwrap_or_default()));
         Phase::Leaving(Self(After::Standby))
     }
 
     /// Reports a lost ownership under a cluster manager. The application's state stays at the path until the demotion.
-    pub(super) fn deposed(context: &mut Context<'_>, why: &str) -> Phase {
-        context.say(Topic::Lost, None, format!("{} is no longer ours: {why}", context.memory.name));
+    pub(super) fn lost_under_manager(context: &mut Context<'_>, why: &str) -> Phase {
+        context.say(Topic::Lost, None, format!("{} is no longer owned by this node: {why}", context.memory.name));
         Phase::Leaving(Self(After::Demotion))
     }
 
-    /// Reports a lost lease. A standby follows the name again, unless the agent was `asked` to end before.
+    /// Reports a lost lease. A standby agent returns to standby, unless it was already `asked` to exit.
     pub(super) fn lost(context: &mut Context<'_>, epoch: Epoch, why: &str, asked: bool) -> Phase {
         let message = format!("the lease is lost: {why}");
         context.say(Topic::Lost, None, message.clone());
@@ -359,8 +361,8 @@ impl Leaving {
             return Phase::Standby(Standby::start(context));
         }
         let hint = match asked {
-            true => "what was not saved by then is only at the path",
-            false => "the command was ended; with --standby this agent would wait for its next turn",
+            true => "check the path for unsaved changes, which exist only there",
+            false => "use --standby to wait for the next takeover; the command was stopped",
         };
         context.act(Action::Look { wait: false, path: false });
         Phase::Leaving(Self(After::Explain { epoch, message, hint }))
@@ -372,7 +374,7 @@ impl Leaving {
                 let error = match seen {
                     None => Error::new(Code::NotFound, message),
                     Some(seen) if seen.epoch != epoch || seen.owner.is_none() => Error::new(Code::Conflict, message),
-                    // The cluster was silent, and answers again.
+                    // The cluster was unreachable, and is reachable again.
                     Some(_) => Error::unavailable(message),
                 };
                 context.exit(Exit::Fault(error.hint(hint).into()))
@@ -384,8 +386,8 @@ impl Leaving {
             (After::Demotion, Event::Order(Order::End(_))) => context.exit(Exit::Done),
             (after @ (After::Standby | After::Exit(_)), Event::Released(released)) => {
                 let text = match released {
-                    Ok(()) => "the lease is given up".into(),
-                    Err(fault) => format!("the lease could not be given up, and ends by itself: {fault}"),
+                    Ok(()) => "the lease was released".into(),
+                    Err(fault) => format!("the lease could not be released and will expire: {fault}"),
                 };
                 context.say(Topic::Released, None, text);
                 match after {

@@ -1,8 +1,8 @@
-//! The mark beside the path of a state: which name the state belongs to, and who wrote it last.
+//! The mark next to the state's path, which records the state's name and its last writer.
 //!
-//! An agent writes the mark before it claims the name, when it brings a version to the path, and when its command has
-//! ended. [`Mark::judge`] compares it with the cluster, so that an agent that is started again knows whether the state on
-//! its disk is newer than the newest version, or was continued by another node.
+//! An agent writes the mark before it claims the name, when it writes a version to the path, and when its command has
+//! exited. [`Mark::judge`] compares the mark with the cluster. A restarted agent thus knows whether its local state
+//! is newer than the newest version, or has been superseded by another node.
 
 use std::collections::BTreeSet;
 
@@ -13,26 +13,26 @@ use serde::{Deserialize, Serialize};
 
 use super::event::{Print, Seen};
 
-/// The mark.
+/// The content of a mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// The name under which the state is saved.
     pub name: Name,
-    /// The epoch in which the state came to the path or was changed there.
+    /// The epoch in which the state was written to the path or modified there.
     pub epoch: Epoch,
-    /// A claim was sent: the next epoch may be this agent's too.
+    /// Whether a claim was sent, so that the next epoch may be this agent's too.
     #[serde(default)]
     pub claiming: bool,
     /// The last writer.
     pub held: Held,
-    /// The digest of the version that was brought to the path.
+    /// The digest of the version that was written to the path.
     #[serde(default)]
     pub digest: Option<Digest>,
     /// The newest pinned version that is known to be good.
     #[serde(default)]
     pub good: Option<Version>,
-    /// The content of the path when a command last wrote a snapshot that was saved. Until that changes, the newest version is
-    /// newer than the path.
+    /// The path's fingerprint when a command's snapshot was last saved. Until it changes, the newest version is newer
+    /// than the path.
     #[serde(default)]
     pub snapshot: Option<u64>,
     /// The versions that this agent has pinned.
@@ -44,24 +44,24 @@ pub struct Mark {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Held {
-    /// The agent: it is a copy of a version.
+    /// The agent. The state is a copy of a version.
     Copy,
-    /// A command that runs, or that was killed or crashed: the state may be half written.
+    /// A command that is running, was killed or crashed. The state may be partially written.
     Running,
-    /// A command that has ended in order.
+    /// A command that exited cleanly.
     Finished,
 }
 
-/// A driver's finding at the path.
+/// The content that a driver found at the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// Nothing, or an empty folder.
+    /// Nothing, or an empty directory.
     Nothing,
     /// A state.
     State {
-        /// Its digest. `None`: it could not be read.
+        /// The state's digest. `None` if it could not be read.
         digest: Option<Digest>,
-        /// How it looks.
+        /// The state's fingerprint.
         print: Print,
     },
 }
@@ -69,25 +69,25 @@ pub enum Found {
 /// The origin of the state at the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Here {
-    /// There is none.
+    /// There is no state.
     Nothing,
     /// The newest version.
     Newest,
     /// An older version, unchanged.
     Copy,
-    /// The state of this agent's last ownership. No other node has owned the name since, so it is the newest there is.
+    /// The state of this agent's last ownership. No other node has owned the name since, so nothing is newer.
     Ours {
-        /// How it looks, if the command had not ended in order: it may be half written.
+        /// The state's fingerprint if the command did not exit cleanly, in which case it may be partially written.
         doubtful: Option<Print>,
     },
-    /// A state of this name that another node has continued since.
+    /// A state of this name that another node has since superseded.
     Outdated,
-    /// A state without a mark: of another application, or from before the name was used here.
+    /// A state without a mark. It belongs to another application, or predates the use of the name here.
     Foreign,
 }
 
 impl Mark {
-    /// Returns whose state is at the path. `newest` is the digest of the newest version.
+    /// Returns the origin of the state at the path. `newest` is the digest of the newest version.
     pub fn judge(mark: Option<&Self>, found: Found, seen: Option<&Seen>, newest: Option<Digest>) -> Here {
         let Found::State { digest, print } = found else { return Here::Nothing };
         if digest.is_some() && digest == newest {
@@ -107,7 +107,7 @@ impl Mark {
         }
     }
 
-    /// Whether no other node has owned the name since.
+    /// Returns whether no other node has owned the name since the mark was written.
     fn is_current(&self, seen: &Seen) -> bool {
         let same = self.epoch == seen.epoch && (seen.ours || seen.owner.is_none());
         same || self.claiming && self.epoch.next() == seen.epoch && seen.ours

@@ -1,28 +1,27 @@
-//! When a failed command is started again, and from which state.
+//! Decides when a failed command is restarted, and from which state.
 
 use std::time::Duration;
 
-use super::good::STEADY;
+use super::pins::STEADY;
 
-/// The pause before the first restart. Each is twice the one before.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Back-off before the first restart. It doubles with each restart.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+/// Maximum back-off between restarts.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// The state from which a command is started again.
+/// The state from which a command is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum From {
-    /// The state that it left at the path.
+    /// The state that the command left at the path.
     Here,
     /// The newest version.
     Newest,
-    /// The version before that.
+    /// The second newest version.
     Older,
-    /// The newest pinned version before that one: agents pin versions that are known to be good.
+    /// The newest pinned version that is older still. Agents pin versions that are known to be good.
     Pinned,
 }
 
-/// A restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Restart {
     pub(super) pause: Duration,
@@ -37,15 +36,15 @@ pub(super) struct Restarts {
 }
 
 impl Restarts {
-    /// At most `limit` in a row.
+    /// Allows at most `limit` consecutive restarts.
     pub(super) fn new(limit: u32) -> Self {
         Self { limit, count: 0 }
     }
 
-    /// The restart of a command that ran for `lived`. `None`: it failed too often.
+    /// Returns the next restart for a command that ran for `lived`, or `None` if the limit is reached.
     ///
-    /// The first restarts leave the state as it is, since the cause may lie elsewhere and pass. The last three use older and
-    /// older versions.
+    /// The first restarts keep the state, since the cause may be transient and unrelated to it. The last three use
+    /// progressively older versions.
     pub(super) fn next(&mut self, lived: Duration) -> Option<Restart> {
         if lived >= STEADY {
             self.count = 0;
@@ -53,7 +52,7 @@ impl Restarts {
         if self.count >= self.limit {
             return None;
         }
-        let pause = PAUSE_MIN.saturating_mul(1 << self.count.min(16)).min(PAUSE_MAX);
+        let pause = BACKOFF_MIN.saturating_mul(1 << self.count.min(16)).min(BACKOFF_MAX);
         self.count += 1;
         let versions = (self.limit - 1).min(3);
         let from = match (self.count + versions).saturating_sub(self.limit) {
@@ -76,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_up_to_a_limit() {
+    fn backoff_grows_up_to_a_limit() {
         let pauses: Vec<u128> = all(8).iter().map(|restart| restart.pause.as_millis()).collect();
         assert_eq!(pauses, [200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
     }
@@ -93,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_ran_well_has_all_restarts_again() {
+    fn stable_run_resets_the_restart_count() {
         let mut restarts = Restarts::new(1);
         assert!(restarts.next(Duration::ZERO).is_some());
         assert_eq!(restarts.next(Duration::ZERO), None);

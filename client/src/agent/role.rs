@@ -3,15 +3,15 @@
 /// The role of an agent that a cluster manager controls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// It follows the name.
+    /// The agent is a standby.
     #[default]
     Unpromoted,
-    /// It is claiming the name.
+    /// The agent is claiming the name.
     Promoting,
     /// The application may run, and its state is saved. The name is registered with the first state.
     Promoted,
-    /// It saves the last state, or gives up the name.
+    /// The agent is saving the last state or releasing the name.
     Demoting,
-    /// The ownership is over, and the application has to end. The path is left alone until the demotion.
+    /// The ownership has ended, and the application must stop. The path is not touched until the demotion.
     Lost,
 }

@@ -1,9 +1,9 @@
-//! Running: the command runs under the lease, and its state is saved at the interval.
+//! Running: the command runs under the lease, and its state is saved periodically.
 //!
 //! ```text
-//! up ──failed──► down ──pause over──► (an older state comes to the path) ──► up
-//!  │ └─the guard asked it to end: the lease was not renewed─► uncertain ──renewed after all──► down
-//!  └─done, or asked to end─► saving
+//! up ──failed──► down ──back-off over──► (an older version is written to the path) ──► up
+//!  │ └─stopped by the guard: lease not renewed─► uncertain ──renewed after all──► down
+//!  └─done, or asked to exit─► saving
 //! ```
 
 use std::time::Duration;
@@ -14,25 +14,25 @@ use rustix::process::Signal;
 use super::action::{Action, Exit, Topic};
 use super::claimed::STALLED_MAX;
 use super::event::{Ended, Event, Lease, Order, Print, Seen};
-use super::good::STEADY;
 use super::health::Health;
-use super::machine::{Context, Leaving, Own, PAUSE, Phase};
+use super::machine::{Context, Leaving, Own, Phase, RETRY_DELAY};
 use super::mark::Held;
+use super::pins::STEADY;
 use super::restarts::{From, Restarts};
 use super::saves::{Goal, Progress};
 use super::saving::Saving;
 
-/// A command under an ownership.
+/// The phase in which the agent supervises the command.
 #[derive(Debug)]
 pub(super) struct Running {
     pub(super) own: Own,
     restarts: Restarts,
     command: Command,
-    /// The signal that asked this agent to end.
+    /// The signal that asked this agent to exit.
     ending: Option<i32>,
-    /// The version to which this agent went back.
+    /// The version to which this agent rolled back.
     older: Option<Version>,
-    /// Since when no older version can be brought to the path.
+    /// Time since which loading an older version has been failing.
     stalled_since: Option<Duration>,
 }
 
@@ -41,46 +41,47 @@ enum Command {
     /// A cluster manager runs the application.
     Elsewhere,
     Up(Up),
-    /// It is started again at this time, from this state.
+    /// The command is restarted at this time, from this state.
     Down(Duration, From),
-    /// The name is looked at before it is started again: the command may have saved by itself.
+    /// The segment is being checked before a restart, because the command may have saved a version itself.
     Looking(From),
-    /// An older version comes to the path.
+    /// An older version is being written to the path.
     GoingBack(From),
-    /// It has ended because the lease was not renewed in time. The name may have another owner soon.
+    /// The command was stopped because the lease was not renewed in time. The name may soon have another owner.
     Uncertain(Finish),
 }
 
-/// A command that runs.
+/// A running command.
 #[derive(Debug)]
 struct Up {
     since: Duration,
-    /// It has run well for [`STEADY`].
+    /// Whether the command has run for [`STEADY`].
     steady: bool,
-    /// When it is killed, once it was asked to end.
+    /// Time at which the command is killed, once it has been asked to stop.
     kill_at: Option<Duration>,
-    /// This agent has killed it.
+    /// Whether this agent has killed the command.
     killed: bool,
-    /// The guard asked it to end, because the lease was not renewed in time.
+    /// Whether the guard asked the command to stop because the lease was not renewed in time.
     late: bool,
-    /// The lease is lost.
+    /// The reason why the lease was lost, if it was.
     lost: Option<String>,
     /// The signal to send as soon as the last snapshot is saved.
     snapshot_first: Option<i32>,
     health: Health,
 }
 
-/// How a command ended.
+/// The result of a command's run.
 #[derive(Clone, Debug)]
 struct Finish {
     ended: Ended,
-    /// It ended by itself, or because it was asked to.
+    /// Whether the command exited cleanly, by itself or on request.
     orderly: bool,
     print: Option<Print>,
 }
 
 impl Finish {
-    /// Whether the state is finished too. A command that a signal ended may have been in the middle of a write.
+    /// Returns whether the state is complete. A command terminated by a signal may have been in the middle of a
+    /// write.
     fn is_finished(&self) -> bool {
         self.orderly && self.ended.signal.is_none()
     }
@@ -136,7 +137,7 @@ impl Running {
         [command, save].into_iter().flatten().min()
     }
 
-    /// Whether the state is saved while the application runs. Once it was asked to end, only its last state counts.
+    /// Returns whether periodic saves are active. Once the command is asked to stop, only its last state is saved.
     fn saves_at_interval(&self) -> bool {
         match &self.command {
             Command::Elsewhere => true,
@@ -145,7 +146,7 @@ impl Running {
         }
     }
 
-    /// Whether the lease lasts long enough to start a command at this time.
+    /// Returns whether enough of the lease remains to start a command at this time.
     fn is_leased(&self, at: Duration) -> bool {
         self.own.lease.is_none_or(|lease| at < lease.renew_at)
     }
@@ -161,7 +162,7 @@ impl Running {
             (_, Event::LeaseLost(fault)) => return self.lost(context, fault.to_string()),
             (Command::Up(up), Event::Started(pid)) => {
                 up.since = context.now;
-                context.say(Topic::Started, self.own.saves.version, format!("the command runs, as process {pid}"));
+                context.say(Topic::Started, self.own.saves.version, format!("the command started as process {pid}"));
                 self.own.saves.tick(context);
             }
             (Command::Up(_), Event::NotStarted(why)) => {
@@ -171,11 +172,11 @@ impl Running {
             (Command::Up(up), Event::Late) => {
                 up.late = true;
                 up.kill_at.get_or_insert(context.now + context.settings.grace);
-                context.say(Topic::Stopping, None, "the lease was not renewed in time: the command is asked to end");
+                context.say(Topic::Stopping, None, "the lease was not renewed in time: stopping the command");
             }
             (Command::Up(up), Event::Checked(result)) => {
                 if let Some(why) = up.health.checked(context, result) {
-                    context.say(Topic::Stopping, self.own.saves.version, format!("{why}: the command is stopped"));
+                    context.say(Topic::Stopping, self.own.saves.version, format!("{why}: stopping the command"));
                     up.kill_at.get_or_insert(context.now + context.settings.grace);
                     context.act(Action::Signal(Signal::TERM.as_raw()));
                 }
@@ -185,10 +186,10 @@ impl Running {
                 let from = *from;
                 return self.relaunch(context, from, seen);
             }
-            // The cluster is silent: what is known has to do, unless the path may be empty.
+            // The cluster is unreachable. Restart with what is known, unless the path may be empty.
             (Command::Looking(from), Event::Failed(_)) => {
                 if self.stalled_since.is_some() {
-                    self.command = Command::Down(context.now + PAUSE, *from);
+                    self.command = Command::Down(context.now + RETRY_DELAY, *from);
                 } else {
                     self.launch(context, self.own.saves.version);
                 }
@@ -205,12 +206,12 @@ impl Running {
             // The state may have been moved aside already: the command must not start without one.
             (Command::GoingBack(from), Event::Failed(fault)) => {
                 let from = *from;
-                let why = format!("no older version can be brought to the path: {fault}");
+                let why = format!("cannot restore an older version to the path: {fault}");
                 if context.now.saturating_sub(*self.stalled_since.get_or_insert(context.now)) >= STALLED_MAX {
                     return self.give_up(context, 1, &why);
                 }
                 context.say_once(Topic::Waiting, self.own.saves.version, why);
-                self.command = Command::Down(context.now + PAUSE, from);
+                self.command = Command::Down(context.now + RETRY_DELAY, from);
             }
             (_, event) => {
                 let progress = self.own.saves.handle(context, event);
@@ -219,7 +220,7 @@ impl Running {
                 }
                 if progress != Progress::Pending {
                     if self.is_stopping() && self.own.saves.resume(context) {
-                        // The last snapshot was requested while another one was taken.
+                        // The last snapshot was requested while another one was in progress.
                         return Phase::Running(self);
                     }
                     self.send_postponed_signal(context);
@@ -241,7 +242,7 @@ impl Running {
                     self.command = Command::Looking(*from);
                     context.act(Action::Look { wait: false, path: false });
                 } else {
-                    // It waits for a renewal now.
+                    // Wait for a renewal.
                     *at = context.now;
                 }
             }
@@ -267,7 +268,7 @@ impl Running {
             (Command::Up(_), Order::Pass(number)) => context.act(Action::Signal(number)),
             (Command::Up(up), Order::End(number)) => {
                 if self.ending.replace(number).is_none() {
-                    let text = format!("{} asks this agent to end", name_of(number));
+                    let text = format!("{} received: this agent is exiting", name_of(number));
                     context.say(Topic::Ending, self.own.saves.version, text);
                     if context.settings.live_snapshot {
                         up.snapshot_first = Some(number);
@@ -282,7 +283,7 @@ impl Running {
                 }
             }
             (Command::Uncertain(_), Order::End(_)) => {
-                let why = "the cluster was silent, and a signal asked this agent to end";
+                let why = "the cluster was unreachable, and a signal asked this agent to exit";
                 return Leaving::lost(context, self.own.epoch, why, true);
             }
             // The state of a crashed command is saved only if it is known to be consistent.
@@ -292,7 +293,7 @@ impl Running {
         Phase::Running(self)
     }
 
-    /// The last snapshot is saved, or cannot be: now the command is asked to end.
+    /// Asks the command to stop, once the last snapshot has been saved or has failed.
     fn send_postponed_signal(&mut self, context: &mut Context<'_>) {
         if let Command::Up(up) = &mut self.command
             && let Some(number) = up.snapshot_first.take()
@@ -311,12 +312,12 @@ impl Running {
             return Phase::Running(self);
         }
         if context.settings.managed {
-            return Leaving::deposed(context, &why);
+            return Leaving::lost_under_manager(context, &why);
         }
         Leaving::lost(context, self.own.epoch, &why, self.ending.is_some())
     }
 
-    /// Decides what follows a command that has ended.
+    /// Decides the next step after the command has exited.
     fn ended(mut self: Box<Self>, context: &mut Context<'_>, ended: Ended, print: Option<Print>) -> Phase {
         let Command::Up(up) = std::mem::replace(&mut self.command, Command::Elsewhere) else {
             return Phase::Running(self);
@@ -336,35 +337,35 @@ impl Running {
         }
         let is_older = self.own.saves.is_newer_than(context, print);
         self.own.saves.set_doubtful(print);
-        let how = ended.in_words();
+        let how = ended.describe();
         let Some(restart) = self.restarts.next(context.now.saturating_sub(up.since)) else {
             let code = ended.exit_code();
-            let text = format!("the command {how}; this agent ends with its code, {code}");
+            let text = format!("the command {how}; this agent exits with code {code}");
             context.say(Topic::Ended, self.own.saves.version, text);
             return self.give_up(context, code, &format!("it {how}"));
         };
         let pause = humantime::format_duration(restart.pause);
-        context.say(Topic::Restarting, self.own.saves.version, format!("the command {how}: again in {pause}"));
+        context.say(Topic::Restarting, self.own.saves.version, format!("the command {how}: restarting in {pause}"));
         let from = if is_older && restart.from == From::Here { From::Newest } else { restart.from };
         self.command = Command::Down(context.now + restart.pause, from);
-        // A database is consistent also after a crash. Nothing else is saved now.
+        // Only a database is saved now, because it is consistent even after a crash.
         self.own.saves.begin(context, Goal::Killed);
         Phase::Running(self)
     }
 
-    /// The command failed too often. Its state is saved only if that is a database. Otherwise the next agent begins with
-    /// the newest version.
+    /// Gives up after too many failures. The state is saved only if it is a database. Otherwise the next agent starts
+    /// from the newest version.
     fn give_up(self: Box<Self>, context: &mut Context<'_>, code: u8, why: &str) -> Phase {
         Saving::give_up(context, self.own, failed(code, format!("the command failed: {why}")))
     }
 
-    /// The command is done, or was asked to end.
+    /// Handles a command that completed or was asked to stop.
     fn finish(mut self: Box<Self>, context: &mut Context<'_>, finish: &Finish) -> Phase {
         let (ended, version) = (&finish.ended, self.own.saves.version);
-        let how = ended.in_words();
+        let how = ended.describe();
         context.say(Topic::Ended, version, format!("the command {how}"));
         if !finish.orderly {
-            let why = format!("the command {how} before it had ended in order");
+            let why = format!("the command {how} and did not shut down cleanly");
             return Saving::start(context, self.own, Goal::Killed, failed(1, why));
         }
         if finish.is_finished() {
@@ -382,7 +383,7 @@ impl Running {
         Saving::start(context, self.own, Goal::Finished, exit)
     }
 
-    /// The guard has ended the command because of the lease: whose is the name?
+    /// Decides the next step after the guard stopped the command, depending on whether the lease was renewed.
     fn settle_lease(mut self: Box<Self>, context: &mut Context<'_>) -> Phase {
         let Command::Uncertain(finish) = &self.command else { return Phase::Running(self) };
         let Lease { stop_at, kill_at, .. } = self.own.lease.unwrap_or_default();
@@ -403,13 +404,13 @@ impl Running {
         } else {
             self.own.saves.set_doubtful(finish.print);
         }
-        let text = format!("the command {}; the lease was renewed after all", finish.ended.in_words());
+        let text = format!("the command {}; the lease was renewed after all", finish.ended.describe());
         context.say(Topic::Restarting, self.own.saves.version, text);
-        self.command = Command::Down(context.now + PAUSE, From::Here);
+        self.command = Command::Down(context.now + RETRY_DELAY, From::Here);
         Phase::Running(self)
     }
 
-    /// Starts the command again, from the state that was chosen.
+    /// Restarts the command from the chosen state.
     fn relaunch(mut self: Box<Self>, context: &mut Context<'_>, from: From, seen: Option<Seen>) -> Phase {
         let Some(seen) = seen.filter(|seen| seen.epoch == self.own.epoch) else {
             return self.lost(context, format!("{} has another owner", context.memory.name));
@@ -430,7 +431,7 @@ impl Running {
             return Phase::Running(self);
         };
         if from == From::Older {
-            // It stays pinned: the cause may have been another one.
+            // Keep the skipped version pinned, since it may not be the cause.
             self.own.saves.good.skip(head);
         }
         self.command = Command::GoingBack(from);
@@ -453,13 +454,13 @@ impl Up {
         if self.kill_at.is_some_and(|at| at <= context.now)
             && let Some(number) = self.snapshot_first.take()
         {
-            // The last snapshot takes too long. The application still gets its time to end.
+            // The last snapshot timed out. The application still gets its grace period.
             self.kill_at = Some(context.now + context.settings.grace);
             context.act(Action::Signal(number));
         }
         if !self.killed && self.kill_at.is_some_and(|at| at <= context.now) {
             self.killed = true;
-            context.say(Topic::Ending, None, "the command did not end in time, and is killed");
+            context.say(Topic::Ending, None, "the command did not stop in time and is being killed");
             context.act(Action::Kill);
         }
         self.health.tick(context);
@@ -467,7 +468,7 @@ impl Up {
 }
 
 fn failed(code: u8, message: String) -> Exit {
-    let hint = "see the messages of the command; a standby takes over, if there is one";
+    let hint = "check the command's output; a standby will take over if there is one";
     Exit::Failed { code, message, hint: hint.into() }
 }
 

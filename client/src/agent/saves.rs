@@ -1,4 +1,4 @@
-//! Saving the state of one ownership: what is at the path is inspected, and saved if it changed and is worth it.
+//! Saves during one ownership: the state at the path is inspected, and saved if it has changed and is safe to save.
 //!
 //! ```text
 //! idle ──due, requested──► inspecting ──► pinning ──► saving ──► idle
@@ -12,26 +12,26 @@ use cairn_store::segment::{Ack, Version};
 
 use super::action::{Action, Topic};
 use super::event::{Event, Look, Print, Unsaved, Writer};
-use super::good::Good;
 use super::machine::Context;
+use super::pins::Good;
 use crate::fault::{Fault, FileFault};
 use crate::status::overdue_after;
 
-/// Longest pause before a failed save is retried.
+/// Maximum delay before a failed save is retried.
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Longest pause between two reports of an overdue change. Each is twice the one before.
+/// Maximum interval between reports of an overdue change. The interval doubles after each report.
 const REPORT_MAX: Duration = Duration::from_secs(3600);
-/// Most error codes that are counted.
+/// Maximum number of distinct error codes that are counted.
 const CODES_MAX: usize = 16;
 
-/// The reason of a save.
+/// The reason for a save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Goal {
-    /// The interval is over.
+    /// The save interval has elapsed.
     Interval,
-    /// A user or the application asked for it.
+    /// A user or the application requested the save.
     Request,
-    /// No command runs, and what is at the path is finished.
+    /// No command is running, and the state at the path is complete.
     Finished,
     /// The command was killed or crashed: only a state that is always consistent is saved.
     Killed,
@@ -40,15 +40,15 @@ pub(super) enum Goal {
 /// The progress of a save.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// It is under way, or was none.
+    /// The save is in progress, or the event did not belong to a save.
     Pending,
-    /// The newest version is what is at the path; or nothing is there yet.
+    /// The newest version matches the path, or there is no state yet.
     Done,
     /// The state is not saved, for this reason.
     Held(&'static str),
-    /// It failed, and may succeed later.
+    /// The save failed, and may succeed later.
     Failed(Fault),
-    /// The ownership is over.
+    /// The ownership has ended.
     Lost(Fault),
 }
 
@@ -56,10 +56,10 @@ pub(super) enum Progress {
 enum Step {
     Idle,
     Inspecting(Goal),
-    /// A version has to be pinned before the next one may push it out.
+    /// A version is being pinned so that the next save cannot evict it.
     Pinning(Look),
     Saving(Look),
-    /// Pins are brought up to date, without a save.
+    /// Pins are being updated without a save.
     Tidying,
 }
 
@@ -70,23 +70,23 @@ pub(super) struct Saves {
     pub(super) good: Good,
     /// The newest version.
     pub(super) version: Option<Version>,
-    /// How the path looked when it was saved, or when a version was brought there.
+    /// The path's fingerprint when it was last saved or a version was written to it.
     saved: Option<Print>,
-    /// The next save at the interval.
+    /// Time of the next periodic save.
     due: Option<Duration>,
-    /// A save was requested while another one was under way.
+    /// Whether a save was requested while another one was in progress.
     requested: bool,
-    /// How a file that is open for writing looked one interval ago.
+    /// The fingerprint, one interval ago, of a file that is open for writing.
     open: Option<Print>,
-    /// The state of a crashed command. It may be half written.
+    /// The fingerprint of state left by a crashed command, which may be partially written.
     doubtful: Option<Print>,
-    /// Whether a signal ended the command: its last state is saved, though it may be half written.
+    /// Whether a signal terminated the command. Its last state is saved although it may be partially written.
     interrupted: bool,
     /// Whether the state is always consistent.
     sound: bool,
-    /// When pins are brought up to date again after that failed.
+    /// Time at which a failed update of the pins is retried.
     tidy_at: Duration,
-    /// How many copies to wait for, if fewer than the user chose.
+    /// The copies to wait for, if fewer than the user chose.
     pub(super) ack: Option<Ack>,
     pub(super) unsaved: Changes,
 }
@@ -110,29 +110,29 @@ impl Saves {
         }
     }
 
-    /// Whether the state is always consistent, as a database is.
+    /// Returns whether the state is always consistent, as a database is.
     pub(super) fn is_sound(&self) -> bool {
         self.sound
     }
 
-    /// The newest version is at the path.
+    /// Records that the newest version is at the path.
     pub(super) fn set_saved(&mut self, print: Option<Print>) {
         self.saved = print;
         self.doubtful = None;
         self.open = None;
     }
 
-    /// The state at the path was left by a command that crashed.
+    /// Records that a crashed command left the state at the path.
     pub(super) fn set_doubtful(&mut self, print: Option<Print>) {
         self.doubtful = print;
     }
 
-    /// A signal ended the command, perhaps in the middle of a write.
+    /// Records that a signal terminated the command, possibly in the middle of a write.
     pub(super) fn set_interrupted(&mut self) {
         self.interrupted = true;
     }
 
-    /// The command has run well for a minute, with what was at the path.
+    /// Records that the command has run successfully for a minute with the state at the path.
     pub(super) fn trust(&mut self, context: &mut Context<'_>) {
         self.doubtful = None;
         self.good.prove();
@@ -145,14 +145,14 @@ impl Saves {
         self.due = context.settings.every.map(|every| context.now + every);
     }
 
-    /// The next time at which there is something to do.
+    /// Returns the next time at which a save or a report is due.
     pub(super) fn wake_at(&self) -> Option<Duration> {
         let due = self.due.filter(|_| self.step == Step::Idle);
         let report = self.unsaved.report.map(|(at, _)| at);
         [due, report].into_iter().flatten().min()
     }
 
-    /// Begins what is due.
+    /// Starts any work that is due.
     pub(super) fn tick(&mut self, context: &mut Context<'_>) {
         self.unsaved.report(context, self.version);
         if self.step != Step::Idle {
@@ -168,18 +168,18 @@ impl Saves {
         }
     }
 
-    /// Saves now, or as soon as the save that is under way has ended.
+    /// Saves now, or as soon as the current save has finished.
     pub(super) fn request(&mut self, context: &mut Context<'_>) {
         self.requested = true;
         self.tick(context);
     }
 
-    /// Whether no save is under way.
+    /// Returns whether no save is in progress.
     pub(super) fn is_idle(&self) -> bool {
         self.step == Step::Idle
     }
 
-    /// Begins a save that was requested while another one was under way. Returns whether there was one.
+    /// Starts a save that was requested while another one was in progress. Returns whether there was one.
     pub(super) fn resume(&mut self, context: &mut Context<'_>) -> bool {
         let requested = std::mem::take(&mut self.requested);
         if requested {
@@ -188,29 +188,29 @@ impl Saves {
         requested
     }
 
-    /// Whether the newest version is a snapshot that is newer than this content of the path.
+    /// Returns whether the newest version is a snapshot that is newer than the state with this fingerprint.
     pub(super) fn is_newer_than(&self, context: &Context<'_>, print: Option<Print>) -> bool {
         let same = self.saved.zip(print).is_some_and(|(saved, print)| saved.content == print.content);
         context.settings.live_snapshot && same
     }
 
-    /// Whether the newest version is at the path, as far as is known.
+    /// Returns whether the newest version is at the path, as far as the agent knows.
     pub(super) fn is_at_path(&self) -> bool {
         self.saved.is_some() && self.doubtful.is_none()
     }
 
-    /// Begins a save, in place of one that is under way.
+    /// Starts a save, replacing any that is in progress.
     pub(super) fn begin(&mut self, context: &mut Context<'_>, goal: Goal) {
         let live = matches!(goal, Goal::Interval | Goal::Request);
         if goal == Goal::Request || goal == Goal::Finished && !context.settings.live_snapshot {
-            // Writes through a memory map change no times: the bytes are compared.
+            // Writes through a memory map do not update timestamps, so force a comparison of the bytes.
             self.saved = None;
         }
         self.step = Step::Inspecting(goal);
         context.act(Action::Inspect { live });
     }
 
-    /// Removes or sets a pin, if there is one to set or remove.
+    /// Sets or removes one pin, if needed.
     fn tidy(&mut self, context: &mut Context<'_>) {
         if let Some(action) = self.good.next().filter(|_| self.tidy_at <= context.now) {
             self.step = Step::Tidying;
@@ -218,7 +218,7 @@ impl Saves {
         }
     }
 
-    /// Sets or removes a pin. The mark lists a pin before it is set: the answer may never arrive.
+    /// Sets or removes a pin. The mark records a pin before it is set, because the reply may never arrive.
     fn change_pin(&mut self, context: &mut Context<'_>, action: Action) {
         if let Action::Pin(version) = action {
             self.good.ask(version);
@@ -228,7 +228,7 @@ impl Saves {
         context.act(action);
     }
 
-    /// Continues with an answer to this save's actions.
+    /// Handles the reply to one of this save's actions.
     pub(super) fn handle(&mut self, context: &mut Context<'_>, event: Event) -> Progress {
         let progress = match (self.step, event) {
             (Step::Inspecting(goal), Event::Inspected(look)) => self.inspected(context, goal, look),
@@ -245,7 +245,7 @@ impl Saves {
                 Progress::Done
             }
             (Step::Pinning(look), Event::NotPinned(fault)) if !fault.retryable() => {
-                // The name has as many pins as it can have. To save nothing would be worse.
+                // The name has reached its pin limit. Saving without the pin is better than not saving.
                 if let Some(Action::Pin(version)) = self.good.next() {
                     self.good.leave(version);
                 }
@@ -274,7 +274,7 @@ impl Saves {
 
     fn inspected(&mut self, context: &mut Context<'_>, goal: Goal, look: Option<Look>) -> Progress {
         let Some(look) = look else {
-            // The command has not written a state yet; or only its snapshots are states.
+            // The command has not written any state yet, or keeps its state only in snapshots.
             if self.version.is_none() || context.settings.live_snapshot {
                 if self.version.is_none() && goal != Goal::Killed {
                     let path = context.settings.state.display();
@@ -283,14 +283,14 @@ impl Saves {
                 return Progress::Done;
             }
             if matches!(goal, Goal::Finished | Goal::Killed) {
-                // The application has ended, and does not bring it back.
+                // The application has exited and will not recreate the state.
                 return Progress::Held("it is gone");
             }
             let gone = format!("{} is gone", context.settings.state.display());
             return Progress::Failed(FileFault::other(gone).into());
         };
         self.sound = look.sound;
-        // The application no longer runs: nothing is written within the same tick of the file system.
+        // Once the application has exited, no write can hide within the file system's timestamp granularity.
         let ended = matches!(goal, Goal::Finished | Goal::Killed);
         let same = |saved: Print| look.print.is_still(&saved) || ended && look.print.content == saved.content;
         if self.saved.is_some_and(same) {
@@ -299,7 +299,7 @@ impl Saves {
         if let Some(why) = self.is_held(goal, &look) {
             return Progress::Held(why);
         }
-        if self.may_be_half(&look) {
+        if self.may_be_partial(&look) {
             self.good.expect_unfinished();
             context.memory.set_good(self.good.known());
             context.write();
@@ -307,7 +307,7 @@ impl Saves {
         self.pin_or_save(context, look)
     }
 
-    /// Why a state is not to be saved yet.
+    /// Returns the reason to defer saving this state, if there is one.
     fn is_held(&mut self, goal: Goal, look: &Look) -> Option<&'static str> {
         if look.sound {
             return None;
@@ -319,7 +319,7 @@ impl Saves {
             let rewritten = look.print.file != left.file;
             let finished = goal == Goal::Finished && look.print.content != left.content;
             if !rewritten && !finished {
-                return Some("a crashed command left it, and it may be half written");
+                return Some("it was left by a crashed command and may be half written");
             }
             self.doubtful = None;
         }
@@ -331,7 +331,7 @@ impl Saves {
         None
     }
 
-    fn may_be_half(&self, look: &Look) -> bool {
+    fn may_be_partial(&self, look: &Look) -> bool {
         !look.sound && (look.writer == Writer::Open || self.interrupted)
     }
 
@@ -344,7 +344,7 @@ impl Saves {
             None => {
                 self.step = Step::Saving(look);
                 // A hook or a transfer may hang.
-                self.unsaved.hold(context, "a save of it is under way");
+                self.unsaved.hold(context, "a save is in progress");
                 context.act(Action::Save { ack: self.ack });
             }
         }
@@ -375,7 +375,7 @@ impl Saves {
             context.memory.set_snapshot(look.print.content);
             context.write();
         }
-        if !self.may_be_half(&look) {
+        if !self.may_be_partial(&look) {
             self.good.set_whole(version);
         }
         if let Some(bytes) = new {
@@ -384,7 +384,7 @@ impl Saves {
         }
     }
 
-    /// Schedules the next save, and notes since when a change is not saved.
+    /// Schedules the next save, and records since when a change has been unsaved.
     fn note(&mut self, context: &mut Context<'_>, progress: &Progress, tidied: bool) {
         let every = context.settings.every;
         if !tidied {
@@ -406,25 +406,25 @@ impl Saves {
     }
 }
 
-/// Since when a change is not saved, and why.
+/// Tracks how long a change has been unsaved, and why.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Changes {
     saved_at: Option<Duration>,
     since: Option<Duration>,
     reason: String,
     failures: BTreeMap<String, u64>,
-    /// When to report the unsaved change, and the pause before the report after that.
+    /// Time of the next report of the unsaved change, and the interval until the report after that.
     report: Option<(Duration, Duration)>,
 }
 
 /// An agent's status for its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// When the newest version was last what is at the path.
+    /// The last time at which the newest version matched the path.
     pub saved_at: Option<Duration>,
-    /// Since when a changed state is not saved. `None`: there is none.
+    /// Time since which a change has been unsaved. `None` if every change is saved.
     pub unsaved_since: Option<Duration>,
-    /// Why not.
+    /// The reason why the change is unsaved.
     pub reason: Option<String>,
     /// Number of failed saves by error code.
     pub failures: BTreeMap<String, u64>,
@@ -459,7 +459,7 @@ impl Changes {
         }
     }
 
-    /// Reports a change that is unsaved for long, again and again.
+    /// Reports an overdue change, at increasing intervals.
     fn report(&mut self, context: &mut Context<'_>, version: Option<Version>) {
         let (Some(since), Some((at, pause))) = (self.since, self.report) else { return };
         if at <= context.now {

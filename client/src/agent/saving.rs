@@ -1,4 +1,4 @@
-//! Saving: the command has ended, and the last state is saved before the name is given up.
+//! Saving: the command has exited, and its last state is saved before the name is released.
 
 use std::time::Duration;
 
@@ -12,22 +12,22 @@ use super::saves::{Goal, Progress};
 use crate::api::Code;
 use crate::fault::Fault;
 
-/// Pause before the last save is retried.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Delay before the last save is retried.
+const LAST_SAVE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The last save of an ownership.
 #[derive(Debug)]
 pub(super) struct Saving {
     pub(super) own: Own,
     goal: Goal,
-    /// How the agent ends if the last state is saved.
+    /// The agent's result if the last state is saved.
     exit: Exit,
-    /// When the save is given up.
+    /// Time at which the save is abandoned.
     until: Duration,
     retry_at: Option<Duration>,
-    /// Follow the name again afterwards.
+    /// Whether to return to standby afterwards.
     demoted: bool,
-    /// The command failed too often: a state that is not saved is worth less than the newest version.
+    /// Whether the command failed too often. The newest version then takes precedence over unsaved state.
     gave_up: bool,
 }
 
@@ -43,12 +43,12 @@ impl Saving {
         saving
     }
 
-    /// The command failed too often.
+    /// Starts the last save after the command has failed too often.
     pub(super) fn give_up(context: &mut Context<'_>, own: Own, exit: Exit) -> Phase {
         Phase::Saving(Self { gave_up: true, ..Self::begin(context, own, Goal::Killed, exit) })
     }
 
-    /// A cluster manager gives the name to another node.
+    /// Starts the last save for a demotion by a cluster manager.
     pub(super) fn demote(context: &mut Context<'_>, own: Own) -> Phase {
         Phase::Saving(Self { demoted: true, ..Self::begin(context, own, Goal::Finished, Exit::Done) })
     }
@@ -62,7 +62,7 @@ impl Saving {
             Event::Renewed(lease) => self.own.lease = Some(lease),
             Event::LeaseLost(fault) => return self.lost(context, &fault),
             Event::Order(Order::End(_)) => self.demoted = false,
-            Event::Order(Order::Cancel) => return self.leave(context, Some("it takes too long".into())),
+            Event::Order(Order::Cancel) => return self.leave(context, Some("the order timed out".into())),
             Event::Tick if self.retry_at.is_some_and(|at| at <= context.now) => {
                 self.retry_at = None;
                 self.own.saves.begin(context, self.goal);
@@ -87,15 +87,15 @@ impl Saving {
         if self.accept_fewer_copies(context, fault) {
             self.own.saves.begin(context, self.goal);
         } else if may_pass(fault) && context.now < self.until {
-            self.retry_at = Some(context.now + RETRY_PAUSE);
+            self.retry_at = Some(context.now + LAST_SAVE_RETRY_DELAY);
         } else {
             return self.leave(context, Some(fault.to_string()));
         }
         Phase::Saving(self)
     }
 
-    /// Whether to retry with fewer copies: the last state is better on this node alone, and copied from there later,
-    /// than nowhere.
+    /// Lowers the acknowledgement level after a durability error, and returns whether it did. Saving the last state
+    /// on this node alone and replicating it later is better than not saving it.
     fn accept_fewer_copies(&mut self, context: &Context<'_>, fault: &Fault) -> bool {
         let fewer = match self.own.saves.ack.unwrap_or(context.settings.ack) {
             Ack::All | Ack::Quorum => Ack::One,
@@ -109,7 +109,7 @@ impl Saving {
         too_few
     }
 
-    /// Gives up the name. `unsaved` says why the last state is not saved.
+    /// Releases the name. `unsaved` is the reason why the last state was not saved, if it was not.
     fn leave(mut self, context: &mut Context<'_>, unsaved: Option<String>) -> Phase {
         let Some(why) = unsaved else {
             return if self.demoted { Leaving::stand_by(context) } else { Leaving::exit(context, self.exit) };
@@ -121,13 +121,15 @@ impl Saving {
         }
         let unsaved = format!("the last state could not be saved: {why}");
         if self.demoted {
-            // The application has ended, but its state is only here: the cluster manager has to decide.
+            // The application has exited, but its state exists only here. The cluster manager must decide.
             context.say(Topic::SaveFailed, self.own.saves.version, unsaved);
             self.own.saves.ack = None;
             return Running::start(context, self.own);
         }
-        let hint =
-            format!("it is at {}; an agent on this machine continues with it", context.settings.state.display());
+        let hint = format!(
+            "it is at {}; start an agent on this machine to continue from it",
+            context.settings.state.display()
+        );
         let exit = match self.exit {
             Exit::Done => Exit::Failed { code: 1, message: unsaved, hint },
             Exit::Failed { code, message, .. } => {
@@ -139,7 +141,7 @@ impl Saving {
     }
 }
 
-/// Whether the same save may succeed later.
+/// Returns whether the same save may succeed later.
 fn may_pass(fault: &Fault) -> bool {
     !matches!(fault, Fault::Request(error) if matches!(error.code, Code::Invalid | Code::Conflict))
 }

@@ -8,34 +8,34 @@ use cairn_store::segment::Ack;
 /// The settings of an agent.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Wait while another node has the lease, and take over when it ends.
+    /// Wait while another node holds the lease, and take over when it expires.
     pub standby: bool,
-    /// A cluster manager decides when to take over and when to give up the name; there is no command to run.
+    /// Let a cluster manager decide when to take over and when to release the name. There is no command to run.
     pub managed: bool,
-    /// With `managed`: an agent was killed while it was promoted. Claim the name again, unless another node has owned
-    /// it since, and save the state.
+    /// With `managed`: the previous agent was killed while promoted. Claim the name again and save the state, unless
+    /// another node has owned the name since.
     pub resumed: bool,
-    /// The name is claimed under a lease, which is renewed.
+    /// Claim the name with a lease, and renew it.
     pub leased: bool,
     /// The path of the state, for messages.
     pub state: PathBuf,
-    /// How many copies a save waits for.
+    /// The copies that a save waits for.
     pub ack: Ack,
     /// Interval between two saves. `None`: only on request and at the end.
     pub every: Option<Duration>,
-    /// Time the command gets to end after it was asked to. Then it is killed.
+    /// Time between asking the command to stop and killing it.
     pub grace: Duration,
-    /// Number of restarts in a row before the agent gives up the lease.
+    /// Number of consecutive restarts before the agent releases the lease.
     pub restarts: u32,
-    /// How long the cluster may be unreachable before the name is owned. `None`: no limit.
+    /// Maximum time that the cluster may be unreachable before the name is owned. `None` means no limit.
     pub timeout: Option<Duration>,
-    /// How long the last save is retried.
+    /// Time for which the last save is retried.
     pub last_save: Duration,
-    /// A command writes the snapshots, which needs the application to run.
+    /// Whether a command writes the snapshots, which requires the application to be running.
     pub live_snapshot: bool,
     /// Interval between two health checks. `None`: there is no check.
     pub health_every: Option<Duration>,
-    /// Number of failed health checks in a row after which the command counts as crashed.
+    /// Number of consecutive failed health checks after which the command counts as crashed.
     pub health_failures: u32,
 }
 

@@ -1,7 +1,8 @@
 //! Standby: the agent does not own the name.
 //!
-//! While another node has the lease, each new version comes to this node and to the path. When the lease has ended, each
-//! standby claims the name after a delay that grows with the number of versions it lacks, so the most up-to-date one wins.
+//! While another node holds the lease, each new version is loaded to this node and written to the path. When the
+//! lease has expired, each standby claims the name after a delay that grows with the number of versions it lacks, so
+//! the most up-to-date one wins.
 
 use std::time::Duration;
 
@@ -11,44 +12,44 @@ use super::action::{Action, Exit, Topic};
 use super::claimed::Claimed;
 use super::event::{Event, Order, Seen};
 use super::expecting::Expecting;
-use super::good::{Good, STEADY};
-use super::machine::{Context, PAUSE, Phase};
+use super::machine::{Context, Phase, RETRY_DELAY};
 use super::mark::Here;
+use super::pins::{Good, STEADY};
 use crate::api::{Code, Error};
 use crate::fault::Fault;
 
-/// Delay before an agent without a state registers a new name: one that has a state registers it first.
+/// Delay before an agent without state registers a new name, so that an agent with state can register it first.
 const REGISTER_DELAY: Duration = Duration::from_secs(1);
 /// Delay before a claim, for each version that this node lacks.
 const DELAY_PER_MISSING_VERSION: Duration = Duration::from_millis(300);
 /// Missing versions beyond this number add no delay.
 const MISSING_VERSIONS_MAX: u64 = 5;
-/// Pause before a name is claimed again whose claim was refused although no other node has the lease.
-const REFUSED_PAUSE: Duration = Duration::from_secs(3);
+/// Delay before retrying a claim that was refused although no other node holds the lease.
+const REFUSED_DELAY: Duration = Duration::from_secs(3);
 /// Number of refused claims after which an agent without `--standby` gives up.
 const REFUSALS_MAX: u32 = 5;
 
-/// An agent that waits for its turn.
+/// The phase in which the agent waits to take over.
 #[derive(Debug)]
 pub(super) struct Standby {
     step: Step,
-    /// An order to end or to give up the name. It waits for the answer to a claim, and until the state that a killed agent
-    /// left is saved.
+    /// A pending order to exit or to release the name. It waits for the reply to a claim, and for the state of a
+    /// killed agent to be saved.
     leaving: Option<Order>,
-    /// A cluster manager wants this node to own the name.
+    /// Whether this agent should claim the name. Under a cluster manager, that requires a promotion.
     promoted: bool,
-    /// The agent that was killed had promoted it: what that left is saved first.
+    /// Whether the previous agent was killed while promoted. Its state is saved first.
     resumed: bool,
-    /// The next look does not wait for a change.
+    /// Whether the next check must not wait for a change.
     ordered: bool,
-    /// The newest version that was brought to the path.
+    /// The newest version that was written to the path.
     received: Option<Version>,
-    /// Since when requests fail.
+    /// Time since which requests have been failing.
     failing_since: Option<Duration>,
-    /// Since when the name is free and this agent has no state to register it with.
+    /// Time since which the name has been free while this agent has no state to register it with.
     free_since: Option<Duration>,
     refusals: u32,
-    /// The epoch in which another node has a newer pin than this one, and since when.
+    /// The epoch in which another node has a newer pin than this agent, and the time when that was first seen.
     newer: Option<(Epoch, Duration)>,
     /// The epoch of the last refused claim.
     refused: Option<Option<Epoch>>,
@@ -57,25 +58,25 @@ pub(super) struct Standby {
 #[derive(Debug)]
 enum Step {
     Looking,
-    /// The newest version comes here while another node owns the name.
+    /// The newest version is being loaded while another node owns the name.
     Following,
-    /// Another node may claim first.
+    /// The claim is delayed until this time, so that another node can claim first.
     Yielding(Duration, Option<Seen>, Here),
-    /// The newest version comes here before the name is claimed.
+    /// The newest version is being loaded before the claim.
     Preparing(Epoch, Here),
     Claiming(Option<Epoch>, Here),
-    /// Something failed, and is tried again at this time.
+    /// A step failed and is retried at this time.
     Pausing(Duration),
-    /// A pin of this agent's former ownership is removed.
+    /// A pin from this agent's previous ownership is being removed.
     Unpinning,
 }
 
 /// The next step for a name.
 #[derive(Debug, PartialEq, Eq)]
 enum Turn {
-    /// Follow it.
+    /// Keep following the name.
     Follow,
-    /// Claim it after this delay.
+    /// Claim the name after this delay.
     Claim(Duration),
 }
 
@@ -135,7 +136,7 @@ impl Standby {
                 context.write();
                 self.look(context, false);
             }
-            // The pin stays; it costs space only.
+            // The pin remains, which only costs space.
             (Step::Unpinning, Event::NotPinned(_)) => self.look(context, true),
             (Step::Yielding(at, seen, here), Event::Tick) if at <= context.now => self.prepare(context, seen, here),
             (Step::Pausing(at), Event::Tick) if at <= context.now => self.look(context, false),
@@ -167,7 +168,7 @@ impl Standby {
         let is_claiming = matches!(self.step, Step::Claiming(..));
         match order {
             Order::End(_) | Order::Demote if is_claiming || self.resumed => self.leaving = Some(order),
-            // The order takes too long: the state stays unsaved, at the path.
+            // The order timed out. The state remains at the path, unsaved.
             Order::Cancel if self.resumed => {
                 if let Some(Order::End(_)) = self.leaving.take() {
                     let hint = format!("it is at {}", context.settings.state.display());
@@ -193,10 +194,10 @@ impl Standby {
         Phase::Standby(self)
     }
 
-    /// Ends, or gives up the wish for the name. This agent does not own it, and has nothing to save.
+    /// Exits, or stops trying to claim the name. This agent does not own it and has nothing to save.
     fn leave(mut self, context: &mut Context<'_>, order: Order) -> Phase {
         if let Order::End(_) = order {
-            context.say(Topic::Ended, None, "ended while it stood by");
+            context.say(Topic::Ended, None, "exited while on standby");
             return context.exit(Exit::Done);
         }
         self.promoted = false;
@@ -230,7 +231,7 @@ impl Standby {
             (Turn::Claim(delay), _) => {
                 let register_at = self.register_at(context, seen.as_ref(), here);
                 if register_at > context.now {
-                    // Then the name is looked at again: another agent may have registered it.
+                    // Check the name again after the delay: another agent may have registered it.
                     self.step = Step::Pausing(register_at);
                 } else if context.settings.standby && !delay.is_zero() {
                     self.step = Step::Yielding(context.now + delay, seen, here);
@@ -242,8 +243,8 @@ impl Standby {
         Phase::Standby(self)
     }
 
-    /// Judges the state at the path under a cluster manager. A promotion begins with the newest version, not with the
-    /// state that a crash left. The first state, and the state of an agent that was killed alone, are saved.
+    /// Reclassifies the state at the path under a cluster manager. A promotion starts from the newest version, not
+    /// from state left by a crash. The exceptions are the first state, and the state after only the agent was killed.
     fn under_manager(&mut self, seen: Option<&Seen>, here: Here) -> Here {
         let is_new = seen.is_none_or(|seen| seen.head.is_none());
         match here {
@@ -257,7 +258,7 @@ impl Standby {
         }
     }
 
-    /// Returns when an agent without a state may register a name that has no version.
+    /// Returns when an agent without state may register a name that has no version.
     fn register_at(&mut self, context: &Context<'_>, seen: Option<&Seen>, here: Here) -> Duration {
         let is_new = seen.is_none_or(|seen| seen.head.is_none() && !seen.ours);
         if !is_new || here != Here::Nothing || context.settings.managed {
@@ -267,7 +268,7 @@ impl Standby {
         *self.free_since.get_or_insert(context.now) + REGISTER_DELAY
     }
 
-    /// Brings the newest version here, while another node owns the name.
+    /// Loads the newest version while another node owns the name.
     fn follow(&mut self, context: &mut Context<'_>, seen: Option<&Seen>, here: Here) {
         let Some(seen) = seen else { return self.look(context, true) };
         match Good::outdated(&context.memory.pins(), &seen.pinned) {
@@ -276,7 +277,7 @@ impl Standby {
                 let since =
                     self.newer.filter(|(epoch, _)| *epoch == seen.epoch).map_or(context.now, |(_, since)| since);
                 self.newer = Some((seen.epoch, since));
-                // Until then only this pin may keep a version from which the command can start.
+                // Until then, this pin may protect the only version from which the command can start.
                 if context.now.saturating_sub(since) >= STEADY {
                     self.step = Step::Unpinning;
                     return context.act(Action::Unpin(version));
@@ -301,7 +302,7 @@ impl Standby {
         receive(context, seen, may_replace(context, here));
     }
 
-    /// Brings the newest version here before the claim, so that the takeover moves no bytes.
+    /// Loads the newest version before the claim, so that the takeover needs no transfer.
     fn prepare(&mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) {
         let if_epoch = seen.as_ref().map(|seen| seen.epoch);
         let ours = matches!(here, Here::Ours { .. });
@@ -314,7 +315,7 @@ impl Standby {
 
     fn claim(&mut self, context: &mut Context<'_>, if_epoch: Option<Epoch>, here: Here) {
         if matches!(here, Here::Ours { .. }) {
-            // An agent that is killed before the answer still knows its state.
+            // An agent that is killed before the reply can then still recognise its state.
             context.memory.set_claiming(if_epoch);
             context.write();
         }
@@ -326,7 +327,7 @@ impl Standby {
         if let Some(order) = self.leaving.take_if(|_| !self.resumed) {
             return self.leave(context, order);
         }
-        // Refused twice in one epoch: the reason is not that another node was first.
+        // A second refusal in the same epoch cannot be due to another node claiming first.
         let again = self.refused.replace(epoch) == Some(epoch);
         self.refusals += 1;
         if !context.settings.standby && !context.settings.managed {
@@ -334,22 +335,22 @@ impl Standby {
                 return context.exit(Exit::Fault(fault));
             }
             if self.refusals >= REFUSALS_MAX {
-                let message = format!("other nodes claim {} again and again", context.memory.name);
+                let message = format!("other nodes keep claiming {}", context.memory.name);
                 let error = Error::new(Code::Conflict, message);
                 let hint = "use --standby on every node, so that they wait for each other";
                 return context.exit(Exit::Fault(error.hint(hint).into()));
             }
         }
         if again {
-            context.say_once(Topic::Waiting, None, format!("it cannot be claimed: {fault}"));
-            self.step = Step::Pausing(context.now + REFUSED_PAUSE);
+            context.say_once(Topic::Waiting, None, format!("cannot claim the name: {fault}"));
+            self.step = Step::Pausing(context.now + REFUSED_DELAY);
         } else {
             self.look(context, false);
         }
         Phase::Standby(self)
     }
 
-    /// A request failed. A standby retries whatever can pass, also errors of its own disk.
+    /// Handles a failed request. A standby retries all transient errors, including local disk errors.
     fn failed(mut self, context: &mut Context<'_>, fault: Fault) -> Phase {
         if let Some(order) = self.leaving.take_if(|_| !self.resumed) {
             return self.leave(context, order);
@@ -357,29 +358,29 @@ impl Standby {
         let since = *self.failing_since.get_or_insert(context.now);
         let over = context.settings.timeout.is_some_and(|timeout| context.now.saturating_sub(since) >= timeout);
         if context.settings.managed && self.promoted && !context.may_pass(&fault) {
-            // The promotion fails, and the agent follows the name again.
+            // The promotion fails, and the agent returns to standby.
             self.promoted = false;
         } else if over || !context.may_pass(&fault) {
             return context.exit(Exit::Fault(fault));
         }
-        context.say_once(Topic::Waiting, None, format!("waiting, and trying again: {fault}"));
-        self.step = Step::Pausing(context.now + PAUSE);
+        context.say_once(Topic::Waiting, None, format!("retrying after an error: {fault}"));
+        self.step = Step::Pausing(context.now + RETRY_DELAY);
         Phase::Standby(self)
     }
 }
 
-/// Brings the newest version to this node, and to the path.
+/// Loads the newest version to this node and, with `to_path`, to the path.
 fn receive(context: &mut Context<'_>, seen: &Seen, to_path: bool) {
     if to_path && seen.head.is_some() {
-        // Written first, so that the new state is never mistaken for one of another application.
+        // Write the mark first, so that the new state is never mistaken for another application's.
         context.memory.expect_copy(seen.epoch);
         context.write();
     }
     context.act(Action::Receive { to_path });
 }
 
-/// Whether a standby may put what is at the path aside. A state that is not from here is left to the owner, unless a cluster
-/// manager keeps the path.
+/// Returns whether a standby may move the state at the path aside. Foreign state is moved only on takeover, unless a
+/// cluster manager controls the path.
 fn may_replace(context: &Context<'_>, here: Here) -> bool {
     context.settings.managed || here != Here::Foreign
 }
@@ -387,7 +388,7 @@ fn may_replace(context: &Context<'_>, here: Here) -> bool {
 /// Decides whether this agent follows the name or claims it.
 fn turn(seen: Option<&Seen>) -> Turn {
     let Some(seen) = seen else { return Turn::Claim(Duration::ZERO) };
-    // A lease of this node was an earlier agent's, which has ended: there is one agent of a name on each node.
+    // A lease held by this node belonged to an earlier agent that has exited: each node runs one agent per name.
     if seen.lease.is_some() && !seen.ours {
         return Turn::Follow;
     }
@@ -406,5 +407,5 @@ fn leased(context: &Context<'_>, seen: &Seen, here: Here) -> Error {
     let untouched = if here == Here::Nothing { String::new() } else { format!("; {state} was left as it is") };
     let left = humantime::format_duration(left);
     let message = format!("{name} is owned by node {} under a lease for another {left}{untouched}", owner_of(seen));
-    Error::new(Code::Conflict, message).hint("with --standby this agent waits, and takes over when it ends")
+    Error::new(Code::Conflict, message).hint("use --standby to wait and take over when the lease expires")
 }

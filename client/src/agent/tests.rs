@@ -1,7 +1,7 @@
-//! Golden scripts: events of an agent's life, and what the machine does about each.
+//! Golden scripts: sequences of events, and the actions that the machine takes for each.
 //!
-//! A line `> TIME EVENT …` is an event; the indented lines below it are the actions that followed. `UPDATE=1` writes them
-//! again.
+//! A line `> TIME EVENT …` is an event, and the indented lines below it are the resulting actions. `UPDATE=1`
+//! rewrites them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -68,7 +68,7 @@ impl Script {
                 let event = Words(&words[2..]).event(self.now);
                 self.machine.as_mut().unwrap().handle(self.now, event)
             }
-            // Nothing happens before the machine wants to be woken.
+            // Advance to the machine's next wake-up time.
             ["wait"] => {
                 let machine = self.machine.as_mut().unwrap();
                 self.now = machine.wake_at().unwrap();
@@ -145,7 +145,7 @@ impl Words<'_> {
         })
     }
 
-    /// `FILE.CONTENT`.
+    /// Parses `print=FILE.CONTENT`.
     fn print(&self) -> Option<Print> {
         let (file, content) = self.get("print")?.split_once('.').unwrap();
         Some(Print { file: file.parse().unwrap(), content: content.parse().unwrap(), sure: !self.has("unsure") })

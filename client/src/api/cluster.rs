@@ -1,4 +1,4 @@
-//! Members, and how the cluster is.
+//! Members, cluster status, health and repairs.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,46 +9,46 @@ use cairn_store::node::{NodeName, Profile, Role};
 use cairn_store::segment::Version;
 use serde::{Deserialize, Serialize};
 
-/// A member, as `node ls` shows it.
+/// A member, as listed by `cairn node ls`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// Whether applications run there.
+    /// Whether the node serves applications or only stores copies.
     pub role: Role,
-    /// Nodes of one zone are lost together.
+    /// The node's failure domain. Nodes in one zone are assumed to fail together.
     pub zone: String,
-    /// Up, down or draining.
+    /// Whether the node is up, down or draining.
     pub state: NodeState,
-    /// Whether it votes.
+    /// Whether the node is a Raft voter.
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether the node is the leader.
     pub leader: bool,
-    /// `HOST:PORT` of its service.
+    /// `HOST:PORT` of the node's RPC service.
     pub endpoint: String,
-    /// `HOST:PORT` of its data plane.
+    /// `HOST:PORT` of the node's data plane.
     pub data_endpoint: String,
-    /// Copies that the cluster refers to.
+    /// Number of referenced copies on the node.
     pub copies: u64,
-    /// Their bytes.
+    /// Total size of these copies, in bytes.
     pub bytes: u64,
-    /// How many bytes it takes.
+    /// The node's capacity, in bytes.
     pub capacity: u64,
-    /// How long ago the leader heard it; none if it does not know.
+    /// Milliseconds since the leader's last contact with the node. `None` if unknown.
     pub last_seen_ms: Option<u64>,
 }
 
-/// Whether a node can be used.
+/// The availability of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// Heard by the leader.
+    /// The leader is in contact with the node.
     Up,
-    /// Not heard.
+    /// The leader has lost contact with the node.
     Down,
-    /// Being emptied.
+    /// The node is being drained.
     Draining,
 }
 
@@ -62,100 +62,100 @@ impl fmt::Display for NodeState {
     }
 }
 
-/// The cluster in a few numbers.
+/// A summary of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// The leader.
+    /// The leader. `None` if no leader is known.
     pub leader: Option<NodeName>,
-    /// Raft's term.
+    /// The current Raft term.
     pub term: u64,
-    /// Members.
+    /// Number of members.
     pub nodes: u64,
-    /// Members that vote.
+    /// Number of voting members.
     pub voters: u64,
-    /// Registered segments.
+    /// Number of registered segments.
     pub segments: u64,
-    /// Bytes of all copies.
+    /// Total size of all copies, in bytes.
     pub bytes: u64,
-    /// Segments that are under-replicated.
+    /// Number of under-replicated segments.
     pub under_replicated: u64,
-    /// How many more voters may be lost; negative without a quorum.
+    /// Number of additional voters that can fail without losing the quorum. Negative if there is no quorum.
     pub quorum_margin: i64,
 }
 
-/// Why the cluster is not healthy; healthy if nothing is listed.
+/// The result of a health check. An empty list of reasons means healthy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// In words, one thing each.
+    /// One human-readable message for each problem.
     pub reasons: Vec<String>,
 }
 
-/// A member, as seen from the node that was asked.
+/// A member, as seen from the node that received the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerInfo {
-    /// Its name.
+    /// The member's name.
     pub node: NodeName,
-    /// `HOST:PORT` of its service.
+    /// `HOST:PORT` of the member's RPC service.
     pub endpoint: String,
-    /// How long it took to answer, on a connection that was open; none if it could not be reached in time.
+    /// Round-trip time on an established connection. `None` if the member could not be reached in time.
     pub round_trip: Option<Duration>,
 }
 
-/// What is being done, and is to be done, so that every version has its copies and nothing more.
+/// The running and pending repairs, which add lacking copies and remove surplus ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repairs {
-    /// The most urgent first; [`super::REPAIRS_MAX`] of each state at most.
+    /// The repairs, most urgent first. At most [`super::REPAIRS_MAX`] in each state.
     pub repairs: Vec<Repair>,
-    /// How many versions lack copies.
+    /// Number of under-replicated versions.
     pub lacking: u64,
-    /// Bytes of all copies that are lacking.
+    /// Total size of the lacking copies, in bytes.
     pub bytes: u64,
 }
 
-/// One version's repair.
+/// The repair of one version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repair {
     /// The segment's name.
     pub name: Name,
-    /// The version.
+    /// The version to repair.
     pub version: Version,
-    /// What is to be done.
+    /// Whether a copy is added or removed.
     pub kind: RepairKind,
-    /// How far it is.
+    /// The state of the repair.
     pub state: RepairState,
-    /// Where a copy is made, or lies that is not needed; none if no node was found.
+    /// The node that receives the new copy or holds the surplus one. `None` if no suitable node was found.
     pub node: Option<NodeName>,
-    /// Bytes of one copy.
+    /// Size of one copy, in bytes.
     pub size: u64,
-    /// Good copies that are counted on.
+    /// Number of good copies that count towards the target.
     pub live: u32,
-    /// How many are wanted.
+    /// Target number of copies.
     pub wanted: u32,
-    /// Why nothing can be done; none if something can.
+    /// The reason why the repair is stuck. `None` if it can proceed.
     pub why: Option<String>,
 }
 
-/// What a repair does.
+/// The action that a repair takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RepairKind {
-    /// Makes a copy.
+    /// Creates a copy.
     Copy,
-    /// Lets one go that is not needed.
+    /// Removes a surplus copy.
     Retire,
 }
 
-/// How far a repair is.
+/// The state of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RepairState {
-    /// A node is at it, or waits for its turn.
+    /// A node is executing the repair or has queued it.
     Running,
-    /// Its time comes.
+    /// The repair has not started yet.
     Planned,
-    /// Nothing can be done now.
+    /// The repair cannot proceed at present.
     Stuck,
 }
 
@@ -178,22 +178,22 @@ impl fmt::Display for RepairState {
     }
 }
 
-/// A node that wants to be a member.
+/// A request to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// The life of its folder.
+    /// The incarnation of the node's data directory.
     pub incarnation: Incarnation,
-    /// What it says of itself.
+    /// The node's name, role and addresses.
     pub profile: Profile,
-    /// How long to wait for a quorum.
+    /// Maximum time to wait for a quorum.
     pub wait: Duration,
 }
 
-/// A node that is a member.
+/// The result of joining a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joined {
-    /// Its id.
+    /// The id assigned to the node.
     pub id: NodeId,
-    /// Its cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
 }

@@ -1,33 +1,34 @@
-//! Why a request failed, and what to do.
+//! The error type of all requests.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What went wrong: the kind decides the exit code of the command line.
+/// The category of an error. It determines the exit code of the CLI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
-    /// Anything else.
+    /// An error that fits no other category.
     Internal,
-    /// The request makes no sense.
+    /// The request is invalid.
     Invalid,
-    /// No such name, version or node.
+    /// The name, version or node does not exist.
     NotFound,
-    /// Name taken, not the owner, stale epoch, another version, a storage-only node asked to own or load.
+    /// The request conflicts with the current state: the name is taken, the node is not the owner, the epoch is
+    /// stale, the version differs, or a storage-only node was asked to own or load a segment.
     Conflict,
-    /// No leader, no quorum, timed out, too busy.
+    /// There is no leader or no quorum, the request timed out, or the node is overloaded.
     Unavailable,
-    /// No copy verifies.
+    /// No copy passes verification.
     Corrupt,
-    /// Too few durable copies; nothing was committed.
+    /// There were too few durable copies. Nothing was committed.
     Durability,
-    /// Not allowed.
+    /// Access was denied.
     Denied,
 }
 
 impl Code {
-    /// The exit code of the command line (docs/operations.md has them all).
+    /// Returns the exit code of the CLI for this category. `docs/operations.md` lists all exit codes.
     pub fn exit(self) -> u8 {
         match self {
             Self::Internal => 1,
@@ -57,51 +58,51 @@ impl fmt::Display for Code {
     }
 }
 
-/// Whether it may have happened all the same.
+/// Whether a failed request may still have taken effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Nothing happened.
+    /// The request had no effect.
     #[default]
     None,
-    /// It may have happened.
+    /// The request may have taken effect.
     Unknown,
 }
 
-/// Why a request failed, and what to do.
+/// The reason why a request failed, with advice for the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// The kind.
+    /// The category of the error.
     pub code: Code,
-    /// What failed, and why.
+    /// Human-readable description of the failure and its cause.
     pub message: String,
-    /// What to try next.
+    /// Suggested next step, if there is one.
     pub hint: Option<String>,
     /// Whether the same request may succeed later.
     pub retryable: bool,
-    /// Whether it may have happened.
+    /// Whether the request may have taken effect.
     pub outcome: Outcome,
 }
 
 impl Error {
-    /// A final error, after which nothing happened.
+    /// Creates a non-retryable error for a request that had no effect.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: None, retryable: false, outcome: Outcome::None }
     }
 
-    /// A passing trouble: the same request may succeed later.
+    /// Creates a retryable error with [`Code::Unavailable`].
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self { retryable: true, ..Self::new(Code::Unavailable, message) }
     }
 
-    /// With what to try next.
+    /// Sets the suggested next step.
     #[must_use]
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }
 
-    /// It may have happened.
+    /// Marks the outcome as unknown: the request may have taken effect.
     #[must_use]
     pub fn unknown(self) -> Self {
         Self { outcome: Outcome::Unknown, ..self }

@@ -1,4 +1,4 @@
-//! The global tier.
+//! The status of global storage.
 
 use std::time::Duration;
 
@@ -7,38 +7,38 @@ use cairn_store::id::TierId;
 use cairn_store::node::NodeName;
 use serde::{Deserialize, Serialize};
 
-/// The global tier, as the cluster uses it.
+/// The cluster's view of global storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GlobalStatus {
-    /// Which it is; none while no node reaches one.
+    /// The id of the global storage. `None` while no node can reach one.
     pub tier: Option<TierId>,
-    /// Which versions go there, of segments for which nobody said.
+    /// The archive policy for segments that have none of their own.
     pub archive: Policy,
-    /// The nodes that have one, with what they say of it.
+    /// The nodes that have global storage configured, with the status that each reports.
     pub nodes: Vec<TierNode>,
-    /// Versions that lie there.
+    /// Number of archived versions.
     pub archived: u64,
-    /// Their bytes.
+    /// Total size of the archived versions, in bytes.
     pub archived_bytes: u64,
-    /// Versions whose object there was found damaged or missing, and has no other yet.
+    /// Number of versions whose object is corrupt or missing and has not been replaced yet.
     pub lost: u64,
-    /// Versions that wait to be put there.
+    /// Number of versions waiting to be uploaded.
     pub waiting: u64,
-    /// Their bytes.
+    /// Total size of the waiting versions, in bytes.
     pub waiting_bytes: u64,
-    /// How long the first of them has waited.
+    /// Age of the oldest pending upload. `None` if there is none.
     pub oldest: Option<Duration>,
 }
 
-/// A node with a global tier.
+/// A node that has global storage configured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierNode {
-    /// The node.
+    /// The node's name.
     pub node: NodeName,
-    /// The tier that it reaches; none if it reaches none now.
+    /// The id of the global storage that the node reaches. `None` if it currently reaches none.
     pub tier: Option<TierId>,
-    /// Where its store is; none if it did not say.
+    /// The address of the node's global storage. `None` if the node did not report it.
     pub address: Option<String>,
-    /// Why something failed that it did there last; none if nothing has since, or it did not say.
+    /// The error of the node's last operation on global storage. `None` if that succeeded or the node did not report.
     pub failure: Option<String>,
 }

@@ -1,7 +1,9 @@
-//! Requests since 0.2.0, as JSON documents that can grow: fields are added, never changed, and unknown ones are ignored.
+//! Requests added since 0.2.0. They are extensible JSON documents: fields may be added but never changed, and unknown
+//! fields are ignored.
 //!
-//! [`Cairn`](super::Cairn) stays as it was in 0.1.0, because its messages cannot grow. A request is a [`Call`]: a type with a
-//! name and a reply. A node that does not know a name says so, with the version of its program.
+//! [`Cairn`](super::Cairn) stays as it was in 0.1.0, because its messages cannot be extended. Each request here
+//! implements [`Call`], which gives it a name and a reply type. A node rejects an unknown name with an error that
+//! includes its program version.
 
 use std::time::Duration;
 
@@ -14,22 +16,23 @@ use serde_json::Value;
 
 use super::{Error, Joined};
 
-/// The service of a node for these requests. [`Introduction`](crate::introduction::Introduction) begins the connection.
+/// The RPC service for JSON requests. Connections to it start with an
+/// [`Introduction`](crate::introduction::Introduction).
 #[tarpc::service]
 pub trait CairnJson {
-    /// Carries out the request with this name.
+    /// Executes the request with this name.
     async fn call(name: String, request: Value) -> Result<Value, Error>;
 }
 
-/// A request.
+/// A request of the JSON service.
 pub trait Call: Serialize + DeserializeOwned {
-    /// Its name.
+    /// The name that identifies the request on the wire.
     const NAME: &'static str;
-    /// Its reply.
+    /// The type of the reply.
     type Reply: Serialize + DeserializeOwned;
 }
 
-/// Returns the progress of an upgrade.
+/// A request for the progress of an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShowUpgrade {
@@ -38,7 +41,7 @@ pub struct ShowUpgrade {
 }
 
 impl ShowUpgrade {
-    /// The request with this time limit.
+    /// Creates the request with this time limit.
     pub fn new(wait: Duration) -> Self {
         Self { wait }
     }
@@ -49,7 +52,7 @@ impl Call for ShowUpgrade {
     type Reply = Upgrade;
 }
 
-/// Finishes an upgrade now. Afterwards no node can go back to an older program.
+/// A request to finish an upgrade now. Afterwards no node can be downgraded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FinishUpgrade {
@@ -58,7 +61,7 @@ pub struct FinishUpgrade {
 }
 
 impl FinishUpgrade {
-    /// The request with this time limit.
+    /// Creates the request with this time limit.
     pub fn new(wait: Duration) -> Self {
         Self { wait }
     }
@@ -69,22 +72,23 @@ impl Call for FinishUpgrade {
     type Reply = Upgrade;
 }
 
-/// Makes a node a member, as [`JoinRequest`](super::JoinRequest) does, and says what its program supports.
+/// A request to join the cluster. Unlike [`JoinRequest`](super::JoinRequest), it includes the level that the node
+/// supports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Join {
-    /// The incarnation of its data directory.
+    /// The incarnation of the node's data directory.
     pub incarnation: Incarnation,
-    /// Its name, role and addresses.
+    /// The node's name, role and addresses.
     pub profile: Profile,
-    /// Highest level that its program supports.
+    /// The highest level that the node's program supports.
     pub supports: Level,
     /// Longest time to wait for a quorum.
     pub wait: Duration,
 }
 
 impl Join {
-    /// The request of a node that runs this program.
+    /// Creates the request for a node that runs this program.
     pub fn new(incarnation: Incarnation, profile: Profile, wait: Duration) -> Self {
         Self { incarnation, profile, supports: Level::NEWEST, wait }
     }
@@ -101,24 +105,24 @@ impl Call for Join {
 pub struct Upgrade {
     /// The cluster's level.
     pub level: Level,
-    /// The highest level that the program of the answering node supports.
+    /// The highest level that the replying node supports.
     pub newest: Level,
-    /// The members, in the order of their ids.
+    /// The members, ordered by id.
     pub nodes: Vec<Program>,
 }
 
 impl Upgrade {
-    /// The progress of a cluster at this level.
+    /// Creates the report for a cluster at this level.
     pub fn new(level: Level, nodes: Vec<Program>) -> Self {
         Self { level, newest: Level::NEWEST, nodes }
     }
 
-    /// Whether the cluster uses all that the newest program has.
+    /// Returns whether the cluster has reached the newest level.
     pub fn is_finished(&self) -> bool {
         self.level >= self.newest
     }
 
-    /// Returns the members that keep the cluster from the newest level.
+    /// Returns the members that prevent the cluster from reaching the newest level.
     pub fn missing(&self) -> impl Iterator<Item = &Program> {
         self.nodes.iter().filter(|node| node.supports.is_none_or(|supports| supports < self.newest))
     }
@@ -128,16 +132,16 @@ impl Upgrade {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Program {
-    /// The member.
+    /// The member's name.
     pub node: NodeName,
-    /// Version of its program. `None`: it does not answer.
+    /// The program's version. `None` if the member did not reply.
     pub version: Option<String>,
-    /// Highest level that the program supports. `None`: the member does not answer.
+    /// The highest level that the program supports. `None` if the member did not reply.
     pub supports: Option<Level>,
 }
 
 impl Program {
-    /// The program of a member that answered with this version, or did not answer.
+    /// Creates the entry for a member. `version` is `None` if the member did not reply.
     pub fn new(node: NodeName, version: Option<String>) -> Self {
         let supports = version.as_deref().map(Level::of_program);
         Self { node, version, supports }

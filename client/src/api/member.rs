@@ -1,4 +1,4 @@
-//! Members that are emptied, removed, or stopped for a while.
+//! Draining and removing members.
 
 use std::time::Duration;
 
@@ -8,91 +8,91 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
 use serde::{Deserialize, Serialize};
 
-/// How far a node is emptied.
+/// The progress of draining a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// The node.
+    /// The node's name.
     pub node: NodeName,
-    /// Whether it is being emptied.
+    /// Whether the node is being drained.
     pub draining: bool,
-    /// Copies on it that the cluster refers to.
+    /// Number of referenced copies on the node.
     pub copies: u64,
-    /// Their bytes.
+    /// Total size of these copies, in bytes.
     pub bytes: u64,
-    /// Segments that it owns.
+    /// Number of segments that the node owns.
     pub owned: u64,
-    /// What is still to be done, and what cannot be; [`super::BLOCKS_MAX`] at most, what is stuck first.
+    /// The remaining work, with stuck items first. At most [`super::BLOCKS_MAX`] items.
     pub blocks: Vec<Block>,
 }
 
 impl Drain {
-    /// Whether nothing is left on it.
+    /// Returns whether the node is draining and has no copies or segments left.
     pub fn is_done(&self) -> bool {
         self.draining && self.copies == 0 && self.owned == 0
     }
 }
 
-/// Why a node is not empty yet.
+/// A copy or an ownership that keeps a drain from finishing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Block {
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
-    /// The version of which it has a copy; none if it is the ownership that is left.
+    /// The version that the node holds a copy of. `None` if the item is the ownership of the segment.
     pub version: Option<Version>,
-    /// Bytes of the copy.
+    /// Size of the copy, in bytes.
     pub size: u64,
-    /// Whether nothing can be done about it now.
+    /// Whether the item cannot proceed at present.
     pub stuck: bool,
-    /// What is waited for, in words.
+    /// Human-readable description of what the drain is waiting for.
     pub reason: String,
 }
 
-/// That a node's membership ends.
+/// A request to remove a node from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveNodeRequest {
-    /// Which node: by the id that [`Removal`] tells, for a name may be another node's by the time that it is asked
-    /// again.
+    /// The node's id, from [`Removal`]. A name would be ambiguous: another node may have taken it by the next poll.
     pub node: NodeId,
-    /// Also if it is down and versions are lost with it.
+    /// Remove the node even if it is down and versions are lost with it.
     pub force: bool,
-    /// Whether it is asked again: who ended the emptying meanwhile ended the removal.
+    /// Whether this is a later poll of the same removal. If so, and the drain was cancelled meanwhile, the removal is
+    /// cancelled too.
     pub begun: bool,
-    /// How long to wait for a quorum.
+    /// Maximum time to wait for a quorum.
     pub wait: Duration,
 }
 
-/// What the removal of a node would come to.
+/// The effects that removing a node would have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
-    /// The node.
+    /// The node's name.
     pub node: NodeName,
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Copies on it.
+    /// Number of copies on the node.
     pub copies: u64,
-    /// Their bytes.
+    /// Total size of these copies, in bytes.
     pub bytes: u64,
-    /// Segments that it owns, and that nobody would own.
+    /// Number of segments that would lose their owner.
     pub owned: u64,
-    /// Versions that would have fewer copies than they want, until they are repaired.
+    /// Number of versions that would be under-replicated until they are repaired.
     pub thin: u64,
-    /// Versions of which no good copy would be left on a node that is up.
+    /// Number of versions that would have no good copy on a node that is up.
     pub lost: u64,
-    /// The first of them; [`super::BLOCKS_MAX`] at most.
+    /// The first [`super::BLOCKS_MAX`] of the versions that would be lost.
     pub losses: Vec<Loss>,
-    /// How many members would vote afterwards, if those that are up now stay so.
+    /// Number of voters after the removal, provided that the nodes that are up stay up.
     pub voters: u64,
-    /// Why it would be refused; none if it would be done.
+    /// The error with which the removal would be refused. `None` if it would proceed.
     pub refusal: Option<super::Error>,
 }
 
 /// A version that would be lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
-    /// The version.
+    /// The version number.
     pub version: Version,
-    /// In bytes.
+    /// Size of the version, in bytes.
     pub size: u64,
 }

@@ -1,4 +1,4 @@
-//! A cluster that begins with what another one knew.
+//! Recovery: creating a cluster from the metadata of another one.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,69 +12,69 @@ use serde::{Deserialize, Serialize};
 
 use super::Loss;
 
-/// One step of taking over what another cluster knew.
+/// A request to apply one step of restoring another cluster's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRequest {
-    /// The step.
+    /// The step to apply.
     pub step: RestoreStep,
-    /// How long to wait for a quorum.
+    /// Maximum time to wait for a quorum.
     pub wait: Duration,
 }
 
-/// Where a cluster comes from, and what it still misses.
+/// The origin of a recovered cluster and the progress of its recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// The state it began with.
+    /// The state from which the cluster was restored.
     pub source: Source,
-    /// The cluster it began with, and those before it: their nodes may join with what they hold.
+    /// The source cluster and its predecessors. Their nodes may join with their existing copies.
     pub ancestors: Vec<ClusterId>,
-    /// How far it is.
+    /// The current phase of the recovery.
     pub phase: Phase,
-    /// Versions of which no good copy was found yet.
+    /// Number of versions for which no good copy has been found yet.
     pub missing: u64,
-    /// The first of them; [`super::LEFTOVERS_MAX`] at most.
+    /// The first [`super::LEFTOVERS_MAX`] of the missing versions.
     pub first_missing: Vec<Loss>,
-    /// Versions with fewer copies than they want.
+    /// Number of under-replicated versions.
     pub thin: u64,
-    /// What each member brought along.
+    /// Each member's progress in adopting its existing copies.
     pub nodes: Vec<Adoption>,
 }
 
-/// What a member brought along.
+/// One member's progress in adopting its existing copies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adoption {
-    /// The member.
+    /// The member's name.
     pub node: NodeName,
-    /// What it says; none if it did not answer.
+    /// The member's report. `None` if it did not reply.
     pub said: Option<Adopted>,
 }
 
-/// The copies of former clusters on a node, since it was started.
+/// Counts of a node's copies from former clusters, since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adopted {
-    /// Not looked at yet.
+    /// Copies that have not been checked yet.
     pub waiting: u64,
-    /// Verified, and taken over.
+    /// Copies that were verified and adopted.
     pub adopted: u64,
-    /// Of versions of which this node has a copy already.
+    /// Copies of versions that this node already holds.
     pub spare: u64,
-    /// Of no version that was taken over, or damaged: they stay where they are.
+    /// Copies that are corrupt or belong to no restored version. They are left in place.
     pub left: u64,
-    /// The first of those that are left; [`super::LEFTOVERS_MAX`] at most, of all members together.
+    /// The first of the copies that were left in place. At most [`super::LEFTOVERS_MAX`] across all members.
     pub leftovers: Vec<Leftover>,
 }
 
-/// A copy that was not taken over.
+/// A copy that was not adopted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leftover {
-    /// Its bytes, as a file of its node.
+    /// The path of the copy on its node.
     pub path: PathBuf,
-    /// The name under which they were saved; none if its table cannot be read.
+    /// The name under which the copy was saved. `None` if its block table is unreadable.
     pub name: Option<Name>,
-    /// The version that they were, or were to become.
+    /// The version that the copy belongs to or was written for, if known.
     pub version: Option<Version>,
-    /// In bytes.
+    /// Size of the copy in bytes, if known.
     pub size: Option<u64>,
-    /// Why it was not taken over.
+    /// The reason why the copy was not adopted.
     pub why: String,
 }

@@ -1,4 +1,4 @@
-//! Names: listed, shown, removed, pinned, claimed, released.
+//! Requests and replies for listing, showing, removing, pinning, claiming and releasing segments.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,62 +14,62 @@ use serde::{Deserialize, Serialize};
 
 use super::Replica;
 
-/// A page of the segments.
+/// A request for one page of segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRequest {
-    /// Names that start with this.
+    /// List only names with this prefix.
     pub prefix: String,
-    /// Only what this node owns.
+    /// List only segments that this node owns.
     pub owner: Option<NodeName>,
-    /// Names after this one.
+    /// List only names that sort after this one.
     pub after: Option<Name>,
-    /// At most so many, and at most [`super::PAGE_MAX`].
+    /// Maximum number of segments to return, capped at [`super::PAGE_MAX`].
     pub limit: u32,
-    /// How long to wait for a quorum.
+    /// Maximum time to wait for a quorum.
     pub wait: Duration,
 }
 
-/// A segment in a list.
+/// One entry in a list of segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentSummary {
-    /// The name.
+    /// The segment's name.
     pub name: Name,
-    /// What the bytes are.
+    /// Whether the segment holds a file or a tree.
     pub kind: Kind,
-    /// The owner.
+    /// The current owner, if there is one.
     pub owner: Option<NodeName>,
-    /// The epoch.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// The newest version; none before the first.
+    /// The newest version. `None` before the first save.
     pub head: Option<Version>,
-    /// Of the newest version, in bytes.
+    /// Size of the newest version in bytes, if there is one.
     pub size: Option<u64>,
-    /// Of the newest version.
+    /// Digest of the newest version, if there is one.
     pub digest: Option<Digest>,
-    /// The last commit or change of owner.
+    /// Time of the last commit or change of owner.
     pub modified: WallTime,
-    /// Whether the newest version has fewer durable copies than wanted on nodes that are up and stay.
+    /// Whether the newest version has fewer durable copies than its target on nodes that are up and not draining.
     pub under_replicated: bool,
 }
 
-/// Everything about a segment.
+/// The details of a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentDetail {
-    /// As in a list.
+    /// The fields that also appear in a list.
     pub summary: SegmentSummary,
-    /// The registration.
+    /// The id of this registration of the name.
     pub segment: SegmentId,
-    /// The versions that are kept, oldest first.
+    /// The retained versions, oldest first.
     pub versions: Vec<VersionDetail>,
-    /// How many durable copies on other nodes the newest version wants; none before the first version.
+    /// Target number of durable copies on other nodes for the newest version. `None` before the first save.
     pub replicas_wanted: Option<u8>,
-    /// Why it is under-replicated, in words.
+    /// Human-readable reason why the segment is under-replicated, if it is.
     pub waiting_for: Option<String>,
-    /// Free words of the user.
+    /// User-defined labels.
     pub labels: BTreeMap<String, String>,
-    /// How long the owner's lease lasts from now on; none if it has none.
+    /// Remaining time of the owner's lease. `None` if there is no lease.
     pub lease: Option<Duration>,
-    /// Which versions go into the global tier; none if no node has one.
+    /// The policy that selects versions for global storage. `None` if no node has global storage.
     pub archive: Option<Policy>,
     /// The log index of the last change.
     pub revision: u64,
@@ -78,128 +78,129 @@ pub struct SegmentDetail {
 /// A version of a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionDetail {
-    /// Its number.
+    /// The version number.
     pub version: Version,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// BLAKE3 of the bytes.
+    /// BLAKE3 digest of the content.
     pub digest: Digest,
-    /// When it was committed.
+    /// Time of the commit.
     pub created: WallTime,
-    /// Kept whatever comes after it.
+    /// Whether a pin exempts the version from retention.
     pub pinned: bool,
-    /// Who holds it.
+    /// The nodes that hold a copy.
     pub holders: Vec<Replica>,
-    /// What the global tier has of it.
+    /// The version's object in global storage, if it has one.
     pub object: Option<ObjectDetail>,
 }
 
-/// A version's bytes in the global tier.
+/// A version's object in global storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectDetail {
-    /// Its key there.
+    /// The object's key.
     pub key: String,
-    /// What is known of it.
+    /// The object's recorded state.
     pub state: CopyState,
-    /// Whether the tier says, too, that it is a version.
+    /// Whether the version's manifest has been written to global storage too.
     pub published: bool,
 }
 
-/// Takes something away.
+/// A request to remove a segment or one of its versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveRequest {
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// How long the client will go on asking.
+    /// Time for which the client will keep retrying.
     pub wait: Duration,
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
-    /// Only this version.
+    /// The version to remove. `None` removes the whole segment.
     pub version: Option<Version>,
-    /// Only say whether it would be refused now.
+    /// Only check whether the request would be refused now.
     pub dry_run: bool,
 }
 
-/// Keeps a version whatever comes after it.
+/// A request to pin a version, which exempts it from retention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinRequest {
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// How long the client will go on asking.
+    /// Time for which the client will keep retrying.
     pub wait: Duration,
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
-    /// The version.
+    /// The version to pin.
     pub version: Version,
 }
 
-/// Ends pins.
+/// A request to remove pins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnpinRequest {
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// How long the client will go on asking.
+    /// Time for which the client will keep retrying.
     pub wait: Duration,
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
-    /// Only this version.
+    /// The version to unpin. `None` unpins all versions.
     pub version: Option<Version>,
 }
 
-/// A claim without bytes.
+/// A request to take ownership of a segment without loading it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimRequest {
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// How long the client will go on asking.
+    /// Time for which the client will keep retrying.
     pub wait: Duration,
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
-    /// For how long nobody else takes it over, if it is not renewed; none: not at all.
+    /// Lease duration. Other nodes cannot claim the name until the lease expires. `None` requests no lease.
     pub lease: Option<Duration>,
-    /// The epoch that must stand now.
+    /// Claim only if this is the current epoch.
     pub if_epoch: Option<Epoch>,
-    /// Registers a name that is new, for such bytes.
+    /// Register the name with this kind if it does not exist.
     pub create: Option<Kind>,
 }
 
-/// A finished claim.
+/// The result of a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claimed {
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
     /// The new owner.
     pub owner: NodeName,
     /// The new epoch.
     pub epoch: Epoch,
-    /// The head that it owns.
+    /// The newest version at the time of the claim. `None` before the first save.
     pub head: Option<Version>,
-    /// How long its lease lasts from each renewal; none if it has none. One that it had before stays.
+    /// Lease duration, counted from each renewal. `None` if there is no lease. A lease that the owner already held is
+    /// kept.
     pub lease: Option<Duration>,
 }
 
-/// The lease begins anew.
+/// A request to renew a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewRequest {
-    /// Another one for each renewal; the same at every retry.
+    /// Request id. Each renewal needs a new id, and its retries must use the same one.
     pub request: RequestId,
-    /// How long the client will go on asking.
+    /// Time for which the client will keep retrying.
     pub wait: Duration,
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
-    /// The ownership.
+    /// The epoch in which the lease is held.
     pub epoch: Epoch,
 }
 
-/// Gives ownership up.
+/// A request to release ownership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseRequest {
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// How long the client will go on asking.
+    /// Time for which the client will keep retrying.
     pub wait: Duration,
-    /// The segment.
+    /// The segment's name.
     pub name: Name,
-    /// The epoch that is given up.
+    /// The epoch of the ownership to release.
     pub epoch: Epoch,
 }

@@ -1,4 +1,4 @@
-//! Saves and loads.
+//! Requests and replies for saves and loads.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,138 +12,140 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{Ack, CopyState, Epoch, Kind, Version};
 use serde::{Deserialize, Serialize};
 
-/// A save.
+/// A request to save a file from the spool as a new version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SaveRequest {
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// How long the client will go on asking; bounds for how long the answer is remembered.
+    /// Time for which the client will keep retrying. It determines how long the cluster remembers the reply.
     pub wait: Duration,
-    /// The name to save under; registered if it is new.
+    /// The name to save under. A new name is registered.
     pub name: Name,
-    /// A plain file name in the node's spool.
+    /// Name of the file in the node's spool, without a directory.
     pub file: String,
-    /// What the bytes are.
+    /// Whether the content is a file or a tree.
     pub kind: Kind,
-    /// Durable copies on how many other nodes.
+    /// Number of other nodes that must hold a durable copy.
     pub replicas: u8,
-    /// When it is done.
+    /// The durable copies to wait for before the save is acknowledged.
     pub ack: Ack,
-    /// How many versions to keep.
+    /// Number of versions to keep.
     pub keep: u32,
-    /// The head that must stand now: `Version::NONE` for "must be new".
+    /// Save only if this is the newest version. `Version::NONE` means that the name must be new.
     pub if_version: Option<Version>,
-    /// The epoch that must stand now.
+    /// Save only if this is the current epoch.
     pub epoch: Option<Epoch>,
     /// Labels to set.
     pub labels: BTreeMap<String, String>,
-    /// Which versions go into the global tier from now on; none: as before.
+    /// The policy that selects versions for global storage from now on. `None` keeps the current policy.
     pub archive: Option<Policy>,
 }
 
-/// A finished save.
+/// The result of a save.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Saved {
-    /// The name.
+    /// The segment's name.
     pub name: Name,
-    /// The segment.
+    /// The segment's id.
     pub segment: SegmentId,
-    /// What the bytes are.
+    /// Whether the content is a file or a tree.
     pub kind: Kind,
     /// The new version.
     pub version: Version,
-    /// Under which ownership.
+    /// The epoch in which the version was committed.
     pub epoch: Epoch,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// BLAKE3 of the bytes.
+    /// BLAKE3 digest of the content.
     pub digest: Digest,
-    /// The owner; none if it was removed from the cluster since, and this is the answer to a retry.
+    /// The owner. `None` only in the reply to a retry, if the owner has since been removed from the cluster.
     pub owner: Option<NodeName>,
     /// The copies on other nodes.
     pub replicas: Vec<Replica>,
-    /// What was waited for.
+    /// The acknowledgement level that the save waited for.
     pub ack: Ack,
-    /// Bytes that were sent to other nodes.
+    /// Bytes sent to other nodes.
     pub bytes_sent: u64,
-    /// Whether the version lies in the global tier.
+    /// Whether the version is in global storage.
     pub archived: bool,
 }
 
 /// A copy on another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// The node.
+    /// The node that holds the copy.
     pub node: NodeName,
-    /// What is known of its copy.
+    /// The copy's recorded state.
     pub state: CopyState,
 }
 
-/// A load.
+/// A request to load a version into a node's local storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadRequest {
-    /// The same at every retry.
+    /// Request id. Retries must use the same id.
     pub request: RequestId,
-    /// How long the client will go on asking.
+    /// Time for which the client will keep retrying.
     pub wait: Duration,
-    /// What to load.
+    /// The segment's name.
     pub name: Name,
-    /// Which version; none: the newest.
+    /// The version to load. `None` loads the newest.
     pub version: Option<Version>,
-    /// Where to load it; none: on the node asked.
+    /// The node to load on. `None` means the node that receives the request.
     pub on: Option<NodeName>,
-    /// Become the owner too.
+    /// Also take ownership of the segment.
     pub claim: bool,
-    /// With a claim: for how long nobody else takes it over, if it is not renewed.
+    /// Lease duration, if `claim` is set. Other nodes cannot claim the name until the lease expires.
     pub lease: Option<Duration>,
-    /// Without a quorum, by what the node knows: it may be old, and gives no ownership.
+    /// Use the node's local view, without a quorum. The result may be out of date and never grants ownership.
     pub stale: bool,
-    /// Only from the global tier.
+    /// Load only from global storage.
     pub from_tier: bool,
 }
 
-/// A finished load.
+/// The result of a load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loaded {
-    /// The name.
+    /// The segment's name.
     pub name: Name,
-    /// What the bytes are.
+    /// Whether the content is a file or a tree.
     pub kind: Kind,
-    /// The version.
+    /// The version that was loaded.
     pub version: Version,
-    /// The epoch now; after the claim, if there was one.
+    /// The current epoch, after the claim if there was one.
     pub epoch: Epoch,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// BLAKE3 of the bytes, verified.
+    /// Verified BLAKE3 digest of the content.
     pub digest: Digest,
-    /// The owner now.
+    /// The current owner, if there is one.
     pub owner: Option<NodeName>,
     /// Whether this load made the node the owner.
     pub claimed: bool,
-    /// Whether it may be old.
+    /// Whether the version may be out of date.
     pub stale: bool,
-    /// Where the bytes came from.
+    /// The sources from which the content was fetched.
     pub sources: Vec<Source>,
-    /// The node that has it now.
+    /// The node that now holds the copy.
     pub node: NodeName,
-    /// Its incarnation, to recognise its local storage.
+    /// That node's incarnation, by which a client recognises its local storage.
     pub incarnation: Incarnation,
-    /// Its data plane.
+    /// `HOST:PORT` of that node's data plane.
     pub data: String,
-    /// The copy in its local storage.
+    /// The id of the copy in that node's local storage.
     pub copy: CopyId,
-    /// The file in its local storage: the plain bytes, not to be written to. It stays while the cluster counts it among
-    /// the version's copies, and else for an hour: open, link or copy it before. Of a stale load it lies in the spool
-    /// and is the caller's to remove; the node does it after an hour, unless somebody holds a lock on it.
+    /// The copy's file in that node's local storage. It holds the plain content and must not be modified.
+    ///
+    /// The file exists as long as the cluster references the copy, and otherwise for one hour: open, link or copy it
+    /// within that time. After a stale load the file is in the spool and the caller should remove it. The node
+    /// removes it after an hour unless a process holds a lock on it.
     pub path: PathBuf,
 }
 
-/// Where bytes came from.
+/// One source of a load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    /// The node; none: the global tier.
+    /// The node that sent the data. `None` means global storage.
     pub node: Option<NodeName>,
-    /// How many of the bytes.
+    /// Bytes received from this source.
     pub bytes: u64,
 }

@@ -1,4 +1,4 @@
-//! Changes of segments, as they are committed.
+//! Requests and replies for watching committed changes to segments.
 
 use std::time::Duration;
 
@@ -10,48 +10,49 @@ use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// The next changes, please.
+/// A request for the next changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchRequest {
-    /// Of segments whose names start with this.
+    /// Watch only names with this prefix.
     pub prefix: String,
-    /// From this revision on; none asks where "from now on" begins.
+    /// The first revision to return. `None` requests the revision at which future changes start.
     pub from: Option<u64>,
-    /// The cluster that the revision is of, once that is known: another one has another history.
+    /// The cluster that the revision belongs to, once known. Revisions of different clusters are unrelated.
     pub cluster: Option<ClusterId>,
-    /// How long to wait for an answer in all. The node waits for changes no longer than half of it.
+    /// Total time to wait for a reply. The node waits for changes for at most half of it.
     pub wait: Duration,
 }
 
-/// Changes, and where to go on.
+/// A batch of changes, and the revision to continue from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watched {
-    /// Whose history it is.
+    /// The cluster that the revisions belong to.
     pub cluster: ClusterId,
-    /// In the order in which they were committed; empty if a quorum says that there are none yet.
+    /// The changes in commit order. Empty if a quorum confirms that there are none yet.
     pub events: Vec<Event>,
-    /// What to ask from next. No change before it is missing in `events`, unless `relist` says so.
+    /// The revision to request next. `events` contains every change before it, unless `relist` is set.
     pub next: u64,
-    /// The changes from the revision asked for are not all known any more. Whoever keeps a copy lists the segments
-    /// anew, then goes on from `next`.
+    /// Whether some of the requested changes are no longer available. A client that caches segments must list them
+    /// again and then continue from `next`.
     pub relist: bool,
 }
 
-/// A committed change of a segment.
+/// A committed change to a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Its place in the cluster's history. Several changes may share one.
+    /// Position in the cluster's history. Several changes may share a revision.
     pub revision: u64,
-    /// When it was proposed, for people.
+    /// Wall-clock time at which the change was proposed, for display only.
     pub at: WallTime,
-    /// What changed.
+    /// The type of change.
     pub change: Change,
     /// The segment's name.
     pub name: Name,
-    /// The version that is meant; of an owner, the head. None before the first, and of a whole segment.
+    /// The affected version, or the newest version for a change of owner. `None` if there is no version yet or the
+    /// change affects the whole segment.
     pub version: Option<Version>,
     /// The epoch after the change.
     pub epoch: Epoch,
-    /// The owner after the change; none after a release.
+    /// The owner after the change. `None` after a release.
     pub owner: Option<NodeName>,
 }

@@ -1,4 +1,4 @@
-//! The former content of an output.
+//! The previous content of an output path.
 
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use super::{files_of, remove_copy};
 use crate::database::{INDEX, with_end};
 use crate::part::Fingerprint;
 
-/// Receives the place of what a version replaced and did not remove. Clones share it.
+/// Records where the previous content of an output was kept. Clones share the record.
 #[derive(Clone, Debug, Default)]
 pub struct Replaced(Arc<Mutex<Inner>>);
 
@@ -19,8 +19,8 @@ struct Inner {
 }
 
 impl Replaced {
-    /// Returns where the former content stays; `None` if there was none, or nothing of it was worth keeping. The next
-    /// call returns `None`.
+    /// Takes the path at which the previous content was kept. Returns `None` if there was no content worth keeping,
+    /// or if the path has already been taken.
     pub fn take(&self) -> Option<PathBuf> {
         self.lock().stays.take()
     }
@@ -29,18 +29,18 @@ impl Replaced {
         self.lock().stays = Some(stays);
     }
 
-    /// Sets the first file with data of a copy, and removes the copy if none has any.
+    /// Records the first non-empty file of a copy, or removes the copy if all its files are empty.
     pub(crate) fn set_copy(&self, copy: &Path) {
         let files = files_of(copy);
         let has_data = |(file, there): &(PathBuf, Metadata)| there.len() > 0 && *file != with_end(copy, INDEX);
         match files.into_iter().find(has_data) {
             Some((file, _)) => self.set(file),
-            // A copy without data does no harm if it stays.
+            // An empty copy is harmless if it cannot be removed.
             None => drop(remove_copy(copy)),
         }
     }
 
-    /// The folder that was written last, for file systems without extended attributes.
+    /// Returns the fingerprint of the directory that was written last, for file systems without extended attributes.
     pub(crate) fn written(&self) -> Option<Fingerprint> {
         self.lock().written
     }

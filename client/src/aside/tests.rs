@@ -11,7 +11,7 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// Makes a database as a process that was killed leaves it: its last rows are only in the `-wal` file.
+/// Creates a database as a killed process leaves it: the last rows are only in the `-wal` file.
 fn unfinished(path: &Path, rows: u32) {
     let work = tempfile::tempdir().unwrap();
     let open = work.path().join("open");
@@ -39,7 +39,7 @@ fn remove_all(path: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_oldest_copies_make_room_if_that_is_enough() {
+fn oldest_copies_are_removed_only_if_that_frees_enough_space() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     let copies: Vec<PathBuf> = (0..3)
@@ -58,7 +58,7 @@ fn the_oldest_copies_make_room_if_that_is_enough() {
 }
 
 #[test]
-fn nine_replaced_copies_stay_and_the_oldest_goes_first() {
+fn nine_copies_are_kept_and_the_oldest_is_removed_first() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     let copies = REPLACED_MAX + 2;
@@ -91,7 +91,7 @@ fn kept_copies_are_never_removed() {
     let left = names(dir.path()).into_iter().filter(|name| !name.starts_with('.')).count();
     assert_eq!(left, REPLACED_MAX + 2);
     assert!(dir.path().join("state.replaced-11").exists());
-    // The protection of a copy that the user removed is not that of the next one.
+    // A new copy does not inherit the protection of one that the user removed.
     fs::remove_file(dir.path().join("state.replaced-11")).unwrap();
     fs::write(&path, "old").unwrap();
     assert_eq!(put_aside(&path).unwrap(), Some(dir.path().join("state.replaced-11")));
@@ -115,7 +115,7 @@ fn a_database_moves_with_its_unfinished_log() {
 }
 
 #[test]
-fn files_beside_something_else_than_a_database_stay() {
+fn sidecar_names_next_to_a_plain_file_are_not_moved() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notes");
     fs::write(&path, "text").unwrap();
@@ -125,11 +125,11 @@ fn files_beside_something_else_than_a_database_stay() {
 }
 
 #[test]
-fn folders_and_links_move_themselves() {
+fn directories_are_moved_and_links_are_not_followed() {
     let dir = tempfile::tempdir().unwrap();
     let (folder, link) = (dir.path().join("folder"), dir.path().join("link"));
     fs::create_dir(&folder).unwrap();
-    assert_eq!(put_aside(&folder).unwrap(), None, "an empty folder is nothing");
+    assert_eq!(put_aside(&folder).unwrap(), None, "an empty directory is not kept");
     fs::create_dir(&folder).unwrap();
     fs::write(folder.join("in"), "in").unwrap();
     symlink(&folder, &link).unwrap();

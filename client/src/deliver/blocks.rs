@@ -1,4 +1,4 @@
-//! Blocks on their way to an output, between whoever reads them and whoever writes.
+//! The channel of blocks between the reader of a copy and the writer of an output.
 
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -13,7 +13,8 @@ use crate::fault::{Fault, FileFault};
 use crate::part::{Part, PartFolder, check_room};
 use crate::tree;
 
-/// Writes the blocks that come, `length` bytes in all, and publishes what they make after the empty one that ends them.
+/// Writes the received blocks, `length` bytes in total, to the output. Publishes the result after the empty block
+/// that marks the end.
 pub(super) fn write(
     output: &Output,
     replaced: &Replaced,
@@ -36,7 +37,7 @@ pub(super) fn write(
             let mut incoming = Incoming { blocks, block: Vec::new(), at: 0, whole: false };
             let folder = part.open()?;
             tree::unpack(&mut incoming, &folder, path)?;
-            // A whole stream may have more zeros at its end than were read.
+            // The tar stream may end with more zero padding than the unpacker read.
             io::copy(&mut incoming, &mut io::sink()).map_err(|error| FileFault::new("read", path, &error))?;
             part.publish(&folder, *force, replaced)?;
         }
@@ -57,12 +58,13 @@ pub(super) fn write(
     Ok(())
 }
 
-/// Bytes on their way to whoever unpacks them. If that has ended, it says why; here all is verified to the end.
+/// Sends written bytes to the unpacker. Ignores a failed unpacker, which reports its own error, so that verification
+/// runs to the end.
 pub(super) struct Blocks<'a>(pub(super) &'a mpsc::Sender<Vec<u8>>);
 
 impl Write for Blocks<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // An empty one would be the end.
+        // An empty block would mark the end.
         if !bytes.is_empty() {
             let _ = self.0.blocking_send(bytes.to_vec());
         }
@@ -74,7 +76,7 @@ impl Write for Blocks<'_> {
     }
 }
 
-/// The blocks that come, as a stream. Without the empty one that ends them it is cut off.
+/// Reads the received blocks as a stream. The stream is truncated unless an empty block ends it.
 struct Incoming {
     blocks: mpsc::Receiver<Vec<u8>>,
     block: Vec<u8>,

@@ -1,4 +1,4 @@
-//! What a stream gets of a copy that does not stay as it is.
+//! Tests of streaming a copy that changes while it is read.
 
 use std::os::unix::fs::FileExt;
 
@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::*;
 use crate::request;
 
-/// Changes the last byte of the copy when it gets the first block.
+/// A sink that corrupts the last byte of the copy when it receives the first block.
 struct Spoiler {
     copy: File,
     last: u64,
@@ -27,7 +27,7 @@ impl Write for Spoiler {
 }
 
 #[test]
-fn a_stream_gets_no_block_that_reads_otherwise_the_second_time() {
+fn block_that_changes_after_verification_is_not_streamed() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("copy");
     let bytes = vec![7; 2 * BLOCK_BYTES + 5];
@@ -57,7 +57,7 @@ fn a_stream_gets_no_block_that_reads_otherwise_the_second_time() {
 
     let copy = File::options().write(true).open(&path).unwrap();
     let mut sink = Spoiler { copy, last: size - 1, got: Vec::new() };
-    let told = delivery.stream(&source, &mut sink, &stop).map_err(Undelivered::into_fault);
-    assert_eq!(told.unwrap_err().code(), "corrupt");
+    let result = delivery.stream(&source, &mut sink, &stop).map_err(Undelivered::into_fault);
+    assert_eq!(result.unwrap_err().code(), "corrupt");
     assert!(sink.got == bytes[..2 * BLOCK_BYTES]);
 }

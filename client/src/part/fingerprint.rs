@@ -1,7 +1,7 @@
-//! Recognises a folder that was loaded and not changed since.
+//! Detects whether a directory is unmodified since it was loaded.
 //!
-//! A folder gets its fingerprint as an extended attribute before it is published. As long as both agree, everything in
-//! it is a version of a segment, and nothing is lost with it.
+//! A directory's fingerprint is stored in an extended attribute before it is published. As long as the fingerprint
+//! matches, the directory holds only a saved version and can be removed without losing data.
 
 use std::fs;
 use std::io;
@@ -15,16 +15,16 @@ use crate::tree::walk::walk;
 
 /// Name of the extended attribute.
 const ATTRIBUTE: &str = "user.cairn.loaded";
-/// Maximum number of entries in a folder that has a fingerprint.
+/// Maximum number of entries in a directory that can be fingerprinted.
 const ENTRIES_MAX: usize = 1_000_000;
 
-/// Hash of the paths, types, sizes and modification times of everything in a folder.
+/// Hash of the paths, types, sizes and modification times of all entries in a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint([u8; 32]);
 
 impl Fingerprint {
-    /// Looks at every entry of a folder. Never follows links.
-    #[allow(clippy::unnecessary_cast, reason = "the fields differ from one architecture to the next")]
+    /// Computes the fingerprint of a directory tree. Never follows links.
+    #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
     pub(super) fn of(root: &Path) -> io::Result<Self> {
         if !fs::symlink_metadata(root)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
@@ -46,17 +46,17 @@ impl Fingerprint {
         });
         walked.map_err(|unread| unread.error)?;
         if count > ENTRIES_MAX {
-            return Err(io::Error::other("the folder has too many entries"));
+            return Err(io::Error::other("the directory has too many entries"));
         }
         Ok(Self(hasher.finalize().into()))
     }
 
-    /// Stores it with the folder. Returns an error where the file system has no extended attributes.
+    /// Stores the fingerprint on the directory. Fails if the file system has no extended attributes.
     pub(super) fn store(&self, folder: &OwnedFd) -> io::Result<()> {
         Ok(fsetxattr(folder, ATTRIBUTE, &self.0, XattrFlags::empty())?)
     }
 
-    /// Reads what was stored with a folder.
+    /// Reads the fingerprint stored on a directory.
     pub(super) fn stored(folder: &Path) -> Option<Self> {
         let mut hash = [0; 32];
         let length = lgetxattr(folder, ATTRIBUTE, &mut hash).ok()?;

@@ -1,4 +1,4 @@
-//! A folder that appears whole or not at all: filled beside its final place, and renamed.
+//! Atomic directory creation: the directory is filled next to its destination and then renamed.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,25 +8,28 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, OFlags, RenameFlags, renameat_with, syncfs};
 
-use super::{END, Fingerprint, TRIES, beside, discard, folder_of, left, sync_folder_of, taken, taken_for_left};
+use super::{
+    END, Fingerprint, TRIES, abandoned, beside, discard, folder_of, swept_repeatedly, sync_folder_of, taken,
+};
 use crate::aside::{Replaced, free_replaced, put_aside};
 use crate::database;
 use crate::fault::{Fault, FileFault};
 use crate::tree::{check_unmounted, remove};
 
-/// A folder beside its final place, for this user alone until it is published. Dropped before, it is removed.
+/// A temporary directory next to its destination, private to this user. It is removed if dropped before it is
+/// published.
 pub(crate) struct PartFolder {
     path: PathBuf,
     target: PathBuf,
-    /// Open as long as this is: that is its lock.
+    /// The open directory, which holds the lock.
     held: File,
 }
 
 impl PartFolder {
-    /// An empty one.
+    /// Creates an empty temporary directory.
     pub(crate) fn create(target: &Path) -> Result<Self, FileFault> {
         let failed = |error: io::Error| FileFault::new("write to", target, &error);
-        left::sweep(folder_of(target));
+        abandoned::sweep(folder_of(target));
         for _ in 0..TRIES {
             let path = beside(target, END);
             fs::DirBuilder::new().mode(0o700).create(&path).map_err(failed)?;
@@ -35,42 +38,42 @@ impl PartFolder {
                 opened => opened.map_err(failed)?,
             };
             let part = Self { path, target: target.into(), held };
-            if left::hold(&part.held).map_err(failed)? {
+            if abandoned::hold(&part.held).map_err(failed)? {
                 return Ok(part);
             }
         }
-        Err(taken_for_left(target))
+        Err(swept_repeatedly(target))
     }
 
-    /// Where it is as yet.
+    /// Returns the temporary path.
     #[cfg(test)]
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Open, to be filled.
+    /// Opens the directory for filling.
     pub(crate) fn open(&self) -> Result<OwnedFd, FileFault> {
         let flags = i32::try_from((OFlags::DIRECTORY | OFlags::NOFOLLOW).bits()).unwrap_or(0);
         let opened = File::options().read(true).custom_flags(flags).open(&self.path);
         Ok(opened.map_err(|error| self.failed(&error))?.into())
     }
 
-    /// Gives the folder its name, durably. An empty folder may have that name, and with `force` anything else.
+    /// Durably renames the directory to its destination. Replaces an empty directory, and with `force` anything else.
     ///
-    /// With `force`, a folder that was loaded there and not changed since is removed. Everything else gets a name beside
-    /// it, which `replaced` receives.
+    /// With `force`, a directory that is unmodified since it was loaded there is removed. Any other content is moved
+    /// to a backup name, which `replaced` records.
     pub(crate) fn publish(mut self, filled: &OwnedFd, force: bool, replaced: &Replaced) -> Result<(), Fault> {
         let content = Fingerprint::of(&self.path).ok();
         if let Some(Err(error)) = content.map(|content| content.store(filled)) {
-            tracing::debug!(%error, "this file system stores no attributes");
+            tracing::debug!(%error, "cannot store the fingerprint in an extended attribute");
         }
-        // One call for all that is in it, however many files that is.
+        // A single call syncs all files, however many there are.
         syncfs(filled).map_err(|error| self.failed(&error.into()))?;
         match fs::rename(&self.path, &self.target) {
             Ok(()) => self.path = PathBuf::new(),
             Err(error) if is_taken(&error) && force => {
                 let stays = self.replace(!self.is_known(content, replaced)).map_err(|error| {
-                    let hint = "move away what is there, or choose another path";
+                    let hint = "move the existing content away, or choose another path";
                     FileFault::new("replace", &self.target, &error).hint(hint)
                 })?;
                 stays.into_iter().for_each(|stays| replaced.set(stays));
@@ -82,27 +85,27 @@ impl PartFolder {
         Ok(sync_folder_of(&self.target)?)
     }
 
-    /// Returns whether nothing is lost with the folder at the target: it is like the new one, or was loaded there and not
-    /// changed since.
+    /// Returns whether the directory at the target can be removed without losing data: it equals the new one, or is
+    /// unmodified since it was loaded.
     fn is_known(&self, content: Option<Fingerprint>, replaced: &Replaced) -> bool {
         let known = [content, Fingerprint::stored(&self.target), replaced.written()];
         Fingerprint::of(&self.target).is_ok_and(|there| known.contains(&Some(there)))
     }
 
-    /// Takes the place of what is at the target. With `keep` returns where that is now, otherwise it is removed.
+    /// Replaces the target. With `keep`, returns the new path of the previous content; otherwise removes it.
     ///
-    /// If the process is killed, the former content is at the target or at a name that nothing sweeps.
+    /// If the process is killed, the previous content is at the target or under a name that is never swept.
     fn replace(&mut self, keep: bool) -> io::Result<Option<PathBuf>> {
         check_unmounted(&self.target)?;
         if database::is_database_at(&self.target) && !database::beside(&self.target).is_empty() {
-            // Its last transactions may be in the files beside it.
+            // The database's last transactions may be in its sidecars.
             let aside = put_aside(&self.target).map_err(|fault| io::Error::other(fault.message))?;
             fs::rename(&self.path, &self.target)?;
             self.path = PathBuf::new();
             return Ok(aside);
         }
         if !keep && exchange(&self.path, &self.target) {
-            // The former content has the name of a part now, and is removed with it.
+            // The previous content now has the part's name, and is removed on drop.
             return Ok(None);
         }
         let aside = free_replaced(&self.target)?;
@@ -146,7 +149,7 @@ fn is_taken(error: &io::Error) -> bool {
     matches!(error.kind(), AlreadyExists | DirectoryNotEmpty | NotADirectory)
 }
 
-/// Exchanges two names in one step. Returns false if that is not possible.
+/// Exchanges two paths atomically. Returns false if that is not possible.
 fn exchange(one: &Path, other: &Path) -> bool {
     renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE).is_ok()
 }

@@ -13,18 +13,18 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn what_killed_processes_left_goes_and_what_is_being_written_stays() {
+fn abandoned_parts_are_removed_and_active_parts_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     let live = Part::create(&at("live")).unwrap();
     let filling = PartFolder::create(&at("filling")).unwrap();
-    // As a process that is killed leaves them.
+    // Parts as a killed process leaves them.
     let id = Uuid::now_v7().simple().to_string();
     fs::write(at(&format!(".cairn-{id}.part")), "half").unwrap();
     let id = Uuid::now_v7().simple().to_string();
     fs::create_dir_all(at(&format!(".cairn-{id}.part/inner"))).unwrap();
     fs::write(at(&format!(".cairn-{id}.part/inner/half")), "half").unwrap();
-    // Names that we never gave.
+    // Names that are not those of parts.
     let others = [".cairn-x.part", ".cairn-notes", "state.part"];
     others.iter().for_each(|name| fs::write(at(name), "mine").unwrap());
 
@@ -43,7 +43,7 @@ fn what_killed_processes_left_goes_and_what_is_being_written_stays() {
     assert_eq!(names(dir.path()), [".cairn-notes", ".cairn-x.part", "filling", "live", "state.part"]);
 }
 
-/// A write-ahead log, or another program's file with the name of one.
+/// Writes a file and a `-wal` file next to it, which may or may not be a real write-ahead log.
 fn with_log(path: &Path, content: &str) {
     fs::write(path, content).unwrap();
     fs::write(database::with_end(path, "-wal"), "mine").unwrap();
@@ -68,7 +68,7 @@ fn a_database_replaces_another_one_with_its_log_and_keeps_other_files() {
 }
 
 #[test]
-fn a_folder_replaces_a_database_that_keeps_its_log() {
+fn directory_replaces_a_database_which_is_kept_with_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     with_log(&path, "SQLite format 3\0old");

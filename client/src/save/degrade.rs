@@ -1,9 +1,9 @@
 //! Saving while a node is down.
 //!
-//! The strict save comes first. If it fails because too few other nodes are up, the same bytes are saved with one copy
-//! on another node, under a request id that is derived from the first: a retry finds the same result. `replicas`
-//! stays as it was, so the cluster makes the missing copies by itself later. [`lost_nodes`] makes the decision without
-//! IO.
+//! The save is first tried as requested. If it fails because too few other nodes are up, the same content is saved
+//! with one copy on another node. Its request id is derived from the first, so a retry finds the same result.
+//! `replicas` is unchanged, so the cluster creates the missing copies later. [`lost_nodes`] makes the decision
+//! without IO.
 
 use std::collections::BTreeSet;
 
@@ -21,18 +21,19 @@ use crate::fault::Fault;
 pub struct Degraded {
     /// The committed version.
     pub saved: Saved,
-    /// Whether it was committed with one copy on another node, because others are down. The cluster makes the missing
-    /// copies later.
+    /// Whether the version was committed with only one copy on another node, because other nodes are down. The
+    /// cluster creates the missing copies later.
     pub under_replicated: bool,
-    /// The nodes that were down. Empty if nothing is missing, and if the result is that of an earlier save.
+    /// The nodes that were down. Empty if no copies are missing, or if the result is that of an earlier save.
     pub down: Vec<NodeName>,
 }
 
 impl Client {
-    /// Saves as [`Client::save`] does. If that fails with `Code::Durability` because a node is down, saves the same
-    /// bytes with `Ack::One`.
+    /// Works like [`Client::save`], but retries with `Ack::One` if the save fails with `Code::Durability` because a
+    /// node is down.
     ///
-    /// A cluster with too few members or without free space still fails. Both saves have the client's time-out.
+    /// The save still fails if the cluster has too few members or no free space. Each of the two saves gets the
+    /// client's full time-out.
     ///
     /// ```no_run
     /// # async fn example(client: cairn_client::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -59,7 +60,7 @@ impl Client {
                 outcome = job.run(self).await;
                 degraded = Some(down);
             } else if job.repeats() && matches!(refusal.code, Code::Durability | Code::Conflict) {
-                // An earlier save with this id may have succeeded in this way.
+                // An earlier save with this id may have succeeded in degraded mode.
                 job.weaken();
                 job.only_ask(refusal.clone().into());
                 match job.run(self).await {
@@ -72,8 +73,8 @@ impl Client {
         Ok(Degraded { saved, under_replicated: degraded.is_some(), down: degraded.unwrap_or_default() })
     }
 
-    /// Returns the nodes that are down and whose copies a refused save lacked. `need` is the number of other nodes that
-    /// had to hold a copy of `size` bytes.
+    /// Returns the down nodes that caused a save to be refused. `need` is the number of other nodes that had to hold
+    /// a copy of `size` bytes.
     async fn down_for(&self, need: usize, size: u64) -> Vec<NodeName> {
         if need < 2 {
             return Vec::new();
@@ -84,14 +85,14 @@ impl Client {
         if !down.is_empty() {
             return down;
         }
-        // The leader marks a node as down after some seconds. Until then only its peers know.
+        // The leader takes a few seconds to mark a node as down. Until then, ask which peers are unreachable.
         let peers = self.peers().await.unwrap_or_default();
         lost(&peers.into_iter().filter(|peer| peer.round_trip.is_none()).map(|peer| peer.node).collect())
     }
 }
 
-/// Returns the nodes that are down, or in `silent`, if a save lacks their copies and a copy on another node is possible
-/// without them. Otherwise the save failed for another reason, and the result is empty.
+/// Returns the nodes that are down or in `silent`, provided that their absence explains the failed save and another
+/// node can still take a copy. Otherwise returns an empty list.
 ///
 /// `need` is the number of nodes besides `owner` that must hold a copy of `size` bytes.
 fn lost_nodes(
@@ -123,7 +124,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// Members n1, n2 … in these states, with room for 100 bytes each.
+    /// Returns members n1, n2 … in these states, each with a capacity of 100 bytes.
     fn members(states: &[NodeState]) -> Vec<NodeInfo> {
         let member = |(at, state): (usize, &NodeState)| NodeInfo {
             id: NodeId(at as u64 + 1),
@@ -153,7 +154,7 @@ mod tests {
             (&[Up, Up], 2, &[]),
             (&[Up, Up, Down], 3, &[]),
             (&[Up, Up, Draining], 2, &[]),
-            // All that are needed are up: a disk is full, for example.
+            // Enough nodes are up, so the save failed for another reason, such as a full disk.
             (&[Up, Up, Up], 2, &[]),
             (&[Up, Up, Up, Down], 2, &[]),
             // No other node could hold the copy.
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_answer_counts_as_lost_and_a_full_one_as_absent() {
+    fn unreachable_node_counts_as_down_and_full_node_is_ignored() {
         let mut members = members(&[NodeState::Up; 3]);
         let silent = BTreeSet::from([name("n3")]);
         assert_eq!(lost_nodes(&name("n1"), 2, 10, &members, &silent), [name("n3")]);

@@ -1,4 +1,4 @@
-//! One save: its bytes, wherever they are just now, and its attempts.
+//! The state of one save across its attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,26 +24,27 @@ use crate::retry::{Failure, Retry};
 use crate::source::SourceFile;
 use crate::spool::{Spool, Spooled, elsewhere};
 
-/// The bytes of a save, wherever they are just now.
+/// A save in progress: its request and the current location of its content.
 pub(super) struct Job {
     request: SaveRequest,
-    /// Until it is in a spool.
+    /// A read-once source that has not been spooled yet.
     supply: Option<Supply>,
     file: Option<Arc<SourceFile>>,
-    /// The file is not there, and an earlier save with the same request id may have taken it.
+    /// The error for a missing source file, which an earlier save with the same request id may have moved.
     missing: Option<Fault>,
     repeats: bool,
     take: bool,
-    /// Whether what lies in the spools was copied from a file that is still there.
+    /// Whether the spooled files are copies of a source file that still exists.
     copied: bool,
-    /// In each spool where it was put. All stay until the save is over: the node that was asked first may be at work.
+    /// The file in each spool that was used. All are kept until the save ends, because an earlier node may still be
+    /// working.
     spooled: Vec<Spooled>,
-    /// An application's own spool file: it stays until the save is over, whichever node is asked.
+    /// A spool file that the application wrote itself. It is kept until the save ends, whichever node is used.
     given: Option<Spooled>,
-    /// To which process of which node a copy was handed over last.
+    /// For each node, the process to which a file was last handed over.
     handed: BTreeMap<Incarnation, Uuid>,
     /// Endpoints on other machines.
-    strangers: BTreeSet<String>,
+    remote_endpoints: BTreeSet<String>,
     observer: Option<Observer>,
 }
 
@@ -94,12 +95,12 @@ impl Job {
             spooled: Vec::new(),
             given,
             handed: BTreeMap::new(),
-            strangers: BTreeSet::new(),
+            remote_endpoints: BTreeSet::new(),
             observer: options.observer,
         })
     }
 
-    /// Makes attempts until one has a final result, or the client's time is over.
+    /// Makes attempts until one has a final result or the client's time-out expires.
     pub(super) async fn run(&mut self, client: &Client) -> Result<Saved, Fault> {
         let mut retry = Retry::new(client.timeout(), true);
         loop {
@@ -111,7 +112,7 @@ impl Job {
         }
     }
 
-    /// Removes from the spools what was put there, and returns the result.
+    /// Removes the spooled files and returns the result.
     pub(super) async fn end(mut self, outcome: Result<Saved, Fault>) -> Result<Saved, Fault> {
         let compared = match outcome {
             Ok(saved) => self.compare(&saved).await.map(|()| saved),
@@ -126,28 +127,28 @@ impl Job {
         }
     }
 
-    /// Number of other nodes that must hold a copy before the save is done.
+    /// Returns the number of other nodes that must hold a copy before the save is acknowledged.
     pub(super) fn needed(&self) -> usize {
         self.request.ack.needed(self.request.replicas).into()
     }
 
-    /// Size of the bytes; 0 if they are not known.
+    /// Returns the size of the content in bytes, or 0 if unknown.
     pub(super) fn size(&self) -> u64 {
         self.file.as_ref().map_or(0, |file| file.size())
     }
 
-    /// Whether an earlier save may have had the same request id.
+    /// Returns whether an earlier save may have used the same request id.
     pub(super) fn repeats(&self) -> bool {
         self.repeats
     }
 
-    /// Requests the same save with one copy on another node, under an id that is derived from the first.
+    /// Changes the request to wait for one copy on another node, under an id derived from the original.
     pub(super) fn weaken(&mut self) {
         self.request.request = self.request.request.step("degraded");
         self.request.ack = Ack::One;
     }
 
-    /// From now on requests only the result of an earlier save. Without one, `fault` is the result.
+    /// Changes the request to only query the result of an earlier save. If there is none, the result is `fault`.
     pub(super) fn only_ask(&mut self, fault: Fault) {
         self.request.file = String::new();
         self.missing = Some(fault);
@@ -157,19 +158,19 @@ impl Job {
         let session = client.session(retry.left()).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
-        let Some(spool) = Spool::of(&hello)? else { return Err(self.stranger(client, &session, &hello)) };
+        let Some(spool) = Spool::of(&hello)? else { return Err(self.on_remote_node(client, &session, &hello)) };
         let (begun, first) = (Instant::now(), self.spooled.is_empty());
         self.put(spool, hello.process).await?;
         if first && !self.spooled.is_empty() {
-            // Copying a large file takes its time, and was progress.
+            // Spooling a large file takes time and counts as progress.
             retry.progress();
         } else {
-            // To copy or sync it once more is none, and takes no patience either.
+            // Spooling or syncing it again is not progress, but does not count against the time-out either.
             retry.extend(begun.elapsed());
         }
         self.request.wait = client.wait_in_all();
         self.spooled.iter_mut().for_each(Spooled::hand_over);
-        // Not through `self`, whose stream no two threads may share: callers spawn saves.
+        // Do not capture `self`: its stream is not `Sync`, and callers spawn this future.
         let (observer, request) = (self.observer.clone(), self.request.clone());
         let observe = move |done, total| {
             if let Some(observer) = &observer {
@@ -183,31 +184,32 @@ impl Job {
         .await
     }
 
-    /// The node is on another machine; another endpoint may be on this one.
-    fn stranger(&mut self, client: &Client, session: &Session, hello: &Hello) -> Stop {
+    /// Handles a node on another machine. The save is retried if another endpoint may be local.
+    fn on_remote_node(&mut self, client: &Client, session: &Session, hello: &Hello) -> Stop {
         let error = elsewhere(hello);
-        self.strangers.insert(session.endpoint.to_string());
-        if client.endpoints().iter().all(|endpoint| self.strangers.contains(endpoint)) {
+        self.remote_endpoints.insert(session.endpoint.to_string());
+        if client.endpoints().iter().all(|endpoint| self.remote_endpoints.contains(endpoint)) {
             return Fault::from(error).into();
         }
         client.leave(session);
         Failure::unreached(Error { code: Code::Unavailable, retryable: true, ..error }).into()
     }
 
-    /// Sees to it that the bytes are in the spool of this very node.
+    /// Ensures that the content is in this node's spool.
     async fn put(&mut self, spool: Spool, process: Uuid) -> Result<(), Fault> {
         if self.missing.is_some() {
-            // Without a file a node can only answer what it knows.
+            // Without a file, the node can only return an earlier result.
             return Ok(());
         }
         let again = !self.handed.is_empty();
-        // Another process reads the bytes anew, and perhaps from a disk that has forgotten what nobody had synced.
+        // A restarted node reads the file again, and the disk may have lost unsynced data in the meantime.
         let stale = self.handed.insert(spool.incarnation(), process).is_some_and(|known| known != process);
         if let Some(supply) = self.supply.take() {
             return self.fill(spool, supply).await;
         }
         if let Some(file) = self.linked().filter(|_| again) {
-            // What the disk lost while a node synced it, whoever is asked next takes for written. Then it is gone.
+            // If the disk lost data during one node's sync, the next node would see no error. Sync here to detect the
+            // loss.
             blocking(move || file.sync()).await??;
         }
         let mut known = self.spooled.iter().rev().chain(&self.given).filter(|_| !stale || !self.copied);
@@ -215,8 +217,8 @@ impl Job {
             self.request.file = here.name().to_owned();
             return Ok(());
         }
-        let file = self.file.clone().ok_or_else(|| FileFault::other("nothing is there to be saved"))?;
-        // What was moved into another spool stays there, and is copied from there.
+        let file = self.file.clone().ok_or_else(|| FileFault::other("there is no file to save"))?;
+        // A file that was moved into another spool stays there and is copied from there.
         let take = self.take && self.spooled.is_empty();
         let stopped = StopOnDrop::default();
         let mut report = self.spooling(&stopped, file.size());
@@ -233,15 +235,15 @@ impl Job {
         Ok(())
     }
 
-    /// What all is read from, if a node may have linked it.
+    /// Returns the source file if a node may have hard-linked it.
     fn linked(&self) -> Option<Arc<SourceFile>> {
         let mut spooled = self.spooled.iter().chain(&self.given);
         self.file.clone().filter(|file| spooled.any(|spooled| file.is_named(spooled.path())))
     }
 
-    /// Puts what is read only once into a spool. Into any other one it is copied from there.
+    /// Writes a read-once source into a spool. Other spools get a copy of that file.
     async fn fill(&mut self, spool: Spool, supply: Supply) -> Result<(), Fault> {
-        // The owner stays here, and the file goes with it, even while a read waits for bytes that never come.
+        // Keep the handle in this future, so that dropping it removes the file even while a read is blocked.
         let (file, spooled) = blocking(move || spool.writer()).await??.into_parts();
         let path = spooled.path().to_owned();
         let stopped = StopOnDrop::default();
@@ -256,7 +258,8 @@ impl Job {
         Ok(())
     }
 
-    /// What work on the spool reports to: the observer, and it ends when nobody waits for it.
+    /// Returns the progress callback for spooling. It notifies the observer, and aborts the work once the save is
+    /// cancelled.
     fn spooling(&self, stopped: &StopOnDrop, total: u64) -> impl FnMut(u64) -> io::Result<()> + Send + 'static {
         let (observer, stop) = (self.observer.clone(), Arc::clone(&stopped.0));
         move |done| {
@@ -267,12 +270,12 @@ impl Job {
         }
     }
 
-    /// Sees to it that the result is that of these bytes: an earlier save may have had the request id.
+    /// Checks that the result matches this content, since an earlier save may have used the request id.
     async fn compare(&mut self, saved: &Saved) -> Result<(), Fault> {
         let Some(spooled) = self.spooled.last().or(self.given.as_ref()).filter(|_| self.repeats) else {
             return Ok(());
         };
-        // A file that was taken may be readable only where it is open already.
+        // A moved file may be readable only through the descriptor that is already open.
         let taken = self.file.clone().filter(|file| file.is_named(spooled.path()));
         let (path, size, digest) = (spooled.path().to_owned(), saved.size, saved.digest);
         let same = blocking(move || {
@@ -291,13 +294,13 @@ impl Job {
         }
     }
 
-    /// Saved: a file that was taken is gone. One that was written to since stays, as a copy: whoever writes to the file
-    /// itself would write to the node's.
+    /// Cleans up after a successful save, and removes a moved source file. A source that was modified meanwhile is
+    /// replaced by a copy instead, because further writes to it would change the node's file.
     fn finish(&mut self) {
         let written = |file: &Arc<SourceFile>| file.is_named(file.path()) && !file.is_at(file.path());
         if self.take && !self.copied && self.file.as_ref().is_some_and(written) {
             tracing::warn!(
-                "saved, but the file was written to meanwhile, and so may be this node's copy: save it again"
+                "saved, but the file was modified during the save, which may have changed this node's copy; save it again"
             );
             for stuck in self.spooled.drain(..).filter_map(|spooled| spooled.give_back(Outcome::Unknown).err()) {
                 tracing::warn!("{}", stuck.with_hint());
@@ -306,8 +309,8 @@ impl Job {
         }
         self.spooled.drain(..).for_each(Spooled::keep);
         if let (true, Some(file)) = (self.take, &self.file) {
-            // It could only be copied (another file system, or another name). If it changed since, it is not what was
-            // saved.
+            // The file may have been copied instead of linked (another file system, or several hard links). Remove it
+            // only if it is unchanged, since it otherwise differs from what was saved.
             if file.is_at(file.path())
                 && let Err(error) = std::fs::remove_file(file.path())
             {
@@ -316,15 +319,15 @@ impl Job {
         }
     }
 
-    /// Not saved: a file that was taken is put back.
+    /// Cleans up after a failed save, and restores a moved source file.
     fn abandon(&mut self, fault: Fault) -> Fault {
         let fault = match (self.missing.take(), fault) {
-            // The node knows no such request: then it is the file that is missing.
+            // The node does not know the request, so the real error is the missing file.
             (Some(missing), Fault::Request(error)) if error.code == Code::Invalid => missing,
             (_, fault) => fault,
         };
         let outcome = fault.outcome();
-        // Here and now, however long it takes: nobody must end it half-way.
+        // Run synchronously, however long it takes, so that it cannot be cancelled halfway.
         let stuck: Vec<String> = self
             .spooled
             .drain(..)
@@ -339,7 +342,7 @@ impl Job {
     }
 }
 
-/// Whether there is anything at `path`, even if it cannot be opened.
+/// Returns whether `path` exists, even if it cannot be opened.
 fn is_there(path: &Path) -> bool {
     !std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }

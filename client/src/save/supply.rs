@@ -1,4 +1,4 @@
-//! Bytes that are a file only in the spool: they are read once.
+//! Sources that are read only once and become a file in the spool.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -10,16 +10,16 @@ use crate::fault::{Fault, FileFault};
 use crate::source::{BUFFER_BYTES, Report};
 use crate::tree;
 
-/// What is written into the spool by this client.
+/// A source that the client writes into the spool.
 pub(super) enum Supply {
-    /// All that comes, to its end.
+    /// A stream, read to its end.
     Stream(Box<dyn Read + Send>),
-    /// A folder, as a tar stream.
+    /// A directory, packed as a tar stream.
     Tree(PathBuf),
 }
 
 impl Supply {
-    /// What the bytes are.
+    /// Returns the kind of segment that the source produces.
     pub(super) fn kind(&self) -> Kind {
         match self {
             Self::Stream(_) => Kind::File,
@@ -27,7 +27,7 @@ impl Supply {
         }
     }
 
-    /// Writes all of it to `file`, a new one at `path`.
+    /// Writes the whole source to `file`, a new file at `path`.
     pub(super) fn write_to(self, file: &File, path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
         match self {
             Self::Stream(stream) => drain(stream, file, path, report),
@@ -50,7 +50,7 @@ fn drain(mut stream: impl Read, mut file: &File, path: &Path, report: &mut Repor
             .map_err(|error| FileFault::new("write to", path, &error))?;
         done = done.saturating_add(length as u64);
         if done > SIZE_MAX {
-            let message = format!("the input has more than {SIZE_MAX} bytes, the most of a segment");
+            let message = format!("the input exceeds the maximum segment size of {SIZE_MAX} bytes");
             return Err(Fault::invalid(message, "save it in parts, under several names"));
         }
         report(done).map_err(|error| failed(&error))?;

@@ -35,7 +35,7 @@ fn invalid(fault: &Fault) -> bool {
 }
 
 #[test]
-fn another_node_s_spool_and_no_spool_are_not_recognised() {
+fn foreign_or_missing_spool_is_not_recognised() {
     let world = World::new();
     let stranger = Incarnation(Uuid::now_v7());
     assert_eq!(Spool::recognise(world.spool.dir(), stranger).unwrap(), None);
@@ -66,18 +66,18 @@ fn an_application_writes_directly() {
 }
 
 #[test]
-fn a_moved_file_goes_back_unless_it_was_saved() {
+fn moved_file_is_restored_unless_it_was_saved() {
     let world = World::new();
     let path = world.file(b"precious");
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     let source = SourceFile::open(&path).unwrap();
     let spooled = world.spool.take(&source).unwrap().unwrap();
-    assert_eq!(spooled.path().metadata().unwrap().ino(), path.metadata().unwrap().ino(), "it never leaves its place");
+    assert_eq!(spooled.path().metadata().unwrap().ino(), path.metadata().unwrap().ino(), "the original name is kept");
     drop(spooled);
     assert_eq!(fs::read(&path).unwrap(), b"precious");
     assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
 
-    // A name that goes away meanwhile comes back, too.
+    // The file is also restored if its original name was removed meanwhile.
     let spooled = world.spool.take(&source).unwrap().unwrap();
     fs::remove_file(&path).unwrap();
     drop(spooled);
@@ -102,7 +102,7 @@ fn a_moved_file_is_never_moved_back_over_another() {
 }
 
 #[test]
-fn what_a_node_may_have_kept_goes_back_as_a_copy() {
+fn file_that_a_node_may_have_kept_is_restored_as_a_copy() {
     let world = World::new();
     let path = world.file(&vec![7; 3 << 20]);
     fs::set_permissions(&path, Permissions::from_mode(0o604)).unwrap();
@@ -111,14 +111,14 @@ fn what_a_node_may_have_kept_goes_back_as_a_copy() {
         (Outcome::Unknown, false, true),
         (Outcome::Unknown, true, true),
         (Outcome::Unknown, false, false),
-        // A stray that the node has not collected yet.
+        // An orphaned copy that the node has not deleted yet.
         (Outcome::None, false, true),
         (Outcome::None, false, false),
     ];
     for (outcome, dropped, linked) in cases {
         let inode = path.metadata().unwrap().ino();
         let mut spooled = world.spool.take(&SourceFile::open(&path).unwrap()).unwrap().unwrap();
-        // A node's own copy is another name of the file.
+        // A node's own copy is a hard link to the file.
         let copy = world.dir.path().join("copy");
         if linked {
             fs::hard_link(spooled.path(), &copy).unwrap();
@@ -141,7 +141,7 @@ fn what_a_node_may_have_kept_goes_back_as_a_copy() {
 }
 
 #[test]
-fn what_cannot_be_copied_back_stays_in_the_spool() {
+fn file_that_cannot_be_copied_back_stays_in_the_spool() {
     let world = World::new();
     let path = world.file(b"precious");
     let mut spooled = world.spool.take(&SourceFile::open(&path).unwrap()).unwrap().unwrap();
@@ -153,11 +153,11 @@ fn what_cannot_be_copied_back_stays_in_the_spool() {
     assert!(fault.with_hint().contains(place.to_str().unwrap()), "{fault}");
     assert_eq!(fs::read(place).unwrap(), b"precious");
     assert_eq!(fs::read(&path).unwrap(), b"newer");
-    assert_eq!(fs::read_dir(world.dir.path()).unwrap().count(), 2, "no half of a copy is left");
+    assert_eq!(fs::read_dir(world.dir.path()).unwrap().count(), 2, "no partial copy is left");
 }
 
 #[test]
-fn a_file_with_another_name_is_not_moved() {
+fn file_with_several_hard_links_is_not_moved() {
     let world = World::new();
     let path = world.file(b"state");
     let other = world.dir.path().join("other");
@@ -192,7 +192,7 @@ fn a_file_that_changes_while_it_is_read_is_refused() {
 }
 
 #[test]
-fn a_copy_that_is_told_to_stop_leaves_nothing() {
+fn aborted_copy_leaves_nothing_in_the_spool() {
     let world = World::new();
     let source = SourceFile::open(&world.file(&vec![1; 64 << 10])).unwrap();
     assert!(world.spool.copy(&source, &mut |_| Err(io::ErrorKind::Interrupted.into())).is_err());

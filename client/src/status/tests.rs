@@ -26,7 +26,7 @@ fn a_state_is_overdue_after_three_intervals_and_thirty_seconds() {
         (Some(60), Some(second), 181 * second, false),
         (Some(60), Some(second), 182 * second, true),
         (Some(u64::MAX), Some(0), u64::MAX, false),
-        // An idle application, one that is saved on request, a clock that went back.
+        // An idle application, one that is saved on request only, and a clock that went backwards.
         (Some(1), None, u64::MAX, false),
         (None, Some(0), u64::MAX, false),
         (Some(1), Some(u64::MAX), 0, false),
@@ -69,7 +69,7 @@ fn a_status_is_read_as_it_was_written() {
     assert_eq!(read, AgentStatus { reason: Some(reason), ..written });
 }
 
-/// A file with the right checksum of any JSON.
+/// Returns a status file with this JSON and a valid checksum.
 fn file_of(json: &str) -> Vec<u8> {
     let mut bytes = format!("{MAGIC} {VERSION} {:08x}\n{json}\n", crc32c::crc32c(json.as_bytes())).into_bytes();
     bytes.resize(FILE_BYTES, b' ');
@@ -104,7 +104,7 @@ fn an_invalid_status_is_refused() {
 }
 
 #[test]
-fn only_agents_that_run_are_read() {
+fn only_running_agents_are_read() {
     let spool = tempfile::tempdir().unwrap();
     let read = || read_all(spool.path()).unwrap().into_values().collect::<Vec<_>>();
     let mut one = StatusFile::create(spool.path(), &name("one")).unwrap();
@@ -114,7 +114,7 @@ fn only_agents_that_run_are_read() {
     one.write(&changed).unwrap();
     assert!(read().contains(&changed));
 
-    // A killed agent leaves its file and no lock.
+    // A killed agent leaves its file unlocked.
     let left = fs::read(&two.path).unwrap();
     let path = two.path.clone();
     drop(two);
@@ -126,11 +126,11 @@ fn only_agents_that_run_are_read() {
 }
 
 #[test]
-fn files_that_are_no_status_are_skipped() {
+fn files_that_are_not_status_files_are_skipped() {
     let spool = tempfile::tempdir().unwrap();
     let agent = StatusFile::create(spool.path(), &name("agent")).unwrap();
     let path = |number: u128| spool.path().join(format!("cairn-{}.status", Uuid::from_u128(number).simple()));
-    // Nothing waits for a FIFO's writer, and no link is followed.
+    // Reading must not block on a FIFO or follow a link.
     mkfifoat(CWD, path(1), Mode::from_raw_mode(0o666)).unwrap();
     symlink(&agent.path, path(2)).unwrap();
     fs::create_dir(path(3)).unwrap();

@@ -1,4 +1,4 @@
-//! One entry of a stream: every part of it is checked, and none needs more memory than its bound.
+//! Parsing one entry of a tar stream. Every field is validated and has a size limit.
 
 use std::ffi::OsStr;
 use std::io::{self, Read};
@@ -11,31 +11,31 @@ use tar::{EntryType, Header, PaxExtensions};
 
 use super::{PATH_BYTES_MAX, PAX_BYTES_MAX, PAX_MTIME, PAX_SPARSE_MAJOR, PAX_SPARSE_MINOR, PAX_SPARSE_SIZE, time};
 
-/// What an entry is.
+/// The type of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum What {
     Folder,
-    /// A file; with its size, if it is sparse.
+    /// A regular file. `sparse` is its full size if it is sparse.
     File {
         sparse: Option<u64>,
     },
-    /// A link to whatever the bytes say.
+    /// A symbolic link with this target, which may point anywhere.
     Symlink(Vec<u8>),
-    /// One more name of an entry that came before.
+    /// A hard link to an earlier entry.
     Link(Vec<u8>),
 }
 
 /// An entry, without its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// From the tree's root; empty: the root itself.
+    /// Path relative to the root. Empty for the root itself.
     pub(super) path: Vec<u8>,
     pub(super) what: What,
     pub(super) mode: u32,
     pub(super) modified: Timespec,
 }
 
-/// What earlier entries say of the next one.
+/// Metadata from extension entries, which applies to the next entry.
 #[derive(Debug, Default)]
 pub(super) struct Extras {
     path: Option<Vec<u8>>,
@@ -51,7 +51,7 @@ struct Sparse {
 }
 
 impl Extras {
-    /// Keeps what the entry says of the next one; or, if it stands for itself, gives it.
+    /// Stores an extension entry for later, or returns the entry if it is a regular one.
     pub(super) fn take(&mut self, header: &Header, data: &mut impl Read) -> io::Result<Option<Entry>> {
         match header.entry_type() {
             EntryType::GNULongName => keep(&mut self.path, long_name(data)?)?,
@@ -62,7 +62,7 @@ impl Extras {
         Ok(None)
     }
 
-    /// Whether nothing waits for an entry that is still to come.
+    /// Returns whether no extension data is waiting for its entry.
     pub(super) fn is_empty(&self) -> bool {
         let Self { path, target, modified, sparse } = self;
         path.is_none() && target.is_none() && modified.is_none() && *sparse == Sparse::default()
@@ -72,16 +72,17 @@ impl Extras {
         for record in PaxExtensions::new(bytes) {
             let record = record?;
             let (key, value) = (record.key().map_err(io::Error::other)?, record.value().map_err(io::Error::other)?);
-            let number = || value.parse().map_err(|_| bad(format!("{key} is not a number")));
+            let number = || value.parse().map_err(|_| bad(format!("a {key} record that is not a number")));
             match key {
                 PAX_MTIME => {
-                    self.modified = Some(time::parse(value).ok_or_else(|| bad(format!("{key} is not a time")))?)
+                    self.modified =
+                        Some(time::parse(value).ok_or_else(|| bad(format!("a {key} record that is not a time")))?)
                 }
                 PAX_SPARSE_MAJOR => self.sparse.version.0 = Some(number()?),
                 PAX_SPARSE_MINOR => self.sparse.version.1 = Some(number()?),
                 PAX_SPARSE_SIZE => self.sparse.size = Some(number()?),
-                // Whatever else is said could change what the entry means.
-                _ => return Err(bad(format!("a record {key:?}, which is not known"))),
+                // An unknown record could change the meaning of the entry.
+                _ => return Err(bad(format!("the unknown pax record {key:?}"))),
             }
         }
         Ok(())
@@ -93,8 +94,8 @@ impl Extras {
         let target = self.target.unwrap_or_else(|| linked.into_owned());
         let shown = OsStr::from_bytes(&path).display().to_string();
         let folder = header.entry_type() == EntryType::Directory;
-        let path =
-            clean(&path, folder).ok_or_else(|| bad(format!("the path {shown:?}, which may lead elsewhere")))?;
+        let path = clean(&path, folder)
+            .ok_or_else(|| bad(format!("the path {shown:?}, which may point outside the tree")))?;
         let what = match header.entry_type() {
             EntryType::Directory => What::Folder,
             EntryType::Regular => What::File { sparse: self.sparse.size_of_file()? },
@@ -102,17 +103,18 @@ impl Extras {
             EntryType::Link => {
                 let to = OsStr::from_bytes(&target).display().to_string();
                 let target = clean(&target, false).filter(|target| !target.is_empty());
-                What::Link(target.ok_or_else(|| bad(format!("a link to {to:?}, which may lead elsewhere")))?)
+                What::Link(target.ok_or_else(|| bad(format!("a link to {to:?}, which may point outside the tree")))?)
             }
-            EntryType::Symlink => return Err(bad(format!("{shown}, a link to nothing"))),
+            EntryType::Symlink => return Err(bad(format!("{shown}, a link with an invalid target"))),
             EntryType::Fifo => return Err(bad(format!("{shown}, a pipe"))),
             EntryType::Char | EntryType::Block => return Err(bad(format!("{shown}, a device"))),
-            _ => return Err(bad(format!("{shown}, of a kind that is not known"))),
+            _ => return Err(bad(format!("{shown}, an entry of unknown type"))),
         };
         if path.is_empty() && !folder {
-            return Err(bad("a root that is not a folder"));
+            return Err(bad("a root that is not a directory"));
         }
-        let seconds = i64::try_from(header.mtime()?).map_err(|_| bad(format!("{shown}, with no possible time")))?;
+        let seconds =
+            i64::try_from(header.mtime()?).map_err(|_| bad(format!("{shown}, whose timestamp is out of range")))?;
         let modified = self.modified.unwrap_or(Timespec { tv_sec: seconds, tv_nsec: 0 });
         Ok(Entry { path, what, mode: header.mode()? & 0o7777, modified })
     }
@@ -123,12 +125,12 @@ impl Sparse {
         match self {
             Self { version: (None, None), size: None } => Ok(None),
             Self { version: (Some(1), Some(0)), size: Some(size) } if size <= SIZE_MAX => Ok(Some(size)),
-            _ => Err(bad("a sparse file in a format that is not known")),
+            _ => Err(bad("a sparse file in an unknown format")),
         }
     }
 }
 
-/// A path that leads nowhere but down, without a slash at its end; empty for the root.
+/// Returns the path without a trailing slash, or `None` if it could leave the tree. The root is the empty path.
 fn clean(path: &[u8], folder: bool) -> Option<Vec<u8>> {
     if folder && path == b"./" {
         return Some(Vec::new());
@@ -145,7 +147,7 @@ fn keep(place: &mut Option<Vec<u8>>, name: Vec<u8>) -> io::Result<()> {
     }
 }
 
-/// A name, up to the zero that may end it.
+/// Reads a long name and strips its terminating zero, if any.
 fn long_name(data: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut name = bounded(data, PATH_BYTES_MAX)?;
     if name.last() == Some(&0) {
@@ -163,12 +165,12 @@ fn bounded(data: &mut impl Read, most: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// What an entry must not be.
+/// Returns the error for a stream that contains `what`.
 pub(super) fn bad(what: impl AsRef<str>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("it holds {}", what.as_ref()))
+    io::Error::new(io::ErrorKind::InvalidData, format!("it contains {}", what.as_ref()))
 }
 
-/// For messages.
+/// Converts a path for use in messages.
 pub(super) fn shown(path: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(path))
 }

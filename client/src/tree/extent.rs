@@ -1,4 +1,4 @@
-//! Where a sparse file has data, and the map of it that stands before the data: GNU's sparse format 1.0.
+//! The data extents of a sparse file, and the map that precedes its data in the stream (GNU sparse format 1.0).
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,17 +8,17 @@ use rustix::io::Errno;
 
 use super::{BLOCK_BYTES, EXTENTS_MAX, padding};
 
-/// The most digits of a number in a map.
+/// Maximum number of digits of a number in a map.
 const DIGITS_MAX: usize = 20;
 
-/// Data, and not a hole.
+/// A range of a file that holds data rather than a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) offset: u64,
     pub(super) length: u64,
 }
 
-/// The data of a file of `size` bytes. The last extent ends where the file does, even if it is empty.
+/// Returns the extents of a file of `size` bytes. The last extent ends at the end of the file, and may be empty.
 pub(super) fn find(file: &File, size: u64) -> io::Result<Vec<Extent>> {
     let (mut found, mut at) = (Vec::new(), 0);
     while at < size && found.len() + 1 < EXTENTS_MAX {
@@ -32,14 +32,14 @@ pub(super) fn find(file: &File, size: u64) -> io::Result<Vec<Extent>> {
     let rest = match found.len() + 1 < EXTENTS_MAX {
         true if at == size && !found.is_empty() => return Ok(found),
         true => Extent { offset: size, length: 0 },
-        // Too many to be told apart: the remaining holes become zeros.
+        // Too many extents: store the remaining holes as zeros.
         false => Extent { offset: at, length: size - at },
     };
     found.push(rest);
     Ok(found)
 }
 
-/// The map as it stands in the stream.
+/// Encodes the map for the stream.
 pub(super) fn write(extents: &[Extent]) -> Vec<u8> {
     let mut text = format!("{}\n", extents.len());
     for extent in extents {
@@ -51,30 +51,30 @@ pub(super) fn write(extents: &[Extent]) -> Vec<u8> {
     map
 }
 
-/// Reads the map of a file of `size` bytes; and how long the map was.
+/// Reads the map of a file of `size` bytes. Returns the extents and the length of the map in bytes.
 pub(super) fn read(stream: &mut impl Read, size: u64) -> io::Result<(Vec<Extent>, u64)> {
     let mut map = Map { stream, block: [0; BLOCK_BYTES as usize], at: BLOCK_BYTES as usize, length: 0 };
     let count = map.number()?;
     if count > EXTENTS_MAX as u64 {
-        return Err(bad("too many pieces"));
+        return Err(bad("too many extents"));
     }
     let (mut extents, mut end) = (Vec::new(), 0);
     for _ in 0..count {
         let extent = Extent { offset: map.number()?, length: map.number()? };
         if extent.offset < end {
-            return Err(bad("pieces that overlap"));
+            return Err(bad("overlapping extents"));
         }
         end = extent
             .offset
             .checked_add(extent.length)
             .filter(|end| *end <= size)
-            .ok_or_else(|| bad("a piece beyond the end"))?;
+            .ok_or_else(|| bad("an extent beyond its end"))?;
         extents.push(extent);
     }
     Ok((extents, map.length))
 }
 
-/// A map that is being read, block by block: what follows the last one is data.
+/// A reader of a map. It reads one block at a time, because the data starts after the map's last block.
 struct Map<'a, R> {
     stream: &'a mut R,
     block: [u8; BLOCK_BYTES as usize],
@@ -87,9 +87,9 @@ impl<R: Read> Map<'_, R> {
         let mut digits = String::new();
         loop {
             match self.byte()? {
-                b'\n' => return digits.parse().map_err(|_| bad("a map that is no list of numbers")),
+                b'\n' => return digits.parse().map_err(|_| bad("a map that is not a list of numbers")),
                 digit if digit.is_ascii_digit() && digits.len() < DIGITS_MAX => digits.push(char::from(digit)),
-                _ => return Err(bad("a map that is no list of numbers")),
+                _ => return Err(bad("a map that is not a list of numbers")),
             }
         }
     }

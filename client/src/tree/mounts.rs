@@ -1,4 +1,4 @@
-//! File systems that are mounted in a folder. What lies in them is not the folder's, and never goes with it.
+//! Detects mount points in a directory. Their contents must never be moved or removed with it.
 
 use std::ffi::OsString;
 use std::fs;
@@ -6,8 +6,8 @@ use std::io::{Error, ErrorKind, Result};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// Refuses a path that is a mount point, or has one in it: `ResourceBusy`. A link is none, wherever it leads. Where the
-/// kernel does not tell, none is.
+/// Fails with `ResourceBusy` if `path` is a mount point or contains one. Symbolic links are not followed. Succeeds if
+/// the kernel's mount table cannot be read.
 pub fn check_unmounted(path: &Path) -> Result<()> {
     if fs::symlink_metadata(path)?.is_symlink() {
         return Ok(());
@@ -21,14 +21,14 @@ pub fn check_unmounted(path: &Path) -> Result<()> {
     }
 }
 
-/// The first mount point at a path or below it, in a table as proc_pid_mountinfo(5) has it.
+/// Returns the first mount point at or below `folder`. `table` has the format of proc_pid_mountinfo(5).
 fn mounted_in(table: &[u8], folder: &Path) -> Option<PathBuf> {
     let lines = table.split(|byte| *byte == b'\n');
     let mut points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4)).map(plain);
     points.find(|point| point.starts_with(folder))
 }
 
-/// Blanks and the like are written as a backslash and three octal digits.
+/// Decodes the octal escapes that the table uses for spaces and similar characters.
 fn plain(mut field: &[u8]) -> PathBuf {
     let mut path = Vec::with_capacity(field.len());
     while let Some((&first, rest)) = field.split_first() {

@@ -1,4 +1,5 @@
-//! A folder as a stream: depth first, in the order of the names, so that the same tree gives the same bytes.
+//! Packing a directory into a tar stream. Entries are written depth first in name order, so the same tree always
+//! produces the same bytes.
 
 use std::collections::HashMap;
 use std::ffi::{CString, OsStr};
@@ -22,20 +23,21 @@ use crate::database::Databases;
 use crate::fault::{Fault, FileFault};
 use crate::source::{BUFFER_BYTES, Report};
 
-/// What a header's own field for a name holds, in bytes.
+/// Size of a header's name field, in bytes.
 const FIELD_BYTES: usize = 100;
 /// The unit in which a file's disk space is counted, in bytes.
 const SPACE_BYTES: u64 = 512;
 
-/// Returns a snapshot of a database, open for reading, or nothing if this file is to be packed as it is.
+/// A callback that returns a snapshot of a database, open for reading, or `None` to pack the file as is.
 pub type Snapshot<'a> = dyn FnMut(&Path, &File) -> Result<Option<File>, Fault> + 'a;
 
-/// Writes the folder `root` to `target`. Fails if anything in it changes meanwhile.
+/// Packs the directory `root` into `target`. Fails if its contents change meanwhile.
 pub fn pack(root: &Path, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
     pack_with(root, target, target_path, report, &mut |_, _| Ok(None))
 }
 
-/// The same, with snapshots in the place of databases. Their sidecars are left out, and all of these files may change.
+/// Works like [`pack`], but packs snapshots in place of databases and omits their sidecars. These files may change
+/// meanwhile.
 #[doc(hidden)]
 pub fn pack_with(
     root: &Path,
@@ -58,8 +60,9 @@ pub fn pack_with(
         buffer: vec![0; BUFFER_BYTES],
     };
     packer.walk()?;
-    // What was packed first may have changed while the rest was: then it is a folder that never was.
-    if packer.look_again()? != packer.stamps {
+    // Early entries may have changed while later ones were packed. The stream would then show a state that never
+    // existed.
+    if packer.restamp()? != packer.stamps {
         return Err(packer.changed(b"").into());
     }
     let flushed = packer.stream.into_inner().and_then(|mut stream| stream.flush());
@@ -74,25 +77,25 @@ struct Packer<'a, 'r, 's> {
     snapshot: &'a mut Snapshot<'s>,
     /// Databases that were packed as snapshots.
     databases: Databases,
-    /// Bytes of files so far.
+    /// Bytes of file data packed so far.
     done: u64,
-    /// Where the first name of an inode was, and how many more names it has.
+    /// For each hard-linked inode, its first path and the number of names not yet reached.
     links: HashMap<(u64, u64), (Vec<u8>, u64)>,
     stamps: Stamps,
     buffer: Vec<u8>,
 }
 
-/// When everything in a folder changed last, in the order of the walk.
+/// Hash of the paths, inodes, sizes and modification times of all entries, in walk order.
 #[derive(Default)]
 struct Stamps(blake3::Hasher);
 
 impl Stamps {
-    #[allow(clippy::unnecessary_cast, reason = "the fields differ from one architecture to the next")]
+    #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
     fn add(&mut self, path: &[u8], seen: &Stat, databases: &Databases) {
         let Stat { st_ino, st_size, st_mtime, st_mtime_nsec, .. } = *seen;
         let numbers = match FileType::from_raw_mode(seen.st_mode) {
             _ if databases.contains(path) => [0; 4],
-            // A folder's times are left out: each entry that is added or removed changes the hash itself.
+            // Omit a directory's times: adding or removing an entry changes the hash anyway.
             FileType::Directory => [st_ino as i64, 0, 0, 0],
             _ => [st_ino as i64, st_size as i64, st_mtime as i64, st_mtime_nsec as i64],
         };
@@ -109,7 +112,7 @@ impl PartialEq for Stamps {
     }
 }
 
-/// A folder on the way, and what in it is still to come.
+/// A directory that is being walked, and its remaining names.
 struct Level {
     folder: File,
     was: Metadata,
@@ -119,12 +122,12 @@ struct Level {
 
 impl Packer<'_, '_, '_> {
     fn walk(&mut self) -> Result<(), Fault> {
-        // A link may lead to the root, as to a file that is saved; inside none is followed.
+        // The root may be a symbolic link, like a file that is saved. Links inside it are not followed.
         let folder = openat(CWD, self.root, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
         let mut levels = vec![self.enter(folder, Vec::new())?];
         while let Some(level) = levels.last_mut() {
             let Some(name) = level.names.next() else {
-                // Sidecars come and go.
+                // Creating and removing sidecars changes the directory's times.
                 if !self.databases.lie_in(&level.path) {
                     self.same(&level.folder, &level.was, &level.path)?;
                 }
@@ -137,8 +140,9 @@ impl Packer<'_, '_, '_> {
             }
             if let Some(folder) = self.entry(&level.folder, &name, &path)? {
                 if levels.len() == DEPTH_MAX {
-                    let message = format!("{} lies more than {DEPTH_MAX} folders deep", self.shown(&path).display());
-                    return Err(Fault::invalid(message, "save a folder further down, or a tar file of it"));
+                    let message =
+                        format!("{} is nested more than {DEPTH_MAX} directories deep", self.shown(&path).display());
+                    return Err(Fault::invalid(message, "save a subdirectory, or a tar file of the directory"));
                 }
                 levels.push(self.enter(Ok(folder), path)?);
             }
@@ -146,8 +150,8 @@ impl Packer<'_, '_, '_> {
         Ok(())
     }
 
-    /// The same walk, and nothing is read but when things changed.
-    fn look_again(&self) -> Result<Stamps, Fault> {
+    /// Walks the tree again and hashes only its metadata.
+    fn restamp(&self) -> Result<Stamps, Fault> {
         let mut stamps = Stamps::default();
         let walked = walk(self.root, &mut |found| {
             if !self.databases.own(found.path) {
@@ -169,7 +173,7 @@ impl Packer<'_, '_, '_> {
         Ok(Level { folder, was, path, names: names.into_iter() })
     }
 
-    /// Writes what is not a folder; a folder is given back, open.
+    /// Packs an entry. A directory is not packed here, but opened and returned.
     fn entry(&mut self, folder: &File, name: &CString, path: &[u8]) -> Result<Option<OwnedFd>, Fault> {
         let stat =
             statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|error| self.failed("read", path, error))?;
@@ -197,13 +201,14 @@ impl Packer<'_, '_, '_> {
             FileType::Socket => "a socket",
             _ => "a device",
         };
-        let message = format!("{} is {what}: only folders, files and links can be saved", self.shown(path).display());
-        Err(Fault::invalid(message, "remove it, or save a folder without it"))
+        let message =
+            format!("{} is {what}: only directories, files and links can be saved", self.shown(path).display());
+        Err(Fault::invalid(message, "remove it, or save a directory without it"))
     }
 
-    /// Whether the inode came before under another name: then this one is a link to that.
+    /// Writes a hard link entry if the inode was already packed under another name. Returns whether it did.
     fn link(&mut self, stat: &Stat, path: &[u8]) -> Result<bool, Fault> {
-        #[allow(clippy::useless_conversion, reason = "the field differs from one architecture to the next")]
+        #[allow(clippy::useless_conversion, reason = "the field type differs between architectures")]
         let more = u64::from(stat.st_nlink).saturating_sub(1);
         if more == 0 {
             return Ok(false);
@@ -245,7 +250,7 @@ impl Packer<'_, '_, '_> {
         let mut map = Vec::new();
         if was.blocks().saturating_mul(SPACE_BYTES) < size {
             extents = extent::find(file, size).map_err(|error| self.failed("read", path, error))?;
-            // Data from end to end is a plain file, whatever the disk made of it.
+            // A file without holes is stored as a plain file, however few blocks it occupies.
             if !matches!(extents.as_slice(), [all] if all.length == size) {
                 map = extent::write(&extents);
             }
@@ -292,10 +297,11 @@ impl Packer<'_, '_, '_> {
         records: &[(&str, &str)],
     ) -> Result<(), Fault> {
         (self.report)(self.done).map_err(|error| self.failed("read", path, error))?;
-        // GNU tar looks for a map of this format only behind a header of POSIX.
+        // GNU tar recognises this sparse format only after a POSIX header.
         let mut header = if records.is_empty() { Header::new_gnu() } else { Header::new_ustar() };
         header.set_entry_type(kind);
-        // The same tree gives the same bytes whoever has it, and nobody gets a program that runs as somebody else.
+        // Normalise the owner so that the bytes do not depend on it, and drop the bits that run a program as another
+        // user.
         header.set_mode(facts.mode & if kind == EntryType::Directory { FOLDER_BITS } else { FILE_BITS });
         header.set_uid(0);
         header.set_gid(0);
@@ -324,7 +330,7 @@ impl Packer<'_, '_, '_> {
         written.map_err(|error| FileFault::new("write to", self.target, &error).into())
     }
 
-    /// Sees to it that what is open is what it was.
+    /// Checks that an open file's size and modification time are unchanged.
     fn same(&self, file: &File, was: &Metadata, path: &[u8]) -> Result<(), Fault> {
         let stamp = |seen: &Metadata| (seen.len(), seen.mtime(), seen.mtime_nsec());
         let now = file.metadata().map_err(|error| self.failed("read", path, error))?;
@@ -333,24 +339,24 @@ impl Packer<'_, '_, '_> {
 
     fn changed(&self, path: &[u8]) -> FileFault {
         let message = format!("{} changed while it was read", self.shown(path).display());
-        FileFault::other(message).hint("save it when nothing writes to it")
+        FileFault::other(message).hint("save it while nothing is writing to it")
     }
 
     fn failed(&self, doing: &str, path: &[u8], error: impl Into<io::Error>) -> FileFault {
         match error.into() {
-            // It was there when the folder was listed.
+            // The entry existed when its directory was listed.
             error if error.kind() == io::ErrorKind::NotFound && !path.is_empty() => self.changed(path),
             error => FileFault::new(doing, &self.shown(path), &error),
         }
     }
 
-    /// For messages.
+    /// Returns the full path for use in messages.
     fn shown(&self, path: &[u8]) -> PathBuf {
         if path.is_empty() { self.root.to_owned() } else { self.root.join(OsStr::from_bytes(path)) }
     }
 }
 
-/// What a header says of an inode.
+/// The inode metadata that a header stores.
 struct Facts {
     mode: u32,
     modified: Timespec,
@@ -362,7 +368,7 @@ impl Facts {
         Self { mode: seen.mode(), modified }
     }
 
-    #[allow(clippy::useless_conversion, reason = "the fields differ from one architecture to the next")]
+    #[allow(clippy::useless_conversion, reason = "the field types differ between architectures")]
     fn of_stat(seen: &Stat) -> Self {
         let nanos = i64::try_from(seen.st_mtime_nsec).unwrap_or(0);
         let modified = Timespec { tv_sec: seen.st_mtime.into(), tv_nsec: nanos };
@@ -370,7 +376,7 @@ impl Facts {
     }
 }
 
-/// A name that does not fit into the header stands before it.
+/// Writes an extension entry for a name that does not fit into the header.
 fn long_name(stream: &mut Builder<BufWriter<&File>>, kind: EntryType, name: &[u8]) -> io::Result<()> {
     if name.len() < FIELD_BYTES {
         return Ok(());

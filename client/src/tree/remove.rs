@@ -1,4 +1,4 @@
-//! The end of a tree, whatever its permissions.
+//! Removing a tree regardless of its permissions.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -9,25 +9,25 @@ use rustix::process::geteuid;
 
 use super::mounts::check_unmounted;
 
-/// Removes a file, a link or a folder with all that is in it; of folders also those that may not be written to. Nothing
-/// is removed if a file system is mounted in it.
+/// Removes a file, a link or a directory tree, including read-only directories. Removes nothing if the tree contains
+/// a mount point.
 pub fn remove(path: &Path) -> io::Result<()> {
     if !fs::symlink_metadata(path)?.is_dir() {
         return fs::remove_file(path);
     }
     check_unmounted(path)?;
     match fs::remove_dir_all(path) {
-        // Root needs no leave; and it must not change modes through a link that somebody puts in a folder's place.
+        // Root needs no permissions, and must not change modes through a link that replaces a directory meanwhile.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !geteuid().is_root() => {
-            // Nothing else is found out here: what cannot be opened up cannot be removed either, and that is said.
-            let _ = open_up(path);
+            // Ignore errors here: the removal below then fails and reports the cause.
+            let _ = make_writable(path);
             fs::remove_dir_all(path)
         }
         removed => removed,
     }
 }
 
-fn open_up(folder: &Path) -> io::Result<()> {
+fn make_writable(folder: &Path) -> io::Result<()> {
     let mut waiting = vec![folder.to_owned()];
     while let Some(folder) = waiting.pop() {
         fs::set_permissions(&folder, Permissions::from_mode(0o700))?;

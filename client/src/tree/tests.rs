@@ -1,4 +1,5 @@
-//! Streams that this program would not write: an error each, and nothing outside the folder.
+//! Tests of packing and unpacking. A malformed stream must fail without touching anything outside the target
+//! directory.
 
 use std::fs::{self, File};
 use std::io::Cursor;
@@ -14,7 +15,7 @@ use tar::{Builder, Header};
 use super::*;
 use crate::fault::Fault;
 
-/// A folder to unpack into, and one beside it that must stay as it is.
+/// A directory to unpack into, and a sibling that must remain unchanged.
 struct World {
     dir: tempfile::TempDir,
 }
@@ -60,7 +61,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// A stream made by hand.
+/// A hand-built tar stream.
 struct Stream(Builder<Vec<u8>>);
 
 impl Stream {
@@ -99,7 +100,7 @@ impl Stream {
 }
 
 #[test]
-fn a_stream_by_hand_is_unpacked() {
+fn hand_built_stream_is_unpacked() {
     let world = World::new();
     let stream =
         Stream::new().add(Directory, "a/", "", b"").add(Regular, "a/f", "", b"data").add(Link, "l", "a/f", b"");
@@ -110,7 +111,7 @@ fn a_stream_by_hand_is_unpacked() {
 }
 
 #[test]
-fn no_path_leads_out() {
+fn paths_outside_the_tree_are_rejected() {
     let long = format!("{}../../outside/x", "a/".repeat(60));
     for path in [
         "/tmp/x",
@@ -134,7 +135,7 @@ fn no_path_leads_out() {
             false => Stream::new().add(GNULongName, "l", "", path.as_bytes()).add(Regular, "x", "", b"evil"),
         };
         let why = world.unpack(&stream.end()).unwrap_err();
-        assert!(why.contains("may lead elsewhere"), "{path:?}: {why}");
+        assert!(why.contains("may point outside the tree"), "{path:?}: {why}");
         assert_eq!(names(&world.target()), [""; 0], "{path:?}");
     }
     for path in ["../outside/x/", "/tmp/x/", "..//", "a/../b/"] {
@@ -165,11 +166,11 @@ fn nothing_is_written_through_a_link() {
             World::new().unpack(&stream.end()).unwrap_err();
         }
     }
-    // A file in a link's place, or the other way round.
+    // A file must not be written through an earlier link of the same name.
     let world = World::new();
     let stream = Stream::new().add(Symlink, "s", "../outside/secret", b"").add(Regular, "s", "", b"evil");
     assert!(world.unpack(&stream.end()).unwrap_err().contains("exists"));
-    // A second name of a link is the link.
+    // A hard link to a symbolic link does not follow it.
     let world = World::new();
     let stream = Stream::new().add(Symlink, "s", "../outside/secret", b"").add(Link, "t", "s", b"");
     world.unpack(&stream.end()).unwrap();
@@ -177,7 +178,7 @@ fn nothing_is_written_through_a_link() {
 }
 
 #[test]
-fn no_hard_link_leads_out() {
+fn hard_links_outside_the_tree_are_rejected() {
     for target in ["../outside/secret", "/etc/passwd", "a/../../outside/secret", "", ".", "missing", "./"] {
         let world = World::new();
         let stream = Stream::new().add(Directory, "a/", "", b"").add(Link, "x", target, b"");
@@ -187,7 +188,7 @@ fn no_hard_link_leads_out() {
 }
 
 #[test]
-fn only_folders_files_and_links_are_made() {
+fn special_files_are_rejected() {
     for kind in [Fifo, Char, Block, Continuous, GNUSparse, EntryType::XGlobalHeader, EntryType::new(b'V')] {
         let world = World::new();
         world.unpack(&Stream::new().add(kind, "x", "", b"").end()).unwrap_err();
@@ -197,13 +198,13 @@ fn only_folders_files_and_links_are_made() {
 }
 
 #[test]
-fn what_lies_about_its_length_is_refused() {
+fn wrong_lengths_are_rejected() {
     let (first, second) =
         (Stream::new().sized(Regular, "x", "", 1 << 40, b"short"), Stream::new().add(Regular, "x", "", b"data"));
-    assert!(World::new().unpack(&first.end()).unwrap_err().contains("ends before its end"));
+    assert!(World::new().unpack(&first.end()).unwrap_err().contains("is truncated"));
     let whole = second.end();
     for length in 0..whole.len() - 512 {
-        // Every length between two blocks is cut in the same way.
+        // Cuts within a block all behave alike, so test only the first two.
         if length % 512 < 2 {
             let why = World::new().unpack(&whole[..length]).unwrap_err();
             assert!(why.contains("cannot be unpacked"), "{length}: {why}");
@@ -213,7 +214,7 @@ fn what_lies_about_its_length_is_refused() {
     let endless = vec![b'a'; usize::try_from(PATH_BYTES_MAX).unwrap() + 1];
     let why = World::new().unpack(&Stream::new().add(GNULongName, "l", "", &endless).end()).unwrap_err();
     assert!(why.contains("more than"), "{why}");
-    // A name, and nothing that has it.
+    // A long name without a following entry.
     World::new().unpack(&Stream::new().add(GNULongName, "l", "", b"name").end()).unwrap_err();
     assert!(World::new().unpack(b"").is_err());
     assert!(World::new().unpack(&[7; 4096]).unwrap_err().contains("cannot be unpacked"));
@@ -255,7 +256,7 @@ fn a_sparse_file_stays_within_its_size() {
 }
 
 #[test]
-fn what_is_not_known_is_not_guessed() {
+fn unknown_records_and_misplaced_entries_are_rejected() {
     for (key, value) in [("path", "../outside/x"), ("size", "0"), ("linkpath", "x"), (PAX_MTIME, "noon")] {
         World::new().unpack(&Stream::new().pax(key, value).add(Regular, "x", "", b"").end()).unwrap_err();
     }
@@ -264,7 +265,7 @@ fn what_is_not_known_is_not_guessed() {
     World::new().unpack(&Stream::new().add(Directory, "./", "", b"").end()).unwrap_err();
     let rootless = Stream(Builder::new(Vec::new())).add(Regular, "x", "", b"");
     assert!(World::new().unpack(&rootless.end()).unwrap_err().contains("before its root"));
-    // A folder that was left is finished.
+    // A directory cannot be re-entered after the stream has left it.
     let back = Stream::new().add(Directory, "a/", "", b"").add(Regular, "b", "", b"").add(Regular, "a/x", "", b"");
     World::new().unpack(&back.end()).unwrap_err();
 }
@@ -283,7 +284,7 @@ fn set_user_id_is_dropped() {
 fn owners_are_not_in_the_stream() {
     let world = World::new();
     let source = world.dir.path().join("outside");
-    // As far as this user may; else the files are its own, and not root's either.
+    // Only root can change the owner. For other users, the file's owner already differs from 0.
     let _ = chown(source.join("secret"), Some(1234), Some(1234));
     let stream = world.packed(&source).unwrap();
     let mut archive = tar::Archive::new(Cursor::new(stream));
@@ -296,7 +297,7 @@ fn the_same_tree_gives_the_same_bytes_and_links_are_not_followed() {
     let world = World::new();
     let source = world.dir.path().join("outside");
     assert_eq!(world.packed(&source).unwrap(), world.packed(&source).unwrap());
-    // A root may be named by a link; what is inside is kept as a link.
+    // The root may be a symbolic link. Links inside it are stored as links.
     let linked = tempfile::tempdir().unwrap();
     symlink(&source, linked.path().join("root")).unwrap();
     assert_eq!(world.packed(&source).unwrap(), world.packed(&linked.path().join("root")).unwrap());
@@ -306,7 +307,7 @@ fn the_same_tree_gives_the_same_bytes_and_links_are_not_followed() {
 }
 
 #[test]
-fn folders_are_not_packed_deeper_than_they_can_be_unpacked() {
+fn directories_are_not_packed_deeper_than_they_can_be_unpacked() {
     let (world, deep) = (World::new(), tempfile::tempdir().unwrap());
     let mut path = deep.path().to_owned();
     (1..DEPTH_MAX).for_each(|_| path.push("d"));
@@ -314,18 +315,18 @@ fn folders_are_not_packed_deeper_than_they_can_be_unpacked() {
     let stream = world.packed(deep.path()).unwrap();
     world.unpack(&stream).unwrap();
     fs::create_dir(path.join("d")).unwrap();
-    assert!(world.packed(deep.path()).unwrap_err().to_string().contains("folders deep"));
+    assert!(world.packed(deep.path()).unwrap_err().to_string().contains("directories deep"));
 }
 
 #[test]
-fn a_folder_that_changes_behind_the_packer_is_refused() {
+fn change_to_an_already_packed_file_is_detected() {
     let (world, source) = (World::new(), tempfile::tempdir().unwrap());
     fs::create_dir(source.path().join("a")).unwrap();
     for name in ["a/first", "last"] {
         fs::write(source.path().join(name), "ten bytes.").unwrap();
     }
     let path = world.dir.path().join("packed");
-    // When the last file is read, the first one has long been.
+    // Modify the first file while the last one is being read.
     let mut write_behind = |done: u64| {
         if done > 10 { fs::write(source.path().join("a/first"), "some others, and more") } else { Ok(()) }
     };
@@ -335,7 +336,7 @@ fn a_folder_that_changes_behind_the_packer_is_refused() {
 }
 
 #[test]
-fn only_databases_and_their_sidecars_may_change_behind_the_packer() {
+fn only_databases_and_their_sidecars_may_change_during_packing() {
     let (world, source, beside) = (World::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fs::create_dir(source.path().join("a")).unwrap();
     for name in ["a/db", "a/db-wal", "a/other", "last"] {

@@ -1,20 +1,20 @@
-//! Times to the nanosecond, as pax writes them: seconds and a fraction, before 1970 with a minus sign.
+//! Nanosecond timestamps in pax format: decimal seconds, negative before 1970.
 
 use rustix::fs::Timespec;
 
 const NANOS: i64 = 1_000_000_000;
 
-/// The text of a time.
+/// Formats a timestamp.
 pub(super) fn text(time: Timespec) -> String {
     let (seconds, nanos) = (time.tv_sec, time.tv_nsec);
     if seconds >= 0 || nanos == 0 {
         return format!("{seconds}.{nanos:09}");
     }
-    // The fraction counts forwards, the text backwards.
+    // A `Timespec` adds its fraction to the seconds, but the text's fraction is negative too.
     format!("-{}.{:09}", (seconds + 1).unsigned_abs(), NANOS - nanos)
 }
 
-/// The time of a text; none if it is not one.
+/// Parses a timestamp. Returns `None` if the text is invalid.
 pub(super) fn parse(text: &str) -> Option<Timespec> {
     let (negative, digits) = text.strip_prefix('-').map_or((false, text), |digits| (true, digits));
     let (seconds, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_time_comes_back() {
+    fn timestamps_round_trip() {
         for (seconds, nanos, written) in [
             (0, 0, "0.000000000"),
             (1_700_000_000, 5, "1700000000.000000005"),

@@ -1,5 +1,5 @@
-//! A folder of a stream. Everything is made by its plain name in a folder that is open here and was made here: nothing
-//! else can be reached, whatever the stream says.
+//! Unpacking a tar stream into a directory. Each entry is created by its bare name in an open directory that the
+//! unpacker created itself, so no stream can reach anything outside.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -20,7 +20,7 @@ use super::{DEPTH_MAX, FILE_BITS, FOLDER_BITS};
 use crate::fault::{Cause, FileFault};
 use crate::source::BUFFER_BYTES;
 
-/// Makes what the stream says in `root`, an empty folder, for messages `root_path`.
+/// Unpacks `stream` into the empty directory `root`. `root_path` is used in error messages.
 pub fn unpack(stream: &mut dyn Read, root: &OwnedFd, root_path: &Path) -> Result<(), FileFault> {
     let root = root.try_clone().map_err(|error| FileFault::new("write to", root_path, &error))?;
     let mut ended = Ended { stream, ended: false };
@@ -33,7 +33,7 @@ pub fn unpack(stream: &mut dyn Read, root: &OwnedFd, root_path: &Path) -> Result
         let Some(entry) = extras.take(&header, &mut data).map_err(broken)? else { continue };
         match (root.take(), &entry.what) {
             (Some(folder), What::Folder) if entry.path.is_empty() => unpacker.levels.push(Level::new(folder, &entry)),
-            (Some(_), _) => return Err(broken(bad("something before its root"))),
+            (Some(_), _) => return Err(broken(bad("an entry before its root"))),
             (None, _) => {
                 let size = data.size();
                 unpacker.make(&entry, &mut data, size)?;
@@ -51,12 +51,12 @@ pub fn unpack(stream: &mut dyn Read, root: &OwnedFd, root_path: &Path) -> Result
 
 struct Unpacker<'a> {
     root: &'a Path,
-    /// The folder that is being filled, below those that it is in. The first one is the root.
+    /// The stack of open directories, from the root to the one that is being filled.
     levels: Vec<Level>,
     buffer: Vec<u8>,
 }
 
-/// A folder that is being filled. Its mode and time are set when that is over.
+/// A directory that is being filled. Its mode and time are set once it is complete.
 struct Level {
     folder: OwnedFd,
     path: Vec<u8>,
@@ -74,7 +74,7 @@ impl Unpacker<'_> {
     fn make(&mut self, entry: &Entry, data: &mut impl Read, size: u64) -> Result<(), FileFault> {
         let (parent, name) = split(&entry.path);
         while self.levels.last().is_some_and(|level| level.path != parent) {
-            // Its mode may take our own access away: nothing comes back to it.
+            // Setting its mode may revoke our own access, so the directory is never re-entered.
             if let Some(level) = self.levels.pop() {
                 self.leave(level)?;
             }
@@ -82,15 +82,13 @@ impl Unpacker<'_> {
         let failed = |error: io::Error| self.failed(&entry.path, &error);
         let Some(level) = self.levels.last() else {
             let path = shown(&entry.path).display();
-            return Err(broken(bad(format!(
-                "{path}, whose folder is not open: it is no folder, or does not come right before"
-            ))));
+            return Err(broken(bad(format!("{path}, whose parent is not a directory or is out of order"))));
         };
         let (folder, name) = (level.folder.as_fd(), c_string(name).map_err(failed)?);
         match &entry.what {
             What::Folder => {
                 if self.levels.len() == DEPTH_MAX {
-                    return Err(broken(bad(format!("folders more than {DEPTH_MAX} deep"))));
+                    return Err(broken(bad(format!("directories nested more than {DEPTH_MAX} deep"))));
                 }
                 mkdirat(folder, &name, Mode::RWXU).map_err(|error| failed(error.into()))?;
                 let made = open_folder(folder, &name).map_err(failed)?;
@@ -102,7 +100,7 @@ impl Unpacker<'_> {
                     openat(folder, &name, flags, Mode::RUSR | Mode::WUSR).map_err(|error| failed(error.into()))?;
                 let file = File::from(file);
                 self.fill(&file, entry, *sparse, data, size)?;
-                self.dress(file.as_fd(), &entry.path, entry.mode & FILE_BITS, entry.modified)?;
+                self.set_metadata(file.as_fd(), &entry.path, entry.mode & FILE_BITS, entry.modified)?;
             }
             What::Symlink(target) => {
                 let target = c_string(target).map_err(failed)?;
@@ -115,7 +113,7 @@ impl Unpacker<'_> {
         Ok(())
     }
 
-    /// One more name of what is at `target` in this tree, which is not followed if it is a symbolic link itself.
+    /// Creates a hard link to `target` in this tree. Does not follow `target` if it is a symbolic link.
     fn link(&self, target: &[u8], folder: BorrowedFd<'_>, name: &CString) -> io::Result<()> {
         let root = self.levels.first().ok_or(io::ErrorKind::NotFound)?;
         let (parent, last) = split(target);
@@ -140,7 +138,10 @@ impl Unpacker<'_> {
         };
         let length = extents.iter().fold(before, |sum, extent| sum.saturating_add(extent.length));
         if length != size {
-            return Err(broken(bad(format!("{}, whose pieces do not add up", shown(&entry.path).display()))));
+            return Err(broken(bad(format!(
+                "{}, whose extents do not match its size",
+                shown(&entry.path).display()
+            ))));
         }
         if let Some(whole) = sparse {
             file.set_len(whole).map_err(|error| self.failed(&entry.path, &error))?;
@@ -165,14 +166,20 @@ impl Unpacker<'_> {
         Ok(())
     }
 
-    /// All is in it.
+    /// Finishes a directory after its last entry.
     fn leave(&self, level: Level) -> Result<(), FileFault> {
-        self.dress(level.folder.as_fd(), &level.path, level.mode & FOLDER_BITS, level.modified)
+        self.set_metadata(level.folder.as_fd(), &level.path, level.mode & FOLDER_BITS, level.modified)
     }
 
-    fn dress(&self, made: BorrowedFd<'_>, path: &[u8], mode: u32, modified: Timespec) -> Result<(), FileFault> {
-        let dressed = fchmod(made, Mode::from_raw_mode(mode)).and_then(|()| futimens(made, &times(modified)));
-        dressed.map_err(|error| self.failed(path, &error.into()))
+    fn set_metadata(
+        &self,
+        made: BorrowedFd<'_>,
+        path: &[u8],
+        mode: u32,
+        modified: Timespec,
+    ) -> Result<(), FileFault> {
+        let set = fchmod(made, Mode::from_raw_mode(mode)).and_then(|()| futimens(made, &times(modified)));
+        set.map_err(|error| self.failed(path, &error.into()))
     }
 
     fn failed(&self, path: &[u8], error: &io::Error) -> FileFault {
@@ -181,7 +188,7 @@ impl Unpacker<'_> {
     }
 }
 
-/// A stream, and whether it came to its end: a whole one says so itself before.
+/// A reader that records whether it reached EOF. A complete tar stream has an end marker before EOF.
 struct Ended<'a> {
     stream: &'a mut dyn Read,
     ended: bool,
@@ -200,7 +207,7 @@ fn open_folder(at: BorrowedFd<'_>, name: &CString) -> io::Result<OwnedFd> {
     Ok(openat(at, name, flags, Mode::empty())?)
 }
 
-/// The folder's path, and the name in it.
+/// Splits a path into its parent and its last component.
 fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(slash) => (path.get(..slash).unwrap_or_default(), path.get(slash + 1..).unwrap_or_default()),
@@ -218,7 +225,7 @@ fn times(modified: Timespec) -> Timestamps {
 
 fn broken(error: io::Error) -> FileFault {
     let why = match error.kind() {
-        io::ErrorKind::UnexpectedEof => "it ends before its end".into(),
+        io::ErrorKind::UnexpectedEof => "it is truncated".into(),
         _ => Cause(&error).to_string(),
     };
     FileFault::other(format!("the tree cannot be unpacked: {why}"))

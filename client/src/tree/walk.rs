@@ -1,4 +1,4 @@
-//! A walk through a folder by open folders, never by paths, so that no link is followed.
+//! Walks a directory tree through directory descriptors instead of paths, so that symbolic links are never followed.
 
 use std::ffi::{CStr, CString};
 use std::fs::File;
@@ -13,12 +13,12 @@ use super::DEPTH_MAX;
 
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// Something in a folder.
+/// An entry found by the walk.
 pub(crate) struct Found<'a> {
-    /// The folder that it is in.
+    /// The parent directory.
     pub(crate) folder: &'a File,
     pub(crate) name: &'a CStr,
-    /// From the root of the walk.
+    /// Path relative to the root of the walk.
     pub(crate) path: &'a [u8],
     pub(crate) stat: &'a Stat,
 }
@@ -29,15 +29,15 @@ pub(crate) struct Unread {
     pub(crate) error: io::Error,
 }
 
-/// A folder on the way, and the names in it that are still to come.
+/// A directory that is being walked, and its remaining names.
 struct Level {
     folder: File,
     path: Vec<u8>,
     names: std::vec::IntoIter<CString>,
 }
 
-/// Visits everything in `root`, in the order of the names, until `visit` ends the walk. An entry that disappears before
-/// it is reached is not visited.
+/// Visits all entries below `root` in name order, until `visit` breaks. Skips entries that disappear before they are
+/// reached.
 pub(crate) fn walk(root: &Path, visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow<()>) -> Result<(), Unread> {
     let enter = |folder: rustix::io::Result<_>, path: &[u8]| {
         let opened = folder.map(File::from).and_then(|folder| Ok((names_of(&folder)?, folder)));
@@ -70,13 +70,13 @@ pub(crate) fn walk(root: &Path, visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow
     Ok(())
 }
 
-/// Opens a regular file for reading. If something else has taken its place, it neither leads elsewhere nor waits.
+/// Opens a regular file for reading. Neither follows a link nor blocks if the file has been replaced.
 pub(crate) fn open_file(folder: &File, name: &CStr) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(openat(folder, name, flags, Mode::empty())?.into())
 }
 
-/// Returns the names in a folder, sorted.
+/// Returns the sorted names in a directory.
 pub(super) fn names_of(folder: &File) -> rustix::io::Result<Vec<CString>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(folder)? {

@@ -3,7 +3,7 @@ use uuid::Uuid;
 
 use super::*;
 
-/// Runs what needs no reactor.
+/// Runs a future that needs no reactor.
 fn now<T>(work: impl Future<Output = T>) -> T {
     futures::executor::block_on(work)
 }
@@ -32,13 +32,13 @@ fn push(name: &str, numbers: [u64; 3], save: bool) -> Push {
 }
 
 #[test]
-fn a_frame_has_these_bytes() {
+fn greeting_frame_has_the_documented_layout() {
     let bytes = sent(&Greeting::Client);
     assert_eq!(bytes[..12], *b"CRN1\x02\0\x01\0\x01\0\0\0");
     assert_eq!(bytes.len(), HEADER_BYTES + 1);
 }
 
-/// What travels is known to the byte: a change needs a new protocol, and fixtures beside these.
+/// The wire format is pinned byte for byte. A change needs a new protocol version and additional fixtures.
 #[test]
 fn the_frames_of_a_transfer_are_frozen() {
     let frames = [
@@ -55,7 +55,7 @@ fn the_frames_of_a_transfer_are_frozen() {
 }
 
 #[test]
-fn another_kind_another_protocol_and_strangers_are_told_apart() {
+fn wrong_kind_protocol_and_magic_give_distinct_errors() {
     let good = sent(&Greeting::Client);
     assert!(matches!(received::<Welcome>(&good), Err(WireError::Kind { found: 1, wanted: 2 })));
     let mut other = good.clone();
@@ -66,7 +66,7 @@ fn another_kind_another_protocol_and_strangers_are_told_apart() {
 }
 
 #[test]
-fn a_lying_length_is_refused_before_anything_is_allocated() {
+fn excessive_length_is_rejected_before_allocation() {
     let mut bytes = sent(&Greeting::Client);
     bytes[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
     assert!(matches!(received::<Greeting>(&bytes), Err(WireError::TooLong(u32::MAX))));
@@ -76,7 +76,7 @@ fn a_lying_length_is_refused_before_anything_is_allocated() {
 
 proptest! {
     #[test]
-    fn what_is_sent_is_received(name in "[a-z]{1,20}(/[a-z]{1,9}){0,3}", numbers: [u64; 3], save: bool) {
+    fn frames_round_trip(name in "[a-z]{1,20}(/[a-z]{1,9}){0,3}", numbers: [u64; 3], save: bool) {
         let body = push(&name, numbers, save);
         prop_assert_eq!(received::<Push>(&sent(&body)).unwrap(), body);
     }

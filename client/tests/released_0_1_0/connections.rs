@@ -1,4 +1,4 @@
-//! Connections: dialling, the frames of the data plane, copies fetched from it, and the codec of the service.
+//! Connections: dialling, data-plane frames, fetching copies, and the service's codec.
 
 use std::io;
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ fn traits() {
     error::<Refusal>();
 }
 
-/// Connects through something that the program provides.
+/// A custom transport supplied by the application.
 struct Tunnel;
 
 impl Connect for Tunnel {

@@ -1,5 +1,5 @@
-//! Saves and loads, and what they read and write: a node's spool, files, folders, outputs. Leases and signals, as an
-//! agent counts and waits for them.
+//! Saves and loads with their inputs and outputs (spool, files, directories), and the lease timers and signals that
+//! an agent uses.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -112,7 +112,7 @@ fn outputs(output: &Output) -> Output {
     }
 }
 
-/// Each call can run in a task of its own.
+/// Checks that each call can be spawned as a task.
 fn tasks(client: &Client, name: &Name, on: NodeName, output: Output, observer: &Observer) {
     spawned(saves(client.clone(), name.clone(), observer.clone()));
     spawned(loads(client.clone(), name.clone(), on, output, observer.clone()));

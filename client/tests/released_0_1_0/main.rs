@@ -6,8 +6,8 @@
 //! - `requests`: the client and its calls; `files`: saves, loads and what they read and write;
 //! - `connections`: connecting, frames and the data plane.
 //!
-//! **Lines may be added, never changed or removed.** If this program no longer compiles, neither do the programs of
-//! users: restore the item that it uses, beside the new one, and mark the old one `#[deprecated]`.
+//! **Lines may be added, never changed or removed.** If this program stops compiling, so do users' programs: restore
+//! the item that it uses next to the new one, and mark the old one `#[deprecated]`.
 
 #![allow(
     dead_code,
@@ -29,19 +29,19 @@ use std::fmt::{Debug, Display};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A value that is kept, compared, sent to another thread, and encoded.
+/// Requires that `T` can be cloned, compared, sent to another thread and serialised.
 fn value<T: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static>() {}
 
-/// An error that `?` accepts.
+/// Requires that `T` is an error that works with `?`.
 fn error<T: std::error::Error + Send + Sync + 'static>() {}
 
-/// A value that is shown to people.
+/// Requires that `T` implements `Display`.
 fn shown<T: Display>() {}
 
-/// A future that `tokio::spawn` accepts.
+/// Requires that `tokio::spawn` accepts the future.
 fn spawned<T: Future + Send + 'static>(_: T) {}
 
-/// Every item in the list of 0.1.0 is named in this program, so that no line of it was removed.
+/// Checks that this program names every item in the list for 0.1.0, which shows that no line was removed.
 #[test]
 fn every_item_is_used() {
     let program = [

@@ -1,4 +1,4 @@
-//! Requests and replies. Each is built with all its fields, as a proxy or a test of a user does; each enum is matched
+//! Requests and replies. Each is built with all its fields, as a user's proxy or test would do. Each enum is matched
 //! without a wildcard.
 
 use std::collections::BTreeMap;
@@ -82,7 +82,7 @@ fn states(node: NodeState, repair: RepairKind, state: RepairState) {
     }
 }
 
-/// Values that the messages are made of.
+/// Values from which the messages are built.
 struct Parts {
     uuid: Uuid,
     name: Name,

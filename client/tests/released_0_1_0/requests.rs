@@ -1,4 +1,4 @@
-//! The client: its settings, its calls, and the changes that it follows.
+//! The client: its settings, calls and watches.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -160,7 +160,7 @@ fn standing(segment: SegmentId, owner: NodeName) -> Standing {
     }
 }
 
-/// Each call can run in a task of its own.
+/// Checks that each call can be spawned as a task.
 fn tasks(
     client: &Client,
     name: &Name,

@@ -1,4 +1,4 @@
-//! The service: implemented as by a proxy or a simulated node, and called without the client's retries.
+//! The service, implemented as a proxy or a simulated node would, and called without the client's retries.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use cairn_store::node::NodeName;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 
-/// Passes each request on to a node.
+/// Forwards each request to a node.
 #[derive(Clone)]
 struct Proxy(CairnClient);
 
-/// Serves a proxy; the result is also called in the same process, without a connection.
+/// Serves a proxy as a stub that can be called in-process, without a connection.
 fn served(proxy: Proxy) -> impl CairnStub {
     let served: ServeCairn<Proxy> = Cairn::serve(proxy);
     served
@@ -138,7 +138,7 @@ impl Cairn for Proxy {
     }
 }
 
-/// The request that a message carries, and the name of its reply.
+/// Unpacks the request in a message, and returns the name of its reply.
 fn messages(request: CairnRequest, response: &CairnResponse) -> &'static str {
     match request {
         CairnRequest::Save { request: SaveRequest { .. } }

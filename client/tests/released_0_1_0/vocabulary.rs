@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::{error, shown, value};
 
-/// A value that is the key of a map.
+/// Requires that `T` can be a map key.
 fn key<T: Ord + Hash>() {}
 
 fn traits() {
@@ -54,7 +54,7 @@ fn copied<T: Copy>(value: &T) -> T {
     *value
 }
 
-/// Values that programs copy instead of cloning.
+/// Checks that these types are `Copy`.
 fn copies(policy: &Policy, digest: &Digest, id: &RequestId, version: &Version, epoch: &Epoch, change: &Change) {
     let _: (Policy, Digest, RequestId) = (copied(policy), copied(digest), copied(id));
     let _: (Version, Epoch, Change) = (copied(version), copied(epoch), copied(change));
@@ -168,7 +168,7 @@ fn records(name: NodeName, copy: CopyId, cluster: ClusterId) -> (Profile, Receip
     (profile, receipt, Source { cluster, revision: 1 })
 }
 
-/// The state in a backup and the segments in its steps are internal: a program passes them on as they are.
+/// The state in a backup and the segments in its steps are internal: programs pass them on unchanged.
 fn backups(backup: &Backup, file: &mut dyn std::io::Read) -> Result<(), BackupError> {
     let _: WallTime = backup.taken;
     let _: Option<Source> = Backup::source(backup);

@@ -1,4 +1,4 @@
-//! A node that plays a script: the service over tarpc, and a data plane with one copy.
+//! A scripted fake node: the tarpc service, and a data plane that serves one copy.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,26 +28,26 @@ use uuid::Uuid;
 
 type Answers<T> = Vec<Result<Progress<T>, Error>>;
 
-/// What the node does.
+/// The behaviour of a fake node.
 #[derive(Default)]
 pub(crate) struct Script {
-    /// The answers to saves, in turn; then it goes on for ever.
+    /// Replies to saves, in order. After the last one, a save reports `Running` forever.
     pub(crate) saves: Answers<Saved>,
-    /// After so many answers the node is gone: the connection breaks, and new ones too.
+    /// Number of replies after which the node dies: it closes the connection and all new ones.
     pub(crate) break_after: Option<usize>,
-    /// It is another process each time, and its disk forgets what lay in the spool.
+    /// Simulate constant restarts: report a new process id each time, and lose the contents of spooled files.
     pub(crate) forgets: bool,
-    /// It has as many requests as it takes.
+    /// Reject every request as if the node were at its concurrency limit.
     pub(crate) busy: bool,
-    /// The mark in its spool is another's.
+    /// Put another incarnation in the spool's marker, so that the node appears to be on another machine.
     pub(crate) elsewhere: bool,
-    /// The answer to lists.
+    /// The reply to list requests.
     pub(crate) lists: Option<Result<Vec<SegmentSummary>, Error>>,
-    /// The answers to watchers, in turn; then nothing changes any more.
+    /// Replies to watch requests, in order. After the last one, a watch blocks forever.
     pub(crate) watches: Vec<Watched>,
-    /// The bytes of its copy.
+    /// Contents of the node's copy.
     pub(crate) copy: Vec<u8>,
-    /// Members besides itself, and whether the leader has marked them as up. It reaches none that is down.
+    /// The other members, with their state according to the leader. Those that are down are unreachable.
     pub(crate) others: Vec<(&'static str, NodeState)>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn name() -> Name {
     "db/main".parse().unwrap()
 }
 
-/// Three blocks and a bit.
+/// Returns three blocks and a partial one.
 pub(crate) fn bytes() -> Vec<u8> {
     (0..3 * BLOCK_BYTES + 5).map(|i| (i / 7 + i % 251) as u8).collect()
 }
@@ -176,7 +176,7 @@ impl Fake {
         self.dir().join("segments/00/copy.seg")
     }
 
-    /// Files in the spool, besides the mark.
+    /// Returns the number of files in the spool, excluding the marker.
     pub(crate) fn spooled(&self) -> usize {
         fs::read_dir(&self.hello.spool).unwrap().count() - 1
     }
@@ -201,12 +201,12 @@ impl Fake {
         self.state.lock().unwrap().pulls
     }
 
-    /// The answers to loads, in turn; the last one again and again.
+    /// Sets the replies to loads, in order. The last one repeats.
     pub(crate) fn load_gives(&self, answers: Answers<Loaded>) {
         self.state.lock().unwrap().loads = answers;
     }
 
-    /// The first pulls break after one block each.
+    /// Makes the first `count` pulls break after one block.
     pub(crate) fn break_pulls(&self, count: usize) {
         self.state.lock().unwrap().pulls_to_break = count;
     }
@@ -235,7 +235,7 @@ impl Fake {
         }
     }
 
-    /// Counts an answer; the one too many is never given.
+    /// Counts a reply. Beyond `break_after`, kills the node and never returns.
     async fn answer(&self) {
         let over = {
             let mut state = self.state.lock().unwrap();
@@ -263,7 +263,7 @@ impl Fake {
             stream.write_all(table).await.unwrap();
             let blocks = copy.chunks(BLOCK_BYTES).skip(usize::try_from(pull.from_block).unwrap());
             for block in blocks.take(if breaks { 1 } else { usize::MAX }) {
-                // The other side may have enough.
+                // The client may disconnect once it has the range it needs.
                 let _ = stream.write_all(block).await;
             }
         }
@@ -288,7 +288,7 @@ impl Cairn for Fake {
     }
 
     async fn save(self, _: Context, request: SaveRequest) -> Result<Progress<Saved>, Error> {
-        // Without a file a node is asked only for what it knows.
+        // A request without a file only looks up an earlier result.
         let bytes =
             if request.file.is_empty() { vec![] } else { fs::read(self.hello.spool.join(&request.file)).unwrap() };
         self.state.lock().unwrap().saves_seen.push((request.request, bytes));
@@ -322,7 +322,7 @@ impl Cairn for Fake {
     }
 
     async fn show(self, _: Context, _: Name, _: Duration) -> Result<SegmentDetail, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn watch(self, _: Context, request: WatchRequest) -> Result<Watched, Error> {
@@ -339,7 +339,7 @@ impl Cairn for Fake {
     }
 
     async fn remove(self, _: Context, _: RemoveRequest) -> Result<(), Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn claim(self, _: Context, request: ClaimRequest) -> Result<Claimed, Error> {
@@ -349,11 +349,11 @@ impl Cairn for Fake {
     }
 
     async fn renew(self, _: Context, _: RenewRequest) -> Result<Duration, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn release(self, _: Context, _: ReleaseRequest) -> Result<(), Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn nodes(self, _: Context, _: Duration) -> Result<Vec<NodeInfo>, Error> {
@@ -377,27 +377,27 @@ impl Cairn for Fake {
     }
 
     async fn status(self, _: Context, _: Duration) -> Result<ClusterStatus, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn health(self, _: Context) -> Health {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn join(self, _: Context, _: JoinRequest) -> Result<Joined, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn drain(self, _: Context, _: NodeName, _: bool, _: Duration) -> Result<(), Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn pin(self, _: Context, _: PinRequest) -> Result<(), Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn unpin(self, _: Context, _: UnpinRequest) -> Result<(), Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn peers(self, _: Context, _: Duration) -> Vec<PeerInfo> {
@@ -405,38 +405,38 @@ impl Cairn for Fake {
     }
 
     async fn repairs(self, _: Context, _: Duration) -> Result<Repairs, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn drained(self, _: Context, _: NodeName, _: bool, _: Duration) -> Result<Drain, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn removal(self, _: Context, _: NodeName, _: bool, _: Duration) -> Result<Removal, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn remove_node(self, _: Context, _: RemoveNodeRequest) -> Result<Progress<()>, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn check_stop(self, _: Context, _: NodeName, _: Duration) -> Result<Health, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn restore(self, _: Context, _: RestoreRequest) -> Result<(), Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn global(self, _: Context, _: Duration) -> Result<GlobalStatus, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn recovery(self, _: Context, _: Duration) -> Result<Option<Recovery>, Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 
     async fn resume(self, _: Context, _: Duration) -> Result<(), Error> {
-        panic!("nothing asks for it")
+        panic!("unexpected request")
     }
 }

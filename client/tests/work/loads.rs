@@ -1,4 +1,4 @@
-//! Loads, and what is delivered of them.
+//! Tests of loads and the delivery of their output.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ use cairn_store::segment::Epoch;
 use crate::fake::{Fake, Script, bytes, loaded, name};
 use crate::{client, code};
 
-/// A node with a copy of `bytes()`; `local` says whether its local storage is recognised.
+/// Starts a node with a copy of `bytes()`. With `local`, the client recognises it as being on this machine.
 async fn holder(local: bool) -> Fake {
     let node = Fake::start(Script { elsewhere: !local, copy: bytes(), ..Script::default() }).await;
     node.load_gives(vec![Ok(Progress::Running { done: 0, total: 0, steps: 0 }), Ok(Progress::Done(loaded(&node)))]);
@@ -31,7 +31,7 @@ fn files(dir: &std::path::Path) -> usize {
 }
 
 #[tokio::test]
-async fn a_load_delivers_from_local_storage_and_from_afar() {
+async fn load_delivers_from_a_local_and_a_remote_node() {
     for local in [true, false] {
         let node = holder(local).await;
         let dir = tempfile::tempdir().unwrap();
@@ -45,12 +45,12 @@ async fn a_load_delivers_from_local_storage_and_from_afar() {
         let asked = node.loads().len();
         let fault = client(&[&node]).load(options()).await.unwrap_err();
         assert_eq!(code(&fault), Some(Code::Invalid));
-        assert_eq!(node.loads().len(), asked, "an existing output is refused before the node is asked");
+        assert_eq!(node.loads().len(), asked, "an existing output must be rejected before any request");
     }
 }
 
 #[tokio::test]
-async fn what_goes_to_an_output_may_come_through_another_node() {
+async fn load_to_an_output_fails_over_to_another_node() {
     let lonely = Fake::start(Script::default()).await;
     lonely.load_gives((0..100).map(|_| Err(Error::unavailable("no leader"))).collect());
     let node = holder(false).await;
@@ -58,7 +58,7 @@ async fn what_goes_to_an_output_may_come_through_another_node() {
     let options = LoadOptions { output: to(&path), ..LoadOptions::new(name()) };
     client(&[&lonely, &node]).load(options).await.unwrap();
     assert!(fs::read(&path).unwrap() == bytes());
-    // What is to lie in a node's own storage stays with the first one that answers, and so does a claim.
+    // A load into the node's own storage, or with a claim, stays with the first node that replies.
     let client = Client::new(vec![lonely.endpoint(), node.endpoint()], Duration::from_millis(300));
     for claim in [false, true] {
         let output = if claim { to(&node.dir().join("claimed")) } else { None };
@@ -68,7 +68,7 @@ async fn what_goes_to_an_output_may_come_through_another_node() {
 }
 
 #[tokio::test]
-async fn a_range_is_cut_out() {
+async fn range_load_delivers_only_that_range() {
     let range = Range { offset: (1 << 20) - 3, length: 10 };
     let expected = &bytes()[(1 << 20) - 3..(1 << 20) + 7];
     for local in [true, false] {
@@ -85,7 +85,7 @@ async fn a_range_is_cut_out() {
 }
 
 #[tokio::test]
-async fn wrong_bytes_are_never_delivered() {
+async fn corrupt_bytes_are_never_delivered() {
     for local in [true, false] {
         let node = holder(local).await;
         node.corrupt();
@@ -96,17 +96,17 @@ async fn wrong_bytes_are_never_delivered() {
         assert_eq!(files(dir.path()), 0);
         let mut asked = node.loads();
         asked.dedup();
-        assert_eq!(asked.len(), 4, "it is loaded again, a bounded number of times, each under another id");
+        assert_eq!(asked.len(), 4, "the load must be retried a bounded number of times, each with a new id");
     }
 }
 
 #[tokio::test]
-async fn what_was_taken_over_and_lost_again_is_not_told_as_owned() {
+async fn claim_lost_during_a_retry_is_a_conflict() {
     let node = holder(true).await;
     node.corrupt();
-    // The second time the name stands for another registration, or another node owns it.
-    let told = |epoch, claimed| Ok(Progress::Done(Loaded { epoch: Epoch(epoch), claimed, ..loaded(&node) }));
-    node.load_gives(vec![told(1, true), told(2, false)]);
+    // By the second attempt, the name was registered again or has another owner.
+    let reply = |epoch, claimed| Ok(Progress::Done(Loaded { epoch: Epoch(epoch), claimed, ..loaded(&node) }));
+    node.load_gives(vec![reply(1, true), reply(2, false)]);
     let output = to(&node.dir().join("state"));
     let options = LoadOptions { output, claim: true, ..LoadOptions::new(name()) };
     let fault = client(&[&node]).load(options).await.unwrap_err();
@@ -114,7 +114,7 @@ async fn what_was_taken_over_and_lost_again_is_not_told_as_owned() {
 }
 
 #[tokio::test]
-async fn a_broken_fetch_goes_on_from_the_same_block() {
+async fn broken_fetch_resumes_from_the_same_block() {
     let node = holder(false).await;
     node.break_pulls(2);
     let path = node.dir().join("state");
@@ -125,7 +125,7 @@ async fn a_broken_fetch_goes_on_from_the_same_block() {
 }
 
 #[tokio::test]
-async fn a_link_shares_the_file_and_force_replaces() {
+async fn forced_link_replaces_the_output_and_leaves_no_temporary_file() {
     let node = holder(true).await;
     let path = node.dir().join("state");
     fs::write(&path, "old").unwrap();
@@ -141,7 +141,7 @@ async fn a_link_shares_the_file_and_force_replaces() {
 }
 
 #[tokio::test]
-async fn a_stale_load_s_file_leaves_the_spool_once_it_is_delivered() {
+async fn stale_load_removes_its_spool_file_after_delivery() {
     let node = holder(true).await;
     let inside = node.dir().join("spool/stale");
     fs::write(&inside, bytes()).unwrap();
@@ -149,14 +149,14 @@ async fn a_stale_load_s_file_leaves_the_spool_once_it_is_delivered() {
     (stale.stale, stale.path) = (true, inside.clone());
     node.load_gives(vec![Ok(Progress::Done(stale))]);
     client(&[&node]).load(LoadOptions { stale: true, ..LoadOptions::new(name()) }).await.unwrap();
-    assert!(inside.exists(), "it stays as long as nobody took it");
+    assert!(inside.exists(), "the file must stay until it is delivered");
     let path = node.dir().join("state");
     let options = LoadOptions { stale: true, output: to(&path), ..LoadOptions::new(name()) };
     client(&[&node]).load(options).await.unwrap();
     assert!(!inside.exists() && path.exists());
 }
 
-/// A disk that is full after some bytes.
+/// A writer that reports a full disk after the first write.
 struct Full(AtomicUsize);
 
 impl Write for Full {
@@ -173,7 +173,7 @@ impl Write for Full {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_and_a_claim_that_stands_too() {
+async fn full_disk_error_also_reports_a_successful_claim() {
     for (local, claimed) in [(true, false), (false, true)] {
         let node = holder(local).await;
         let mut answer = loaded(&node);
@@ -187,6 +187,9 @@ async fn a_full_disk_is_told_and_a_claim_that_stands_too() {
         assert_eq!((fault.code().as_str(), fault.exit()), ("io", 1), "{fault}");
         assert_eq!(fault.outcome() == Outcome::Unknown, claimed);
         let hint = fault.hint().unwrap();
-        assert!(hint.contains("make room") && hint.contains("owns db/main now, in epoch") == claimed, "{hint}");
+        assert!(
+            hint.contains("free some disk space") && hint.contains("owns db/main now, in epoch") == claimed,
+            "{hint}"
+        );
     }
 }

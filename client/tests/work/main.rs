@@ -1,6 +1,6 @@
-//! Saving, loading and retrying, against a node that is played.
+//! Tests of saves, loads and retries against a scripted fake node.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test that panics has failed, as it should")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
 
 mod degraded;
 mod fake;
@@ -42,7 +42,7 @@ fn code(fault: &Fault) -> Option<Code> {
 }
 
 #[tokio::test]
-async fn a_save_is_polled_with_one_request_id_and_leaves_the_spool_empty() {
+async fn save_is_polled_with_one_request_id_and_leaves_the_spool_empty() {
     let running = |done| Ok(Progress::Running { done, total: 10, steps: done });
     let node =
         Fake::start(Script { saves: vec![running(0), running(5), Ok(Progress::Done(saved()))], ..Script::default() })
@@ -59,7 +59,7 @@ async fn a_save_is_polled_with_one_request_id_and_leaves_the_spool_empty() {
 }
 
 #[tokio::test]
-async fn what_may_pass_is_retried_and_what_may_not_is_told() {
+async fn transient_errors_are_retried_and_permanent_ones_returned() {
     let passing = Err(Error::unavailable("no leader"));
     let node = Fake::start(Script {
         saves: vec![passing.clone(), passing, Ok(Progress::Done(saved()))],
@@ -74,14 +74,14 @@ async fn what_may_pass_is_retried_and_what_may_not_is_told() {
     let node = Fake::start(Script { saves: vec![Err(conflict.clone())], ..Script::default() }).await;
     let fault = client(&[&node]).save(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
     assert_eq!(fault, Fault::Request(conflict));
-    assert_eq!(fs::read(&path).unwrap(), b"state", "a file that was taken is put back");
+    assert_eq!(fs::read(&path).unwrap(), b"state", "a moved file must be put back");
     assert_eq!(node.spooled(), 0);
 }
 
 #[tokio::test]
-async fn what_a_busy_node_did_not_begin_has_not_happened() {
+async fn request_rejected_by_a_busy_node_has_no_effect() {
     let node = Fake::start(Script { busy: true, ..Script::default() }).await;
-    // Time enough for the last try to be answered.
+    // Allow enough time for the last attempt to get its reply.
     let client = Client::new(vec![node.endpoint()], Duration::from_millis(2500));
     let error = client.claim(ClaimOptions::new(name())).await.unwrap_err();
     assert_eq!((error.code, error.outcome), (Code::Unavailable, Outcome::None), "{error}");
@@ -89,7 +89,7 @@ async fn what_a_busy_node_did_not_begin_has_not_happened() {
 }
 
 #[tokio::test]
-async fn a_taken_file_is_gone_once_it_is_saved() {
+async fn moved_file_is_removed_once_it_is_saved() {
     let node = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
@@ -99,7 +99,7 @@ async fn a_taken_file_is_gone_once_it_is_saved() {
 }
 
 #[tokio::test]
-async fn a_save_goes_on_through_the_next_node_with_the_same_request_id() {
+async fn save_fails_over_to_the_next_node_with_the_same_request_id() {
     let running = Ok(Progress::Running { done: 1, total: 2, steps: 1 });
     let first = Fake::start(Script { saves: vec![running], break_after: Some(2), ..Script::default() }).await;
     let second = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
@@ -113,7 +113,7 @@ async fn a_save_goes_on_through_the_next_node_with_the_same_request_id() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_started_anew_gets_the_bytes_anew() {
+async fn file_is_spooled_again_after_the_node_restarts() {
     let answers = vec![Err(Error::unavailable("it ends")), Ok(Progress::Done(saved()))];
     let node = Fake::start(Script { saves: answers, forgets: true, ..Script::default() }).await;
     let path = node.dir().join("state");
@@ -124,13 +124,13 @@ async fn a_node_that_was_started_anew_gets_the_bytes_anew() {
     assert_eq!(node.spooled(), 0);
 }
 
-/// A save under an id that the user chose.
+/// Returns options for a save with a user-supplied request id.
 fn repeated(path: &std::path::Path, take: bool) -> SaveOptions {
     SaveOptions { repeats: true, ..SaveOptions::new(name(), file(path, take)) }
 }
 
 #[tokio::test]
-async fn a_save_that_took_its_file_gives_the_same_result_again() {
+async fn retry_of_a_moved_save_returns_the_same_result() {
     let done = || Ok(Progress::Done(saved()));
     let node = Fake::start(Script { saves: vec![done(), done()], ..Script::default() }).await;
     let path = node.dir().join("state");
@@ -139,13 +139,13 @@ async fn a_save_that_took_its_file_gives_the_same_result_again() {
         assert_eq!(client(&[&node]).save(repeated(&path, true)).await, Ok(saved()));
         assert!(!path.exists());
     }
-    // A node that knows nothing of it can only say that it got no file.
+    // A node that does not know the request id can only report the missing file.
     let nothing = || Err(Error::new(Code::Invalid, "the file \"\" of the spool cannot be used"));
     let node = Fake::start(Script { saves: vec![nothing()], ..Script::default() }).await;
     let fault = client(&[&node]).save(repeated(&path, true)).await.unwrap_err();
     assert_eq!((fault.code().as_str(), fault.exit(), fault.outcome()), ("io", 1, Outcome::None), "{fault}");
     assert!(fault.to_string().contains(path.to_str().unwrap()), "{fault}");
-    // What else it says stands, and without an id of the user's no node is asked.
+    // Other errors are returned unchanged. Without a user-supplied id, no request is sent.
     let node = Fake::start(Script { saves: vec![Err(Error::new(Code::Conflict, "n9"))], ..Script::default() }).await;
     assert_eq!(code(&client(&[&node]).save(repeated(&path, true)).await.unwrap_err()), Some(Code::Conflict));
     let fault = client(&[&node]).save(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
@@ -153,7 +153,7 @@ async fn a_save_that_took_its_file_gives_the_same_result_again() {
 }
 
 #[tokio::test]
-async fn an_id_that_was_used_for_other_bytes_is_a_conflict() {
+async fn request_id_reused_for_different_bytes_is_a_conflict() {
     for (bytes, take) in [("other", true), ("other", false), ("longer than it", true), ("", false)] {
         let node = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
         let path = node.dir().join("state");
@@ -161,13 +161,13 @@ async fn an_id_that_was_used_for_other_bytes_is_a_conflict() {
         let fault = client(&[&node]).save(repeated(&path, take)).await.unwrap_err();
         assert_eq!((code(&fault), fault.outcome()), (Some(Code::Conflict), Outcome::None), "{fault}");
         assert!(fault.hint().unwrap().contains("--request-id"));
-        assert_eq!(fs::read(&path).unwrap(), bytes.as_bytes(), "it is where it was");
+        assert_eq!(fs::read(&path).unwrap(), bytes.as_bytes(), "the file must stay in place");
         assert_eq!(node.spooled(), 0);
     }
 }
 
 #[tokio::test]
-async fn a_broken_save_has_an_unknown_outcome() {
+async fn save_on_a_broken_connection_has_an_unknown_outcome() {
     let node = Fake::start(Script { saves: vec![], break_after: Some(1), ..Script::default() }).await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
@@ -177,11 +177,15 @@ async fn a_broken_save_has_an_unknown_outcome() {
     assert_eq!((code(&fault), fault.outcome()), (Some(Code::Unavailable), Outcome::Unknown), "{fault}");
     assert_eq!(fs::read(&path).unwrap(), b"state");
     assert_eq!(node.spooled(), 0);
-    assert_ne!(path.metadata().unwrap().ino(), kept.metadata().unwrap().ino(), "the file itself may be a copy now");
+    assert_ne!(
+        path.metadata().unwrap().ino(),
+        kept.metadata().unwrap().ino(),
+        "the node may own the original inode now"
+    );
 }
 
 #[tokio::test]
-async fn a_file_with_another_name_is_copied_and_its_given_name_removed() {
+async fn moving_a_hard_linked_file_copies_it_and_removes_only_that_link() {
     let node = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let (path, other) = (node.dir().join("state"), node.dir().join("other"));
     fs::write(&path, "state").unwrap();
@@ -193,10 +197,10 @@ async fn a_file_with_another_name_is_copied_and_its_given_name_removed() {
 }
 
 #[tokio::test]
-async fn the_refusal_of_another_node_does_not_say_that_nothing_happened() {
+async fn refusal_after_failover_keeps_the_outcome_unknown() {
     let refused = Error::new(Code::Conflict, "n1 owns it");
     for (sent, outcome) in [(true, Outcome::Unknown), (false, Outcome::None)] {
-        // The first one breaks at the save, or before it at the hello.
+        // The first node dies either during the save or earlier, at the hello.
         let break_after = Some(usize::from(sent));
         let first = Fake::start(Script { break_after, ..Script::default() }).await;
         let second = Fake::start(Script { saves: vec![Err(refused.clone())], ..Script::default() }).await;
@@ -209,7 +213,7 @@ async fn the_refusal_of_another_node_does_not_say_that_nothing_happened() {
 }
 
 #[tokio::test]
-async fn a_node_elsewhere_cannot_save() {
+async fn save_through_a_remote_node_is_invalid() {
     let node = Fake::start(Script { elsewhere: true, ..Script::default() }).await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
@@ -218,7 +222,7 @@ async fn a_node_elsewhere_cannot_save() {
 }
 
 #[tokio::test]
-async fn among_several_nodes_the_one_on_this_machine_saves() {
+async fn save_picks_the_local_node_among_the_endpoints() {
     let elsewhere = Fake::start(Script { elsewhere: true, ..Script::default() }).await;
     let here = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let path = here.dir().join("state");
@@ -228,11 +232,11 @@ async fn among_several_nodes_the_one_on_this_machine_saves() {
     assert_eq!(code(&fault), Some(Code::Invalid));
 }
 
-/// What is saved of a file.
+/// Creates the source of a save from a file.
 type Sourcing = fn(&std::path::Path) -> Source;
 
 #[tokio::test]
-async fn a_save_that_makes_no_progress_ends() {
+async fn save_without_progress_times_out() {
     let stuck = |answer: fn() -> Result<Progress<Saved>, Error>| Script {
         saves: (0..100).map(|_| answer()).collect(),
         ..Script::default()
@@ -241,7 +245,7 @@ async fn a_save_that_makes_no_progress_ends() {
     let copied = |path: &std::path::Path| file(path, false);
     let scripts: [(_, Sourcing, _); 4] = [
         (leaderless(), copied, Outcome::None),
-        // What lies in the spool is synced again for each attempt. That is no progress.
+        // The spooled file is synced again for each attempt, which must not count as progress.
         (leaderless(), |path| file(path, true), Outcome::None),
         (leaderless(), |_| Source::stream(&b"state"[..]), Outcome::None),
         (stuck(|| Ok(Progress::Running { done: 7, total: 9, steps: 7 })), copied, Outcome::Unknown),
@@ -258,7 +262,7 @@ async fn a_save_that_makes_no_progress_ends() {
 }
 
 #[tokio::test]
-async fn work_without_bytes_is_progress_too() {
+async fn steps_without_bytes_count_as_progress() {
     let running = |steps| Ok(Progress::Running { done: 9, total: 9, steps });
     let saves = (0..60).map(running).chain([Ok(Progress::Done(saved()))]).collect();
     let node = Fake::start(Script { saves, ..Script::default() }).await;
@@ -269,7 +273,7 @@ async fn work_without_bytes_is_progress_too() {
 }
 
 #[tokio::test]
-async fn an_application_saves_what_it_wrote_into_the_spool() {
+async fn file_written_into_the_spool_is_saved() {
     let node = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let client = client(&[&node]);
     let hello = client.hello().await.unwrap();
@@ -281,7 +285,7 @@ async fn an_application_saves_what_it_wrote_into_the_spool() {
 }
 
 #[tokio::test]
-async fn a_dropped_save_leaves_nothing() {
+async fn dropped_save_restores_the_file_and_empties_the_spool() {
     let node = Fake::start(Script { saves: vec![], ..Script::default() }).await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
@@ -300,7 +304,7 @@ async fn a_dropped_save_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_read_moves_on_to_a_node_that_answers() {
+async fn read_fails_over_to_a_node_that_replies() {
     let without =
         Fake::start(Script { lists: Some(Err(Error::unavailable("no leader"))), ..Script::default() }).await;
     let with = Fake::start(Script { lists: Some(Ok(vec![])), ..Script::default() }).await;
@@ -310,7 +314,7 @@ async fn a_read_moves_on_to_a_node_that_answers() {
 }
 
 #[tokio::test]
-async fn what_is_no_node_is_told_at_once() {
+async fn endpoint_that_is_not_a_node_fails_immediately() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -328,7 +332,7 @@ async fn what_is_no_node_is_told_at_once() {
 }
 
 #[tokio::test]
-async fn a_claim_has_an_id_of_its_own_on_every_node() {
+async fn claim_uses_a_different_request_id_on_each_node() {
     let first = Fake::start(Script { break_after: Some(1), ..Script::default() }).await;
     let second = Fake::start(Script::default()).await;
     let request = request::new_id();
@@ -339,7 +343,7 @@ async fn a_claim_has_an_id_of_its_own_on_every_node() {
 }
 
 #[tokio::test]
-async fn a_watcher_goes_on_at_its_revision_on_the_next_node() {
+async fn watch_resumes_at_its_revision_on_the_next_node() {
     let cluster = ClusterId(Uuid::from_u128(9));
     let event = |revision| Event {
         revision,
@@ -361,15 +365,15 @@ async fn a_watcher_goes_on_at_its_revision_on_the_next_node() {
         Script { watches: vec![answer(vec![], 20, true), answer(vec![event(21)], 22, false)], ..Script::default() };
     let (first, second) = (Fake::start(first).await, Fake::start(second).await);
     let mut watch = client(&[&first, &second]).watch("db/", None);
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     for _ in 0..4 {
-        told.push(watch.next().await.unwrap());
+        received.push(watch.next().await.unwrap());
     }
-    assert_eq!(told, [News::Event(event(7)), News::Event(event(7)), News::Relist(20), News::Event(event(21))]);
+    assert_eq!(received, [News::Event(event(7)), News::Event(event(7)), News::Relist(20), News::Event(event(21))]);
     let asked = |node: &Fake| node.watches().iter().map(|r| (r.from, r.cluster)).collect::<Vec<_>>();
     assert_eq!(asked(&first)[..2], [(None, None), (Some(5), Some(cluster))]);
     assert_eq!(asked(&second), [(Some(8), Some(cluster)), (Some(20), Some(cluster))]);
-    // Dropped while it waits, it asks the same again.
+    // If `next` is cancelled, the following call repeats the same request.
     for count in [3, 4] {
         let asked = async {
             while second.watches().len() < count {

@@ -1,7 +1,7 @@
-//! The catalogue in sled, used as little as can be: one tree, small values, explicit checkpoints.
+//! The catalogue in sled, using as few of its features as possible: one tree, small values, explicit checkpoints.
 //!
-//! sled can come back from a power cut unreadable, empty or with holes. So a marker beside it says how the last use
-//! ended, and whatever cannot be trusted is thrown away: the `.toc` files know it all.
+//! After a power cut, sled may be unreadable, empty or incomplete. A marker file therefore records how the catalogue
+//! was last shut down. An untrusted catalogue is discarded and rebuilt from the `.toc` files.
 
 #![allow(clippy::disallowed_methods, reason = "the real catalogue: the simulation has its own")]
 
@@ -31,33 +31,34 @@ use super::{Catalogue, Held};
 /// The record of one copy.
 const HELD_KIND: Kind = Kind { tag: *b"HELD", version: 1 };
 
-/// sled's cache, in bytes; its default is 1 GiB.
+/// Size of sled's cache, in bytes. The default would be 1 GiB.
 const CACHE_BYTES: u64 = 16 << 20;
-/// The most changes in one batch: sled takes gigabytes for a thousand.
+/// Maximum number of changes in one batch. sled needs gigabytes of memory for a batch of a thousand.
 const BATCH_MAX: usize = 100;
-/// How often, and how long, to wait for the lock of a process that was just killed.
+/// Number of attempts to take the lock, which a process that was just killed may still hold.
 const LOCK_TRIES: u32 = if cfg!(test) { 3 } else { 50 };
-const LOCK_PAUSE: Duration = Duration::from_millis(100);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What can be expected of a catalogue that was just opened.
+/// How far a newly opened catalogue can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
-    /// It was closed: it holds what it held then.
+    /// It was closed cleanly and is complete.
     Complete,
-    /// Its process was killed, the kernel went on: what it holds was written, but the last changes may be missing.
+    /// Its process was killed, but the kernel kept running. The entries are valid, but the last changes may be
+    /// missing.
     Behind,
-    /// It is new, or could not be trusted and is empty now. It stays so, over every restart, until
-    /// [`Catalogue::replace`] is done.
+    /// It is new, or was untrusted and has been cleared. This state persists across restarts until
+    /// [`Catalogue::replace`] completes.
     Rebuild,
 }
 
-/// What a look at a catalogue found, without the start that would mend it.
-pub enum Look {
-    /// There is none yet.
+/// Result of inspecting a catalogue without repairing it.
+pub enum Inspection {
+    /// No catalogue exists yet.
     Absent,
-    /// How its last use ended is not known, or that was before the kernel was started anew: it proves nothing.
+    /// Its marker is unreadable, or it was still open when the machine went down.
     Untrusted,
-    /// It cannot be read, or not all of it.
+    /// It is partly or wholly unreadable.
     Damaged(String),
     /// It can be read.
     Readable(SledCatalogue),
@@ -67,16 +68,16 @@ pub enum Look {
 pub struct SledCatalogue {
     marker: Marker,
     db: sled::Db,
-    /// sled's own flush is not an fsync; this second descriptor of its file is for one.
+    /// Second descriptor of sled's file, for fsync, which sled's own flush does not call.
     file: File,
-    /// Writers hold it shared, so that nothing is written once the marker says "closed".
+    /// Writers hold a read lock, so that nothing is written after the marker is set to "closed".
     stage: RwLock<Stage>,
 }
 
-/// What the marker says, and may say.
+/// Life cycle of an open catalogue, which determines its marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Nothing, until everything is in: a half-built catalogue must not be taken for a whole one.
+    /// No marker is written yet, so that a half-built catalogue is never mistaken for a complete one.
     Building,
     /// In use.
     Open,
@@ -91,8 +92,9 @@ impl fmt::Debug for SledCatalogue {
 }
 
 impl SledCatalogue {
-    /// Opens the catalogue in `dir`, which is made if it is not there; `boot_id` is the kernel's. Blocks, and for up
-    /// to 5 s if another process holds it; then the error is `WouldBlock`.
+    /// Opens the catalogue in `dir`, creating the directory if necessary. `boot_id` is the kernel's boot id.
+    ///
+    /// This call blocks. If another process holds the catalogue, it waits up to 5 s and then fails with `WouldBlock`.
     pub fn open(dir: &Path, boot_id: &str) -> io::Result<(Self, Trust)> {
         let at = |e: io::Error| io::Error::new(e.kind(), format!("the catalogue in {}: {e}", dir.display()));
         wait_for_lock(dir).map_err(at)?;
@@ -103,7 +105,7 @@ impl SledCatalogue {
             match opened.and_then(|opened| opened.check(left).map(|trust| (opened, trust))) {
                 Ok(opened) => return Ok(opened),
                 Err(error) => {
-                    tracing::warn!(dir = %dir.display(), %error, "the catalogue is of no use; it is made anew");
+                    tracing::warn!(dir = %dir.display(), %error, "the catalogue is unusable and will be rebuilt");
                 }
             }
         }
@@ -111,18 +113,18 @@ impl SledCatalogue {
         Self::try_open(dir, &marker, Stage::Building).map(|opened| (opened, Trust::Rebuild)).map_err(at)
     }
 
-    /// Opens a *copy* of a catalogue in `dir`, as a start would, and mends nothing. sled writes when it opens, so never
-    /// the catalogue itself.
-    pub fn look(dir: &Path, boot_id: &str) -> Look {
+    /// Opens the catalogue in `dir` as a start would, but without repairing it. `dir` must be a *copy*, because sled
+    /// writes when it opens.
+    pub fn inspect(dir: &Path, boot_id: &str) -> Inspection {
         let marker = Marker::new(dir, boot_id);
         match marker.read() {
-            Left::Nothing if marker.exists() => Look::Untrusted,
-            Left::Nothing => Look::Absent,
+            Left::Nothing if marker.exists() => Inspection::Untrusted,
+            Left::Nothing => Inspection::Absent,
             left => {
                 let opened = Self::try_open(dir, &marker, Stage::Open);
                 match opened.and_then(|opened| opened.check(left).map(|_| opened)) {
-                    Ok(opened) => Look::Readable(opened),
-                    Err(error) => Look::Damaged(error.to_string()),
+                    Ok(opened) => Inspection::Readable(opened),
+                    Err(error) => Inspection::Damaged(error.to_string()),
                 }
             }
         }
@@ -132,7 +134,7 @@ impl SledCatalogue {
         fs::create_dir_all(dir)?;
         remove_half_snapshots(dir)?;
         if stage == Stage::Open {
-            // Before anything changes, or a power cut could leave a changed catalogue that says "closed".
+            // Mark it open before any change. Otherwise a power cut could leave a modified catalogue marked "closed".
             marker.write(None)?;
         }
         let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
@@ -145,28 +147,28 @@ impl SledCatalogue {
         Ok(Self { marker: marker.clone(), db, file, stage: RwLock::new(stage) })
     }
 
-    /// Reads it once: sled can open damaged files and show nothing, or less than there was.
+    /// Reads every entry, because sled can open damaged files and silently show fewer entries or none.
     fn check(&self, left: Left) -> io::Result<Trust> {
         let count = guarded(|| {
-            // In a tree of its own.
+            // The scrub position is in a separate tree.
             self.scrubbed()?;
             self.count()
         })?;
         match left {
-            Left::Closed(then) if then != count => Err(invalid(format!("{then} entries were there, {count} are"))),
+            Left::Closed(then) if then != count => Err(invalid(format!("expected {then} entries, found {count}"))),
             Left::Closed(_) => Ok(Trust::Complete),
             Left::Open | Left::Nothing => Ok(Trust::Behind),
         }
     }
 
-    /// How many entries there are; an error if one of them cannot be read.
+    /// Counts the entries. Fails if any of them is unreadable.
     fn count(&self) -> io::Result<u64> {
         let mut entries =
             self.db.iter().map(|item| item.map_err(local).and_then(|(key, value)| decode(&key, &value)));
         entries.try_fold(0, |count, held| held.map(|_| count + 1))
     }
 
-    /// Makes everything durable and says so in the marker. Every later change is refused.
+    /// Makes everything durable and marks the catalogue closed. Later changes are refused.
     pub fn close(&self) -> io::Result<()> {
         let mut stage = self.stage.write().unwrap_or_else(PoisonError::into_inner);
         if *stage == Stage::Open {
@@ -189,12 +191,12 @@ impl SledCatalogue {
         Ok(())
     }
 
-    /// What is no copy: how far works are that go on after a restart.
+    /// Opens the tree that stores the progress of work that resumes after a restart.
     fn progress(&self) -> io::Result<sled::Tree> {
         self.db.open_tree("progress").map_err(local)
     }
 
-    /// Held while something is written.
+    /// Returns the guard to hold during a write. Fails if the catalogue is closed.
     fn writing(&self) -> io::Result<RwLockReadGuard<'_, Stage>> {
         let stage = self.stage.read().unwrap_or_else(PoisonError::into_inner);
         if *stage == Stage::Closed { Err(closed()) } else { Ok(stage) }
@@ -247,7 +249,7 @@ impl Catalogue for SledCatalogue {
 
     fn scrubbed(&self) -> io::Result<Option<Held>> {
         let found = self.progress()?.get(SCRUBBED).map_err(local)?;
-        // What cannot be read only costs a round that begins anew.
+        // An unreadable position only restarts the round.
         let read = |value: sled::IVec| record::decode::<Held>(HELD_KIND, &value).ok().map(|(held, _)| held);
         Ok(found.and_then(read))
     }
@@ -292,7 +294,7 @@ impl Catalogue for SledCatalogue {
 /// The key of the scrub's progress.
 const SCRUBBED: &str = "scrubbed";
 
-/// Segment, version (big-endian, so that it sorts) and copy.
+/// Length of a key: segment, version (big-endian, so that it sorts) and copy.
 const KEY_BYTES: usize = 40;
 
 fn key(held: &Held) -> [u8; KEY_BYTES] {
@@ -316,8 +318,8 @@ fn encode(held: &Held) -> io::Result<Vec<u8>> {
 fn decode(at: &[u8], value: &[u8]) -> io::Result<Held> {
     match record::decode::<Held>(HELD_KIND, value) {
         Ok((held, [])) if key(&held) == at => Ok(held),
-        Ok(_) => Err(invalid("an entry of the catalogue does not belong to its key".into())),
-        Err(error) => Err(invalid(format!("an entry of the catalogue cannot be read: {error}"))),
+        Ok(_) => Err(invalid("a catalogue entry does not match its key".into())),
+        Err(error) => Err(invalid(format!("cannot read a catalogue entry: {error}"))),
     }
 }
 
@@ -329,7 +331,7 @@ fn invalid(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// sled's errors as ours.
+/// Converts a sled error into an IO error.
 fn local(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(error) => error,
@@ -338,12 +340,12 @@ fn local(error: sled::Error) -> io::Error {
     }
 }
 
-/// sled can panic over damaged files.
+/// Turns a panic into an error, because sled can panic on damaged files.
 fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(invalid("sled panicked".into())))
 }
 
-/// sled does not open beside a snapshot that was interrupted.
+/// Removes sled's unfinished snapshots, which would keep it from opening.
 fn remove_half_snapshots(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -355,9 +357,9 @@ fn remove_half_snapshots(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Empties the folder. It stays: a node without it does not start.
+/// Empties the directory but keeps it, because a node does not start without it.
 fn clear(dir: &Path, marker: &Marker) -> io::Result<()> {
-    // First, or what is left of the others after a crash would be trusted.
+    // Remove the marker first. Otherwise the files that remain after a crash would be trusted.
     marker.remove()?;
     let entries = match fs::read_dir(dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -377,7 +379,7 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Waits until no process holds sled's lock: that of a killed one can outlive it for a moment, and a folder that is
+/// Waits until no process holds sled's lock. A killed process can hold it for another moment, and a directory that is
 /// in use must not be cleared.
 fn wait_for_lock(dir: &Path) -> io::Result<()> {
     let file = match File::open(dir.join("db")) {
@@ -386,10 +388,10 @@ fn wait_for_lock(dir: &Path) -> io::Result<()> {
     };
     for _ in 0..LOCK_TRIES {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => std::thread::sleep(LOCK_PAUSE),
-            // Closing the descriptor gives the lock back.
+            Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => std::thread::sleep(LOCK_RETRY_DELAY),
+            // Closing the descriptor releases the lock.
             other => return other.map_err(io::Error::from),
         }
     }
-    Err(io::Error::new(io::ErrorKind::WouldBlock, "another process holds it"))
+    Err(io::Error::new(io::ErrorKind::WouldBlock, "locked by another process"))
 }

@@ -1,4 +1,4 @@
-//! What may be listened on, and what others are told.
+//! Validation of the listen addresses, and the advertised addresses derived from them.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -16,21 +16,21 @@ pub(super) fn listen(
         _ => Err("write true or false"),
     })?;
     let mut advertised = <[String; 3]>::default();
-    for (key, told) in ["listen.rpc", "listen.data", "listen.http"].into_iter().zip(&mut advertised) {
+    for (key, address) in ["listen.rpc", "listen.data", "listen.http"].into_iter().zip(&mut advertised) {
         let (host, port) = values.parse(key, split)?;
         if !loopback(host) {
-            let what = format!("{host} is not loopback, and whoever reaches it can read and change everything");
+            let what = format!("{host} is not loopback, and anyone who can reach it can read and change everything");
             if !insecure {
-                let hint = "listen on 127.0.0.1; or, in a network that you trust, set listen.insecure = true";
+                let hint = "listen on 127.0.0.1, or set listen.insecure = true if you trust the network";
                 return Err(values.wrong(key, &what, hint));
             }
             warnings.push(format!("{key}: {what} (listen.insecure allows it)"));
         }
-        *told = format!("{}:{port}", public_host(values, key, host)?);
+        *address = format!("{}:{port}", public_host(values, key, host)?);
     }
     let [rpc, data, http] = &advertised;
     if rpc == data || rpc == http || data == http {
-        let hint = "give each of listen.rpc, listen.data and listen.http a port of its own";
+        let hint = "use a different port for each of listen.rpc, listen.data and listen.http";
         return Err(values.wrong("listen.data", "two of the addresses are the same", hint));
     }
     let bound = |key: &str| values.text(key).map(str::to_owned);
@@ -43,34 +43,36 @@ pub fn split(address: &str) -> Result<(&str, u16), &'static str> {
     let form = "write HOST:PORT, with a port from 1 to 65535";
     let (host, port) = address.rsplit_once(':').ok_or(form)?;
     match port.parse() {
-        Ok(0) => Err("choose a port from 1 to 65535: others must know it"),
+        Ok(0) => Err("choose a port from 1 to 65535: other nodes need a fixed port"),
         Ok(port) => Ok((named(host)?, port)),
         Err(_) => Err(form),
     }
 }
 
-/// A host's name, or an address.
+/// Checks that `host` is a host name or an IP address.
 fn named(host: &str) -> Result<&str, &'static str> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     if ip(host).is_some() || !host.is_empty() && host.bytes().all(plain) {
         return Ok(host);
     }
-    Err("the host is a name such as db1.example.com, or an address such as 10.0.0.7 or [::1]")
+    Err("write a host name such as db1.example.com, or an address such as 10.0.0.7 or [::1]")
 }
 
-/// Another name than `localhost` may stand for anything.
+/// Whether `host` is loopback. Names other than `localhost` could resolve to anything, so they do not count.
 fn loopback(host: &str) -> bool {
     host == "localhost" || ip(host).is_some_and(|ip| ip.is_loopback())
 }
 
 fn public_host<'a>(values: &'a Values, key: &str, host: &'a str) -> Result<&'a str, ConfigError> {
     let unspecified = |host| ip(host).is_some_and(|ip| ip.is_unspecified());
-    let hint = "set node.advertise to the host name or address under which others reach this node";
+    let hint = "set node.advertise to the host name or address at which other nodes reach this node";
     match values.text("node.advertise")? {
-        "" if unspecified(host) => Err(values.wrong(key, &format!("{host} is no address that others can use"), hint)),
+        "" if unspecified(host) => Err(values.wrong(key, &format!("other nodes cannot connect to {host}"), hint)),
         "" => Ok(host),
-        told if unspecified(told) => Err(values.wrong("node.advertise", "is no address that others can use", hint)),
-        _ => values.parse("node.advertise", |told| named(told).map_err(|form| format!("{form}; without a port"))),
+        advertised if unspecified(advertised) => {
+            Err(values.wrong("node.advertise", "other nodes cannot connect to this address", hint))
+        }
+        _ => values.parse("node.advertise", |host| named(host).map_err(|form| format!("{form}, without a port"))),
     }
 }
 

@@ -1,18 +1,19 @@
-//! Every key there is.
+//! All configuration keys and their defaults.
 
-/// One key.
+/// A configuration key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {
-    /// Its full name, `section.key`.
+    /// Full name, as `section.key`.
     pub name: &'static str,
-    /// Its default as text; none if it must be set. An empty text stands for what [`Key::about`] says.
+    /// Default value as text, or `None` if the key is required. [`Key::about`] describes the meaning of an empty
+    /// default.
     pub default: Option<&'static str>,
-    /// What it is, in a line.
+    /// One-line description, as a noun phrase.
     pub about: &'static str,
 }
 
 impl Key {
-    /// The variable that sets it.
+    /// Returns the name of the environment variable that sets the key.
     pub fn variable(&self) -> String {
         format!("CAIRN_{}", self.name.replace('.', "_").to_uppercase())
     }
@@ -22,45 +23,41 @@ const fn key(name: &'static str, default: Option<&'static str>, about: &'static 
     Key { name, default, about }
 }
 
-/// Every key there is, in the order of the example file.
+/// All keys, in the order of the example file.
 pub const KEYS: &[Key] = &[
-    key("node.name", None, "unique in the cluster"),
-    key("node.role", Some("executor"), "\"executor\" runs applications, \"storage\" only holds copies"),
-    key("node.zone", Some(""), "nodes of one zone are lost together; by default each is its own"),
-    key("node.dir", None, "where everything lies; relative to the configuration file"),
-    key("node.capacity", Some(""), "how many bytes of copies it takes; by default all of the file system"),
-    key("node.advertise", Some(""), "the host under which others reach this node; by default that of listen.*"),
-    key("listen.rpc", Some("127.0.0.1:7420"), "the service"),
-    key("listen.data", Some("127.0.0.1:7421"), "the data plane"),
-    key("listen.http", Some("127.0.0.1:7422"), "health and metrics, over HTTP"),
-    key("listen.unix", Some("cairnd.sock"), "the service, for this machine; relative to node.dir; \"\" for none"),
-    key("listen.insecure", Some("false"), "whether other addresses than loopback are allowed"),
+    key("node.name", None, "the node's name, unique in the cluster"),
+    key("node.role", Some("executor"), "\"executor\" to run applications, or \"storage\" to only hold copies"),
+    key("node.zone", Some(""), "the failure domain; by default one zone per node"),
+    key("node.dir", None, "the data directory, relative to the configuration file"),
+    key("node.capacity", Some(""), "the space for copies, in bytes; by default the size of the file system"),
+    key("node.advertise", Some(""), "the host at which others reach this node; by default the host of listen.*"),
+    key("listen.rpc", Some("127.0.0.1:7420"), "the address of the service"),
+    key("listen.data", Some("127.0.0.1:7421"), "the address of the data plane"),
+    key("listen.http", Some("127.0.0.1:7422"), "the HTTP address for health checks and metrics"),
+    key("listen.unix", Some("cairnd.sock"), "the service's Unix socket, relative to node.dir; \"\" for none"),
+    key("listen.insecure", Some("false"), "true to allow addresses other than loopback"),
     key("log.level", Some("info"), "off, error, warn, info, debug or trace; or directives"),
     key("log.format", Some("text"), "\"text\" or \"json\""),
-    key("raft.heartbeat", Some("150ms"), "how often the leader is heard"),
-    key("raft.election_min", Some("600ms"), "after this silence at the soonest a follower stands for election"),
-    key("raft.election_max", Some("1200ms"), "after this silence at the latest"),
-    key("raft.snapshot_every", Some("20000"), "a snapshot of the metadata after so many entries"),
-    key(
-        "repair.after",
-        Some("10m"),
-        "copies on a node that is down for so long are made again, and another one votes",
-    ),
-    key("repair.transfers", Some("2"), "copies at once that a node takes for repairs"),
-    key("repair.rate", Some("32MiB"), "bytes a second that this node takes for repairs"),
-    key("repair.scrub_every", Some("7d"), "every copy on this node is read through and verified once in so long"),
-    key("repair.scrub_rate", Some("32MiB"), "bytes a second that are read for it at most"),
-    key("global.url", Some(""), "an object store that gets copies: file://, s3://, gs:// or az://; none by default"),
-    key("global.archive", Some("background"), "which versions go there: always, background, every:K or never"),
-    key("global.rate", Some("64MiB"), "bytes a second that this node sends there for that"),
-    key("global.transfers", Some("2"), "versions at once that this node sends there for that"),
-    key("global.sweep_every", Some("1h"), "what nothing refers to is looked for there so often"),
-    key("global.backup_every", Some("1h"), "the metadata of the cluster are put there so often"),
-    key("global.backups", Some("24"), "so many of these are kept"),
-    key("limits.transfers", Some("64"), "payloads at once, in and out each"),
-    key("limits.connections", Some("4096"), "connections at once, on each port; some 40 KiB each"),
-    key("limits.reserve", Some("64MiB"), "bytes of disk that saves leave free"),
-    key("limits.idle", Some("15s"), "a transfer that moves nothing for so long is given up"),
-    key("limits.handshake", Some("5s"), "how long connecting and the first words of a connection may take"),
-    key("limits.down_after", Some("3s"), "a node that is silent for so long is marked down"),
+    key("raft.heartbeat", Some("150ms"), "the interval between the leader's heartbeats"),
+    key("raft.election_min", Some("600ms"), "the minimum election time-out"),
+    key("raft.election_max", Some("1200ms"), "the maximum election time-out"),
+    key("raft.snapshot_every", Some("20000"), "the number of log entries between metadata snapshots"),
+    key("repair.after", Some("10m"), "the time a node is down before its copies and its vote move to other nodes"),
+    key("repair.transfers", Some("2"), "the maximum number of concurrent repair transfers to a node"),
+    key("repair.rate", Some("32MiB"), "the maximum rate of repairs to this node, in bytes per second"),
+    key("repair.scrub_every", Some("7d"), "the period in which every copy on this node is verified once"),
+    key("repair.scrub_rate", Some("32MiB"), "the maximum rate of scrubbing, in bytes per second"),
+    key("global.url", Some(""), "the URL of global storage: file://, s3://, gs:// or az://; none by default"),
+    key("global.archive", Some("background"), "the versions to upload: always, background, every:K or never"),
+    key("global.rate", Some("64MiB"), "the maximum rate of background uploads, in bytes per second"),
+    key("global.transfers", Some("2"), "the maximum number of concurrent background uploads"),
+    key("global.sweep_every", Some("1h"), "the interval between scans for unreferenced objects"),
+    key("global.backup_every", Some("1h"), "the interval between metadata backups to global storage"),
+    key("global.backups", Some("24"), "the number of metadata backups to keep"),
+    key("limits.transfers", Some("64"), "the maximum number of concurrent transfers in each direction"),
+    key("limits.connections", Some("4096"), "the maximum number of connections per port; about 40 KiB each"),
+    key("limits.reserve", Some("64MiB"), "the disk space that saves leave free, in bytes"),
+    key("limits.idle", Some("15s"), "the time without progress after which a transfer is aborted"),
+    key("limits.handshake", Some("5s"), "the time-out for connecting, including the handshake"),
+    key("limits.down_after", Some("3s"), "the time without a heartbeat reply before a node is marked down"),
 ];

@@ -1,4 +1,4 @@
-//! Bytes, as people write them.
+//! Parsing of sizes with units.
 
 const UNITS: [(&str, u64); 12] = [
     ("", 1),
@@ -15,7 +15,7 @@ const UNITS: [(&str, u64); 12] = [
     ("pib", 1 << 50),
 ];
 
-/// `1073741824`, `1GiB`, `500 MB`.
+/// Parses a size such as `1073741824`, `1GiB` or `500 MB` into bytes.
 pub(super) fn parse(text: &str) -> Result<u64, &'static str> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -23,7 +23,7 @@ pub(super) fn parse(text: &str) -> Result<u64, &'static str> {
     let unit = unit.trim().to_ascii_lowercase();
     let factor = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor);
     match (number.parse::<u64>(), factor) {
-        (Ok(number), Some(factor)) => number.checked_mul(factor).ok_or("it is more than 16 EiB"),
+        (Ok(number), Some(factor)) => number.checked_mul(factor).ok_or("write a size below 16 EiB"),
         _ => Err("write bytes as a whole number, such as 1073741824, \"10GiB\" or \"500MB\""),
     }
 }
@@ -33,7 +33,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn people_write_bytes_in_many_ways() {
+    fn whole_numbers_with_known_units_parse_and_others_fail() {
         let good =
             [("0", 0), ("1073741824", 1 << 30), ("10GiB", 10 << 30), ("500 MB", 500_000_000), (" 1kib ", 1024)];
         for (text, bytes) in good {

@@ -9,18 +9,22 @@ fn parse(text: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<Confi
 }
 
 #[test]
-fn a_name_and_a_folder_are_enough() {
+fn name_and_dir_are_the_only_required_keys() {
     let config = parse(MINIMAL, &[], &[]).unwrap();
     assert_eq!(config.dir, Path::new("/etc/cairn/data"));
     assert_eq!((config.role, config.zone.as_str()), (Role::Executor, "n1"));
     assert_eq!(config.listen.advertised, ["127.0.0.1:7420", "127.0.0.1:7421", "127.0.0.1:7422"]);
     assert_eq!(config.listen.unix.as_deref(), Some(Path::new("/etc/cairn/data/cairnd.sock")));
-    assert_eq!((config.raft, config.limits), (RaftTimes::default(), Limits::default()), "the texts of `keys` agree");
+    assert_eq!(
+        (config.raft, config.limits),
+        (RaftTimes::default(), Limits::default()),
+        "the defaults in `KEYS` match"
+    );
     assert!(config.warnings.is_empty());
 }
 
 #[test]
-fn a_flag_counts_before_a_variable_before_the_file_before_the_default() {
+fn precedence_is_flag_then_variable_then_file_then_default() {
     let text = format!("{MINIMAL}[log]\nlevel = \"warn\"\n");
     let level = |flags, variables| {
         let config = parse(&text, flags, variables).unwrap();
@@ -42,14 +46,14 @@ fn an_unknown_key_is_an_error_that_names_the_nearest() {
     ] {
         let error = parse(text, &[], &[]).unwrap_err();
         assert!(error.message.contains("/etc/cairn/c.toml") && error.message.contains(key), "{error:?}");
-        assert!(error.hint.contains(&format!("nearest is {nearest};")), "{error:?}");
+        assert!(error.hint.contains(&format!("closest key is {nearest};")), "{error:?}");
     }
     let error = parse(MINIMAL, &["log.levle=x"], &[]).unwrap_err();
     assert!(error.hint.contains("log.level"), "{error:?}");
 }
 
 #[test]
-fn an_unknown_variable_is_only_warned_of_and_only_in_our_sections() {
+fn unknown_variable_warns_only_in_a_known_section() {
     let variables = [("CAIRN_NODE_ZNE", "z"), ("CAIRN_ENDPOINTS", "x"), ("CAIRN_EPOCH", "3"), ("CAIRN_LOG", "off")];
     let config = parse(MINIMAL, &[], &variables).unwrap();
     assert_eq!(config.warnings.len(), 1, "{:?}", config.warnings);
@@ -57,7 +61,7 @@ fn an_unknown_variable_is_only_warned_of_and_only_in_our_sections() {
 }
 
 #[test]
-fn other_addresses_than_loopback_need_a_word() {
+fn non_loopback_address_requires_insecure() {
     let open = |more: &str| {
         parse(&format!("{MINIMAL}advertise = \"db1\"\n[listen]\nrpc = \"0.0.0.0:7420\"\n{more}"), &[], &[])
     };
@@ -66,14 +70,14 @@ fn other_addresses_than_loopback_need_a_word() {
     let config = open("insecure = true\n").unwrap();
     assert_eq!(config.listen.advertised[0], "db1:7420");
     assert!(config.warnings[0].contains("not loopback"));
-    // A name may stand for anything, and nobody can dial 0.0.0.0.
+    // A host name could resolve to anything, and 0.0.0.0 cannot be dialled.
     assert!(parse(&format!("{MINIMAL}[listen]\ndata = \"db1:7421\"\n"), &[], &[]).is_err());
     let nowhere = format!("{MINIMAL}[listen]\ninsecure = true\nrpc = \"0.0.0.0:7420\"\n");
     assert!(parse(&nowhere, &[], &[]).unwrap_err().hint.contains("node.advertise"));
 }
 
 #[test]
-fn values_that_make_no_sense_are_refused_where_they_stand() {
+fn invalid_values_are_refused_with_file_and_line() {
     for (section, line) in [
         ("node", "role = \"boss\""),
         ("node", "capacity = \"much\""),
@@ -113,13 +117,13 @@ fn values_that_make_no_sense_are_refused_where_they_stand() {
         assert!(error.message.contains(&format!("{section}.")) && !error.hint.is_empty(), "{error:?}");
     }
     let error = parse("[node]\nname = n1\n", &[], &[]).unwrap_err();
-    assert!(error.message.starts_with("/etc/cairn/c.toml:2 is not TOML"), "{error:?}");
+    assert!(error.message.starts_with("/etc/cairn/c.toml:2 is not valid TOML"), "{error:?}");
     let error = parse("[node]\n\nnmae = \"n1\"\n", &[], &[]).unwrap_err();
     assert!(error.message.starts_with("/etc/cairn/c.toml:3: "), "{error:?}");
 }
 
 #[test]
-fn each_transfer_of_a_repair_has_its_least_rate() {
+fn repair_rate_below_the_minimum_per_transfer_is_refused() {
     let limits = |flags: &[&str]| parse(MINIMAL, flags, &[]).map(|config| config.limits);
     assert_eq!(limits(&["repair.rate=4MiB", "repair.transfers=4"]).unwrap().repair_payload().rate_max, 1 << 20);
     let error = limits(&["repair.rate=4MiB", "repair.transfers=5"]).unwrap_err();
@@ -131,13 +135,13 @@ fn each_transfer_of_a_repair_has_its_least_rate() {
 }
 
 #[test]
-fn a_level_is_a_word_and_directives_are_more() {
+fn log_level_accepts_levels_and_plain_directives_only() {
     for level in ["off", "WARN", "trace", "info,cairn_node=debug", "cairn_node=debug", "warn,cairn_node[save]=trace"]
     {
         let config = parse(MINIMAL, &[&format!("log.level={level}")], &[]).expect(level);
         assert_eq!(config.log.level, level);
     }
-    // A machine of a million states.
+    // This pattern compiles to an automaton with millions of states.
     let pattern = format!("log.level=info,cairn_node[save{{name=(a|b)*a{}}}]=debug", "(a|b)".repeat(24));
     for level in [pattern.as_str(), "log.level=\tӒ=", "log.level=info,naïve=debug"] {
         let error = parse(MINIMAL, &[level], &[]).unwrap_err();
@@ -148,13 +152,13 @@ fn a_level_is_a_word_and_directives_are_more() {
 }
 
 #[test]
-fn what_must_be_set_is_named() {
+fn missing_required_key_is_named_with_its_variable() {
     let error = parse("[node]\nname = \"n1\"\n", &[], &[]).unwrap_err();
     assert!(error.message.contains("node.dir") && error.hint.contains("CAIRN_NODE_DIR"), "{error:?}");
 }
 
 #[test]
-fn a_default_socket_with_too_long_a_path_is_left_out() {
+fn default_socket_is_disabled_if_its_path_is_too_long() {
     let long = "x".repeat(120);
     let config = parse(MINIMAL, &[&format!("node.dir={long}")], &[]).unwrap();
     assert_eq!((config.listen.unix, config.warnings.len()), (None, 1));
@@ -166,7 +170,7 @@ fn a_default_socket_with_too_long_a_path_is_left_out() {
 fn the_example_shows_every_key_with_its_default() {
     let config = Config::parse(EXAMPLE, Path::new("/etc/cairn/c.toml"), &[], []).unwrap();
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
-    // The same with every line that is commented out.
+    // Parse it again with every setting uncommented.
     let uncommented = |line: &str| match line.strip_prefix('#') {
         Some(setting) if !setting.starts_with(' ') => setting.to_owned(),
         _ => line.to_owned(),

@@ -1,4 +1,4 @@
-//! Where each value came from, before anybody looks at what it means.
+//! Unparsed configuration values and their origins.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -12,30 +12,30 @@ use super::keys::{KEYS, Key};
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody set it.
+    /// The built-in default.
     Default,
-    /// The file.
+    /// The configuration file.
     File,
-    /// This variable.
+    /// The environment variable with this name.
     Variable(String),
-    /// The command line.
+    /// A `--set` flag.
     Flag,
 }
 
 /// One key's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
-    /// As text, whatever its type.
+    /// The value as text, regardless of its type.
     pub text: String,
-    /// Where it came from.
+    /// Origin of the value.
     pub origin: Origin,
 }
 
-/// Every key's value.
+/// The values of all keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Values {
     file: PathBuf,
-    /// Where in the file each key stands.
+    /// Line number of each key in the file.
     lines: BTreeMap<String, usize>,
     values: BTreeMap<&'static str, Value>,
 }
@@ -60,10 +60,10 @@ impl Values {
         Ok(gathered)
     }
 
-    /// A key's value.
+    /// Returns the value of a key.
     ///
     /// # Errors
-    /// It must be set, and is not.
+    /// The key is required but not set.
     pub fn get(&self, key: &str) -> Result<&Value, ConfigError> {
         self.values.get(key).ok_or_else(|| {
             let (section, short) = key.split_once('.').unwrap_or(("", key));
@@ -72,7 +72,7 @@ impl Values {
         })
     }
 
-    /// Every key with its value and where that came from, in the order of the example file.
+    /// Returns every key with its value and origin, in the order of the example file.
     pub fn listed(&self) -> impl Iterator<Item = (&'static Key, &Value, String)> {
         KEYS.iter().filter_map(|key| {
             let value = self.values.get(key.name)?;
@@ -96,10 +96,10 @@ impl Values {
         parse: impl FnOnce(&'a str) -> Result<T, E>,
     ) -> Result<T, ConfigError> {
         let text = self.text(key)?;
-        parse(text).map_err(|error| self.wrong(key, &format!("\"{text}\" cannot be used"), &error.to_string()))
+        parse(text).map_err(|error| self.wrong(key, &format!("invalid value \"{text}\""), &error.to_string()))
     }
 
-    /// An error about a key, which says where its value came from.
+    /// Returns an error about `key` that names the origin of its value.
     pub(super) fn wrong(&self, key: &str, what: &str, hint: &str) -> ConfigError {
         let place = match self.values.get(key).map(|value| &value.origin) {
             Some(Origin::Variable(name)) => format!("the variable {name}"),
@@ -109,7 +109,7 @@ impl Values {
         ConfigError::new(format!("{place}: {key}: {what}"), hint)
     }
 
-    /// The file, and the key's line if it stands there.
+    /// Returns the file name, followed by the line number if the file sets the key.
     fn place(&self, key: &str) -> String {
         let file = self.file.display();
         self.lines.get(key).map_or_else(|| file.to_string(), |line| format!("{file}:{line}"))
@@ -122,7 +122,10 @@ impl Values {
     fn take_file(&mut self, text: &str) -> Result<(), ConfigError> {
         let broken = |e: toml::de::Error| {
             let line = e.span().map_or_else(String::new, |span| format!(":{}", line_at(text, span.start)));
-            ConfigError::new(format!("{}{line} is not TOML: {}", self.file.display(), e.message()), "mend it there")
+            ConfigError::new(
+                format!("{}{line} is not valid TOML: {}", self.file.display(), e.message()),
+                "fix the syntax",
+            )
         };
         let table: toml::Table = text.parse().map_err(broken)?;
         self.lines = lines(text).map_err(broken)?;
@@ -139,9 +142,8 @@ impl Values {
                     toml::Value::Boolean(truth) => truth.to_string(),
                     _ => {
                         let place = self.place(&name);
-                        let message =
-                            format!("{place}: {name} is neither a text nor a whole number nor true or false");
-                        return Err(ConfigError::new(message, format!("it is {}", key.about)));
+                        let message = format!("{place}: {name} must be a string, an integer or a boolean");
+                        return Err(ConfigError::new(message, format!("set it to {}", key.about)));
                     }
                 };
                 self.set(key, text, Origin::File);
@@ -155,9 +157,10 @@ impl Values {
             if let Some(key) = KEYS.iter().find(|key| key.variable() == name) {
                 self.set(key, text, Origin::Variable(name));
             } else if KEYS.iter().any(|key| name.starts_with(&section_of(&key.variable()))) {
-                // Others may have names that begin alike (Kubernetes makes some), so this is no error.
+                // Only a warning, because other software (Kubernetes, for one) sets variables with these prefixes.
                 let nearest = nearest(&name, KEYS.iter().map(Key::variable)).unwrap_or_default();
-                warnings.push(format!("the variable {name} sets nothing; the nearest that does is {nearest}"));
+                warnings
+                    .push(format!("the variable {name} is unknown and ignored; the closest setting is {nearest}"));
             }
         }
     }
@@ -174,7 +177,7 @@ impl Values {
     }
 }
 
-/// The line of every key, by its full name.
+/// Returns the line number of every key, by its full name.
 fn lines(text: &str) -> Result<BTreeMap<String, usize>, toml::de::Error> {
     let mut lines = BTreeMap::new();
     for (section, content) in DeTable::parse(text)?.get_ref() {
@@ -187,7 +190,7 @@ fn lines(text: &str) -> Result<BTreeMap<String, usize>, toml::de::Error> {
     Ok(lines)
 }
 
-/// Counted from 1.
+/// Returns the line number of a byte offset, starting at 1.
 fn line_at(text: &str, offset: usize) -> usize {
     text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }
@@ -200,13 +203,13 @@ fn variable(key: &str) -> String {
     find(key).map(Key::variable).unwrap_or_default()
 }
 
-/// `CAIRN_NODE_` of `CAIRN_NODE_NAME`.
+/// Returns the section prefix of a variable: `CAIRN_NODE_` for `CAIRN_NODE_NAME`.
 fn section_of(variable: &str) -> String {
     variable.splitn(3, '_').take(2).map(|part| format!("{part}_")).collect()
 }
 
 fn unknown(name: &str, place: &str) -> ConfigError {
-    // Who leaves the section out means the key's last part.
+    // A name without a section is compared with the last part of each key.
     let last = |key: &Key| key.name.rsplit('.').next().map(str::to_owned).unwrap_or_default();
     let nearest = if name.contains('.') {
         nearest(name, KEYS.iter().map(|key| key.name.to_owned()))
@@ -214,8 +217,8 @@ fn unknown(name: &str, place: &str) -> ConfigError {
         nearest(name, KEYS.iter().map(last))
             .and_then(|near| KEYS.iter().find(|key| last(key) == near).map(|k| k.name.into()))
     };
-    let hint = format!("the nearest is {}; `cairnd config default` shows every key", nearest.unwrap_or_default());
-    ConfigError::new(format!("{place}: there is no key {name}"), hint)
+    let hint = format!("the closest key is {}; `cairnd config default` shows every key", nearest.unwrap_or_default());
+    ConfigError::new(format!("{place}: unknown key {name}"), hint)
 }
 
 fn nearest(name: &str, known: impl Iterator<Item = String>) -> Option<String> {

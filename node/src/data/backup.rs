@@ -1,4 +1,4 @@
-//! Giving away what a cluster knows: a backup of the metadata, as records.
+//! Sends a backup of the cluster's metadata to a client, as a sequence of records.
 
 use std::sync::Arc;
 
@@ -11,16 +11,16 @@ use crate::core::Core;
 use crate::env::Stream;
 use crate::tier::salvage;
 
-/// Answers one request. What was committed before it is in the backup of this cluster; commits go on meanwhile,
-/// because the state that is sent is a clone.
+/// Serves one backup request. A backup of this cluster includes everything committed before the request. It is sent
+/// from a clone of the state, so it does not block commits.
 pub async fn serve(
     core: &Arc<Core>,
     mut stream: Box<dyn Stream>,
     ask: AskBackup,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_place) = core.place_to_serve().await else {
-        let busy = refusal(RefusalCode::Busy, "this node has as many transfers as it takes");
-        core.tell(&mut stream, &BackupAnswer(Err(busy))).await?;
+    let Some(_permit) = core.acquire_serve_permit().await else {
+        let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
+        core.send_reply(&mut stream, &BackupAnswer(Err(busy))).await?;
         return Ok(stream);
     };
     let found = match find(core, ask).await {
@@ -32,15 +32,15 @@ pub async fn serve(
                 _ => RefusalCode::Other,
             };
             let hint = error.hint.map_or_else(String::new, |hint| format!(" ({hint})"));
-            core.tell(&mut stream, &BackupAnswer(Err(refusal(code, error.message + &hint)))).await?;
+            core.send_reply(&mut stream, &BackupAnswer(Err(refusal(code, error.message + &hint)))).await?;
             return Ok(stream);
         }
     };
-    core.tell(&mut stream, &BackupAnswer(Ok(()))).await?;
+    core.send_reply(&mut stream, &BackupAnswer(Ok(()))).await?;
     let (revision, segments) = (found.state.revision, found.state.segments.len());
     let (env, limit) = (&core.env, core.limits.idle);
     pieces::send(env, &mut stream, Kind::BackupPiece, found.records(), limit).await.map_err(WireError::Body)?;
-    tracing::info!(revision, segments, of = ?ask.of, "a backup of metadata was given away");
+    tracing::info!(revision, segments, of = ?ask.of, "sent a metadata backup");
     Ok(stream)
 }
 
@@ -49,7 +49,8 @@ async fn find(core: &Arc<Core>, ask: AskBackup) -> Result<Backup, Error> {
         BackupOf::Cluster => {
             let state = core.read(core.env.clock.now() + ask.wait.min(WAIT_MAX)).await?.state;
             if state.phase() == Some(Phase::Loading) {
-                let half = "the cluster is being restored, and knows a part of it only; see `cairn cluster recovery`";
+                let half =
+                    "the cluster is being restored and its metadata is incomplete; see `cairn cluster recovery`";
                 return Err(Error::new(Code::Conflict, half));
             }
             Ok(Backup { taken: core.env.clock.wall(), state })
@@ -63,7 +64,7 @@ async fn find(core: &Arc<Core>, ask: AskBackup) -> Result<Backup, Error> {
             let cluster = salvage::former(core, named).await?;
             let salvage = salvage::from_manifests(core, cluster).await?;
             if salvage.backup.state.segments.is_empty() {
-                let none = format!("cluster {cluster} has no whole manifest in the global tier");
+                let none = format!("cluster {cluster} has no intact manifest in global storage");
                 return Err(Error::new(Code::NotFound, none).hint("see `cairn global status`, and docs/global.md"));
             }
             Ok(salvage.backup)

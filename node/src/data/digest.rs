@@ -1,4 +1,4 @@
-//! Table and digest of a source, in one pass over it.
+//! Computes the block table and digest of a source in one pass.
 
 use std::io;
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use super::push::StopOnDrop;
 use crate::env::{Env, ReadAt};
 use crate::jobs::Meter;
 
-/// Reads `source` once; each block is a step on the meter. Dropped, it stops soon.
+/// Reads `source` once and returns its block table. Each block ticks `meter`. Dropping the future stops the read at
+/// the next block.
 ///
 /// # Errors
-/// The source cannot be read, or changed meanwhile: `InvalidData`.
+/// Fails if the source cannot be read, with `InvalidData` if it changed during the read.
 pub async fn table_of(env: &Env, source: Arc<dyn ReadAt>, meter: Arc<Meter>) -> io::Result<BlockTable> {
     let stopped = StopOnDrop::default();
     let stop = stopped.0.clone();
@@ -27,7 +28,7 @@ fn read(source: &dyn ReadAt, meter: &Meter, stop: &AtomicBool) -> io::Result<Blo
     let mut buffer = vec![0; BLOCK_BYTES.min(usize::try_from(size).unwrap_or(BLOCK_BYTES))];
     for index in 0..block_count(size) {
         if stop.load(Ordering::Relaxed) {
-            return Err(io::Error::other("nobody waits for it any more"));
+            return Err(io::Error::other("hashing was cancelled"));
         }
         let block = buffer.get_mut(..block_len(size, index)).unwrap_or_default();
         source.read_exact_at(block, index * BLOCK_BYTES as u64).map_err(|e| match e.kind() {

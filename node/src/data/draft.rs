@@ -1,4 +1,4 @@
-//! A copy that is being written: each block is checked, and then appended.
+//! A copy that is being written. Each block is checked before it is appended.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,15 +10,15 @@ use crate::core::Core;
 use crate::env::{SegmentWriter, Sink};
 use crate::storage::Room;
 
-/// Looks at each block before it is written.
+/// Inspects each block before it is written.
 pub(super) trait Check: Send + 'static {
-    /// An error ends the transfer.
+    /// Checks one block. An error aborts the transfer.
     fn check(&mut self, block: &[u8]) -> io::Result<()>;
 }
 
 /// A copy that is being written.
 pub(super) struct Draft<C> {
-    /// The copy that it becomes.
+    /// Id of the future copy.
     pub(super) copy: CopyId,
     inner: Arc<Mutex<Inner<C>>>,
     _room: Room,
@@ -27,37 +27,38 @@ pub(super) struct Draft<C> {
 struct Inner<C> {
     writer: Option<SegmentWriter>,
     check: C,
-    /// The transfer only says that the disk failed.
+    /// The original disk error. The transfer itself only gets a generic one.
     fault: Option<io::Error>,
     received: Counter,
 }
 
 impl<C: Check> Draft<C> {
-    /// Begins a copy of `size` bytes; `StorageFull` if there is no room for it.
+    /// Creates a draft of `size` bytes. Fails with `StorageFull` if there is not enough space.
     pub(super) async fn begin(core: &Core, copy: CopyId, size: u64, check: C) -> io::Result<Self> {
         let (writer, room) = core.create(copy, size).await?;
         let inner = Inner { writer: Some(writer), check, fault: None, received: core.metrics.received.clone() };
         Ok(Self { copy, inner: Arc::new(Mutex::new(inner)), _room: room })
     }
 
-    /// Where its blocks go.
+    /// Returns a sink that checks and appends blocks.
     pub(super) fn sink(&self) -> Box<dyn Sink> {
         Box::new(DraftSink(self.inner.clone()))
     }
 
-    /// Gives access to its check.
-    pub(super) fn with<T>(&self, look: impl FnOnce(&mut C) -> T) -> T {
-        look(&mut lock(&self.inner).check)
+    /// Calls `access` with the draft's check.
+    pub(super) fn with<T>(&self, access: impl FnOnce(&mut C) -> T) -> T {
+        access(&mut lock(&self.inner).check)
     }
 
-    /// How the disk failed, if that is what ended a transfer. Told once.
+    /// Takes the disk error that aborted a transfer, if there was one.
     pub(super) fn take_fault(&self) -> Option<io::Error> {
         lock(&self.inner).fault.take()
     }
 
-    /// Makes the bytes durable. Nothing can be added any more.
+    /// Makes the bytes durable and closes the draft for writing.
     pub(super) async fn sync(&self, core: &Core) -> io::Result<()> {
-        let writer = lock(&self.inner).writer.take().ok_or_else(|| io::Error::other("the copy was synced before"))?;
+        let writer =
+            lock(&self.inner).writer.take().ok_or_else(|| io::Error::other("the copy has already been synced"))?;
         core.env.blocking(move || writer.sync()).await?
     }
 }
@@ -73,9 +74,9 @@ impl<C: Check> Sink for DraftSink<C> {
         received.inc_by(bytes.len() as u64);
         check.check(bytes)?;
         writer.append(bytes).map_err(|error| {
-            let told = io::Error::new(error.kind(), "the disk failed");
+            let generic = io::Error::new(error.kind(), "the disk failed");
             *fault = Some(error);
-            told
+            generic
         })
     }
 }

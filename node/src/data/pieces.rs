@@ -1,4 +1,4 @@
-//! Records of any length as frames of bounded size. An empty frame ends them.
+//! Sends records of any length as frames of bounded size. An empty frame marks the end.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use cairn_store::record::RecordError;
 
 use crate::env::{Env, Stream};
 
-/// How many bytes of records go into one frame.
+/// Maximum number of record bytes in one frame.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// Sends all records. Each frame has `limit` to go through.
+/// Sends all records. `limit` is the time-out for each frame.
 pub(super) async fn send(
     env: &Env,
     stream: &mut Box<dyn Stream>,
@@ -41,5 +41,5 @@ async fn send_one(
     limit: Duration,
 ) -> Result<(), String> {
     let sent = env.timeout(limit, wire::send_bytes(stream, kind, piece)).await;
-    sent.ok_or("the other side was silent for too long")?.map_err(|e| e.to_string())
+    sent.ok_or("sending to the peer timed out")?.map_err(|e| e.to_string())
 }

@@ -1,4 +1,4 @@
-//! The data port: one request after the other on each connection.
+//! The data port. Each connection carries one request at a time.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::env::Stream;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Serves one greeted connection until the other side ends it.
+/// Serves a connection after its handshake, until the peer closes it.
 pub async fn serve_connection(
     core: Arc<Core>,
     mut stream: Box<dyn Stream>,
@@ -21,7 +21,7 @@ pub async fn serve_connection(
         let frame = core.env.timeout(core.limits.idle, wire::receive_bytes(&mut stream)).await;
         let Some(frame) = frame else { return Ok(()) };
         let (kind, body) = match frame {
-            // The other side has nothing more to ask.
+            // The peer has no more requests.
             Err(WireError::Io(e)) if e.kind() == ErrorKind::UnexpectedEof => return Ok(()),
             other => other?,
         };
@@ -40,25 +40,25 @@ pub async fn serve_connection(
 }
 
 impl Core {
-    /// Answers whoever takes it in time: one that does not read must not keep a place from others.
-    pub async fn tell<B: Body>(&self, stream: &mut Box<dyn Stream>, answer: &B) -> Result<(), WireError> {
+    /// Sends a reply within the idle time-out, so that a peer that does not read cannot hold a permit for ever.
+    pub async fn send_reply<B: Body>(&self, stream: &mut Box<dyn Stream>, answer: &B) -> Result<(), WireError> {
         let late = || Err(WireError::Io(ErrorKind::TimedOut.into()));
         self.env.timeout(self.limits.idle, wire::send(stream, answer)).await.unwrap_or_else(late)
     }
 
-    /// Waits for a place among the payloads that are served at once; not for longer than the other side waits.
-    pub async fn place_to_serve(&self) -> Option<OwnedSemaphorePermit> {
-        let place = self.serving.clone().acquire_owned();
-        self.env.timeout(self.limits.idle / 2, place).await?.ok()
+    /// Acquires a permit to serve a transfer. Gives up after half the idle time-out, before the peer does.
+    pub async fn acquire_serve_permit(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = self.serving.clone().acquire_owned();
+        self.env.timeout(self.limits.idle / 2, permit).await?.ok()
     }
 }
 
-/// Only members write; a client may read.
+/// Whether the peer is a member. Only members may write; clients may only read.
 fn member(speaker: Speaker) -> bool {
     matches!(speaker, Speaker::Node(_))
 }
 
-/// What a connection hears that comes when there are too many.
+/// Returns the refusal for a connection that exceeds the connection limit.
 pub fn too_many() -> Refusal {
-    refusal(RefusalCode::Busy, "this node has as many connections as it takes")
+    refusal(RefusalCode::Busy, "this node has reached its limit of concurrent connections")
 }

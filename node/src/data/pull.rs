@@ -1,4 +1,4 @@
-//! A load's bytes on their way here: from one source after the other, from the block where the last one stopped.
+//! The loader's side of a pull. Each source continues at the block where the previous one stopped.
 
 use std::io;
 use std::sync::Arc;
@@ -18,38 +18,38 @@ use crate::jobs::Meter;
 use crate::links::{LinkError, Port};
 use crate::tier::{TierError, call};
 
-/// Parts of an object that are asked for at once.
-const PARTS_AT_ONCE: usize = 2;
+/// Number of parts of an object that are requested concurrently.
+const CONCURRENT_PARTS: usize = 2;
 
-/// Why a source did not give what was asked.
+/// Reason why a source did not deliver a version.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
-    /// Not reached.
+    /// The connection to the source failed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The connection broke on the way.
-    #[error("the transfer broke: {0}")]
+    /// The connection broke, or the source sent an invalid message.
+    #[error("the transfer failed: {0}")]
     Wire(#[from] WireError),
-    /// The source says no.
+    /// The source refused the request.
     #[error("refused: {0}")]
     Refused(Refusal),
-    /// The source said nothing for too long.
-    #[error("the source was silent for too long")]
+    /// The source did not reply in time.
+    #[error("the source did not reply in time")]
     Silent,
-    /// The bytes are not those of the version.
+    /// The data does not match the version.
     #[error("{0}")]
     Mismatch(#[from] Mismatch),
-    /// This node's own disk failed.
+    /// The local disk failed.
     #[error("local storage failed: {0}")]
     Disk(io::Error),
-    /// The global tier did not give it.
+    /// The read from global storage failed.
     #[error("{0}")]
     Tier(#[from] TierError),
 }
 
 impl PullError {
-    /// Whether the source's copy itself is in doubt.
-    pub fn doubts_copy(&self) -> bool {
+    /// Returns whether the error suggests that the source's copy is corrupt or missing.
+    pub fn suggests_bad_copy(&self) -> bool {
         match self {
             Self::Mismatch(_) => true,
             Self::Refused(refusal) => matches!(refusal.code, RefusalCode::Gone | RefusalCode::Corrupt),
@@ -59,9 +59,9 @@ impl PullError {
     }
 }
 
-/// A copy that is being loaded: only verified blocks are in it.
+/// A copy that is being loaded. It contains only verified blocks.
 pub struct Incoming {
-    /// The client's request that it is for.
+    /// The client request that this copy is loaded for.
     request: RequestId,
     size: u64,
     digest: Digest,
@@ -69,7 +69,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Begins one.
+    /// Creates an empty copy for a version with the given size and digest.
     pub async fn begin(
         core: &Core,
         request: RequestId,
@@ -82,18 +82,18 @@ impl Incoming {
         Ok(Self { request, size, digest, draft })
     }
 
-    /// The copy that it becomes.
+    /// Returns the id of the future copy.
     pub fn copy(&self) -> CopyId {
         self.draft.copy
     }
 
-    /// Takes what it still lacks from one source. What was verified stays, whatever happens then.
+    /// Pulls the remaining blocks from one source. Verified blocks are kept even if the pull fails.
     ///
-    /// The result comes with the number of bytes that the source gave.
+    /// Returns the number of bytes that the source delivered, and the result.
     pub async fn pull(&self, core: &Core, source: &Holder, limits: PayloadLimits) -> (u64, Result<(), PullError>) {
         let before = self.bytes();
         let result = self.pull_inner(core, source, limits).await;
-        (self.bytes() - before, self.judge(core, result))
+        (self.bytes() - before, self.attempt_result(core, result))
     }
 
     async fn pull_inner(&self, core: &Core, source: &Holder, limits: PayloadLimits) -> Result<(), PullError> {
@@ -110,7 +110,7 @@ impl Incoming {
         let mut table = vec![0; usize::try_from(offer.table).unwrap_or(0)];
         let read = core.env.timeout(idle, stream.read_exact(&mut table)).await;
         read.ok_or(PullError::Silent)?.map_err(WireError::Io)?;
-        // Checked against the digest that the cluster agreed on, not against the source's word.
+        // Verify against the digest that the cluster agreed on, not the one that the source offered.
         let table = BlockTable::checked(self.size, &table, self.digest)?;
         self.draft.with(|check| check.table = Some(Arc::new(table)));
         let left = self.size.saturating_sub(self.bytes());
@@ -119,9 +119,9 @@ impl Incoming {
         Ok(())
     }
 
-    /// Takes what it still lacks from the global tier, several parts at once and each in its order.
+    /// Downloads the remaining blocks from global storage. Parts are requested concurrently and written in order.
     ///
-    /// The result comes with the number of bytes that came.
+    /// Returns the number of bytes downloaded, and the result.
     pub async fn recall(
         &self,
         core: &Core,
@@ -131,15 +131,16 @@ impl Incoming {
     ) -> (u64, Result<(), PullError>) {
         let before = self.bytes();
         let result = self.recall_inner(core, objects, stem, limits).await;
-        (self.bytes() - before, self.judge(core, result))
+        (self.bytes() - before, self.attempt_result(core, result))
     }
 
-    /// What an attempt came to: a fault of this disk or bytes that are wrong go before what the transfer itself told.
-    fn judge(&self, core: &Core, told: Result<(), PullError>) -> Result<(), PullError> {
+    /// Returns the result of an attempt. A local disk error or a mismatch takes precedence over the transfer's own
+    /// error.
+    fn attempt_result(&self, core: &Core, transferred: Result<(), PullError>) -> Result<(), PullError> {
         let result = match (self.draft.with(|check| check.mismatch.take()), self.draft.take_fault()) {
             (_, Some(fault)) => Err(PullError::Disk(fault)),
             (Some(mismatch), None) => Err(PullError::Mismatch(mismatch)),
-            (None, None) => told,
+            (None, None) => transferred,
         };
         if matches!(result, Err(PullError::Mismatch(_))) {
             core.metrics.checksum_failures.inc();
@@ -170,19 +171,19 @@ impl Incoming {
             (start < self.size).then(|| start..start.saturating_add(part).min(self.size))
         });
         let read = |range| call(core, objects.read(&key, range));
-        let mut parts = futures::stream::iter(ranges).map(read).buffered(PARTS_AT_ONCE);
+        let mut parts = futures::stream::iter(ranges).map(read).buffered(CONCURRENT_PARTS);
         let mut pace = Pace::new(limits, core.env.clock.now());
         let meter = self.meter();
-        // Each request has a time-out of its own: until then it goes on.
+        // Each request has its own time-out. Report progress until then.
         while let Some(bytes) = meter.while_ticking(&core.env, parts.next()).await {
             let bytes = bytes?;
-            let came = bytes.len() as u64;
+            let received = bytes.len() as u64;
             let mut sink = self.draft.sink();
             let written =
                 core.env.blocking(move || bytes.chunks(BLOCK_BYTES).try_for_each(|block| sink.block(block)));
             written.await.and_then(|written| written).map_err(WireError::Io)?;
-            core.metrics.recalled.inc_by(came);
-            let _ = pace.moved(came, core.env.clock.now());
+            core.metrics.recalled.inc_by(received);
+            let _ = pace.moved(received, core.env.clock.now());
             let early = pace.early(core.env.clock.now());
             if !early.is_zero() {
                 meter.while_ticking(&core.env, core.env.clock.sleep(early)).await;
@@ -191,18 +192,18 @@ impl Incoming {
         Ok(())
     }
 
-    /// What is told how far it is.
+    /// Returns the meter that tracks the progress of this copy.
     pub fn meter(&self) -> Arc<Meter> {
         self.draft.with(|check| check.meter.clone())
     }
 
-    /// Makes the bytes durable, and tells their table.
+    /// Makes the bytes durable and returns their block table.
     pub async fn sync(&self, core: &Core) -> io::Result<Arc<BlockTable>> {
         self.draft.sync(core).await?;
-        self.draft.with(|check| check.table.clone()).ok_or_else(|| io::Error::other("the copy has no table"))
+        self.draft.with(|check| check.table.clone()).ok_or_else(|| io::Error::other("the copy has no block table"))
     }
 
-    /// Gives it up.
+    /// Deletes the unfinished copy.
     pub async fn discard(self, core: &Core) {
         let copy = self.copy();
         drop(self);
@@ -214,10 +215,10 @@ impl Incoming {
     }
 }
 
-/// What comes is compared with the table of the version.
+/// Verifies incoming blocks against the version's block table.
 struct Comparing {
     table: Option<Arc<BlockTable>>,
-    /// Blocks that were good, from the first on.
+    /// Number of leading blocks that have been verified.
     verified: u64,
     mismatch: Option<Mismatch>,
     meter: Arc<Meter>,
@@ -225,7 +226,7 @@ struct Comparing {
 
 impl Check for Comparing {
     fn check(&mut self, block: &[u8]) -> io::Result<()> {
-        let table = self.table.as_ref().ok_or_else(|| io::Error::other("the copy has no table"))?;
+        let table = self.table.as_ref().ok_or_else(|| io::Error::other("the copy has no block table"))?;
         if let Err(mismatch) = table.verify(self.verified, block) {
             self.mismatch = Some(mismatch);
             return Err(io::Error::new(io::ErrorKind::InvalidData, mismatch));

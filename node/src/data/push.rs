@@ -1,4 +1,6 @@
-//! A save's bytes on their way to one new holder.
+//! The owner's side of a push: sends a new version to one target node, which becomes a holder.
+//!
+//! The block table is computed while the payload is sent, and follows it.
 
 use std::io;
 use std::sync::Arc;
@@ -18,34 +20,34 @@ use crate::jobs::Meter;
 use crate::links::{LinkError, Port};
 use crate::storage::is_transient;
 
-/// Why a target did not become a holder. Another one may.
+/// Reason why a target did not become a holder. Except for `Source`, another target may succeed.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
-    /// Not reached.
+    /// The connection to the target failed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The connection broke on the way.
-    #[error("the transfer broke: {0}")]
+    /// The connection broke, or the target sent an invalid message.
+    #[error("the transfer failed: {0}")]
     Wire(#[from] WireError),
-    /// The connection broke on the way.
-    #[error("the transfer broke: {0}")]
+    /// The connection broke while data was being sent.
+    #[error("the transfer failed: {0}")]
     Io(#[from] io::Error),
-    /// The target says no.
+    /// The target refused the copy.
     #[error("refused: {0}")]
     Refused(Refusal),
-    /// The target said nothing for too long.
-    #[error("the target was silent for too long")]
+    /// The target did not reply in time.
+    #[error("the target did not reply in time")]
     Silent,
-    /// The leader no longer hears the target.
-    #[error("the node is down")]
+    /// The leader receives no heartbeats from the target.
+    #[error("the target is down")]
     Down,
-    /// The source could not be read, or changed: no target will do.
-    #[error("the source could not be read")]
+    /// The source could not be read, or changed while it was read. No other target can succeed.
+    #[error("the source could not be read or has changed")]
     Source,
 }
 
 impl PushError {
-    /// Whether the target only has too much to do, or this node has.
+    /// Returns whether the target or this node lacks resources for now, so that the same target may succeed later.
     pub fn is_busy(&self) -> bool {
         match self {
             Self::Refused(refusal) => refusal.code == RefusalCode::Busy,
@@ -55,7 +57,7 @@ impl PushError {
     }
 }
 
-/// A table that is being computed: `None` until it is ready, then the table or why there is none.
+/// The block table of a source: `None` while it is being computed, then the table or the error.
 pub type TableWatch = watch::Receiver<Option<Result<Arc<BlockTable>, String>>>;
 
 /// Sends `source` to `target` and waits for its receipt.
@@ -70,7 +72,7 @@ pub async fn push(
     let limits = core.limits.payload();
     let copy = push.copy;
 
-    let _place = meter.while_queued(&core.env, core.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
+    let _permit = meter.while_queued(&core.env, core.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
     let mut stream = core.links.dial(target, Port::Data, None).await?;
     wire::send(&mut stream, &push).await?;
     let answered = core.env.timeout(core.limits.idle, wire::receive(&mut stream)).await;
@@ -82,7 +84,7 @@ pub async fn push(
     let progress: Progress = Arc::new(move |bytes| {
         sent.add(bytes);
         counted.inc_by(bytes);
-        // The payload goes on a thread of its own, which does not see that nobody waits for it any more.
+        // A separate thread sends the payload. Dropping this future does not stop that thread, but this error does.
         if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     });
     stream = stream.send_payload(&core.env, source, 0, limits, progress).await?;
@@ -103,9 +105,9 @@ pub async fn push(
         stream.flush().await.map_err(PushError::from)
     };
     core.env.timeout(core.limits.idle, sent).await.ok_or(PushError::Silent)??;
-    // The holder fsyncs now; it may take as long as its disk takes, within bounds.
-    let patience = core.limits.idle * FSYNC_PATIENCE;
-    let done = core.env.timeout(patience, meter.while_ticking(&core.env, wire::receive(&mut stream))).await;
+    // The holder now syncs the copy, which can take longer than the idle time-out.
+    let timeout = core.limits.idle * FSYNC_TIMEOUT_FACTOR;
+    let done = core.env.timeout(timeout, meter.while_ticking(&core.env, wire::receive(&mut stream))).await;
     let PushDone(done) = done.ok_or(PushError::Silent)??;
     let receipt = done.map_err(PushError::Refused)?;
     crash_point!("push.receipt");
@@ -115,7 +117,7 @@ pub async fn push(
     Ok(receipt)
 }
 
-/// Tells a thread that nobody waits for it any more.
+/// Sets a flag when dropped, to cancel work on a blocking thread.
 #[derive(Default)]
 pub(super) struct StopOnDrop(pub(super) Arc<AtomicBool>);
 
@@ -125,5 +127,5 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// How many idle times a holder may take to make a copy durable.
-const FSYNC_PATIENCE: u32 = 8;
+/// Time that a holder may take to make a copy durable, as a multiple of the idle time-out.
+const FSYNC_TIMEOUT_FACTOR: u32 = 8;

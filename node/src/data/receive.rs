@@ -1,4 +1,4 @@
-//! Becoming a holder: bytes first, then what they are, then the receipt (R10).
+//! The holder's side of a push: stores the bytes, then the block table, and only then issues the receipt (R10).
 
 use std::io;
 use std::sync::Arc;
@@ -18,21 +18,21 @@ use super::refusal;
 use crate::core::Core;
 use crate::env::Stream;
 
-/// Receives one copy. An error ends the connection; what was begun is discarded.
+/// Receives one copy. An error closes the connection and discards the partial copy.
 pub async fn receive(
     core: &Arc<Core>,
     mut stream: Box<dyn Stream>,
     push: Push,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_place) = core.place_to_serve().await else {
-        let busy = refusal(RefusalCode::Busy, "this node has as many transfers as it takes");
-        core.tell(&mut stream, &PushAnswer(Err(busy))).await?;
+    let Some(_permit) = core.acquire_serve_permit().await else {
+        let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
+        core.send_reply(&mut stream, &PushAnswer(Err(busy))).await?;
         return Ok(stream);
     };
     let draft = match begin(core, &push).await {
         Ok(draft) => draft,
         Err(refused) => {
-            core.tell(&mut stream, &PushAnswer(Err(refused))).await?;
+            core.send_reply(&mut stream, &PushAnswer(Err(refused))).await?;
             return Ok(stream);
         }
     };
@@ -45,31 +45,32 @@ pub async fn receive(
             crash_point!("receive.published");
             let Push { name, request, copy, size, .. } = &push;
             match &done {
-                Ok(_) => tracing::info!(%name, %request, %copy, size, "a copy was received and is durable"),
+                Ok(_) => tracing::info!(%name, %request, %copy, size, "received a copy and made it durable"),
                 Err(refused) => {
-                    tracing::warn!(%name, %request, %copy, %refused, "a copy was received and not taken");
+                    tracing::warn!(%name, %request, %copy, %refused, "received a copy but refused it");
                     core.discard(push.copy).await;
                 }
             }
-            core.tell(&mut stream, &PushDone(done)).await?;
+            core.send_reply(&mut stream, &PushDone(done)).await?;
             crash_point!("receive.told");
             Ok(stream)
         }
         Err(e) => {
-            tracing::warn!(name = %push.name, request = %push.request, copy = %push.copy, error = %e, "a copy did not arrive");
+            tracing::warn!(name = %push.name, request = %push.request, copy = %push.copy, error = %e, "failed to receive a copy");
             core.discard(push.copy).await;
             Err(e)
         }
     }
 }
 
-/// Decides whether to take it, and makes room.
+/// Validates the push and reserves space for the copy.
 async fn begin(core: &Core, push: &Push) -> Result<Draft<Hashing>, Refusal> {
     if push.size > SIZE_MAX {
-        return Err(refusal(RefusalCode::Other, "the segment is larger than any may be"));
+        let message = format!("the version has {} bytes, more than the limit of {SIZE_MAX}", push.size);
+        return Err(refusal(RefusalCode::Other, message));
     }
     let known = core.view.borrow().state.segments.get(&push.segment).map(|s| s.epoch);
-    // Only saves: a repair or a load of an old version is legitimate (R16).
+    // Check the epoch for saves only: a repair or a load of an old version is legitimate (R16).
     if push.save && known.is_some_and(|known| known > push.epoch) {
         return Err(refusal(RefusalCode::StaleEpoch, "the owner has changed"));
     }
@@ -77,10 +78,10 @@ async fn begin(core: &Core, push: &Push) -> Result<Draft<Hashing>, Refusal> {
     Draft::begin(core, push.copy, push.size, check).await.map_err(|e| core.refuse_io(&e))
 }
 
-/// Bytes a second that a sender hashes at least.
-const HASHED_MIN: u64 = 64 << 20;
+/// Lowest hashing rate expected of a sender, in bytes per second.
+const HASH_RATE_MIN: u64 = 64 << 20;
 
-/// What arrived.
+/// The result of a complete, verified transfer.
 struct Arrived {
     table: BlockTable,
     /// The sender's log time.
@@ -95,13 +96,13 @@ async fn take_bytes(
 ) -> Result<(Box<dyn Stream>, Result<Arrived, Refusal>), WireError> {
     let limits = core.limits.payload();
     let mut stream = stream;
-    core.tell(&mut stream, &PushAnswer(Ok(()))).await?;
+    core.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
     let mut stream = match stream.receive_payload(&core.env, push.size, draft.sink(), limits).await {
         Ok(stream) => stream,
         Err(e) => {
-            // If the disk was what failed, and not the connection, the node must know.
+            // A disk error, unlike a connection error, may have to stop the node.
             if let Some(fault) = draft.take_fault() {
-                tracing::warn!(copy = %push.copy, error = %fault, "a copy could not be written");
+                tracing::warn!(copy = %push.copy, error = %fault, "failed to write a copy");
                 core.refuse_io(&fault);
             }
             return Err(e.into());
@@ -110,24 +111,24 @@ async fn take_bytes(
     let idle = core.limits.idle;
     let timed_out = || WireError::Io(io::ErrorKind::TimedOut.into());
     // The sender may hash more slowly than it sends.
-    let patience = idle.saturating_add(Duration::from_secs(push.size / HASHED_MIN));
-    let sealed: Sealed = core.env.timeout(patience, wire::receive(&mut stream)).await.ok_or_else(timed_out)??;
+    let timeout = idle.saturating_add(Duration::from_secs(push.size / HASH_RATE_MIN));
+    let sealed: Sealed = core.env.timeout(timeout, wire::receive(&mut stream)).await.ok_or_else(timed_out)??;
     if sealed.table != table_len(push.size) {
-        return Err(WireError::Body("the table has another length than the size asks for".into()));
+        return Err(WireError::Body("the length of the block table does not match the size of the copy".into()));
     }
     let mut bytes = vec![0; usize::try_from(sealed.table).unwrap_or(0)];
     core.env.timeout(idle, stream.read_exact(&mut bytes)).await.ok_or_else(timed_out)??;
-    // What arrived is hashed here; the sender's word is only compared.
+    // The receiver computes its own block table. The sender's is used only for comparison.
     let table = draft.with(|check| check.0.take()).and_then(TableBuilder::finish);
     let table = table.filter(|own| own.digest() == sealed.digest && own.as_bytes() == bytes);
     if table.is_none() {
         core.metrics.checksum_failures.inc();
     }
     let arrived = table.map(|table| Arrived { table, time: sealed.time });
-    Ok((stream, arrived.ok_or_else(|| refusal(RefusalCode::Corrupt, "the bytes changed on the way"))))
+    Ok((stream, arrived.ok_or_else(|| refusal(RefusalCode::Corrupt, "the data was corrupted in transit"))))
 }
 
-/// Bytes first, then what they are, then the receipt.
+/// Syncs the bytes, publishes the block table and returns the receipt, in that order.
 async fn publish(
     core: &Core,
     push: &Push,
@@ -147,13 +148,13 @@ async fn publish(
         epoch: push.epoch,
         digest: table.digest(),
         table,
-        // This node may be far behind with its log, and its own time would be over when it has caught up.
+        // This node's log may be far behind. A receipt based only on its own log time could expire as it catches up.
         until: core.commit_window().max(time.after(COMMIT_WINDOW)),
     };
     core.publish(toc).await.map_err(|e| core.refuse_io(&e))
 }
 
-/// What arrives is hashed.
+/// Builds the block table of the incoming blocks.
 struct Hashing(Option<TableBuilder>);
 
 impl Check for Hashing {

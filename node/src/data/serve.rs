@@ -1,4 +1,4 @@
-//! Giving a copy to a loader. Its bytes are verified there, block by block.
+//! The holder's side of a pull: sends a copy to a loader, which verifies it block by block.
 
 use std::io;
 use std::sync::Arc;
@@ -15,28 +15,28 @@ use crate::core::Core;
 use crate::env::{Progress, ReadAt, Stream};
 use crate::storage::is_transient;
 
-/// A copy, as it lies here.
+/// The block table and the open file of a local copy.
 type Opened = (Toc, Arc<dyn ReadAt>);
 
-/// Answers one pull.
+/// Serves one pull.
 ///
-/// A copy that is not as it should be is looked at. One that is not there at all only for a member that asks: anybody
-/// can make ids up.
+/// A copy that appears damaged is verified in the background. An absent copy triggers that check only if a member
+/// requested it, because a client can invent ids.
 pub async fn serve(
     core: &Arc<Core>,
     mut stream: Box<dyn Stream>,
     pull: Pull,
     speaker: Speaker,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_place) = core.place_to_serve().await else {
-        let busy = refusal(RefusalCode::Busy, "this node has as many transfers as it takes");
-        core.tell(&mut stream, &PullAnswer(Err(busy))).await?;
+    let Some(_permit) = core.acquire_serve_permit().await else {
+        let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
+        core.send_reply(&mut stream, &PullAnswer(Err(busy))).await?;
         return Ok(stream);
     };
     let (toc, source) = match open(core, &pull, speaker).await? {
         Ok(opened) => opened,
         Err(refused) => {
-            core.tell(&mut stream, &PullAnswer(Err(refused))).await?;
+            core.send_reply(&mut stream, &PullAnswer(Err(refused))).await?;
             return Ok(stream);
         }
     };
@@ -63,9 +63,9 @@ pub async fn serve(
     let Pull { request, copy, .. } = pull;
     let bytes = size.saturating_sub(offset);
     match &sent {
-        Ok(_) => tracing::info!(name = %toc.name, %request, %copy, bytes, "a copy was given to a loader"),
+        Ok(_) => tracing::info!(name = %toc.name, %request, %copy, bytes, "sent a copy to a loader"),
         Err(error) => {
-            tracing::info!(name = %toc.name, %request, %copy, %error, "a loader did not take all of a copy")
+            tracing::info!(name = %toc.name, %request, %copy, %error, "failed to send a copy to a loader")
         }
     }
     if sent.as_ref().err().is_some_and(is_unreadable) {
@@ -74,15 +74,15 @@ pub async fn serve(
     Ok(sent?)
 }
 
-/// Opens a copy once, and holds it: one that is unlinked meanwhile is sent to its end (R13).
+/// Opens a copy and holds it open, so that it is sent completely even if it is unlinked meanwhile (R13).
 async fn open(core: &Arc<Core>, pull: &Pull, speaker: Speaker) -> io::Result<Result<Opened, Refusal>> {
     let (disk, copy) = (core.env.disk.clone(), pull.copy);
     let opened = core.env.blocking(move || {
         let opened = disk.read_toc(copy).and_then(|toc| Ok((toc, disk.open_copy(copy)?)));
         let gone = opened.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
-        // Whoever asks should hear that it was not always so.
-        let aside = gone && disk.quarantined().is_ok_and(|aside| aside.contains(&copy));
-        opened.map_err(|e| (e, aside))
+        // Distinguish a quarantined copy from one that never existed.
+        let quarantined = gone && disk.quarantined().is_ok_and(|quarantined| quarantined.contains(&copy));
+        opened.map_err(|e| (e, quarantined))
     });
     let (toc, source) = match opened.await? {
         Ok((toc, source)) => (toc, Arc::<dyn ReadAt>::from(source)),
@@ -102,11 +102,11 @@ async fn open(core: &Arc<Core>, pull: &Pull, speaker: Speaker) -> io::Result<Res
     let size = toc.table.size();
     if source.size() != size {
         core.suspect(copy);
-        return Ok(Err(refusal(RefusalCode::Corrupt, "the copy has another size than it should")));
+        return Ok(Err(refusal(RefusalCode::Corrupt, "the copy has the wrong size")));
     }
-    // That says nothing of the copy: whoever asks for what is not there must not have all of it read.
+    // A bad offset is no fault of the copy, and must not let a peer trigger a full verification.
     if pull.from_block > block_count(size) {
-        return Ok(Err(refusal(RefusalCode::Other, "the copy has fewer blocks")));
+        return Ok(Err(refusal(RefusalCode::Other, "the requested block is beyond the end of the copy")));
     }
     Ok(Ok((toc, source)))
 }

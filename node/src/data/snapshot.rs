@@ -1,4 +1,4 @@
-//! The replicated state on its way to a member that is far behind: frames of bounded size, each with a checksum.
+//! Transfers the replicated state to a member that is far behind, in checksummed frames of bounded size.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::raft::message::{SnapshotHeader, SnapshotReply};
 use crate::raft::types::Vote;
 use crate::stop::Fault;
 
-/// Sends a snapshot and waits until it is installed. Each frame has `limit` to go through.
+/// Sends a snapshot and waits until it is installed. `limit` is the time-out for each frame.
 pub async fn send(
     env: &Env,
     mut stream: Box<dyn Stream>,
@@ -26,7 +26,7 @@ pub async fn send(
     snapshot: Snapshot,
     limit: Duration,
 ) -> Result<SnapshotReply, String> {
-    let late = || "the member was silent for too long".to_owned();
+    let late = || "the snapshot transfer to the member timed out".to_owned();
     let text = |e: WireError| e.to_string();
     let head = encode(&SnapshotHeader::new(vote, snapshot.meta))?;
     let begun = wire::send_bytes(&mut stream, Kind::Snapshot, &head);
@@ -34,12 +34,12 @@ pub async fn send(
     pieces::send(env, &mut stream, Kind::SnapshotPiece, snapshot.snapshot.records(), limit).await?;
     let (kind, body) = env.timeout(limit, wire::receive_bytes(&mut stream)).await.ok_or_else(late)?.map_err(text)?;
     if kind != Kind::SnapshotDone as u16 {
-        return Err("the member answered with another frame".into());
+        return Err("the member replied with an unexpected frame".into());
     }
     decode::<Result<SnapshotReply, String>>(&body)?
 }
 
-/// Receives a snapshot whose first frame has come, and installs it.
+/// Receives and installs a snapshot. `head` is its first frame, which the caller has already read.
 pub async fn receive(
     core: &Arc<Core>,
     mut stream: Box<dyn Stream>,
@@ -47,7 +47,7 @@ pub async fn receive(
 ) -> Result<Box<dyn Stream>, WireError> {
     let head: SnapshotHeader = decode(head).map_err(WireError::Body)?;
     let mut loader = Loader::default();
-    // It must fit beside the one that is here.
+    // The new snapshot must fit on the disk beside the current one.
     let free = core.space_left().await.map_or(u64::MAX, |space| space.free);
     let mut room = free.saturating_sub(SNAPSHOT_MARGIN);
     loop {
@@ -64,7 +64,7 @@ pub async fn receive(
         loader.add(&piece).map_err(|e| WireError::Body(e.to_string()))?;
     }
     let state = loader.finish().map_err(|e| WireError::Body(e.to_string()))?;
-    // What is in a snapshot was committed.
+    // Everything in a snapshot is committed.
     if head.last_log_id.is_some_and(|last| core.view.borrow().is_replaced_by(&last)) {
         core.stop.fault(Fault::Forgotten);
         return Err(WireError::Body(Fault::Forgotten.to_string()));
@@ -78,9 +78,10 @@ pub async fn receive(
     Ok(stream)
 }
 
-/// A node that has no room for a snapshot goes on serving what it has. The leader asks again at once: not too often.
+/// Rejects a snapshot that does not fit, after a delay because the leader retries immediately. The node keeps serving
+/// what it has.
 async fn no_room(core: &Core) -> WireError {
-    tracing::warn!("the disk has no room for a snapshot of the metadata: this node stays behind");
+    tracing::warn!("not enough disk space for a metadata snapshot: this node cannot catch up");
     core.env.clock.sleep(core.limits.idle).await;
     WireError::Io(std::io::ErrorKind::StorageFull.into())
 }

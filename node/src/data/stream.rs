@@ -1,4 +1,4 @@
-//! Payloads over any async stream: what the simulation uses, and TLS will.
+//! Transfers payloads over any async stream. The simulation uses this, and TLS will.
 
 use std::io;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::env::{Env, Pace, PayloadLimits, Progress, ReadAt, Sink};
 
-/// Sends `source` from `offset` on.
+/// Sends `source`, starting at `offset`.
 pub async fn send(
     stream: &mut (impl AsyncWrite + Unpin),
     env: &Env,

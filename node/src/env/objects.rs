@@ -1,4 +1,4 @@
-//! An object store: where the global tier lies.
+//! The interface to the object store behind global storage.
 
 use std::ops::Range;
 
@@ -6,80 +6,80 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-/// How much of an object is sent or asked for at once, in bytes: a multiple of a block. Of very large ones more is
-/// sent.
+/// Size of the parts in which objects are uploaded and read, in bytes: a multiple of the block size. Very large
+/// objects are uploaded in larger parts.
 pub const PART_BYTES: usize = 8 << 20;
 
-/// An object store, below some prefix of it. Keys are those of [`cairn_store::archive::key`].
+/// A prefix of an object store. Keys are defined in [`cairn_store::archive::key`].
 ///
-/// What is put is there only once the call returned, and then it lasts. Every call may take as long as the store's
-/// own time-outs let it; who waits for it brings a bound of its own.
+/// A write counts only when its call has returned, and is durable from then on. Calls are bounded only by the store's
+/// own time-outs, so callers must apply their own.
 #[async_trait]
 pub trait Objects: Send + Sync {
-    /// Where it is, for people: without what is secret.
+    /// Returns the store's address for display, without secrets.
     fn address(&self) -> String;
 
-    /// Whether the store itself compares what arrives with a checksum that is sent along. Else what was put is read
-    /// again.
+    /// Whether the store verifies uploads against a checksum that is sent with them. If not, uploads are read back.
     fn compares(&self) -> bool;
 
-    /// Creates a small object; tells whether it was not there. Never overwrites one.
+    /// Creates a small object. Returns `false` if it already exists; it is never overwritten.
     async fn create(&self, key: &str, bytes: Bytes) -> Result<bool, ObjectError>;
 
-    /// Begins, or goes on with, an object of this size: whole or not at all, and in the place of what lay there.
+    /// Starts or resumes the upload of an object of `size` bytes. The finished upload atomically replaces any
+    /// existing object.
     async fn upload(&self, key: &str, size: u64) -> Result<Box<dyn Upload>, ObjectError>;
 
-    /// How large an object is.
+    /// Returns the size of an object, in bytes.
     async fn size(&self, key: &str) -> Result<u64, ObjectError>;
 
-    /// A part of an object; all of it, however many calls that takes the store, or an error.
+    /// Reads a range of an object, in as many requests as necessary. Fails unless the whole range was read.
     async fn read(&self, key: &str, range: Range<u64>) -> Result<Bytes, ObjectError>;
 
-    /// All objects below a folder, in no order.
+    /// Lists all objects under a directory, in no particular order.
     fn list(&self, folder: &str) -> BoxStream<'static, Result<Listed, ObjectError>>;
 
-    /// The folders right below the top.
+    /// Returns the top-level directories.
     async fn folders(&self) -> Result<Vec<String>, ObjectError>;
 
-    /// Removes an object, if it is there.
+    /// Deletes an object if it exists.
     async fn delete(&self, key: &str) -> Result<(), ObjectError>;
 }
 
-/// An object that is being put. Dropped, it is none; a later upload of the same key and size may go on with it.
+/// An upload in progress. Dropping it creates no object, but a later upload with the same key and size may resume it.
 #[async_trait]
 pub trait Upload: Send {
-    /// Where the next part begins: everything before it is there already.
+    /// Returns the offset of the next part. All earlier bytes have already been sent.
     fn offset(&self) -> u64;
 
-    /// How many bytes each part has but the last: a multiple of a block.
+    /// Returns the size of every part except the last, in bytes: a multiple of the block size.
     fn part_bytes(&self) -> usize;
 
-    /// Adds a part. It may still be on its way when this returns.
+    /// Adds a part. The part may still be in flight when this returns.
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError>;
 
-    /// Waits for all of it, and makes it an object of just this size.
+    /// Waits for all parts and completes the object, which must have exactly the announced size.
     async fn finish(self: Box<Self>) -> Result<(), ObjectError>;
 }
 
-/// An object in a list.
+/// An entry of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its key.
+    /// Key of the object.
     pub key: String,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
 }
 
-/// What the store did not do.
+/// A failed request to the object store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
     /// There is no such object.
     #[error("there is no such object")]
     Missing,
-    /// It does not let this node in.
+    /// The store denies this node access.
     #[error("the store refuses access: {0}")]
     Denied(String),
-    /// It is not reached, or throttled, or broken, or full, or gone.
+    /// The store is unreachable, throttled, failing, full or missing.
     #[error("{0}")]
     Failed(String),
 }

@@ -1,12 +1,12 @@
-//! Whether a payload moves fast enough, and not too fast. Without a least rate a peer that sends a byte now and then
-//! would hold its place, and a thread, for ever.
+//! Minimum and maximum rate of a transfer. Without a minimum, a peer that sends an occasional byte could hold a
+//! permit and a thread for ever.
 
 use std::io;
 use std::time::Duration;
 
 use super::PayloadLimits;
 
-/// One payload's pace.
+/// Tracks the rate of one transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     limits: PayloadLimits,
@@ -15,23 +15,23 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// A payload that begins `now`.
+    /// Starts tracking a transfer that begins at `now`.
     pub fn new(limits: PayloadLimits, now: Duration) -> Self {
         Self { limits, start: now, moved: 0 }
     }
 
-    /// So many more bytes went through. `TimedOut` if all of them together took too long.
+    /// Records `bytes` more bytes. Fails with `TimedOut` if the transfer as a whole is too slow.
     pub fn moved(&mut self, bytes: u64, now: Duration) -> io::Result<()> {
         self.moved = self.moved.saturating_add(bytes);
         let allowed = self.limits.idle.saturating_add(Duration::from_secs(self.moved / self.limits.rate_min.max(1)));
         if now.saturating_sub(self.start) <= allowed {
             return Ok(());
         }
-        let text = format!("the transfer is slower than {} bytes a second", self.limits.rate_min);
+        let text = format!("the transfer is slower than {} bytes per second", self.limits.rate_min);
         Err(io::Error::new(io::ErrorKind::TimedOut, text))
     }
 
-    /// How long to wait before more is taken, so that what moved stays within the highest rate.
+    /// Returns how long to wait before receiving more, to stay within the maximum rate.
     pub fn early(&self, now: Duration) -> Duration {
         if self.limits.rate_max == 0 {
             return Duration::ZERO;
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trickle_is_given_up_and_a_slow_but_steady_payload_is_not() {
+    fn trickle_times_out_but_a_slow_steady_transfer_does_not() {
         let secs = Duration::from_secs;
         let limits = PayloadLimits { idle: secs(15), rate_min: 1000, rate_max: 0 };
         let mut trickle = Pace::new(limits, secs(100));
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_early_waits() {
+    fn transfer_above_the_maximum_rate_is_delayed() {
         let secs = Duration::from_secs;
         let limits = PayloadLimits { idle: secs(15), rate_min: 1, rate_max: 1000 };
         let mut pace = Pace::new(limits, secs(100));

@@ -1,12 +1,12 @@
-//! The real seams: the kernel's clock and randomness, tokio's tasks and sockets.
+//! The real implementations of `env`: the kernel's clock and randomness, and tokio's tasks and sockets.
 
-// The one place where the direct ways are used; everything else asks `Env`.
+// This module wraps the disallowed methods. All other code goes through `Env`.
 #![allow(clippy::disallowed_methods)]
 
-mod names;
 mod net;
 mod objects;
 mod payload;
+mod resolver;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, PoisonError};
@@ -21,7 +21,7 @@ pub use payload::sendfile_bytes;
 
 use super::{Clock, Rng, Spawn};
 
-/// Tokio's clock, and the system's for people.
+/// The system's monotonic and wall clocks, with tokio's timers.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
@@ -48,11 +48,11 @@ impl Clock for SystemClock {
     }
 }
 
-/// The kernel's randomness, a batch at a time: every task is given a seed.
+/// The kernel's randomness, fetched in batches because every task needs a seed.
 #[derive(Debug, Default)]
 pub struct SystemRng(Mutex<Vec<u64>>);
 
-/// Numbers in a batch: 256 bytes are what the kernel always gives at once.
+/// Numbers per batch. `getrandom` always returns up to 256 bytes in full.
 const BATCH: usize = 32;
 
 impl Rng for SystemRng {
@@ -65,7 +65,7 @@ impl Rng for SystemRng {
                 batch.extend(bytes.map(u64::from_le_bytes));
             }
         }
-        // The standard library's hash keys are random too; only a kernel without the call gets there.
+        // Fall back to the standard library's random hash keys if the kernel lacks `getrandom`.
         batch.pop().unwrap_or_else(|| RandomState::new().hash_one(Instant::now()))
     }
 }

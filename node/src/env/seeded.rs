@@ -1,4 +1,4 @@
-//! Raft's own randomness (election time-outs) comes from a seed that every task carries.
+//! The per-task seed from which Raft draws its randomness (election time-outs).
 
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;

@@ -1,4 +1,4 @@
-//! From the global tier: by this node if it reaches it, else through a member that does.
+//! Fetches a version from global storage, directly or through a member that can reach it.
 
 use cairn_client::api::{Code, Error};
 use cairn_store::archive::key::{Part, Stem};
@@ -7,7 +7,7 @@ use cairn_store::meta::Finding;
 use cairn_store::node::Role;
 use cairn_store::plan::source::Holder;
 
-use super::{Fetch, Given, RENEW_PATIENCE, Sources, Taken, disk_failed, note};
+use super::{Delivered, Fetch, READ_TIMEOUT, Sources, Taken, add_delivered, disk_failed};
 use crate::core::Core;
 use crate::data::pull::{Incoming, PullError};
 use crate::env::Objects;
@@ -15,104 +15,105 @@ use crate::errand::Errand;
 use crate::tier::is_missing;
 
 impl Fetch<'_> {
-    /// What is lacking, from the global tier: by this node if it reaches it, else by a member that does, which then
-    /// holds a copy.
+    /// Downloads the remaining blocks from global storage. If this node cannot reach it, another member downloads the
+    /// version and becomes a holder.
     ///
     /// # Errors
-    /// This node's own disk; and if nothing else will do, that the tier does not have it, or is not reached from here.
-    pub(super) async fn recall(&self, incoming: &Incoming, given: &mut Vec<Given>) -> Result<Taken, Error> {
+    /// The local disk failed. With [`Sources::Tier`], also if the version is not in global storage or this node
+    /// cannot reach it.
+    pub(super) async fn recall(&self, incoming: &Incoming, delivered: &mut Vec<Delivered>) -> Result<Taken, Error> {
         let (core, segment, version) = (self.core, self.segment.id, self.version);
         let forced = self.from == Sources::Tier;
-        // The newest word: it may have been put there since.
+        // Use the latest state: the version may have been archived since the request began.
         let state = core.now().state;
         let Some(object) = state.object_of(segment, version).or_else(|| self.state.object_of(segment, version))
         else {
-            let message = format!("version {version} of {} is not in the global tier", self.segment.name);
+            let message = format!("version {version} of {} is not in global storage", self.segment.name);
             let error =
-                Error::new(Code::NotFound, message).hint("see `cairn show`; without --from any holder delivers it");
+                Error::new(Code::NotFound, message).hint("see `cairn show`, or omit --from to load from any holder");
             return if forced { Err(error) } else { Ok(Taken::Nothing) };
         };
         let (objects, tier) = match core.tier.readable() {
             Ok((objects, tier)) if tier == object.tier => (objects, tier),
             reached if forced => {
                 let why = match reached {
-                    Ok(_) => "this node reaches another global tier".to_owned(),
+                    Ok(_) => "this node uses different global storage".to_owned(),
                     Err(error) => error.to_string(),
                 };
-                let hint = "ask a node that reaches it, with --on NODE: see `cairn global status`";
+                let hint = "use --on NODE with a node that can reach it; see `cairn global status`";
                 return Err(Error::new(Code::Unavailable, why).hint(hint));
             }
             _ if self.from == Sources::Direct => {
-                let why = format!("{} does not reach the global tier now", core.profile.name);
-                return Ok(Taken::Less { why, passes: true });
+                let why = format!("{} currently cannot reach global storage", core.profile.name);
+                return Ok(Taken::Less { why, transient: true });
             }
-            _ => return self.relay(incoming, object.tier, given).await,
+            _ => return self.relay(incoming, object.tier, delivered).await,
         };
         let stem = object.stem(segment, version, self.record.digest);
-        let _turn = incoming.meter().while_queued(&core.env, core.tier.recalls.acquire()).await;
+        let _permit = incoming.meter().while_queued(&core.env, core.tier.recalls.acquire()).await;
         let (mut bytes, mut result) = incoming.recall(core, &*objects, &stem, self.limits).await;
         if matches!(result, Err(PullError::Mismatch(_))) {
-            // Once more, from that block on: it may have been spoilt on its way.
+            // Retry once from the failed block: it may have been corrupted in transit.
             let (more, again) = incoming.recall(core, &*objects, &stem, self.limits).await;
             (bytes, result) = (bytes.saturating_add(more), again);
         }
         if bytes > 0 || result.is_ok() {
-            note(given, None, bytes);
+            add_delivered(delivered, None, bytes);
         }
         let error = match result {
             Ok(()) => return Ok(Taken::All),
             Err(PullError::Disk(e)) => return Err(disk_failed(core, &e)),
             Err(error) => error,
         };
-        tracing::warn!(name = %self.segment.name, request = %self.request, %error, "the global tier failed");
+        tracing::warn!(name = %self.segment.name, request = %self.request, %error, "failed to download from global storage");
         let finding = finding(core, &error, &*objects, tier, &stem).await;
         match finding {
             Some(finding) => core.lose_object(&stem, finding).await,
-            None => core.tier.doubted.notify_one(),
+            None => core.tier.recheck.notify_one(),
         }
-        Ok(Taken::Less { why: format!("the global tier: {error}"), passes: finding.is_none() })
+        Ok(Taken::Less { why: format!("global storage: {error}"), transient: finding.is_none() })
     }
 
-    /// Has a member that reaches the tier bring a copy to itself, and takes it from there.
-    async fn relay(&self, incoming: &Incoming, tier: TierId, given: &mut Vec<Given>) -> Result<Taken, Error> {
+    /// Asks a member that can reach global storage to download the version, then pulls it from that member.
+    async fn relay(&self, incoming: &Incoming, tier: TierId, delivered: &mut Vec<Delivered>) -> Result<Taken, Error> {
         let (core, segment, version) = (self.core, self.segment.id, self.version);
         let state = core.now().state;
         let reaches = |node: &NodeId| state.tiers.get(node).is_some_and(|reach| reach.readable() == Some(tier));
         let able = state.members.values().filter(|member| member.up && member.id != core.me() && reaches(&member.id));
-        // Rather none that is being emptied; and another one in each round: one may fail, or do the same for somebody else.
+        // Avoid draining members. Choose at random in each round: a member may fail, or be relaying for another node.
         let tie = core.env.rng.next();
         let drawn = |node: NodeId| (node.0 ^ tie).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let Some(member) = able.min_by_key(|member| (member.draining, drawn(member.id))) else {
-            let why = "no node that is up reaches the global tier that has it".to_owned();
-            return Ok(Taken::Less { why, passes: true });
+            let why = "no live node can reach the global storage that holds the version".to_owned();
+            return Ok(Taken::Less { why, transient: true });
         };
-        let brought = core.send_on_boxed(member.id, Errand::Recall { segment, version });
+        let brought = core.delegate_boxed(member.id, Errand::Recall { segment, version });
         if let Err(error) = incoming.meter().while_queued(&core.env, brought).await {
-            let why = format!("{} could not bring it from the global tier: {}", member.profile.name, error.message);
-            return Ok(Taken::Less { why, passes: error.code != Code::Corrupt });
+            let why = format!("{} could not download it from global storage: {}", member.profile.name, error.message);
+            return Ok(Taken::Less { why, transient: error.code != Code::Corrupt });
         }
-        // This node may be behind.
-        let state = match core.read(core.env.clock.now() + RENEW_PATIENCE).await {
+        // This node's state may be stale.
+        let state = match core.read(core.env.clock.now() + READ_TIMEOUT).await {
             Ok(view) => view.state,
-            Err(error) => return Ok(Taken::Less { why: error.message, passes: true }),
+            Err(error) => return Ok(Taken::Less { why: error.message, transient: true }),
         };
         let record = state.version(segment, version);
         let copy = record.and_then(|record| record.durable().find(|copy| copy.node == member.id));
         let Some(copy) = copy else {
-            let why = format!("{} has brought it, and is not known for that yet", member.profile.name);
-            return Ok(Taken::Less { why, passes: true });
+            let why = format!("{} has downloaded it, but is not yet recorded as a holder", member.profile.name);
+            return Ok(Taken::Less { why, transient: true });
         };
         let executor = member.profile.role == Role::Executor;
         let source = Holder { node: copy.node, copy: copy.id, durable: true, up: true, executor, near: false };
-        Ok(match self.pull(&source, incoming, given).await? {
-            // It may have been let go of again.
-            Taken::Less { why, .. } => Taken::Less { why, passes: true },
+        Ok(match self.pull(&source, incoming, delivered).await? {
+            // The copy may have been deleted as surplus since.
+            Taken::Less { why, .. } => Taken::Less { why, transient: true },
             taken => taken,
         })
     }
 }
 
-/// What a failure says of the object itself; none if it may come another time.
+/// Returns what `error` proves about the object. `None` if the failure may be transient.
 async fn finding(
     core: &Core,
     error: &PullError,
@@ -123,8 +124,8 @@ async fn finding(
     if matches!(error, PullError::Mismatch(_)) {
         return Some(Finding::Corrupt);
     }
-    if error.doubts_copy() {
-        // Not if it is the whole store that is missing.
+    if error.suggests_bad_copy() {
+        // The object is missing only if global storage itself is present.
         for part in [Part::Bytes, Part::Table] {
             if is_missing(core, objects, tier, &stem.key(part).to_string()).await {
                 return Some(Finding::Missing);

@@ -1,4 +1,4 @@
-//! Every block of every copy against its table; what lies in quarantine; what should lie here and does not.
+//! Verifies every block of every copy against its block table, and reports quarantined and missing copies.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,21 +8,21 @@ use cairn_store::disk::{Disk, Found, Toc, forget_cached};
 use cairn_store::id::CopyId;
 use cairn_store::segment::Standing;
 
-use super::beside::ours;
 use super::listed::Listed;
 use super::state::Known;
-use super::{Finding, Tell, What};
+use super::temp_copy::ours;
+use super::{Finding, OnFinding, What};
 
-const UNKNOWN: &str = "nothing before its log and snapshot can be read";
-const FOREIGN: &str = "leave it alone: it is of another cluster";
-const INHERITED: &str = "take it over if it is good and of a version that the cluster knows, else leave it alone";
+const UNKNOWN: &str = "do nothing until its log and snapshot are readable";
+const FOREIGN: &str = "leave it alone: it belongs to another cluster";
+const INHERITED: &str = "adopt it if it is intact and the cluster knows its version, or else leave it alone";
 
-/// Looks at everything; tells how many copies of this cluster there are, and how many bytes they have.
+/// Checks all copies. Returns the number and the total bytes of those that belong to this cluster.
 pub(super) fn check(
     disk: &Disk,
     known: &Known,
     catalogue: &Listed,
-    tell: &mut Tell<'_>,
+    report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<(u64, u64)> {
     let (mut copies, mut bytes) = (0, 0);
@@ -35,20 +35,20 @@ pub(super) fn check(
                     bytes += toc.table.size();
                     catalogue.expect(&toc)?;
                 }
-                copy(disk, known, &toc, foreign, tell, moved)?;
+                copy(disk, known, &toc, foreign, report, moved)?;
             }
             Found::Unlisted(_, error) if ours(&error) => return Err(error),
-            other => remains(disk, other).into_iter().for_each(&mut *tell),
+            other => remains(disk, other).into_iter().for_each(&mut *report),
         }
         Ok(())
     })?;
-    let aside = quarantined(disk, tell)?;
-    quarantine(disk, known, &aside, tell);
-    known.counted_on(&mut |copy| {
+    let aside = quarantined(disk, report)?;
+    quarantine(disk, known, &aside, report);
+    known.for_each_expected(&mut |copy| {
         match disk.toc(copy).try_exists() {
-            Ok(false) => tell(missing(disk, copy, &aside)),
+            Ok(false) => report(missing(disk, copy, &aside)),
             Err(error) if ours(&error) => return Err(error),
-            // What is left of it, or that it cannot be looked at, was told already.
+            // A leftover or unreadable block table has already been reported.
             Ok(true) | Err(_) => {}
         }
         Ok(())
@@ -61,7 +61,7 @@ fn copy(
     known: &Known,
     toc: &Toc,
     foreign: bool,
-    tell: &mut Tell<'_>,
+    report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<()> {
     let path = disk.seg(toc.copy);
@@ -73,36 +73,36 @@ fn copy(
             _ if foreign => elsewhere,
             None => UNKNOWN,
             Some(Standing::Referenced) => {
-                "keep it until it is asked for, or read through (repair.scrub_every); then another copy is used, and the node \
-                 puts it into quarantine and tells the cluster"
+                "keep it until it is requested or scrubbed (repair.scrub_every), then use another copy, quarantine this \
+                 one and report it to the cluster"
             }
             Some(unused) => fate(unused),
         };
-        tell(Finding::bad(What::Copy, &path, format!("{what}: {problem}"), will));
+        report(Finding::bad(What::Copy, &path, format!("{what}: {problem}"), will));
         return Ok(());
     }
     let (why, will) = match standing {
-        _ if foreign => ("it is of another cluster", elsewhere),
+        _ if foreign => ("it belongs to another cluster", elsewhere),
         None | Some(Standing::Referenced) => return Ok(()),
-        Some(Standing::Lost) => ("the cluster takes it for lost", fate(Standing::Lost)),
+        Some(Standing::Lost) => ("the cluster has recorded it as lost", fate(Standing::Lost)),
         Some(Standing::Ended) => ("the cluster no longer refers to it", fate(Standing::Ended)),
-        Some(Standing::Open) => ("nothing that this node knows of refers to it", fate(Standing::Open)),
+        Some(Standing::Open) => ("nothing in this node's state refers to it", fate(Standing::Open)),
     };
-    tell(Finding::note(What::Orphan, &path, format!("{what}: {why}"), will));
+    report(Finding::note(What::Orphan, &path, format!("{what}: {why}"), will));
     Ok(())
 }
 
-/// What the collector does with a copy that nobody counts on.
+/// Describes what the collector does with a copy of this standing.
 fn fate(standing: Standing) -> &'static str {
     match standing {
         Standing::Referenced => "keep it",
-        Standing::Lost => "keep it to be looked at, until the cluster no longer lists it",
+        Standing::Lost => "keep it for inspection until the cluster no longer lists it",
         Standing::Ended => "remove it",
-        Standing::Open => "remove it once its time is over, unless the cluster refers to it by then",
+        Standing::Open => "remove it when its receipt expires, unless the cluster refers to it by then",
     }
 }
 
-/// What is wrong with the bytes of a copy; an error if that could not be found out.
+/// Verifies a copy and returns the problem, if any. Fails if the check itself cannot continue.
 fn read_through(disk: &Disk, toc: &Toc, moved: &mut dyn FnMut(u64)) -> io::Result<Option<String>> {
     let source = match disk.open_copy(toc.copy) {
         Ok(source) => source,
@@ -112,7 +112,7 @@ fn read_through(disk: &Disk, toc: &Toc, moved: &mut dyn FnMut(u64)) -> io::Resul
     forget_cached(source.as_ref());
     let size = toc.table.size();
     if source.size() != size {
-        return Ok(Some(format!("it has {} bytes, and should have {size}", source.size())));
+        return Ok(Some(format!("it has {} bytes instead of {size}", source.size())));
     }
     let mut buffer = vec![0; BLOCK_BYTES.min(usize::try_from(size).unwrap_or(BLOCK_BYTES))];
     for index in 0..block_count(size) {
@@ -130,81 +130,78 @@ fn read_through(disk: &Disk, toc: &Toc, moved: &mut dyn FnMut(u64)) -> io::Resul
     Ok(None)
 }
 
-/// What is no copy.
+/// Returns the finding for anything that is not a complete copy.
 fn remains(disk: &Disk, found: Found) -> Option<Finding> {
     Some(match found {
         Found::Copy(_) => return None,
         Found::Damaged(copy, error) if disk.seg(copy).exists() => {
-            let will =
-                "put the copy into quarantine, and tell the cluster that it is corrupt if the cluster counts on it";
+            let will = "quarantine the copy and, if the cluster refers to it, report it as corrupt";
             Finding::bad(What::Table, &disk.toc(copy), error, will)
         }
         Found::Damaged(copy, error) => {
-            let will = "remove it, for its bytes are gone too; and tell the cluster that the copy is missing if the \
-                        cluster counts on it";
+            let will = "remove it, because its data file is also missing, and report the copy as missing if the \
+                        cluster refers to it";
             Finding::bad(What::Table, &disk.toc(copy), error, will)
         }
         Found::Unreadable(copy, error) => {
-            let will = "not start, and leave every copy as it is";
+            let will = "not start, and leave all copies unchanged";
             Finding::bad(What::Table, &disk.toc(copy), error, will)
         }
         Found::Unlisted(path, error) => {
-            let will = "not start, and leave every copy as it is";
+            let will = "not start, and leave all copies unchanged";
             Finding::bad(What::Folder, &path, error, will)
         }
-        Found::OnItsWay(copy) => {
-            let problem = "its .toc is in quarantine already";
-            Finding::note(What::Quarantine, &disk.seg(copy), problem, "put it into quarantine too")
+        Found::HalfQuarantined(copy) => {
+            let problem = "its .toc file is already in quarantine";
+            Finding::note(What::Quarantine, &disk.seg(copy), problem, "quarantine it too")
         }
-        Found::Half(path) => {
-            Finding::note(What::Orphan, &path, "a copy that was begun and never finished", "remove it")
-        }
+        Found::Half(path) => Finding::note(What::Orphan, &path, "a copy that was never finished", "remove it"),
         Found::Hollow(path) => {
-            let will = "remove it, and tell the cluster that the copy is missing if the cluster counts on it";
-            Finding::bad(What::Copy, &path, "the bytes that it describes are gone", will)
+            let will = "remove it, and report the copy as missing if the cluster refers to it";
+            Finding::bad(What::Copy, &path, "its data file is missing", will)
         }
         Found::Stranger(path) => {
-            Finding::note(What::Orphan, &path, "not a name that a node gives here", "leave it alone")
+            Finding::note(What::Orphan, &path, "not a file name that the node uses", "leave it alone")
         }
     })
 }
 
-/// Who lies in quarantine, as far as that can be read.
-fn quarantined(disk: &Disk, tell: &mut Tell<'_>) -> io::Result<BTreeSet<CopyId>> {
+/// Returns the quarantined copies, or an empty set if the directory is unreadable.
+fn quarantined(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<BTreeSet<CopyId>> {
     match disk.quarantined() {
         Ok(aside) => return Ok(aside),
         Err(error) if ours(&error) => return Err(error),
-        // That it is missing was told with the folder.
+        // The check of the data directory has already reported this.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
-            let will = "start, and stop as soon as it looks there";
-            tell(Finding::bad(What::Folder, &disk.quarantine_folder(), error, will));
+            let will = "start, but stop as soon as it reads this directory";
+            report(Finding::bad(What::Folder, &disk.quarantine_folder(), error, will));
         }
     }
     Ok(BTreeSet::new())
 }
 
-fn quarantine(disk: &Disk, known: &Known, aside: &BTreeSet<CopyId>, tell: &mut Tell<'_>) {
+fn quarantine(disk: &Disk, known: &Known, aside: &BTreeSet<CopyId>, report: &mut OnFinding<'_>) {
     let listed = if aside.is_empty() { None } else { known.listed() };
-    // As the collector does.
+    // The same rule as in the collector.
     let has_former = disk.has_former().unwrap_or(true);
     for copy in aside {
         let will = match &listed {
             None => UNKNOWN,
             Some(listed) if listed.contains(copy) => fate(Standing::Lost),
-            Some(_) if has_former => "leave it: it may be what is left of a version of a former cluster",
+            Some(_) if has_former => "keep it: it may be the last trace of a former cluster's version",
             Some(_) => "remove it: the cluster no longer lists it",
         };
         let path = disk.quarantine_folder().join(format!("{copy}.seg"));
-        tell(Finding::note(What::Quarantine, &path, "a copy that failed verification was put aside", will));
+        report(Finding::note(What::Quarantine, &path, "a copy that failed verification is in quarantine", will));
     }
 }
 
 fn missing(disk: &Disk, copy: CopyId, aside: &BTreeSet<CopyId>) -> Finding {
-    // Half-way there is there: the node finishes that first.
+    // A partly quarantined copy counts as quarantined, because the node completes the move first.
     let (problem, will) = match aside.contains(&copy) {
-        true => ("the cluster counts on this copy, and it is in quarantine", "tell the cluster that it is corrupt"),
-        false => ("the cluster counts on this copy, and it is not here", "tell the cluster that it is missing"),
+        true => ("the cluster refers to this copy, but it is in quarantine", "report the copy as corrupt"),
+        false => ("the cluster refers to this copy, but it does not exist", "report the copy as missing"),
     };
     Finding::bad(What::Copy, &disk.seg(copy), problem, will)
 }

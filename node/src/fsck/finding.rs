@@ -1,17 +1,17 @@
-//! What a check tells.
+//! The findings that a check reports.
 
 use std::fmt;
 use std::path::Path;
 
 use serde::Serialize;
 
-/// What a finding is about.
+/// The subject of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum What {
-    /// Who the node is.
+    /// The node's identity.
     Identity,
-    /// The node's folder itself.
+    /// The data directory itself.
     Folder,
     /// The Raft log and the vote.
     Log,
@@ -21,19 +21,19 @@ pub enum What {
     Copy,
     /// The `.toc` of a copy.
     Table,
-    /// Something that nothing refers to.
+    /// A file that nothing refers to.
     Orphan,
-    /// A copy that was put aside.
+    /// A quarantined copy.
     Quarantine,
-    /// The list of what lies here.
+    /// The catalogue of local copies.
     Catalogue,
-    /// What lies in the global tier.
+    /// An object in global storage.
     Object,
 }
 
 impl fmt::Display for What {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // As JSON has it.
+        // The same name as in JSON.
         self.serialize(f)
     }
 }
@@ -41,26 +41,26 @@ impl fmt::Display for What {
 /// One finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What it is about.
+    /// Subject of the finding.
     pub what: What,
-    /// Where.
+    /// Path of the affected file or object.
     pub path: String,
-    /// What is to be seen there.
+    /// Description of the problem.
     pub problem: String,
-    /// Whether something is damaged or lost. Else it is only worth knowing.
+    /// Whether data is damaged or missing. If not, the finding is informational.
     pub bad: bool,
-    /// What the node does about it, once it runs again.
+    /// The action that the node will take when it runs again.
     pub node_will: String,
 }
 
 impl Finding {
-    /// Something that is damaged or lost.
+    /// Returns a finding about damaged or missing data.
     pub(super) fn bad(what: What, path: &Path, problem: impl fmt::Display, node_will: impl Into<String>) -> Self {
         let (path, problem) = (path.display().to_string(), problem.to_string());
         Self { what, path, problem, bad: true, node_will: node_will.into() }
     }
 
-    /// Something that is only worth knowing.
+    /// Returns an informational finding.
     pub(super) fn note(what: What, path: &Path, problem: impl fmt::Display, node_will: impl Into<String>) -> Self {
         Self { bad: false, ..Self::bad(what, path, problem, node_will) }
     }

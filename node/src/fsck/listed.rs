@@ -1,4 +1,4 @@
-//! The catalogue, compared with the files. It is a cache: the node makes it agree with the files at every start.
+//! Comparison of the catalogue with the files. The catalogue is a cache, which the node reconciles at every start.
 
 use std::cell::Cell;
 use std::io;
@@ -8,17 +8,17 @@ use std::path::PathBuf;
 use cairn_store::disk::{Disk, Toc};
 use tempfile::TempDir;
 
-use super::beside::{Copied, copied, ours};
-use super::{Finding, Tell, What};
-use crate::catalogue::{Catalogue, Held, Look, SledCatalogue};
+use super::temp_copy::{Copied, copied, ours};
+use super::{Finding, OnFinding, What};
+use crate::catalogue::{Catalogue, Held, Inspection, SledCatalogue};
 
-/// How many entries are looked at in one step.
+/// Number of entries per page.
 const PAGE: usize = 256;
-const MADE_ANEW: &str = "make it anew from the .toc files";
+const REBUILD: &str = "rebuild it from the .toc files";
 
-/// The catalogue, if it can be read, and what it was found to lack.
+/// The catalogue, if it is readable, and the number of copies that it lacks.
 pub(super) struct Listed {
-    /// First, for what is open must close before its folder goes.
+    /// Declared first, so that it is closed before its directory is removed.
     catalogue: Option<SledCatalogue>,
     _beside: Option<TempDir>,
     path: PathBuf,
@@ -26,32 +26,32 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    /// Opens a copy of it.
-    pub(super) fn open(disk: &Disk, boot_id: &str, tell: &mut Tell<'_>) -> io::Result<Self> {
+    /// Opens a temporary copy of the catalogue.
+    pub(super) fn open(disk: &Disk, boot_id: &str, report: &mut OnFinding<'_>) -> io::Result<Self> {
         let path = disk.dir().join("catalogue");
-        let (look, beside) = match copied(&path)? {
-            Copied::Absent => (Look::Absent, None),
-            Copied::Unreadable(error) => (Look::Damaged(format!("it cannot be read: {error}")), None),
-            Copied::Whole(beside) => (quietly(|| SledCatalogue::look(beside.path(), boot_id)), Some(beside)),
+        let (inspection, beside) = match copied(&path)? {
+            Copied::Absent => (Inspection::Absent, None),
+            Copied::Unreadable(error) => (Inspection::Damaged(format!("it cannot be read: {error}")), None),
+            Copied::Whole(beside) => (quietly(|| SledCatalogue::inspect(beside.path(), boot_id)), Some(beside)),
         };
-        let catalogue = match look {
-            Look::Readable(catalogue) => Some(catalogue),
-            // A node that never ran has none; one that lost it misses nothing.
-            Look::Absent => None,
-            Look::Untrusted => {
-                let problem = "it was in use when the machine went down: it proves nothing";
-                tell(Finding::note(What::Catalogue, &path, problem, MADE_ANEW));
+        let catalogue = match inspection {
+            Inspection::Readable(catalogue) => Some(catalogue),
+            // A node that never ran has no catalogue, and a lost one is simply rebuilt.
+            Inspection::Absent => None,
+            Inspection::Untrusted => {
+                let problem = "it was in use when the machine went down and cannot be trusted";
+                report(Finding::note(What::Catalogue, &path, problem, REBUILD));
                 None
             }
-            Look::Damaged(why) => {
-                tell(Finding::bad(What::Catalogue, &path, why, MADE_ANEW));
+            Inspection::Damaged(why) => {
+                report(Finding::bad(What::Catalogue, &path, why, REBUILD));
                 None
             }
         };
         Ok(Self { catalogue, _beside: beside, path, lacks: Cell::new(0) })
     }
 
-    /// This copy lies here.
+    /// Counts the copy as lacking if the catalogue does not list it.
     pub(super) fn expect(&self, toc: &Toc) -> io::Result<()> {
         let Some(catalogue) = &self.catalogue else { return Ok(()) };
         if !catalogue.find(toc.segment, toc.version)?.contains(&Held::from(toc)) {
@@ -60,8 +60,8 @@ impl Listed {
         Ok(())
     }
 
-    /// Tells what it lacks, and what it lists beyond the files.
-    pub(super) fn compare(&self, disk: &Disk, tell: &mut Tell<'_>) -> io::Result<()> {
+    /// Reports copies that the catalogue lacks, and entries that have no file.
+    pub(super) fn compare(&self, disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<()> {
         let Some(catalogue) = &self.catalogue else { return Ok(()) };
         let (mut after, mut gone): (Option<Held>, u64) = (None, 0);
         loop {
@@ -70,7 +70,7 @@ impl Listed {
                 match disk.toc(held.copy).try_exists() {
                     Ok(there) => gone += u64::from(!there),
                     Err(error) if ours(&error) => return Err(error),
-                    // What cannot be looked at was told already.
+                    // An unreadable block table has already been reported.
                     Err(_) => {}
                 }
             }
@@ -81,14 +81,14 @@ impl Listed {
         }
         let lacks = self.lacks.get();
         if lacks + gone > 0 {
-            let problem = format!("it lacks {lacks} copies that lie here, and lists {gone} that do not");
-            tell(Finding::note(What::Catalogue, &self.path, problem, MADE_ANEW));
+            let problem = format!("it lacks {lacks} existing copies and lists {gone} that do not exist");
+            report(Finding::note(What::Catalogue, &self.path, problem, REBUILD));
         }
         Ok(())
     }
 }
 
-/// sled can panic over damaged files, which is caught; nobody needs to read of it.
+/// Runs `work` without printing panics. sled can panic on damaged files, and those panics are caught.
 fn quietly<T>(work: impl FnOnce() -> T) -> T {
     let hook = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));

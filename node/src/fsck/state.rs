@@ -1,4 +1,4 @@
-//! Identity, Raft log and snapshot; and the state that they lead to, as a start would build it.
+//! Checks the identity, Raft log and snapshot, and rebuilds the state from them as a start would.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,48 +12,49 @@ use cairn_store::meta::apply::Position;
 use cairn_store::segment::Standing;
 use openraft::EntryPayload;
 
-use super::beside::{Copied, copied, ours};
-use super::{Finding, Tell, What};
+use super::temp_copy::{Copied, copied, ours};
+use super::{Finding, OnFinding, What};
 use crate::identity::Identity;
 use crate::raft::View;
 use crate::raft::log::{LogTuning, Span, WalLog};
 use crate::raft::types::LogId;
 
-const NO_START: &str = "not start, and leave it as it is: put it back as it was, or let this machine join as a new node, \
-                        in an empty folder";
-/// Of a log that ends within a record. Nothing tells the two reasons apart.
-const TAIL: &str = "cut it off: what a crash broke off was never acknowledged. If the disk lost the end of a record that was, that \
-                    record goes too";
-pub(super) const REMOVED: &str = "not start: the machine may join as a new node, in an empty folder";
+const NO_START: &str = "not start, and leave it unchanged: restore it, or let this machine join as a new node with an \
+                        empty data directory";
+/// Action for a log that ends within a record. A torn write cannot be distinguished from data that the disk lost.
+const TAIL: &str = "truncate it: a write interrupted by a crash was never acknowledged. If the disk lost the end of an \
+                    acknowledged record, that record is dropped too";
+pub(super) const REMOVED: &str = "not start: the machine can join as a new node with an empty data directory";
 
-/// What the node knows.
+/// The identity and state that were read from the data directory.
 pub(super) struct Known {
-    /// Who it is.
+    /// `None` if `node.toml` is missing or unreadable.
     pub(super) identity: Option<Identity>,
-    /// Whether it was removed from its cluster, and never starts again.
+    /// Whether the node was removed from its cluster and can never start again.
     pub(super) removed: bool,
     states: Option<States>,
 }
 
-/// The replicated state twice: a power cut may take back the note of what was committed, never the entry itself.
+/// The replicated state at two positions. A power cut can roll back the recorded commit index, but not the entries.
 struct States {
-    /// As far as the node knows that it was agreed.
+    /// State at the last entry that is known to be committed.
     agreed: State,
-    /// With every entry of the log.
+    /// State after every entry of the log.
     newest: State,
-    /// The last entry that led there.
+    /// Id of the last entry in `newest`.
     last: Option<LogId>,
-    /// There is neither a vote nor a snapshot: as if the node had never run.
+    /// Whether there is neither a vote nor a snapshot, as if the node had never run.
     blank: bool,
 }
 
 impl Known {
-    /// Tells of a log that is as if the node had never run, where the mark or copies say that it did: it was lost.
-    pub(super) fn check_log(&self, disk: &Disk, copies: u64, tell: &mut Tell<'_>) -> io::Result<()> {
+    /// Reports a lost log: one that is blank although the `log-begun` marker or existing copies show that the node
+    /// has run.
+    pub(super) fn check_log(&self, disk: &Disk, copies: u64, report: &mut OnFinding<'_>) -> io::Result<()> {
         let begun = match self.identity.as_ref().map(|identity| disk.log_was_begun(identity.incarnation)) {
             Some(Err(error)) if ours(&error) => return Err(error),
             Some(Err(error)) => {
-                tell(Finding::bad(What::Log, &disk.log_mark(), error, NO_START));
+                report(Finding::bad(What::Log, &disk.log_mark(), error, NO_START));
                 return Ok(());
             }
             begun => begun.transpose()?.unwrap_or(false),
@@ -61,15 +62,15 @@ impl Known {
         if !self.states.as_ref().is_some_and(|states| states.blank) {
             return Ok(());
         }
-        let why = if copies > 0 { "copies lie here" } else { "the node ran before" };
+        let why = if copies > 0 { "copies exist" } else { "the node has run before" };
         if copies > 0 || begun {
-            let problem = format!("it is empty, and {why}: the log was lost, and the node's vote with it");
-            tell(Finding::bad(What::Log, &disk.dir().join("log"), problem, NO_START));
+            let problem = format!("it is empty, but {why}: the log was lost, including the node's vote");
+            report(Finding::bad(What::Log, &disk.dir().join("log"), problem, NO_START));
         }
         Ok(())
     }
 
-    /// What the state says of a copy: that it is referred to, if it may be. None without a state.
+    /// Returns the standing of a copy, which is `Referenced` if either state refers to it. `None` without a state.
     pub(super) fn standing(&self, toc: &Toc) -> Option<Standing> {
         let of = |state: &State| state.standing(toc.segment, toc.version, toc.copy);
         let states = self.states.as_ref()?;
@@ -79,8 +80,8 @@ impl Known {
         })
     }
 
-    /// Shows the copies that the cluster counts on here.
-    pub(super) fn counted_on(&self, show: &mut dyn FnMut(CopyId) -> io::Result<()>) -> io::Result<()> {
+    /// Calls `show` for each durable copy that the cluster expects on this node.
+    pub(super) fn for_each_expected(&self, show: &mut dyn FnMut(CopyId) -> io::Result<()>) -> io::Result<()> {
         let (Some(me), Some(states)) = (self.me(), &self.states) else { return Ok(()) };
         for segment in states.agreed.segments.values() {
             for (version, record) in &segment.versions {
@@ -94,7 +95,7 @@ impl Known {
         Ok(())
     }
 
-    /// The copies that the cluster lists here, in whatever state. None without a state.
+    /// Returns the copies that the cluster lists on this node, in any state. `None` without a state.
     pub(super) fn listed(&self) -> Option<BTreeSet<CopyId>> {
         let (me, states) = (self.me()?, self.states.as_ref()?);
         let mut listed = states.agreed.copies_on(me);
@@ -102,18 +103,18 @@ impl Known {
         Some(listed)
     }
 
-    /// Its name, if the state tells it.
+    /// Returns the node's name, if the state contains it.
     pub(super) fn name(&self) -> Option<String> {
         let member = self.states.as_ref()?.newest.members.get(&self.me()?)?;
         Some(member.profile.name.to_string())
     }
 
-    /// Whether the cluster began with what another one knew, and looks at copies that were brought along.
+    /// Whether the cluster was restored from another one, and therefore adopts that cluster's copies.
     pub(super) fn inherits(&self) -> bool {
         self.states.as_ref().is_some_and(|states| states.newest.origin.is_some())
     }
 
-    /// The state with every entry of the log, and the term of the last one.
+    /// Returns the state after every log entry, and the term of the last entry.
     pub(super) fn into_newest(self) -> Option<(State, u64)> {
         let states = self.states.filter(|states| !states.blank)?;
         Some((states.newest, states.last.map_or(0, |last| last.leader_id.term)))
@@ -124,38 +125,38 @@ impl Known {
     }
 }
 
-/// Checks what a start reads before it looks at any copy.
-pub(super) fn read(disk: &Disk, tell: &mut Tell<'_>) -> io::Result<Known> {
+/// Checks everything that a start reads before it scans the copies.
+pub(super) fn read(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<Known> {
     if let Err(error) = Disk::open(disk.dir()) {
-        tell(Finding::bad(What::Folder, disk.dir(), &error, "not start: put back what belongs there"));
+        report(Finding::bad(What::Folder, disk.dir(), &error, "not start: restore the missing or damaged files"));
     }
-    let identity = read_identity(disk, tell)?;
-    let snapshot = read_snapshot(disk, tell)?;
-    let states = read_log(disk, snapshot, tell)?;
-    let removed = read_removal(disk, identity.as_ref(), tell)?;
+    let identity = read_identity(disk, report)?;
+    let snapshot = read_snapshot(disk, report)?;
+    let states = read_log(disk, snapshot, report)?;
+    let removed = read_removal(disk, identity.as_ref(), report)?;
     Ok(Known { identity, removed, states })
 }
 
-fn read_identity(disk: &Disk, tell: &mut Tell<'_>) -> io::Result<Option<Identity>> {
+fn read_identity(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<Option<Identity>> {
     let path = disk.dir().join("node.toml");
     let text = match disk.read_identity() {
         Ok(Some(text)) => text,
         Ok(None) => {
-            tell(Finding::bad(What::Identity, &path, "it is gone, and the log is there", NO_START));
+            report(Finding::bad(What::Identity, &path, "it is missing, but the log exists", NO_START));
             return Ok(None);
         }
         Err(error) if ours(&error) => return Err(error),
         Err(error) => {
-            tell(Finding::bad(What::Identity, &path, error, NO_START));
+            report(Finding::bad(What::Identity, &path, error, NO_START));
             return Ok(None);
         }
     };
     let identity = match Identity::from_toml(&text) {
         Ok(identity) => identity,
         Err(error) => {
-            // One line of it: what follows shows the place, as if somebody were to mend it.
+            // Keep only the first line. The rest is an excerpt that would invite editing the file.
             let why = error.to_string();
-            tell(Finding::bad(What::Identity, &path, why.lines().next().unwrap_or_default(), NO_START));
+            report(Finding::bad(What::Identity, &path, why.lines().next().unwrap_or_default(), NO_START));
             return Ok(None);
         }
     };
@@ -163,35 +164,35 @@ fn read_identity(disk: &Disk, tell: &mut Tell<'_>) -> io::Result<Option<Identity
     if read_text(&mark).is_ok_and(|text| text.trim() == identity.incarnation.to_string()) {
         return Ok(Some(identity));
     }
-    tell(Finding::note(What::Identity, &mark, "it does not name this node", "write it anew"));
+    report(Finding::note(What::Identity, &mark, "it does not name this node", "rewrite it"));
     Ok(Some(identity))
 }
 
 /// Whether the node was removed from its cluster.
-fn read_removal(disk: &Disk, identity: Option<&Identity>, tell: &mut Tell<'_>) -> io::Result<bool> {
+fn read_removal(disk: &Disk, identity: Option<&Identity>, report: &mut OnFinding<'_>) -> io::Result<bool> {
     let Some(identity) = identity else { return Ok(false) };
     match disk.was_removed(identity.incarnation) {
         Ok(removed) => {
             if removed {
                 let what = "the node was removed from its cluster";
-                tell(Finding::note(What::Identity, &disk.removed_mark(), what, REMOVED));
+                report(Finding::note(What::Identity, &disk.removed_mark(), what, REMOVED));
             }
             Ok(removed)
         }
         Err(error) if ours(&error) => Err(error),
         Err(error) => {
-            tell(Finding::bad(What::Identity, &disk.removed_mark(), error, NO_START));
+            report(Finding::bad(What::Identity, &disk.removed_mark(), error, NO_START));
             Ok(false)
         }
     }
 }
 
-/// The state that the snapshot holds, an empty one if there is none yet; none if it cannot be used.
-fn read_snapshot(disk: &Disk, tell: &mut Tell<'_>) -> io::Result<Option<View>> {
+/// Returns the state in the snapshot, an empty state if there is no snapshot, or `None` if it is unusable.
+fn read_snapshot(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<Option<View>> {
     let path = disk.snapshot();
     match fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Some(View::default())),
-        // What stands there instead is told with the folder, and not opened.
+        // Do not open a special file. The check of the data directory reports it.
         Ok(found) if !found.is_file() => return Ok(None),
         _ => {}
     }
@@ -203,18 +204,18 @@ fn read_snapshot(disk: &Disk, tell: &mut Tell<'_>) -> io::Result<Option<View>> {
         Ok(view) => Ok(Some(view)),
         Err(error) if ours(&error) => Err(error),
         Err(error) => {
-            tell(Finding::bad(What::Snapshot, &path, error, NO_START));
+            report(Finding::bad(What::Snapshot, &path, error, NO_START));
             Ok(None)
         }
     }
 }
 
-fn read_log(disk: &Disk, snapshot: Option<View>, tell: &mut Tell<'_>) -> io::Result<Option<States>> {
+fn read_log(disk: &Disk, snapshot: Option<View>, report: &mut OnFinding<'_>) -> io::Result<Option<States>> {
     let path = disk.dir().join("log");
     let beside = match copied(&path)? {
         Copied::Absent => return Ok(None),
         Copied::Unreadable(error) => {
-            tell(Finding::bad(What::Log, &path, error, NO_START));
+            report(Finding::bad(What::Log, &path, error, NO_START));
             return Ok(None);
         }
         Copied::Whole(beside) => beside,
@@ -223,7 +224,7 @@ fn read_log(disk: &Disk, snapshot: Option<View>, tell: &mut Tell<'_>) -> io::Res
     let tuning = LogTuning { ballast_bytes: 0, ..LogTuning::default() };
     let opened = WalLog::open(beside.path(), tuning).and_then(|log| Ok((log.span()?, log)));
     let bad = |error: io::Error, will: &str| {
-        // Where the copy lies says nothing.
+        // Show the real path instead of the temporary one.
         let why = error.to_string().replace(&beside.path().display().to_string(), &path.display().to_string());
         Finding::bad(What::Log, &path, why, will)
     };
@@ -231,7 +232,7 @@ fn read_log(disk: &Disk, snapshot: Option<View>, tell: &mut Tell<'_>) -> io::Res
         Ok(opened) => opened,
         Err(error) if ours(&error) => return Err(error),
         Err(error) => {
-            tell(bad(error, NO_START));
+            report(bad(error, NO_START));
             return Ok(None);
         }
     };
@@ -239,46 +240,46 @@ fn read_log(disk: &Disk, snapshot: Option<View>, tell: &mut Tell<'_>) -> io::Res
         let left = fs::metadata(beside.path().join(&name)).map_or(0, |found| found.len());
         if left < length {
             let problem = format!("the last {} bytes are a write that never finished", length - left);
-            tell(Finding::note(What::Log, &path.join(&name), problem, TAIL));
+            report(Finding::note(What::Log, &path.join(&name), problem, TAIL));
         }
     }
     let Some(view) = snapshot else {
-        // Only whether it can be read: what it adds to is not known.
+        // Without a usable snapshot, only check that the log is readable.
         if let Err(error) = log.read_through(&mut |_| {}) {
-            tell(bad(error, NO_START));
+            report(bad(error, NO_START));
         }
         return Ok(None);
     };
-    if !fits(&span, &view, &path, tell) {
+    if !fits(&span, &view, &path, report) {
         return Ok(None);
     }
     match replay(&log, &span, view) {
         Ok(states) => Ok(Some(states)),
         Err(error) => {
-            tell(bad(error, "not start, or stop as soon as it reads that entry"));
+            report(bad(error, "not start, or stop as soon as it reads that entry"));
             Ok(None)
         }
     }
 }
 
-/// Whether the log goes on where the snapshot ends.
-fn fits(span: &Span, view: &View, path: &Path, tell: &mut Tell<'_>) -> bool {
+/// Whether the log continues where the snapshot ends.
+fn fits(span: &Span, view: &View, path: &Path, report: &mut OnFinding<'_>) -> bool {
     let index = |id: &Option<LogId>| id.as_ref().map(|id| id.index);
     let (applied, purged) = (index(&view.applied), index(&span.purged));
     if purged > applied {
-        let end = applied.map_or("there is no snapshot".into(), |end| format!("the snapshot ends with {end}"));
-        let problem = format!("its entries up to {} are gone, and {end}", purged.unwrap_or_default());
-        tell(Finding::bad(What::Log, path, problem, NO_START));
+        let end = applied.map_or("there is no snapshot".into(), |end| format!("the snapshot ends at {end}"));
+        let problem = format!("its entries up to {} were purged, but {end}", purged.unwrap_or_default());
+        report(Finding::bad(What::Log, path, problem, NO_START));
         return false;
     }
     if span.vote.is_none() && applied.is_some() {
-        let problem = "it is empty, and the snapshot is not: the log was lost, and the node's vote with it";
-        tell(Finding::bad(What::Log, path, problem, NO_START));
+        let problem = "it is empty, but the snapshot is not: the log was lost, including the node's vote";
+        report(Finding::bad(What::Log, path, problem, NO_START));
     }
     true
 }
 
-/// Applies what the log adds to the snapshot.
+/// Applies the log entries that follow the snapshot.
 fn replay(log: &WalLog, span: &Span, view: View) -> io::Result<States> {
     let (applied, mut last) = (view.applied.map(|id| id.index), view.applied);
     let committed = span.committed.map(|id| id.index);

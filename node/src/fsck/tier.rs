@@ -1,5 +1,5 @@
-//! The global tier, compared with what a stopped node's state says of it: manifests, objects, metadata. Every object
-//! that the state refers to is read.
+//! Comparison of global storage (manifests, objects and metadata backups) with a stopped node's state. Every
+//! referenced object is read in full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,57 +14,57 @@ use cairn_store::segment::{CopyState, Segment, Standing, Version, VersionRecord}
 use futures::TryStreamExt;
 use serde::Serialize;
 
-use super::{Finding, Tell, What};
+use super::{Finding, OnFinding, What};
 use crate::env::{ObjectError, Objects, PART_BYTES};
 use crate::tier::Parts;
 use crate::tier::mark::{self, MARK_BYTES_MAX};
 
-const AGAIN: &str = "archive the version again, if a node has a good copy";
-const ONLY_LOADED: &str = "notice it when it is loaded from there, and archive the version again then";
-const UNSEEN: &str = "not notice it: remove this manifest by hand, and the version is archived again";
+const AGAIN: &str = "archive the version again, if a node has an intact copy";
+const ONLY_LOADED: &str = "detect it when the object is next loaded, and then archive the version again";
+const UNSEEN: &str = "not detect it: delete this manifest by hand to have the version archived again";
 const NEVER: &str = "leave it alone";
-const LATER: &str = "remove it when it has been seen for an hour of log time, unless something refers to it by then";
-const SOON: &str = "remove it at its next look (global.sweep_every)";
+const LATER: &str = "remove it an hour of log time after first finding it, unless something refers to it by then";
+const SOON: &str = "remove it in the next sweep (global.sweep_every)";
 
-/// What was looked at in the tier.
+/// Summary of the check of global storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct TierSummary {
-    /// Where it lies.
+    /// URL of global storage.
     pub url: String,
-    /// The revision of the state that it was compared with: a running cluster may know more.
+    /// Revision of the state used for the comparison. A running cluster may have a newer one.
     pub revision: u64,
-    /// Objects that the state refers to, good or bad.
+    /// Number of referenced objects, including damaged ones.
     pub objects: u64,
-    /// Their bytes.
+    /// Total size of those objects, in bytes.
     pub bytes: u64,
-    /// Manifests of this cluster.
+    /// Number of this cluster's manifests.
     pub manifests: u64,
-    /// Backups of its metadata.
+    /// Number of this cluster's metadata backups.
     pub backups: u64,
 }
 
-/// Compares all that `state`'s cluster has there. `moved` is told how many more bytes were read.
+/// Compares the cluster's data in global storage with `state`. `moved` receives the number of newly read bytes.
 ///
 /// # Errors
-/// The tier is not reached, or is none.
+/// The store is unreachable or is not initialised as global storage.
 pub async fn check(
     state: &State,
     objects: &dyn Objects,
-    tell: &mut Tell<'_>,
+    report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<TierSummary> {
-    let cluster = state.cluster.ok_or_else(|| io::Error::other("the node never was in a cluster"))?;
+    let cluster = state.cluster.ok_or_else(|| io::Error::other("the node has never been in a cluster"))?;
     let mark =
         read(objects, MARK, MARK_BYTES_MAX).await?.ok_or_else(|| io::Error::other(format!("there is no {MARK}")))?;
     let tier = mark::read(&mark).map_err(|e| io::Error::other(format!("{MARK}: {e}")))?;
     let (url, revision) = (objects.address(), state.revision);
     let mut summary = TierSummary { url, revision, ..TierSummary::default() };
-    // A cluster that began with another one's state refers to what that one put there.
+    // A restored cluster also refers to objects that its predecessors uploaded.
     let referred = state.archives.values().flat_map(|archive| archive.objects.values().map(|object| object.cluster));
     let clusters: BTreeSet<ClusterId> = referred.chain([cluster]).collect();
     let mut there = BTreeMap::new();
     for one in &clusters {
-        list(objects, *one, &mut there, tell).await?;
+        list(objects, *one, &mut there, report).await?;
     }
     summary.manifests = there.iter().filter(|(stem, found)| stem.cluster == cluster && found.manifest).count() as u64;
     let kept = objects.list(&backups(cluster)).try_collect::<Vec<_>>().await.map_err(io::Error::other)?;
@@ -89,7 +89,7 @@ pub async fn check(
                     Part::Table if found.table => ONLY_LOADED,
                     _ => AGAIN,
                 };
-                tell(Finding::bad(What::Object, Path::new(&key), format!("{}: {problem}", of.name()), will));
+                report(Finding::bad(What::Object, Path::new(&key), format!("{}: {problem}", of.name()), will));
             }
         }
     }
@@ -103,34 +103,34 @@ pub async fn check(
         };
         let key = stem.key(part).to_string();
         let (problem, will) = if stem.cluster != cluster {
-            ("it is another cluster's, and nothing here refers to it", NEVER)
+            ("it belongs to another cluster, and this cluster does not refer to it", NEVER)
         } else {
             match state.object_standing(stem.segment, stem.version, stem.object) {
-                Standing::Ended => ("nothing refers to it any more", SOON),
+                Standing::Ended => ("it is no longer referenced", SOON),
                 _ => ("nothing refers to it", LATER),
             }
         };
-        tell(Finding::note(What::Object, Path::new(&key), problem, will));
+        report(Finding::note(What::Object, Path::new(&key), problem, will));
     }
     let others = objects.folders().await.map_err(io::Error::other)?;
     for other in others.iter().filter(|name| name.parse().map_or(true, |id| !clusters.contains(&id))) {
-        tell(Finding::note(What::Object, Path::new(other), "it is not this cluster's", NEVER));
+        report(Finding::note(What::Object, Path::new(other), "it does not belong to this cluster", NEVER));
     }
     Ok(summary)
 }
 
-/// What a cluster has there.
+/// Adds a cluster's objects to `there`, and reports unrecognised keys.
 async fn list(
     objects: &dyn Objects,
     cluster: ClusterId,
     there: &mut BTreeMap<Stem, Parts>,
-    tell: &mut Tell<'_>,
+    report: &mut OnFinding<'_>,
 ) -> io::Result<()> {
     for part in Part::ALL {
         let mut listed = objects.list(&folder(cluster, part));
         while let Some(one) = listed.try_next().await.map_err(io::Error::other)? {
             let Ok(Key::Object(stem, part)) = one.key.parse() else {
-                tell(Finding::note(What::Object, Path::new(&one.key), "it has no name of this program", NEVER));
+                report(Finding::note(What::Object, Path::new(&one.key), "not a key that Cairn uses", NEVER));
                 continue;
             };
             there.entry(stem).or_default().add(part, one.size);
@@ -152,7 +152,7 @@ impl Of<'_> {
         format!("version {} of {}", self.version, self.segment.name)
     }
 
-    /// What is wrong with its parts.
+    /// Returns the problems of the version's object, block table and manifest.
     async fn check(
         &self,
         objects: &dyn Objects,
@@ -162,9 +162,9 @@ impl Of<'_> {
     ) -> io::Result<Vec<(Part, String)>> {
         let mut wrong = Vec::new();
         match found.bytes {
-            None => wrong.push((Part::Bytes, "its bytes are missing".into())),
+            None => wrong.push((Part::Bytes, "its object is missing".into())),
             Some(size) if size != self.record.size => {
-                wrong.push((Part::Bytes, format!("it has {size} bytes, and should have {}", self.record.size)));
+                wrong.push((Part::Bytes, format!("it has {size} bytes instead of {}", self.record.size)));
             }
             Some(_) if !found.table => wrong.push((Part::Table, "its block table is missing".into())),
             Some(_) => wrong.extend(self.read(objects, moved).await?),
@@ -177,14 +177,14 @@ impl Of<'_> {
             None => wrong.push((Part::Manifest, "its manifest is missing".into())),
             Some(bytes) => match Manifest::decode(&bytes) {
                 Ok(manifest) if manifest.stem() == self.stem && manifest.size == self.record.size => {}
-                Ok(_) => wrong.push((Part::Manifest, "its manifest is another version's".into())),
+                Ok(_) => wrong.push((Part::Manifest, "its manifest describes another version".into())),
                 Err(error) => wrong.push((Part::Manifest, error.to_string())),
             },
         }
         Ok(wrong)
     }
 
-    /// Reads all of it, against its table, and that against the digest.
+    /// Verifies the block table against the digest, and the whole object against the block table.
     async fn read(&self, objects: &dyn Objects, moved: &mut dyn FnMut(u64)) -> io::Result<Option<(Part, String)>> {
         let (size, table) = (self.record.size, table_len(self.record.size));
         let Some(bytes) = read(objects, &self.stem.key(Part::Table).to_string(), table).await? else {
@@ -210,7 +210,7 @@ impl Of<'_> {
     }
 }
 
-/// A small object, and no more of it than it may have; none if it is not there.
+/// Reads at most `most` bytes of a small object. Returns `None` if it does not exist.
 async fn read(objects: &dyn Objects, key: &str, most: u64) -> io::Result<Option<bytes::Bytes>> {
     let size = match objects.size(key).await {
         Ok(size) => size,

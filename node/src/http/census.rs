@@ -1,35 +1,35 @@
-//! What the replicated state shows of all segments, in numbers. It looks at every one: not where other tasks wait.
+//! Replication statistics of all segments. Computing them scans every segment, so it must run on the blocking pool.
 
 use cairn_store::meta::State;
 use cairn_store::segment::Segment;
 use cairn_store::time::WallTime;
 
-/// All segments, counted. The four kinds add up to all of them.
+/// Segment counts by replication state. Each segment is in exactly one of the four states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Census {
-    /// Registered, without a version yet.
+    /// Segments that are registered but have no version yet.
     pub empty: u64,
-    /// The newest version has all the copies that were asked for.
+    /// Segments whose newest version has all requested copies.
     pub replicated: u64,
-    /// It has fewer, but one at least.
+    /// Segments whose newest version lacks copies but has at least one.
     pub thin: u64,
-    /// It has no durable copy on any node.
+    /// Segments whose newest version has no durable copy on any node.
     pub lost: u64,
-    /// The age of the oldest newest version that lacks copies, in milliseconds.
+    /// Highest age among the newest versions that lack copies, in milliseconds.
     pub lag_ms: u64,
-    /// Bytes that would have to be copied until nothing lacks copies.
+    /// Bytes to copy until every newest version has all its copies.
     pub queue_bytes: u64,
 }
 
 impl Census {
-    /// Looks at every segment of a state. `now` is for the ages, which are for people.
+    /// Scans every segment of `state`. `now` is used only for the informational ages.
     pub fn of(state: &State, now: WallTime) -> Self {
         let mut census = Self::default();
         state.segments.values().for_each(|segment| census.count(state, segment, now));
         census
     }
 
-    /// Segments whose newest version has too few copies.
+    /// Returns the number of segments whose newest version has too few copies.
     pub fn under_replicated(&self) -> u64 {
         self.thin + self.lost
     }
@@ -81,7 +81,8 @@ mod tests {
         (NodeId(id), Arc::new(Member { id: NodeId(id), incarnation, profile, up, draining: false }))
     }
 
-    /// A segment of node 1 with a version of ten bytes, if it has copies, that wants one copy more.
+    /// Returns a segment owned by node 1. Unless `copies` is empty, it has one version of ten bytes that requests one
+    /// replica.
     fn segment(number: u128, created: u64, copies: &[(u64, CopyState)]) -> (SegmentId, Arc<Segment>) {
         let id = SegmentId(Uuid::from_u128(number));
         let request = RequestId(Uuid::nil());
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn each_segment_is_of_one_kind_and_the_oldest_thin_one_is_the_lag() {
+    fn segments_are_counted_once_and_lag_is_the_oldest_under_replicated_age() {
         use CopyState::{Corrupt, Durable};
         let mut state = State::default();
         state.members.extend([member(1, true), member(2, true), member(3, false)]);
@@ -140,7 +141,7 @@ mod tests {
         let expected = Census { empty: 1, replicated: 1, thin: 2, lost: 1, lag_ms: 700, queue_bytes: 40 };
         assert_eq!(census, expected);
         assert_eq!(census.under_replicated(), 3);
-        // A clock that is behind the committer's makes no age.
+        // A clock that is behind the committer's gives an age of zero.
         assert_eq!(Census::of(&state, WallTime(0)).lag_ms, 0);
     }
 }

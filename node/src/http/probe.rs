@@ -1,4 +1,4 @@
-//! What probes ask of one node. Whether it should be restarted never depends on others; whether it can serve does.
+//! Liveness and readiness of one node. Liveness never depends on other nodes, but readiness does.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,17 +7,17 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::core::Core;
 
-/// A disk that says nothing for so long is broken. It is asked every second.
+/// Time without a reply after which the disk counts as broken. The disk is polled every second.
 const DISK_SILENCE_MAX: Duration = Duration::from_secs(15);
-/// How long a leader's word, and what it says to apply, are waited for.
-const READY_PATIENCE: Duration = Duration::from_secs(2);
+/// Time-out for getting the leader's read index and applying the log up to it.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One thing that a node needs to serve.
+/// One readiness check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// In a word.
+    /// One-word name of the check.
     pub name: &'static str,
-    /// Why it is not so; none if it is.
+    /// Reason for the failure. `None` if the check passed.
     pub failed: Option<String>,
 }
 
@@ -30,30 +30,30 @@ impl fmt::Display for Check {
     }
 }
 
-/// Whether the process and its disk are fine.
+/// Checks that the process and its disk are healthy.
 ///
 /// # Errors
-/// What is wrong, in words.
+/// A description of the problem.
 pub fn live(core: &Core) -> Result<(), String> {
     if let Some(why) = core.stop.why() {
-        return Err(format!("the node must not go on: {why}"));
+        return Err(format!("the node cannot continue: {why}"));
     }
     let silent = core.env.clock.now().saturating_sub(core.space.seen().at);
     if silent > DISK_SILENCE_MAX {
-        return Err(format!("the disk has not answered for {} s", silent.as_secs()));
+        return Err(format!("the disk has not responded for {} s", silent.as_secs()));
     }
     Ok(())
 }
 
-/// Everything that this node needs to serve.
+/// Runs all readiness checks.
 pub async fn ready(core: &Core) -> Vec<Check> {
     let check = |name, done: Result<(), String>| Check { name, failed: done.err() };
-    let ending = if core.stop.is_set() { Err("it is ending".to_owned()) } else { Ok(()) };
-    let deadline = core.env.clock.now() + READY_PATIENCE;
+    let ending = if core.stop.is_set() { Err("it is shutting down".to_owned()) } else { Ok(()) };
+    let deadline = core.env.clock.now() + READY_TIMEOUT;
     let index = core.read_index(deadline).await;
     let state = match &index {
         Ok(index) => caught_up(core, *index, deadline).await,
-        Err(_) => Err("without a leader nobody knows what was committed".into()),
+        Err(_) => Err("the commit index is unknown without a leader".into()),
     };
     vec![
         check("node", live(core).and(ending)),
@@ -67,11 +67,11 @@ async fn caught_up(core: &Core, index: Option<crate::raft::types::LogId>, deadli
     let Some(view) = core.applied(index, deadline).await else {
         let applied = core.raft_metrics.borrow_watched().last_applied.map_or(0, |log| log.index());
         let committed = index.map_or(0, |log| log.index());
-        return Err(format!("entry {applied} of {committed} is applied"));
+        return Err(format!("applied only {applied} of {committed} committed entries"));
     };
     match view.state.members.contains_key(&core.me()) {
         true => Ok(()),
-        false => Err("this node is no member".into()),
+        false => Err("this node is not a member".into()),
     }
 }
 
@@ -79,7 +79,7 @@ fn disk(core: &Core) -> Result<(), String> {
     let seen = core.space.seen();
     match seen.free {
         None => Err("its free space is not known yet".into()),
-        Some(free) if seen.low => Err(format!("{free} bytes are free, and {} are kept as a reserve", seen.reserve)),
+        Some(free) if seen.low => Err(format!("{free} bytes are free, but {} are kept as a reserve", seen.reserve)),
         Some(_) => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! `/metrics`: what was counted, and what a look shows now. No label ever names a segment.
+//! `/metrics`: the node's counters, and gauges that are computed on request. No label ever contains a segment name.
 
 use std::io;
 use std::sync::Arc;
@@ -23,26 +23,25 @@ use crate::core::Core;
 use crate::env::real::sendfile_bytes;
 use crate::planning::backlog;
 
-/// How long a leader's word is waited for before there counts as none.
-const LEADER_PATIENCE: Duration = Duration::from_secs(1);
+/// Time to wait for the leader's reply before reporting that there is no leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Whole = Gauge<u64, AtomicU64>;
 type Seconds = Gauge<f64, AtomicU64>;
 
-/// Everything that this node tells Prometheus, as OpenMetrics has it. Only one who holds `counting` looks at all
-/// segments.
+/// Returns all metrics of this node in OpenMetrics format. `counting` is locked while the segments are scanned.
 ///
 /// # Errors
 /// The node is stopping.
 pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<String> {
-    // A leader that has lost its quorum still calls itself one: only a new word of it counts.
-    let committed = core.read_index(core.env.clock.now() + LEADER_PATIENCE).await.ok();
+    // A leader that has lost its quorum still considers itself the leader, so only a fresh read index counts.
+    let committed = core.read_index(core.env.clock.now() + LEADER_TIMEOUT).await.ok();
     let alone = counting.clone().lock_owned().await;
     let (view, now) = (core.now(), core.env.clock.wall());
     let applied = view.applied.map_or(0, |log| log.index());
     let rule = core.archive_rule(&view.state, false);
     let census = core.env.blocking(move || {
-        // Held to the end of the look, whether anybody still waits for it or not.
+        // Hold the lock until the scan ends, even if the request is cancelled.
         let _alone = alone;
         let waiting = if view.state.tiers.is_empty() { Plan::default() } else { backlog(&view.state, &rule) };
         (Census::of(&view.state, now), waiting)
@@ -53,41 +52,41 @@ pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<S
 
     let mut registry = Registry::default();
     let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION")), ("commit", cairn_client::COMMIT)]);
-    registry.register("cairn_build", "The program", build);
+    registry.register("cairn_build", "Version and commit of cairnd", build);
     let mut whole = |name, help, value| {
         let gauge = Whole::default();
         gauge.set(value);
         registry.register(name, help, gauge);
     };
-    whole("cairn_raft_has_leader", "1 if a leader with a quorum answers this node", committed.is_some().into());
-    let help = "Entries that this node knows of and has not applied";
+    whole("cairn_raft_has_leader", "1 if this node can reach a leader that has a quorum", committed.is_some().into());
+    let help = "Log entries that this node knows of but has not applied";
     whole("cairn_raft_applied_lag_entries", help, newest.saturating_sub(applied));
     let help = "Segments of the cluster whose newest version has too few copies";
     whole("cairn_segments_under_replicated", help, census.under_replicated());
-    let help = "Bytes that would have to be copied until no newest version lacks copies";
+    let help = "Bytes to copy until every newest version has all its copies";
     whole("cairn_replication_queue_bytes", help, census.queue_bytes);
-    let help = "1 if this node can put things into the global tier; 0 if it cannot, or has none";
+    let help = "1 if this node can write to global storage; 0 if it cannot, or if none is configured";
     whole("cairn_global_reached", help, core.tier.reached().is_ok().into());
-    let help = "Versions of the cluster that wait to be put into the global tier";
+    let help = "Versions in the cluster that are waiting for upload to global storage";
     whole("cairn_global_backlog_versions", help, waiting.waiting);
-    whole("cairn_global_backlog_bytes", "Their bytes", waiting.bytes);
+    whole("cairn_global_backlog_bytes", "Bytes that are waiting for upload to global storage", waiting.bytes);
     if let Some(free) = core.space.seen().free {
-        whole("cairn_store_free_bytes", "Free bytes of the disk under this node's folder", free);
+        whole("cairn_store_free_bytes", "Free bytes on the file system of this node's data directory", free);
     }
     let lag = Seconds::default();
     lag.set(Duration::from_millis(census.lag_ms).as_secs_f64());
     let age = Seconds::default();
     age.set(Duration::from_millis(waiting.oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0))).as_secs_f64());
-    let help = "The age of the oldest version that waits to be put into the global tier; 0 if none does";
+    let help = "Age of the oldest version that is waiting for upload to global storage; 0 if there is none";
     registry.register("cairn_global_backlog_seconds", help, age);
-    let help = "The age of the oldest newest version that lacks copies; 0 if none does";
+    let help = "Highest age among the newest versions that lack copies; 0 if there is none";
     registry.register("cairn_replication_lag_seconds", help, lag);
-    registry.register("cairn_segments", "Segments of the cluster, each in one state", segments(&census));
+    registry.register("cairn_segments", "Segments in the cluster, by replication state", segments(&census));
     core.metrics.register(&mut registry);
     register_agents(&mut registry, &core.agents.totals(now));
-    let help = "Bytes of copies that this process sent without copying them";
+    let help = "Bytes of copies that this process sent with sendfile";
     registry.register("cairn_sendfile_bytes", help, ConstCounter::new(sendfile_bytes()));
-    let help = "Bytes of copies that this process wrote past the page cache";
+    let help = "Bytes of copies that this process wrote with direct IO";
     registry.register("cairn_direct_write_bytes", help, ConstCounter::new(direct_bytes()));
 
     let mut text = String::new();
@@ -101,7 +100,7 @@ fn register_agents(registry: &mut Registry, totals: &Totals) {
         gauge.set(value);
         registry.register(name, help, gauge);
     };
-    whole("cairn_agents", "Failover agents that run on this machine", totals.running);
+    whole("cairn_agents", "Failover agents running on this machine", totals.running);
     let help =
         "Agents whose application has changed its state and could not save it for more than 3 intervals and 30 s";
     whole("cairn_agents_overdue", help, totals.overdue);

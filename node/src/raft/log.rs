@@ -1,25 +1,27 @@
-//! The Raft log and the vote, on disk: the real version of the log seam.
+//! The on-disk Raft log and vote. The simulation substitutes its own log.
 //!
-//! raft-log keeps a write-ahead log in chunks; what is here makes it safe to trust:
-//! - `types`: ids and votes as records of fixed size, each with its own mark;
+//! The `raft-log` crate keeps a write-ahead log in chunks. This module adds the safeguards around it:
+//! - `types`: log ids and votes as tagged, fixed-size records;
 //! - `payload`: entries, with a checksum over their length;
-//! - `done`: tells a waiter when its write is durable, and of an error if it never will be;
-//! - `reader`: bounded reads that notice a missing entry; `look`: all of it, for a check of a node that does not run;
-//! - `rotation`: the crash points at the change from one chunk to the next;
-//! - `ballast`: space that a full disk gives back; `files`: what an earlier process wrote is durable before it is
-//!   read, and what is cut off is told, and only at the end.
+//! - `callback`: notifies a waiter that its write is durable, or that it has failed;
+//! - `reader`: bounded reads that detect a missing entry;
+//! - `inspect`: reads the whole log of a stopped node;
+//! - `rotation`: crash points at chunk rotation;
+//! - `ballast`: reserved space that is released to open the log on a full disk;
+//! - `files`: syncs the previous process's writes before they are read, and truncates and logs a torn tail.
 //!
-//! An append is put into raft-log's buffer, is readable at once, and is handed to raft-log's own thread, which writes
-//! and syncs whatever has gathered and then calls back. Any error here is a local fault: the node stops and recovers
-//! at its next start. Only a record that the file ends within, or whose last sectors are zeros, counts as torn, and is
-//! dropped when the log is opened; a damaged one makes opening fail, and is never cut away.
+//! An append goes into raft-log's buffer and is readable immediately. raft-log's thread then writes and syncs the
+//! batch and calls back. Any error is a local fault: the node stops and recovers at its next start.
+//!
+//! A record counts as torn only if the file ends within it or its last sectors are zeros. Opening the log drops a
+//! torn record. Any other damage makes opening fail and is never truncated.
 
 #![allow(clippy::disallowed_methods, reason = "the real log: the simulation has its own")]
 
 mod ballast;
-mod done;
+mod callback;
 mod files;
-mod look;
+mod inspect;
 mod payload;
 mod reader;
 mod rotation;
@@ -42,28 +44,28 @@ use openraft::type_config::TypeConfigExt;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Config, RaftLog};
 
-pub use self::look::Span;
+pub use self::inspect::Span;
 pub use self::reader::WalReader;
 
-use self::done::Done;
+use self::callback::Done;
 use self::files::Files;
 use self::payload::Payload;
 use self::rotation::Rotation;
 use self::types::{StoredId, StoredVote, Wal, invalid};
 use super::types::{LogEntry, LogId, Types, Vote};
 
-/// How the log uses memory, disk and time.
+/// Memory, disk and timing parameters of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogTuning {
-    /// A chunk file is closed at this size, in bytes. The open one is held in memory too.
+    /// Size at which a chunk file is closed, in bytes. The open chunk is also held in memory.
     pub chunk_bytes: usize,
-    /// Entries of closed chunks that are kept in memory, in bytes.
+    /// Size of the cache for entries of closed chunks, in bytes.
     pub cache_bytes: usize,
-    /// The buffer that reads a chunk at open, in bytes.
+    /// Size of the buffer for reading chunks when the log is opened, in bytes.
     pub read_buffer_bytes: usize,
-    /// How long a sync waits for more to write. Zero would turn group commit off.
+    /// Time that a sync waits for further writes. Zero disables group commit.
     pub flush_wait: Duration,
-    /// Space that is set aside so that a full disk can be opened, in bytes; 0 for none.
+    /// Space reserved for opening the log on a full disk, in bytes. 0 disables it.
     pub ballast_bytes: u64,
 }
 
@@ -79,7 +81,7 @@ impl Default for LogTuning {
     }
 }
 
-/// The log and the vote of one node. Its folder is locked until this and every [`WalReader`] are dropped.
+/// The log and the vote of one node. The directory stays locked until this and every [`WalReader`] are dropped.
 pub struct WalLog {
     shared: Shared,
 }
@@ -91,34 +93,35 @@ impl fmt::Debug for WalLog {
 }
 
 impl WalLog {
-    /// Opens the log in `dir`, which is made if it is not there. Blocks while the whole log is read.
+    /// Opens the log in `dir`, creating the directory if necessary. Blocks while the whole log is read.
     ///
-    /// `InvalidData` if a record is damaged or of a version that this build does not know; `WouldBlock` if another
+    /// Fails with `InvalidData` if a record is damaged or has an unknown version, and with `WouldBlock` if another
     /// process has the log open.
     pub fn open(dir: &Path, tuning: LogTuning) -> io::Result<Self> {
         let at = |e: io::Error| io::Error::new(e.kind(), format!("the raft log in {}: {e}", dir.display()));
         make_durable_dir(dir).map_err(at)?;
-        // The lock comes with the log, so the ballast goes before it: opening may already need the space.
+        // Opening may need the space, so the ballast is released first, although the lock is not held yet.
         ballast::release(dir).map_err(at)?;
         let files = Files::of(dir).map_err(at)?;
         files.settle().map_err(at)?;
         let config = Arc::new(config(dir, tuning)?);
         let open = || guarded(|| RaftLog::open(config.clone()));
-        // raft-log may have removed empty files behind the torn one.
+        // List the files again: raft-log may have removed empty files after the torn one.
         let cut_torn = || guarded(|| Files::of(dir)?.cut_torn());
         let log = match open() {
             Err(e) if e.kind() == io::ErrorKind::InvalidData && cut_torn().map_err(at)? => open(),
             opened => opened,
         };
         let log = log.map_err(at)?;
-        files.tell_cut();
+        files.log_truncations();
         ballast::keep(dir, tuning.ballast_bytes);
         sync_dir(dir).map_err(at)?;
         Ok(Self { shared: Shared(Arc::new(Mutex::new(log))) })
     }
 }
 
-/// Over damaged files raft-log can panic; and a file that ends too soon, though others follow it, is damaged too.
+/// Reports two more failures as `InvalidData`: a panic of raft-log on damaged files, and a truncated file that is not
+/// the last one.
 fn guarded<T>(open: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let opened = catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| Err(invalid("raft-log panicked")));
     opened.map_err(|e| match e.kind() {
@@ -135,7 +138,7 @@ fn config(dir: &Path, tuning: LogTuning) -> io::Result<Config> {
     config.wal.chunk_max_size = Some(tuning.chunk_bytes);
     config.wal.read_buffer_size = Some(tuning.read_buffer_bytes);
     config.wal.flush_batch_wait = Some(tuning.flush_wait);
-    // Only what the file ends within, or zeros up to its end: a write that never finished, so never acknowledged.
+    // This drops only a record that the file ends within, or trailing zeros. Such a write was never acknowledged.
     config.wal.truncate_incomplete_record = Some(true);
     config.log_cache_capacity = Some(tuning.cache_bytes);
     Ok(config)
@@ -154,17 +157,17 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// What the log and its readers share.
+/// The handle that the log shares with its readers.
 #[derive(Clone)]
 struct Shared(Arc<Mutex<RaftLog<Wal>>>);
 
 impl Shared {
     fn lock(&self) -> io::Result<MutexGuard<'_, RaftLog<Wal>>> {
-        // After a panic inside raft-log nothing is known of its state: the node has to start anew.
-        self.0.lock().map_err(|_| io::Error::other("raft log: a thread panicked in it"))
+        // After a panic in raft-log its state is unknown, so the node must restart.
+        self.0.lock().map_err(|_| io::Error::other("raft log: a thread panicked while holding the lock"))
     }
 
-    /// Changes the log, and waits until that is durable.
+    /// Applies a change to the log and waits until it is durable.
     async fn durably<T>(
         &self,
         what: &str,
@@ -176,12 +179,12 @@ impl Shared {
             change(&mut log).map_err(failed(what))?;
             log.flush(true, Some(Done::new(IOFlushed::signal(tx)))).map_err(failed(what))?;
         }
-        let written = durable.await.unwrap_or_else(|_| Err(io::Error::other("no word on whether it is durable")));
+        let written = durable.await.unwrap_or_else(|_| Err(io::Error::other("the write was never confirmed")));
         written.map_err(failed(what))
     }
 }
 
-/// Says what failed.
+/// Returns a function that adds the failed operation to an error.
 fn failed(what: &str) -> impl FnOnce(io::Error) -> io::Error {
     move |e| io::Error::new(e.kind(), format!("raft log: cannot {what}: {e}"))
 }
@@ -213,12 +216,12 @@ impl RaftLogStorage<Types> for WalLog {
         let mut log = self.shared.lock()?;
         let state = log.log_state();
         let Some(committed) = committed.as_ref().map(StoredId::from) else { return Ok(()) };
-        // raft-log refuses to go back, and to commit what it does not hold; neither is an error of Raft's.
+        // raft-log refuses to lower the commit id or to commit entries that it lacks. Neither is an error for Raft.
         if Some(&committed) <= state.committed() || Some(&committed) > state.last() {
             return Ok(());
         }
         log.commit(committed).map_err(failed("save the committed id"))?;
-        // It only saves work at the next start: a killed process keeps it, a power cut may lose it.
+        // No sync: the commit id only saves work at the next start. It survives a kill, but a power cut may lose it.
         log.flush(false, None).map_err(failed("write the committed id"))
     }
 
@@ -243,7 +246,7 @@ impl RaftLogStorage<Types> for WalLog {
         log.append(records).map_err(failed("append"))?;
         rotation.pass(&log);
         crash_point!("log.buffered");
-        log.flush(true, Some(done)).map_err(failed("flush what was appended"))?;
+        log.flush(true, Some(done)).map_err(failed("flush the appended entries"))?;
         crash_point!("log.queued");
         Ok(())
     }
@@ -254,7 +257,7 @@ impl RaftLogStorage<Types> for WalLog {
             return Ok(());
         }
         let first_gone = last.map_or(0, |id| id.index.saturating_add(1));
-        // A snapshot may take the place of what goes: then it must not come back after a power cut.
+        // A snapshot may replace the truncated entries, so they must not reappear after a power cut.
         self.shared.durably("truncate", |log| log.truncate(first_gone)).await
     }
 
@@ -262,7 +265,7 @@ impl RaftLogStorage<Types> for WalLog {
         let mut log = self.shared.lock()?;
         crash_point!("log.purge");
         log.purge(StoredId::from(&upto)).map_err(failed("purge"))?;
-        // Chunks are removed only behind a sync.
+        // raft-log removes chunks only after a sync.
         log.flush(true, None).map_err(failed("flush the purge"))?;
         crash_point!("log.purged");
         Ok(())

@@ -1,7 +1,8 @@
-//! The state machine as Raft drives it: applies, makes snapshots, and shows everybody the newest state.
+//! Raft's state machine: applies entries, builds snapshots, and publishes the newest state.
 //!
-//! The truth is snapshot + log (R11). The applied state lives in memory; a snapshot is a clone of it, written to
-//! disk by a thread while entries go on being applied. Raft purges its log only to a snapshot that is durable.
+//! The snapshot and the log are the source of truth (R11). The applied state is kept in memory. A snapshot is a clone
+//! of it, which a thread writes to disk while further entries are applied. Raft purges its log only up to a durable
+//! snapshot.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,16 +26,16 @@ use super::types::{AppReply, LogId, Types};
 use crate::env::{Disk, Env};
 use crate::storage::is_transient;
 
-/// The first record of a snapshot file: where in the log it stands.
+/// Kind of the first record of a snapshot file, which holds the snapshot's position in the log.
 pub const PLACE_KIND: record::Kind = record::Kind { tag: *b"RAFT", version: 1 };
 
 /// A snapshot of the replicated state.
 pub type Snapshot = SnapshotOf<Types, State>;
 
-/// The newest applied state, and where it stands. A clone is cheap.
+/// The newest applied state and its position in the log. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// The state.
+    /// The replicated state.
     pub state: State,
     /// The last applied entry.
     pub applied: Option<LogId>,
@@ -42,42 +43,43 @@ pub struct View {
     pub membership: StoredMembershipOf<Types>,
     /// The newest changes, for watchers.
     pub history: History,
-    /// The term of the newest stamp that counted; when its first one was applied here, and the log time then.
+    /// The term of the newest valid stamp, and the local time and log time at which that term's first stamp was
+    /// applied.
     stamped: Option<(u64, Duration, LogTime)>,
 }
 
 impl View {
-    /// Whether the entry of this id is at or before the last one that was applied.
+    /// Whether the index of `id` is at or before the last applied entry.
     pub fn covers(&self, id: &LogId) -> bool {
         self.applied.is_some_and(|applied| id.index() <= applied.index())
     }
 
-    /// Whether an entry that a leader has stands where another one was applied, as far as the last one tells: terms
-    /// never go down along a log.
+    /// Whether the leader's entry `id` conflicts with an applied entry. The check uses only the last applied id and
+    /// the fact that terms never decrease along a log.
     pub fn is_replaced_by(&self, id: &LogId) -> bool {
         let term = |id: &LogId| id.committed_leader_id().term;
         let differs = |last: LogId| term(id) > term(&last) || (id.index() == last.index() && *id != last);
         self.covers(id) && self.applied.is_some_and(differs)
     }
 
-    /// Reads a snapshot file to its end: `InvalidData` if it is damaged, or of a version that this build does not know.
+    /// Reads a whole snapshot file. Fails with `InvalidData` if it is damaged or has an unknown version.
     pub fn read(source: &mut dyn io::Read) -> io::Result<Self> {
         let place = read_place(source)?;
         let state = State::read(source).map_err(damaged)?;
         Ok(Self::restored(state, place.applied, place.membership))
     }
 
-    /// As a snapshot has it: what was before is not known.
+    /// Builds a view from a snapshot, without any earlier history.
     fn restored(state: State, applied: Option<LogId>, membership: StoredMembershipOf<Types>) -> Self {
         let history = History::after(state.revision);
         Self { state, applied, membership, history, stamped: None }
     }
 
-    /// What a leader of `term` stamps on its entries at `now` (R4): the log time after its own first entry of the
-    /// term, plus the time since it applied that one. Before that entry the clock stands still.
+    /// Returns the stamp that the leader of `term` puts on an entry at `now` (R4): the log time after its first entry
+    /// of the term, plus the time since it applied that entry. Until then, the clock stands still.
     ///
-    /// Not since its newest stamp: each is older than its entry by the time that a commit takes, and all of these
-    /// together would keep log time far behind under load, and leases alive for much longer than they were given.
+    /// Counting from the newest stamp would lose the latency of every commit. Under load, log time would fall far
+    /// behind, and leases would last much longer than their duration.
     pub fn clock(&self, term: u64, now: Duration) -> LogTime {
         match self.stamped {
             Some((stamped, at, time)) if stamped == term => time.after(now.saturating_sub(at)).max(self.state.time),
@@ -85,13 +87,13 @@ impl View {
         }
     }
 
-    /// Whether a stamp of `term` was applied, so that the clock of that leader runs.
+    /// Whether a stamp of `term` has been applied, which starts that leader's clock.
     pub fn stamped_in(&self, term: u64) -> bool {
         self.stamped.is_some_and(|(stamped, ..)| stamped == term)
     }
 }
 
-/// Where in the log a snapshot stands.
+/// The position of a snapshot in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Place {
     applied: Option<LogId>,
@@ -106,11 +108,11 @@ pub struct Machine {
     saved: Arc<Saved>,
 }
 
-/// The newest durable snapshot. Whoever asks for it does not wait for the one that is being written.
+/// The newest durable snapshot. Readers do not wait for a snapshot that is being written.
 #[derive(Default)]
 struct Saved {
     newest: Mutex<Option<Snapshot>>,
-    /// Held while one is written, so that an older never replaces a newer one.
+    /// Held while a snapshot is written, so that an older one never replaces a newer one.
     writing: tokio::sync::Mutex<()>,
 }
 
@@ -119,7 +121,7 @@ impl Saved {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a snapshot the durable one, unless a newer one is.
+    /// Writes `snapshot` durably, unless an equal or newer one already exists.
     async fn replace(&self, env: &Env, snapshot: &Snapshot) -> io::Result<()> {
         let _alone = self.writing.lock().await;
         if self.newest().as_ref().is_some_and(|known| known.meta.last_log_id >= snapshot.meta.last_log_id) {
@@ -131,17 +133,17 @@ impl Saved {
     }
 }
 
-/// What must be free beside as much as the newest snapshot takes, before another one is written: for what the state
-/// has grown by, and for the log, which goes on meanwhile.
+/// Free space required for a new snapshot in addition to the size of the newest one, in bytes. It covers the growth
+/// of the state, and of the log during the write.
 pub const SNAPSHOT_MARGIN: u64 = 4 << 20;
-/// How long the disk is asked for that.
-const ROOM_PATIENCE: Duration = Duration::from_millis(100);
+/// Time-out for checking the free space.
+const SPACE_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Machine {
-    /// The state as the newest durable snapshot has it; empty without one.
+    /// Loads the state from the newest durable snapshot, or starts empty if there is none.
     ///
     /// # Errors
-    /// A snapshot that cannot be read or is damaged. Nothing is touched.
+    /// The snapshot is unreadable or damaged. Nothing is modified.
     pub fn open(env: Env) -> io::Result<Self> {
         let found = env.disk.read_snapshot()?.map(|mut source| View::read(&mut source)).transpose()?;
         let saved = Saved { newest: Mutex::new(found.as_ref().map(snapshot_of)), ..Saved::default() };
@@ -150,7 +152,7 @@ impl Machine {
         Ok(Self { env, view, shown, saved: Arc::new(saved) })
     }
 
-    /// The newest state, and news of it.
+    /// Subscribes to the newest state.
     pub fn watch(&self) -> watch::Receiver<View> {
         self.shown.subscribe()
     }
@@ -160,25 +162,26 @@ impl Machine {
     }
 }
 
-/// Stops a node whose program does not know all that the cluster uses from now on.
+/// Stops the node if the cluster's level is higher than this program supports.
 fn check_level(level: Level) -> io::Result<()> {
     if level <= Level::NEWEST {
         return Ok(());
     }
     let newest = Level::NEWEST;
-    let message =
-        format!("the cluster is at level {level}, and this cairnd supports up to {newest}: install a newer one");
+    let message = format!(
+        "the cluster is at level {level}, but this cairnd supports at most {newest}: install a newer release"
+    );
     Err(io::Error::new(io::ErrorKind::Unsupported, message))
 }
 
-/// Turns any error of decoding into one that stops the node.
+/// Converts a decoding error into one that stops the node.
 fn damaged(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the metadata snapshot cannot be used: {error}"))
 }
 
-/// A file that ends too soon is damaged; any other error says nothing about its bytes.
+/// Reports a truncated file as damage. Other errors say nothing about the contents and are passed on.
 fn cut_off(error: io::Error) -> io::Error {
-    if error.kind() == io::ErrorKind::UnexpectedEof { damaged("it is cut off") } else { error }
+    if error.kind() == io::ErrorKind::UnexpectedEof { damaged("it is truncated") } else { error }
 }
 
 fn read_place(source: &mut dyn io::Read) -> io::Result<Place> {
@@ -196,11 +199,11 @@ fn snapshot_of(view: &View) -> Snapshot {
     Snapshot { meta, snapshot: view.state.clone() }
 }
 
-/// Whether another snapshot fits beside the newest one.
+/// Whether the disk has space for another snapshot in addition to the newest one.
 async fn has_room(env: &Env) -> bool {
     let fits = |disk: &Disk| Ok(disk.space()?.free >= disk.snapshot_bytes()?.saturating_add(SNAPSHOT_MARGIN));
-    // Nothing is applied meanwhile. Of a disk that does not say soon, a write tells more.
-    !matches!(env.timeout(ROOM_PATIENCE, env.on_disk(fits)).await, Some(Ok(false)))
+    // No entries are applied during this check. If the disk is slow to reply, attempt the write anyway.
+    !matches!(env.timeout(SPACE_CHECK_TIMEOUT, env.on_disk(fits)).await, Some(Ok(false)))
 }
 
 /// Writes a snapshot durably, on a thread.
@@ -246,7 +249,7 @@ impl RaftStateMachine<Types> for Machine {
                     let before = Watched::of(&self.view.state);
                     let reply = self.view.state.apply(at, &app.0);
                     if let Err(rejection) = &reply {
-                        tracing::debug!(index = at.index, ?rejection, "an entry was refused");
+                        tracing::debug!(index = at.index, ?rejection, "an entry was rejected");
                     }
                     self.view.history.record(&before, &self.view.state, app.0.at);
                     check_level(self.view.state.level)?;
@@ -271,7 +274,7 @@ impl RaftStateMachine<Types> for Machine {
             }
         }
         crash_point!("apply.done");
-        // Shown before answered: whoever got an answer reads its effect here.
+        // Publish before replying, so that a caller who has the reply also sees its effect on this node.
         self.show();
         crash_point!("apply.shown");
         for (responder, reply) in answers {
@@ -282,11 +285,11 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    /// On a full disk none is begun: an error would end the node, and the log is as good. Raft asks again some
-    /// entries later.
+    /// Skips the snapshot on a full disk: a failed write would stop the node, and the log holds the same data. Raft
+    /// retries some entries later.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
         if !force && !has_room(&self.env).await {
-            tracing::warn!("the disk has no room for another snapshot of the metadata: the log is kept instead");
+            tracing::warn!("no space for another metadata snapshot; keeping the log instead");
             return None;
         }
         Some(self.get_snapshot_builder().await)
@@ -311,7 +314,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Writes one snapshot while entries go on being applied.
+/// Writes one snapshot while further entries are applied.
 pub struct Builder {
     env: Env,
     saved: Arc<Saved>,
@@ -324,12 +327,12 @@ impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         crash_point!("snapshot.begin");
         if let Err(error) = self.saved.replace(&self.env, &self.snapshot).await {
-            tracing::warn!(%error, "a snapshot of the metadata could not be written");
+            tracing::warn!(%error, "cannot write a metadata snapshot");
             if error.kind() != io::ErrorKind::StorageFull && !is_transient(&error) {
                 return Err(error);
             }
-            // It did not fit after all, or no descriptor was left. One that is no newer, or of nothing, is none to Raft,
-            // which asks again some entries later.
+            // Out of space or descriptors. Raft ignores a snapshot that is empty or no newer than the last one, and
+            // retries some entries later.
             let newest = self.saved.newest().clone();
             return Ok(newest.unwrap_or_else(|| snapshot_of(&View::default())));
         }
@@ -350,7 +353,8 @@ mod tests {
     use super::*;
     use crate::raft::types::Peer;
 
-    /// At this log time, with this term's first stamp applied at 400, so many milliseconds after the start.
+    /// Returns a view at log time `time`. `stamped` is a term and the local time, in milliseconds, at which its first
+    /// stamp was applied at log time 400.
     fn view(time: u64, stamped: Option<(u64, u64)>) -> View {
         let mut view = View::default();
         view.state.time = LogTime(time);
@@ -363,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_applied_is_replaced_by_nothing() {
+    fn only_ids_that_conflict_with_applied_entries_count_as_replacing() {
         let mut view = View::default();
         assert!(!view.is_replaced_by(&id(9, 0)), "nothing was applied");
         view.applied = Some(id(2, 15));
@@ -375,11 +379,11 @@ mod tests {
         }
     }
 
-    /// Before the records of the state, which the store has a fixture of. `UPDATE_FIXTURE=1` writes it again: only for
-    /// what a release has never written.
+    /// The state's records, which follow this one, have a fixture in `cairn-store`. `UPDATE_FIXTURE=1` rewrites the
+    /// fixture. Use it only for a format that has not been released.
     #[test]
     #[allow(clippy::disallowed_methods, reason = "a fixture")]
-    fn the_place_of_a_snapshot_has_the_bytes_of_its_version() {
+    fn snapshot_position_matches_its_fixture() {
         let peer = |number: u128| Peer {
             rpc: format!("n{number}:7420"),
             data: format!("n{number}:7421"),
@@ -404,7 +408,7 @@ mod tests {
             let read = read_place(&mut rest).unwrap();
             assert_eq!((read.applied, read.membership), (place.applied, place.membership));
         }
-        assert!(rest.is_empty() && kept == written, "bytes on disk changed: that needs a new version");
+        assert!(rest.is_empty() && kept == written, "the on-disk format changed: add a new version");
     }
 
     #[test]
@@ -421,7 +425,7 @@ mod tests {
         let view = view(500, Some((3, 1_000)));
         assert_eq!(view.clock(3, Duration::from_millis(1_000)), LogTime(500));
         assert_eq!(view.clock(3, Duration::from_millis(1_750)), LogTime(1_150));
-        // The env's clock never goes back; if it did, log time would not.
+        // The env's clock is monotonic, but log time would not decrease even if it were not.
         assert_eq!(view.clock(3, Duration::from_millis(10)), LogTime(500));
     }
 }

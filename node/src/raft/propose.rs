@@ -1,8 +1,8 @@
-//! Commands on their way to the leader, and linearizable reads.
+//! Proposals to the leader, and linearizable reads.
 //!
-//! Both may be asked of any node, find the leader, and try again until their time is over: after an election a
-//! leader answers "nobody leads" until a quorum acknowledged it. A command may be sent twice; the state machine makes
-//! that harmless (R6).
+//! Both work on any node: they find the leader and retry until their deadline. Retries are necessary because a new
+//! leader replies that there is no leader until a quorum has acknowledged it. A command may be sent twice, which the
+//! state machine makes harmless (R6).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,45 +28,46 @@ use crate::contact::ADVICE;
 use crate::core::Core;
 use crate::links::AskError;
 
-/// The pause before trying again; the nodes that ask draw within it.
-const PAUSE: Duration = Duration::from_millis(60);
-/// How long one try may take before another leader is looked for.
+/// Mean delay before a retry. Most retries add jitter.
+const RETRY_DELAY: Duration = Duration::from_millis(60);
+/// Time-out of one attempt, after which the leader is looked up again.
 const TRY_MAX: Duration = Duration::from_secs(5);
 
-/// After so long without a leader others are asked for one: an election takes less.
+/// Time without a leader after which other members are asked for one. An election takes less.
 const LOST_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a leader without room may take to hand over to another one, before it is believed that it cannot.
-const HANDOVER_PATIENCE: Duration = Duration::from_secs(4);
+/// Time that a leader with a full disk gets to hand over before the proposal fails.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long a confirmation is tried.
-const CONFIRM_PATIENCE: Duration = Duration::from_secs(30);
-/// The largest command, in bytes as encoded: it goes into every member's log, and into memory.
+/// Time-out for confirming a copy.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum encoded size of a command, in bytes. Every member keeps it in its log and in memory.
 const COMMAND_BYTES_MAX: u64 = 64 << 10;
-/// The same of segments that are taken over: one can have as many versions as any may keep.
+/// Maximum encoded size of a command that restores segments, in bytes. It must fit a segment with the maximum number
+/// of versions.
 const READMIT_BYTES_MAX: u64 = 256 << 10;
 
 impl Core {
-    /// Has the cluster apply a command, until `deadline` (of the env's clock).
+    /// Proposes a command and waits for its reply, until `deadline` on the env's clock.
     ///
     /// # Errors
-    /// Unavailable, with the outcome unknown if it may have been appended.
+    /// `Unavailable`, with an unknown outcome if the command may have been appended.
     pub async fn propose(&self, command: Command, deadline: Duration) -> Result<Reply, Error> {
         Ok(self.decide(command, deadline).await?.reply)
     }
 
-    /// The same, and waits until it is applied here too: what this node is asked next, it knows.
+    /// Proposes a command and also waits until this node has applied it, so that later requests to this node see it.
     ///
     /// # Errors
-    /// As of [`Core::propose`].
+    /// See [`Core::propose`].
     pub async fn propose_and_see(&self, command: Command, deadline: Duration) -> Result<Reply, Error> {
         let Decided { reply, at } = self.decide(command, deadline).await?;
-        // It is decided, whether or not this node sees it in time.
+        // The command is committed even if this node does not apply it in time.
         let _ = self.applied(Some(at), deadline).await;
         Ok(reply)
     }
 
-    /// Finds the leader, and asks until it answers.
+    /// Finds the leader and retries the command until it gets a reply.
     async fn decide(&self, command: Command, deadline: Duration) -> Result<Decided, Error> {
         let size = bincode_options().serialized_size(&command).unwrap_or(u64::MAX);
         let most = if matches!(command, Command::Readmit { .. } | Command::Refile { .. }) {
@@ -75,13 +76,14 @@ impl Core {
             COMMAND_BYTES_MAX
         };
         if size > most {
-            let message = format!("the request takes {size} bytes, more than the {most} that any may");
-            return Err(Error::new(Code::Invalid, message).hint("give fewer or shorter labels"));
+            let message = format!("the request has {size} bytes, more than the limit of {most}");
+            return Err(Error::new(Code::Invalid, message).hint("use fewer or shorter labels"));
         }
         let known = self.view.borrow().state.level;
         if command.level() > known {
             let release = command.level().release();
-            let message = format!("this needs cairnd {release} or newer on every node, and a finished upgrade");
+            let message =
+                format!("this request needs cairnd {release} or newer on every node, and a finished upgrade");
             return Err(Error::new(Code::Conflict, message).hint("see `cairn cluster upgrade`"));
         }
         let (mut unsure, mut full_until, mut search) = (false, None, Search::begin(self));
@@ -95,38 +97,38 @@ impl Core {
                 Ok(decided) => return Ok(decided),
                 Err(NotNow::Full) => {
                     let now = self.env.clock.now();
-                    let until = *full_until.get_or_insert(now + HANDOVER_PATIENCE);
-                    // It leads, and answers: nobody else is asked.
+                    let until = *full_until.get_or_insert(now + HANDOVER_TIMEOUT);
+                    // The leader is reachable, so do not start asking other members.
                     search = Search::begin(self);
                     if now < until.min(deadline) && !self.stop.is_set() {
-                        self.env.clock.sleep(PAUSE).await;
+                        self.env.clock.sleep(RETRY_DELAY).await;
                         continue;
                     }
                     let error = Error::new(
                         Code::Unavailable,
-                        "the leader's disk is nearly full: it takes no new entries, and no voter with room took its place",
+                        "the leader's disk is nearly full: it accepts no new entries, and no voter with free space took over",
                     );
                     let error = error.hint("free space on the leader, or remove segments with `cairn rm`");
                     return Err(if unsure { error.unknown() } else { error });
                 }
                 Err(NotNow::NotLeader(other)) => {
-                    search.told = other;
+                    search.redirect = other;
                     "the leader is changing"
                 }
                 Err(NotNow::Unsure) => {
                     unsure = true;
-                    "no quorum answered in time"
+                    "no quorum replied in time"
                 }
             };
             self.pause_or_give_up(deadline, why, unsure).await?;
         }
     }
 
-    /// Tells the cluster of a new durable copy, if it can be told within a while: not for certain. A refusal leaves a
-    /// stray, which is collected.
+    /// Registers a new durable copy with the cluster. This is best effort: a time-out is only logged. A rejected copy
+    /// is orphaned and later collected.
     ///
     /// # Errors
-    /// The refusal; a receipt that ran out on the way can be renewed.
+    /// The rejection. A receipt that expired in the meantime can be renewed.
     pub async fn confirm(
         &self,
         segment: SegmentId,
@@ -135,29 +137,29 @@ impl Core {
         receipt: Receipt,
     ) -> Result<(), Rejection> {
         let command = Command::Confirm { segment, version, digest, receipt };
-        match self.propose(command, self.env.clock.now() + CONFIRM_PATIENCE).await {
+        match self.propose(command, self.env.clock.now() + CONFIRM_TIMEOUT).await {
             Ok(Ok(_)) => {}
             Ok(Err(rejection)) => {
-                tracing::info!(copy = %receipt.copy, %rejection, "a copy was not taken as a holder's");
+                tracing::info!(copy = %receipt.copy, %rejection, "the cluster rejected a new copy");
                 return Err(rejection);
             }
-            Err(error) => tracing::warn!(copy = %receipt.copy, %error, "a copy could not be confirmed"),
+            Err(error) => tracing::warn!(copy = %receipt.copy, %error, "cannot confirm a copy"),
         }
         Ok(())
     }
 
-    /// Everything that was committed before this call, applied here.
+    /// Returns a view that includes everything committed before this call.
     pub async fn read(&self, deadline: Duration) -> Result<View, Error> {
         loop {
             let index = self.read_index(deadline).await?;
             if let Some(view) = self.applied(index, deadline).await {
                 return Ok(view);
             }
-            self.pause_or_give_up(deadline, "no leader with a quorum answered in time", false).await?;
+            self.pause_or_give_up(deadline, "no leader with a quorum replied in time", false).await?;
         }
     }
 
-    /// The last entry that was committed before this call, by the word of a leader with a quorum.
+    /// Returns the last entry committed before this call, as confirmed by a leader with a quorum.
     pub async fn read_index(&self, deadline: Duration) -> Result<Option<LogId>, Error> {
         let mut search = Search::begin(self);
         loop {
@@ -165,15 +167,15 @@ impl Core {
             if let Some(leader) = search.next(self) {
                 match self.read_index_at(leader, left.min(TRY_MAX)).await {
                     Ok(index) => return Ok(index),
-                    Err(NotNow::NotLeader(other)) => search.told = other,
+                    Err(NotNow::NotLeader(other)) => search.redirect = other,
                     Err(_) => {}
                 }
             }
-            self.pause_or_give_up(deadline, "no leader with a quorum answered in time", false).await?;
+            self.pause_or_give_up(deadline, "no leader with a quorum replied in time", false).await?;
         }
     }
 
-    /// Waits until an entry is applied here; none if it is not in time.
+    /// Waits until this node has applied an entry. Returns `None` at the deadline.
     pub async fn applied(&self, index: Option<LogId>, deadline: Duration) -> Option<View> {
         let mut view = self.view.clone();
         let applied = view.wait_for(|view| view.applied >= index);
@@ -182,12 +184,12 @@ impl Core {
         Some(view.clone())
     }
 
-    /// The leader, as far as this node knows.
+    /// Returns the leader, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
         self.raft_metrics.borrow_watched().current_leader.map(NodeId)
     }
 
-    /// Whether this node leads, and since which term.
+    /// Returns the current term if this node is the leader.
     pub fn leading(&self) -> Option<u64> {
         let metrics = self.raft_metrics.borrow_watched();
         (metrics.current_leader == Some(self.me().0)).then_some(metrics.current_term)
@@ -216,7 +218,7 @@ impl Core {
         let asked = tokio::select! {
             biased;
             asked = self.links.ask(leader, limit, there) => asked,
-            // A machine without power says nothing: whoever leads in its place is asked instead.
+            // A machine that lost power never replies, so switch as soon as a new leader is known.
             () = self.succeeded(leader) => {
                 self.links.forget(leader);
                 return Err(NotNow::Unsure);
@@ -229,19 +231,19 @@ impl Core {
         }
     }
 
-    /// Waits until this node hears of another leader than it knows now, and than this one.
+    /// Waits until this node learns of a leader that is neither `leader` nor the one it knows now.
     async fn succeeded(&self, leader: NodeId) {
         let (known, mut metrics) = (self.leader(), self.raft_metrics.clone());
         let is_another = |now: Option<NodeId>| now.is_some() && now != Some(leader) && now != known;
         while !is_another(self.leader()) {
             if metrics.changed().await.is_err() {
-                // The node ends, and with it this call.
+                // The node is stopping, which cancels this call.
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// Appends a command to this node's own log, if it leads.
+    /// Appends a command to the local log, if this node is the leader.
     pub async fn propose_here(&self, command: Command) -> Result<Decided, NotNow> {
         let Some(term) = self.leading() else {
             return Err(NotNow::NotLeader(self.leader()));
@@ -249,7 +251,7 @@ impl Core {
         if takes_space(&command) && self.nearly_full() {
             return Err(NotNow::Full);
         }
-        // So that none of them is appended between the comparison and the raise.
+        // The lock keeps membership changes from being appended between the comparison below and the raise.
         let _members = match command {
             Command::Join { .. } | Command::Admit { .. } | Command::Remove { .. } | Command::Raise { .. } => {
                 Some(self.members.lock().await)
@@ -257,18 +259,18 @@ impl Core {
             _ => None,
         };
         if let Command::Raise { members, .. } = &command {
-            // All that was appended before is applied with it.
+            // Once the tick is applied, so is every earlier entry.
             let Decided { at, .. } = self.append(term, Command::Tick).await?;
             let known = self.view.borrow().state.clone();
             if !known.members.values().map(|member| (&member.id, &member.incarnation)).eq(members) {
-                // Nodes of 0.1.0 cannot read a log that has this command, even if it is refused (R18).
+                // Nodes of 0.1.0 cannot read a log that contains this command, even if it is rejected (R18).
                 return Ok(Decided { reply: Err(Rejection::MembersChanged), at });
             }
         }
         self.append(term, command).await
     }
 
-    /// Appends a command to this node's own log in the term that it leads, and waits until it is applied.
+    /// Appends a command to the local log as the leader of `term`, and waits until it is applied.
     async fn append(&self, term: u64, command: Command) -> Result<Decided, NotNow> {
         let clock = self.view.borrow().clock(term, self.env.clock.now());
         let entry = Entry { stamp: Stamp { clock, term }, at: self.env.clock.wall(), command };
@@ -289,7 +291,7 @@ impl Core {
         self.here_or_there(leader, limit, || self.read_index_here(), there).await
     }
 
-    /// The entry that a linearizable read must have applied, if this node leads with a quorum (ReadIndex).
+    /// Returns the entry that a linearizable read must wait for (ReadIndex), if this node is a leader with a quorum.
     pub async fn read_index_here(&self) -> Result<Option<LogId>, NotNow> {
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok((index, _)) => Ok(Some(*index.log_id())),
@@ -300,14 +302,15 @@ impl Core {
         }
     }
 
-    /// How long ago this node, if it leads, heard each member, in milliseconds.
-    pub fn heard_here(&self) -> Result<Vec<(NodeId, u64)>, NotNow> {
+    /// Returns the time since each member's last heartbeat reply, in milliseconds, if this node is the leader.
+    pub fn heartbeat_ages(&self) -> Result<Vec<(NodeId, u64)>, NotNow> {
         let silent = self.silence().ok_or_else(|| NotNow::NotLeader(self.leader()))?;
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         Ok(silent.into_iter().filter_map(|(node, span)| Some((node, millis(span?)))).collect())
     }
 
-    /// For how long each member has been silent, if this node leads; `None` for one that it never heard.
+    /// Returns the time since each member's last heartbeat reply, if this node is the leader. A member that has never
+    /// replied maps to `None`.
     pub fn silence(&self) -> Option<BTreeMap<NodeId, Option<Duration>>> {
         let metrics = self.raft_metrics.borrow_watched();
         let now = InstantOf::<Types>::now();
@@ -326,30 +329,31 @@ impl Core {
             };
             return Err(if unsure { error.unknown() } else { error });
         }
-        let drawn = PAUSE / 2 + PAUSE.mul_f64(self.env.rng.next() as f64 / u64::MAX as f64);
+        let drawn = RETRY_DELAY / 2 + RETRY_DELAY.mul_f64(self.env.rng.next() as f64 / u64::MAX as f64);
         self.env.clock.sleep(drawn.min(deadline.saturating_sub(now))).await;
         Ok(())
     }
 }
 
-/// Who is asked next.
+/// The search for the leader: chooses the node to try next.
 struct Search {
     begun: Duration,
-    /// Who leads, by the word of the last one that was asked.
-    told: Option<NodeId>,
+    /// The leader that the previous reply pointed to.
+    redirect: Option<NodeId>,
     turns: u32,
 }
 
 impl Search {
     fn begin(core: &Core) -> Self {
-        Self { begun: core.env.clock.now(), told: None, turns: 0 }
+        Self { begun: core.env.clock.now(), redirect: None, turns: 0 }
     }
 
-    /// The leader, by the newest word. If that is of no use for long, any member in turn with it: it says who leads.
-    /// Nobody else may ever tell a node that came back at another address, where no leader reaches it.
+    /// Returns the most recently reported leader. After `LOST_AFTER` without success, alternates between it and a
+    /// random member, which can point to the leader. A node that restarted at a new address may have no other way to
+    /// find the leader, because the leader cannot reach it.
     fn next(&mut self, core: &Core) -> Option<NodeId> {
-        if self.told.is_some() {
-            return self.told.take();
+        if self.redirect.is_some() {
+            return self.redirect.take();
         }
         self.turns += 1;
         let known = core.leader();
@@ -364,10 +368,11 @@ impl Search {
     }
 }
 
-/// Whether a command may be refused for lack of space (R17): all but what frees it, or keeps order.
+/// Whether a command may be refused for lack of space (R17). Commands that free space or keep the cluster running
+/// never are.
 fn takes_space(command: &Command) -> bool {
     match command {
-        // One of no copies is the last word on a save that was refused.
+        // A commit without receipts only records the final result of a refused save.
         Command::Commit { commit, .. } => !commit.receipts.is_empty(),
         Command::Register { .. }
         | Command::Save { .. }

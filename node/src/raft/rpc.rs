@@ -136,7 +136,7 @@ impl Peer for PeerServer {
     }
 
     async fn heard(self, _: Context) -> Result<Vec<(NodeId, u64)>, NotNow> {
-        self.core().heard_here()
+        self.core().heartbeat_ages()
     }
 
     async fn suspect(self, _: Context, copy: CopyId) {
@@ -175,10 +175,10 @@ impl Peer for PeerServer {
     }
 
     async fn tier(self, _: Context) -> TierWord {
-        self.0.core.tier_word()
+        self.0.core.tier_status()
     }
 
     async fn adopted(self, _: Context) -> Adopted {
-        self.core().foreign_copies.tell()
+        self.core().foreign_copies.report()
     }
 }

@@ -1,4 +1,4 @@
-//! The types that Raft runs with.
+//! Cairn's type configuration for openraft.
 
 use std::fmt;
 
@@ -9,8 +9,8 @@ use openraft_rt_tokio::TokioRuntime;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// Raft's parameters. The runtime draws its randomness from a seed that `env` gives to every task, so that the
-    /// simulation runs the same Raft. In each term there is one leader at most: stamps of log time rest on that (R4).
+    /// Raft's type parameters. The runtime draws its randomness from the seed that `env` gives every task, so that
+    /// the simulation runs the same Raft. A term has at most one leader, which the stamps of log time rely on (R4).
     pub Types:
         D = AppEntry,
         R = AppReply,
@@ -34,7 +34,7 @@ pub type LogEntry = openraft::type_config::alias::EntryOf<Types>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppEntry(pub Entry);
 
-/// The state machine's answer, as Raft carries it; none for entries of Raft's own.
+/// The state machine's reply, as Raft carries it. `None` for Raft's own entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppReply(pub Option<Reply>);
 
@@ -50,14 +50,14 @@ impl fmt::Display for AppReply {
     }
 }
 
-/// How a member is reached and recognised by Raft before any state is applied.
+/// A member's addresses and incarnation in Raft's membership, available before any state is applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// `HOST:PORT` of its service.
     pub rpc: String,
     /// `HOST:PORT` of its data plane.
     pub data: String,
-    /// The life of its folder; none only in a default value.
+    /// Incarnation of its data directory. `None` only in the default value.
     pub incarnation: Option<Incarnation>,
 }
 

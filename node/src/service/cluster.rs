@@ -13,16 +13,16 @@ use cairn_store::segment::CopyState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::Service;
-use super::answer::unexpected;
+use super::errors::unexpected;
 use crate::raft::{View, rpc};
 
-/// How long a health check waits for the leader's word.
-const HEALTH_PATIENCE: Duration = Duration::from_millis(1500);
+/// Time that a health check waits for the leader.
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Service {
     pub(super) async fn list_nodes(&self, wait: Duration) -> Result<Vec<NodeInfo>, Error> {
         let view = self.core.read(self.deadline(wait)).await?;
-        let (leader, heard) = (self.core.leader(), self.heard().await.unwrap_or_default());
+        let (leader, heard) = (self.core.leader(), self.last_contacts().await.unwrap_or_default());
         let voters = voters(&view);
         let info = |m: &std::sync::Arc<Member>| {
             let usage = view.state.usage_of(m.id);
@@ -49,12 +49,12 @@ impl Service {
         let view = self.core.read(self.deadline(wait)).await?;
         let state = &view.state;
         let Some(cluster) = state.cluster else {
-            return Err(Error::unavailable("the cluster is not founded yet"));
+            return Err(Error::unavailable("the cluster has not been created yet"));
         };
         let leader = self.core.leader().and_then(|id| state.members.get(&id));
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-        let looked = state.clone();
-        let thin = move || looked.segments.values().filter(|segment| looked.under_replicated(segment)).count();
+        let scanned = state.clone();
+        let thin = move || scanned.segments.values().filter(|segment| scanned.under_replicated(segment)).count();
         let thin = self.blocking(thin).await?;
         Ok(ClusterStatus {
             cluster,
@@ -69,20 +69,20 @@ impl Service {
         })
     }
 
-    /// What is wrong with the cluster, as this node sees it.
+    /// Returns the cluster's problems, as seen from this node.
     pub async fn cluster_health(&self) -> Health {
         let core = &self.core;
         let mut reasons = Vec::new();
-        let deadline = core.env.clock.now() + HEALTH_PATIENCE;
+        let deadline = core.env.clock.now() + HEALTH_TIMEOUT;
         let read = core.read(deadline).await;
         if let Err(error) = &read {
             reasons.push(format!("no leader with a quorum: {}", error.message));
         }
-        // Nobody marks anybody down then.
-        let is_old = read.is_err();
+        // Without a leader, no member gets marked down.
+        let is_stale = read.is_err();
         let view = read.unwrap_or_else(|_| core.now());
         let state = &view.state;
-        // Each is asked now: what was true a moment ago may not be so any more. Who is down was told.
+        // Query the members now, because their state may just have changed. Members marked down are reported anyway.
         let asked = || state.members.values().filter(|member| member.up || member.id == core.me()).map(|m| m.id);
         let (answers, too_old) = tokio::join!(core.with_room(asked()), core.too_old(state));
         for member in state.members.values() {
@@ -106,7 +106,7 @@ impl Service {
             match answers.get(&node) {
                 Some(true) => {}
                 Some(false) => reasons.push(format!("the disk of node {} is below its reserve", core.name_of(node))),
-                None if is_old => reasons.push(format!("node {} is down: it does not answer", core.name_of(node))),
+                None if is_stale => reasons.push(format!("node {} is down: it does not answer", core.name_of(node))),
                 None => {}
             }
         }
@@ -120,7 +120,7 @@ impl Service {
         Health { reasons }
     }
 
-    /// Makes a node a member whose program supports levels up to `supports`.
+    /// Adds a node to the cluster. Its program supports levels up to `supports`.
     pub(super) async fn join_node(
         &self,
         incarnation: Incarnation,
@@ -128,7 +128,7 @@ impl Service {
         supports: Level,
         wait: Duration,
     ) -> Result<Joined, Error> {
-        // Through a node that never knew the lost cluster names could be taken.
+        // A new node knows nothing of the lost cluster, so it would accept new names before the restore.
         self.core.check_restored().await?;
         let deadline = self.deadline(wait);
         let admit = Command::Admit { incarnation, profile: profile.clone(), supports };
@@ -145,34 +145,34 @@ impl Service {
         match reply {
             Ok(Outcome::Joined { node, cluster }) => Ok(Joined { id: node, cluster }),
             Ok(other) => Err(unexpected(&other)),
-            // The first node is still at it.
+            // The first node is still creating the cluster.
             Err(Rejection::NotFounded) => Err(Error::unavailable(Rejection::NotFounded.to_string())),
             Err(rejection @ Rejection::TooOld(_)) => {
-                Err(Error::new(Code::Conflict, rejection.to_string()).hint("install it there, and join again"))
+                Err(Error::new(Code::Conflict, rejection.to_string()).hint("install that release on the node and join again"))
             }
             Err(rejection) => Err(Error::new(Code::Conflict, rejection.to_string()).hint(
-                "if its disk is lost, remove it first: `cairn node remove`; else give the node another node.name",
+                "if the existing node's disk is lost, run `cairn node remove` first; otherwise choose a different node.name",
             )),
         }
     }
 
-    /// How long ago the leader heard each member, in milliseconds.
-    pub(super) async fn heard(&self) -> Option<BTreeMap<NodeId, u64>> {
+    /// Returns the milliseconds since the leader's last contact with each member.
+    pub(super) async fn last_contacts(&self) -> Option<BTreeMap<NodeId, u64>> {
         let core = &self.core;
         let leader = core.leader()?;
         if leader == core.me() {
-            return core.heard_here().ok().map(|heard| heard.into_iter().collect());
+            return core.heartbeat_ages().ok().map(|heard| heard.into_iter().collect());
         }
         let ask = |peer: rpc::PeerClient| async move { peer.heard(rpc::context()).await };
-        let heard = core.links.ask(leader, HEALTH_PATIENCE, ask).await.ok()?.ok()?;
+        let heard = core.links.ask(leader, HEALTH_TIMEOUT, ask).await.ok()?.ok()?;
         Some(heard.into_iter().collect())
     }
 }
 
-/// What is said of a cluster that began with a backup.
-const RECOVERING: &str = "the cluster recovers: nothing is repaired or deleted until `cairn cluster recovery --end` (see `cairn cluster recovery`)";
+/// Health reason for a cluster that is recovering from a backup.
+const RECOVERING: &str = "the cluster is recovering: nothing is repaired or deleted until `cairn cluster recovery --end` (see `cairn cluster recovery`)";
 
-/// From here on a node counts as full.
+/// Percentage of its capacity at which a node counts as full.
 const FULL_PERCENT: u64 = 95;
 
 fn state_of(member: &Member) -> NodeState {
@@ -183,12 +183,12 @@ fn state_of(member: &Member) -> NodeState {
     }
 }
 
-/// Who votes.
+/// Returns the ids of the voters.
 pub(super) fn voters(view: &View) -> std::collections::BTreeSet<NodeId> {
     view.membership.voter_ids().map(NodeId).collect()
 }
 
-/// How many more voters may be lost.
+/// Returns how many more voters can fail without losing the quorum.
 fn quorum_margin(view: &View) -> i64 {
     let voters = voters(view);
     let up = voters.iter().filter(|id| view.state.is_up(**id)).count();
@@ -196,21 +196,21 @@ fn quorum_margin(view: &View) -> i64 {
     signed(up) - signed(voters.len() / 2 + 1)
 }
 
-/// So many segments or copies are named in a reason; the rest are counted.
+/// Maximum number of segments or copies named in a reason. The rest are only counted.
 const NAMED_MAX: usize = 3;
 
-/// Where good copies are left of a version that lacks some.
+/// Where an under-replicated version still has good copies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Left {
     /// On nodes.
     Some,
-    /// Only in the global tier.
+    /// Only in global storage.
     Tier,
     Nothing,
 }
 
 fn segment_reasons(state: &State) -> Vec<String> {
-    // Not of the newest ones alone: an older one may be pinned.
+    // Check all versions, not only the newest: an older one may be pinned.
     let versions =
         || state.segments.values().flat_map(|s| s.versions.iter().map(move |(v, record)| (&**s, v, &**record)));
     let lacking = |left: Left| {
@@ -224,24 +224,24 @@ fn segment_reasons(state: &State) -> Vec<String> {
         });
         some.map(|(segment, version, _)| format!("version {version} of {}", segment.name))
     };
-    let spoilt = |wanted: CopyState| {
+    let in_state = |wanted: CopyState| {
         let copies = versions().flat_map(|(s, v, record)| record.copies.iter().map(move |copy| (s, v, copy)));
         copies.filter(move |(_, _, copy)| copy.state == wanted).map(|(segment, version, copy)| {
             let node = state.name_of(copy.node).map_or_else(|| copy.node.to_string(), ToString::to_string);
             format!("version {version} of {} on {node}", segment.name)
         })
     };
-    let told = [
+    let reasons = [
         reason("under-replicated, and no good copy is left", lacking(Left::Nothing)),
-        reason("under-replicated, and only the global tier has a good copy", lacking(Left::Tier)),
+        reason("under-replicated, and only global storage has a good copy", lacking(Left::Tier)),
         reason("under-replicated", lacking(Left::Some)),
-        reason("corrupt", spoilt(CopyState::Corrupt)),
-        reason("missing", spoilt(CopyState::Missing)),
+        reason("corrupt", in_state(CopyState::Corrupt)),
+        reason("missing", in_state(CopyState::Missing)),
     ];
-    told.into_iter().flatten().collect()
+    reasons.into_iter().flatten().collect()
 }
 
-/// What is the matter with these, in words; none if there are none.
+/// Formats `what` followed by the first items of `found`. `None` if `found` is empty.
 pub(super) fn reason(what: &str, mut found: impl Iterator<Item = String>) -> Option<String> {
     let mut named: Vec<String> = found.by_ref().take(NAMED_MAX).collect();
     match found.count() {

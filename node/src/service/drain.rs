@@ -1,4 +1,4 @@
-//! Nodes that are emptied: when it begins and ends, and how far it is.
+//! Starts and cancels the drain of a node, and reports its progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use cairn_store::plan::repair::{Plan, Rule, Step};
 use cairn_store::segment::Version;
 
 use super::Service;
-use super::answer::no_such_node;
+use super::errors::no_such_node;
 use super::repairs::why;
 use crate::planning::survey_of;
 
@@ -26,36 +26,43 @@ impl Service {
         reply.map(drop).map_err(|rejection| refused(&node, &rejection))
     }
 
-    pub(super) async fn how_drained(&self, node: NodeName, foretell: bool, wait: Duration) -> Result<Drain, Error> {
+    pub(super) async fn drain_progress(
+        &self,
+        node: NodeName,
+        foretell: bool,
+        wait: Duration,
+    ) -> Result<Drain, Error> {
         let state = self.core.read(self.deadline(wait)).await?.state;
         let member = state.node_named(&node).ok_or_else(|| no_such_node(&node))?.clone();
         let begun = member.draining;
-        let foretold = || state.foretell_drain(member.id).map_err(|rejection| refused(&node, &rejection));
+        let foretold = || state.preview_drain(member.id).map_err(|rejection| refused(&node, &rejection));
         let asked = if foretell { foretold()? } else { state };
         let after = self.core.limits.repair_after;
-        let told = self.blocking(move || {
+        let status = self.blocking(move || {
             let rule = Rule { most: BLOCKS_MAX, ..Rule::default() };
-            tell(&asked, &member, &survey_of(&asked, after, &rule, member.id))
+            drain_status(&asked, &member, &survey_of(&asked, after, &rule, member.id))
         });
-        let told = told.await?;
-        // What is foretold has not begun.
-        Ok(Drain { draining: begun, ..told })
+        let status = status.await?;
+        // A dry run does not start the drain.
+        Ok(Drain { draining: begun, ..status })
     }
 }
 
-/// Why a node is not emptied, or not removed.
+/// Converts the rejection of a drain or a removal into an error.
 pub(super) fn refused(node: &NodeName, rejection: &Rejection) -> Error {
     match rejection {
         Rejection::NoSuchNode(_) => no_such_node(node),
-        Rejection::LastNode => Error::new(Code::Conflict, format!("{node} is the last node that takes copies"))
-            .hint("let another node join first (`cairnd join`), or `cairn node undrain` one"),
-        Rejection::Recovering => Error::new(Code::Conflict, format!("{node} stays for now: {rejection}"))
-            .hint("see `cairn cluster recovery`; --end ends it, when all is there"),
+        Rejection::LastNode => Error::new(Code::Conflict, format!("{node} is the last node that accepts copies"))
+            .hint("add a node first with `cairnd join`, or cancel another drain with `cairn node undrain`"),
+        Rejection::Recovering => {
+            Error::new(Code::Conflict, format!("{node} cannot be drained or removed yet: {rejection}"))
+                .hint("see `cairn cluster recovery`, and end the recovery with --end once all copies have been found")
+        }
         rejection => Error::new(Code::Conflict, format!("{node}: {rejection}")),
     }
 }
 
-fn tell(state: &State, member: &Member, plan: &Plan) -> Drain {
+fn drain_status(state: &State, member: &Member, plan: &Plan) -> Drain {
     let steps: BTreeMap<(SegmentId, Version), &Step> =
         plan.steps.iter().map(|step| ((step.case().segment, step.case().version), step)).collect();
     let stuck: BTreeMap<(SegmentId, Version), &'static str> =
@@ -66,9 +73,9 @@ fn tell(state: &State, member: &Member, plan: &Plan) -> Drain {
         let key = (tie.segment, tie.version);
         let reason = match (stuck.get(&key), steps.get(&key)) {
             (Some(why), _) => (*why).to_owned(),
-            (None, Some(Step::Make { to, .. })) => format!("a copy is to be made on {}", name_of(*to)),
-            (None, Some(Step::Retire { .. })) => "enough other copies are there; they are verified first".into(),
-            (None, None) => "it waits for its turn, or for nodes that are down for a moment".into(),
+            (None, Some(Step::Make { to, .. })) => format!("a copy is planned on {}", name_of(*to)),
+            (None, Some(Step::Retire { .. })) => "enough other copies exist, but they must be verified first".into(),
+            (None, None) => "queued, or waiting for nodes that are temporarily down".into(),
         };
         let stuck = stuck.contains_key(&key);
         Block { name: tie.name, version: Some(tie.version), size: tie.size, stuck, reason }
@@ -76,15 +83,15 @@ fn tell(state: &State, member: &Member, plan: &Plan) -> Drain {
     let owned = state.owned_by(member.id).map(|segment| {
         let lease = state.lease(segment.id).map(|lease| lease.remaining(state.time));
         let reason = match lease {
-            None => "the node owns it; that ends in a moment".into(),
+            None => "the node still owns it; the ownership will be released shortly".into(),
             Some(left) => format!(
-                "the node owns it under a lease, for another {} if that is not renewed: end what runs there",
+                "the node owns it under a lease, for another {} unless it is renewed: stop the application that holds it",
                 humantime::format_duration(left)
             ),
         };
         Block { name: segment.name.clone(), version: None, size: 0, stuck: lease.is_some(), reason }
     });
-    // Whoever stays keeps what it has. Else what is stuck comes first; there may be a million of either.
+    // A node that is not draining has no blockers. List stuck ones first: there may be a million of either kind.
     let draining = state.members.get(&member.id).is_some_and(|member| member.draining);
     let (mut blocks, mut others) = (Vec::new(), Vec::new());
     for block in copies.chain(owned).take_while(|_| draining) {

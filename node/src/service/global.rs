@@ -1,4 +1,4 @@
-//! The global tier, for operators.
+//! Reports the status of global storage to operators.
 
 use std::time::Duration;
 
@@ -15,25 +15,25 @@ use crate::core::Core;
 use crate::planning::backlog;
 use crate::raft::rpc;
 
-/// How long a member may take to say what it has.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// So many are asked at once.
-const ASKED_AT_ONCE: usize = 32;
-/// A version that waits for so long is told as something that is wrong.
-const LATE: Duration = Duration::from_secs(600);
+/// Time-out for a member's status reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of members that are queried concurrently.
+const CONCURRENT_REQUESTS: usize = 32;
+/// A version that has waited this long for its upload is reported as a health problem.
+const OVERDUE_AFTER: Duration = Duration::from_secs(600);
 
-/// What a member says of its tier.
+/// A member's report on its global storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierWord {
-    /// Where its store is; none if it has none.
+    /// Address of the member's global storage. `None` if it has none configured.
     pub address: Option<String>,
-    /// Why something failed that it did there last; none if nothing has since.
+    /// The most recent error. `None` if an operation has succeeded since.
     pub failure: Option<String>,
 }
 
 impl Core {
-    /// What this node says of its tier.
-    pub fn tier_word(&self) -> TierWord {
+    /// Returns this node's report on its global storage.
+    pub fn tier_status(&self) -> TierWord {
         TierWord { address: self.tier.objects().map(|objects| objects.address()), failure: self.tier.last_failure() }
     }
 }
@@ -45,40 +45,40 @@ impl Service {
         let members: Vec<NodeId> = state.tiers.keys().copied().collect();
         let asked = members.into_iter().map(|node| async move {
             let ask = |peer: rpc::PeerClient| async move { peer.tier(rpc::context()).await };
-            let said = if node == core.me() {
-                Some(core.tier_word())
+            let status = if node == core.me() {
+                Some(core.tier_status())
             } else {
-                core.links.ask(node, PATIENCE, ask).await.ok()
+                core.links.ask(node, REPLY_TIMEOUT, ask).await.ok()
             };
-            (node, said)
+            (node, status)
         });
-        let said: Vec<(NodeId, Option<TierWord>)> =
-            futures::stream::iter(asked).buffered(ASKED_AT_ONCE).collect().await;
-        let nodes = said.into_iter().filter_map(|(node, said)| {
+        let status: Vec<(NodeId, Option<TierWord>)> =
+            futures::stream::iter(asked).buffered(CONCURRENT_REQUESTS).collect().await;
+        let nodes = status.into_iter().filter_map(|(node, status)| {
             Some(TierNode {
                 node: state.name_of(node)?.clone(),
                 tier: state.tiers.get(&node).and_then(|reach| reach.readable()),
-                address: said.as_ref().and_then(|said| said.address.clone()),
-                failure: said.and_then(|said| said.failure),
+                address: status.as_ref().and_then(|status| status.address.clone()),
+                failure: status.and_then(|status| status.failure),
             })
         });
         let nodes = nodes.collect();
-        let (plan, has, oldest) = self.count_tier(&state).await?;
+        let (plan, totals, oldest) = self.count_tier(&state).await?;
         let any = !state.tiers.is_empty();
         Ok(GlobalStatus {
             tier: state.tier(),
             archive: core.limits.archive,
             nodes,
-            archived: has.objects,
-            archived_bytes: has.bytes,
-            lost: has.lost,
+            archived: totals.objects,
+            archived_bytes: totals.bytes,
+            lost: totals.lost,
             waiting: if any { plan.waiting } else { 0 },
             waiting_bytes: if any { plan.bytes } else { 0 },
             oldest: oldest.filter(|_| any),
         })
     }
 
-    /// What is wrong with the global tier, by what this node knows.
+    /// Returns the health problems of global storage that this node knows of.
     pub(super) async fn tier_reasons(&self, state: &State) -> Vec<String> {
         let core = &self.core;
         if state.tiers.is_empty() {
@@ -89,57 +89,59 @@ impl Service {
             if reach.tier().is_none() {
                 let own = core.tier.last_failure().filter(|_| *node == core.me());
                 let why = own.map_or_else(String::new, |why| format!(": {why}"));
-                let what = if reach.readable().is_some() { "can only read" } else { "does not reach" };
-                reasons.push(format!("node {} {what} the global tier{why}", core.name_of(*node)));
+                let what = if reach.readable().is_some() { "can only read" } else { "cannot reach" };
+                reasons.push(format!("node {} {what} global storage{why}", core.name_of(*node)));
             } else if reach.tier() != state.tier() {
-                reasons.push(format!("node {} reaches another global tier than most", core.name_of(*node)));
+                reasons.push(format!("node {} uses different global storage from the majority", core.name_of(*node)));
             }
         }
-        let Ok((plan, has, oldest)) = self.count_tier(state).await else {
+        let Ok((plan, totals, oldest)) = self.count_tier(state).await else {
             return reasons;
         };
-        if let Some(oldest) = oldest.filter(|oldest| *oldest >= LATE) {
+        if let Some(oldest) = oldest.filter(|oldest| *oldest >= OVERDUE_AFTER) {
             let age = humantime::format_duration(Duration::from_secs(oldest.as_secs()));
             let (count, bytes) = (plan.waiting, plan.bytes);
-            reasons.push(format!("{count} versions ({bytes} bytes) wait for the global tier, the first for {age}"));
+            reasons.push(format!(
+                "{count} versions ({bytes} bytes) are waiting for upload to global storage, the oldest for {age}"
+            ));
         }
-        if has.lost > 0 {
-            reasons.push(format!("{} objects of the global tier are damaged or missing", has.lost));
+        if totals.lost > 0 {
+            reasons.push(format!("{} objects in global storage are corrupt or missing", totals.lost));
         }
         reasons
     }
 
-    /// What waits for the tier, what the tier has, and for how long the first has waited.
-    async fn count_tier(&self, state: &State) -> Result<(Plan, Has, Option<Duration>), Error> {
-        let (rule, now, looked) = (self.core.archive_rule(state, false), self.core.env.clock.wall(), state.clone());
-        let (plan, has) = self.blocking(move || (backlog(&looked, &rule), Has::of(&looked))).await?;
+    /// Returns the upload backlog, the totals of global storage, and the age of the oldest waiting version.
+    async fn count_tier(&self, state: &State) -> Result<(Plan, Totals, Option<Duration>), Error> {
+        let (rule, now, scanned) = (self.core.archive_rule(state, false), self.core.env.clock.wall(), state.clone());
+        let (plan, totals) = self.blocking(move || (backlog(&scanned, &rule), Totals::of(&scanned))).await?;
         let oldest = plan.oldest.map(|oldest| Duration::from_millis(now.0.saturating_sub(oldest.0)));
-        Ok((plan, has, oldest))
+        Ok((plan, totals, oldest))
     }
 }
 
-/// What the tier has.
+/// Totals of the objects in global storage.
 #[derive(Clone, Copy, Debug, Default)]
-struct Has {
+struct Totals {
     objects: u64,
     bytes: u64,
     lost: u64,
 }
 
-impl Has {
+impl Totals {
     fn of(state: &State) -> Self {
-        let mut has = Self::default();
+        let mut totals = Self::default();
         for (id, archive) in &state.archives {
             for (version, object) in &archive.objects {
                 let record = state.version(*id, *version);
                 if object.state != CopyState::Durable {
-                    has.lost += 1;
+                    totals.lost += 1;
                 } else if object.published {
-                    has.objects += 1;
-                    has.bytes = has.bytes.saturating_add(record.map_or(0, |record| record.size));
+                    totals.objects += 1;
+                    totals.bytes = totals.bytes.saturating_add(record.map_or(0, |record| record.size));
                 }
             }
         }
-        has
+        totals
     }
 }

@@ -1,4 +1,4 @@
-//! The requests since 0.2.0, as JSON documents.
+//! The requests added since 0.2.0, encoded as JSON documents.
 
 use cairn_client::api::json::{CairnJson, Call, FinishUpgrade, Join, ShowUpgrade};
 use cairn_client::api::{Code, Error};
@@ -7,7 +7,7 @@ use tarpc::context::Context;
 
 use super::Service;
 
-/// The service's side of [`CairnJson`].
+/// The server side of [`CairnJson`].
 #[derive(Clone)]
 pub struct JsonServer(pub Service);
 
@@ -30,7 +30,7 @@ impl CairnJson for JsonServer {
             _ => {
                 let (node, version) = (&service.core.profile.name, env!("CARGO_PKG_VERSION"));
                 let message = format!("node {node} runs cairnd {version}, which does not know the request {name:?}");
-                Err(Error::new(Code::Invalid, message).hint("ask a node with a newer program"))
+                Err(Error::new(Code::Invalid, message).hint("use a node that runs a newer release"))
             }
         }
     }

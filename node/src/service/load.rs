@@ -1,4 +1,4 @@
-//! A load: look up, obtain a verified copy in local storage, claim if asked.
+//! Loads: look up the version, obtain a verified local copy, and claim the name if requested.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,24 +11,24 @@ use cairn_store::name::Name;
 use cairn_store::node::Role;
 use cairn_store::segment::{CopyState, Epoch, Segment, Standing, Version, VersionRecord};
 
-use super::answer::{no_such_name, no_such_node, unexpected, without_version};
+use super::errors::{no_such_name, no_such_node, unexpected, without_version};
 use super::names::claim_of;
 use super::step::{in_time, until};
 use super::{Service, WAIT_MAX};
 use crate::core::Core;
-use crate::fetch::{Fetch, Given, Obtained, Sources};
+use crate::fetch::{Delivered, Fetch, Obtained, Sources};
 use crate::jobs::Meter;
 use crate::links::AskError;
 use crate::raft::rpc;
 use crate::storage::RENEW_BEFORE;
 
-/// After so many times its usual time an answer does not come any more.
-const SILENT_POLLS: u32 = 4;
-/// After so many heads that moved away, claim first and load second (R3).
+/// Time-out of a forwarded load request, as a multiple of `POLL`.
+const FORWARD_TIMEOUT_FACTOR: u32 = 4;
+/// Number of attempts in which the head may move before a load claims first and fetches second (R3).
 const CLAIM_TRIES: u32 = 3;
 
 impl Service {
-    /// Loads here, or has the node that was named do it.
+    /// Loads on this node, or forwards the request to the node that it names.
     pub(super) async fn load_anywhere(&self, request: LoadRequest) -> Result<Progress<Loaded>, Error> {
         let Some(name) = &request.on else { return self.load_here(request).await };
         if *name == self.core.profile.name {
@@ -40,15 +40,15 @@ impl Service {
         };
         let member = state.node_named(name).ok_or_else(|| no_such_node(name))?;
         let name = name.clone();
-        let away = |e: AskError| Error::unavailable(format!("node {name} did not answer: {e}"));
-        // It answers within POLL, with a result or without. Who asks us waits for less than the idle time of a
-        // connection: a silent one has to be given up before that.
-        let limit = POLL * SILENT_POLLS;
+        let no_reply = |e: AskError| Error::unavailable(format!("node {name} did not reply: {e}"));
+        // The other node replies within POLL, with a result or with progress. Our client waits for less than a
+        // connection's idle time-out, so give up on an unresponsive node earlier than that.
+        let limit = POLL * FORWARD_TIMEOUT_FACTOR;
         let ask = |peer: rpc::PeerClient| async move { peer.load(rpc::context(), request).await };
         match self.core.links.ask(member.id, limit, ask).await {
             Ok(answer) => answer,
-            Err(e @ AskError::Link(_)) => Err(away(e)),
-            Err(e) => Err(away(e).unknown()),
+            Err(e @ AskError::Link(_)) => Err(no_reply(e)),
+            Err(e) => Err(no_reply(e).unknown()),
         }
     }
 
@@ -78,7 +78,7 @@ impl Service {
     }
 }
 
-/// The error of a load that takes over: its outcome is unknown if an earlier try took over, whatever is in the way now.
+/// Marks the error of a claiming load as having an unknown outcome if an earlier try may have taken ownership.
 async fn owned_or(core: &Core, request: &LoadRequest, error: Error) -> Error {
     if error.retryable || error.outcome != api::Outcome::None {
         return error;
@@ -88,13 +88,14 @@ async fn owned_or(core: &Core, request: &LoadRequest, error: Error) -> Error {
     if step_that_took_over(&view.state, request).is_some() { error.unknown() } else { error }
 }
 
-/// Each attempt is a request of its own: a refusal is remembered as well. A retry goes through the same ones.
+/// Returns the step id of a claim attempt. Each attempt needs its own id because rejections are remembered too. A
+/// retry of the request uses the same ids.
 fn claim_step(request: &LoadRequest, attempt: u32) -> RequestId {
     request.request.step(&format!("claim {attempt}"))
 }
 
-/// The step by which an earlier try of this request became the owner, if one did. The segment remembers it for longer
-/// than answers are kept, until the next claim.
+/// Returns the step with which an earlier try of this request took ownership, if any. The segment records that step
+/// until the next claim, which is longer than replies are kept.
 fn step_that_took_over(state: &State, request: &LoadRequest) -> Option<RequestId> {
     let last = state.by_name(&request.name).and_then(|segment| segment.claimed).map(|(by, _)| by);
     let took =
@@ -104,9 +105,9 @@ fn step_that_took_over(state: &State, request: &LoadRequest) -> Option<RequestId
 
 async fn run(core: &Arc<Core>, request: &LoadRequest, meter: Arc<Meter>) -> Result<Loaded, Error> {
     check(core, request)?;
-    let _place = meter.while_queued(&core.env, core.loading.acquire()).await;
+    let _permit = meter.while_queued(&core.env, core.loading.acquire()).await;
     for attempt in 1..=ATTEMPTS_MAX {
-        // Anew for each: the one before may have loaded for hours.
+        // Each attempt gets a new deadline: the previous one may have taken hours.
         let deadline = core.env.clock.now() + request.wait;
         let view = if request.stale { core.now() } else { core.read(deadline).await? };
         let segment = view.state.by_name(&request.name).ok_or_else(|| no_such_name(&request.name))?;
@@ -118,20 +119,20 @@ async fn run(core: &Arc<Core>, request: &LoadRequest, meter: Arc<Meter>) -> Resu
         let fetch =
             Fetch { core, request: request_id, state, segment, version, record, limits, counted: false, from };
         let loading = Loading { request, fetch };
-        // Until the answer: what is brought here may lie here for hours before a quorum knows of it.
+        // Protect the copy until the reply: hours may pass before a quorum records it.
         let _kept = core.storage.keep(segment.id, version).await;
-        // The head keeps moving: own it first, then nobody moves it any more.
+        // The head keeps moving. Claim first, so that no other node can move it.
         if request.claim && attempt > CLAIM_TRIES {
             let Some(epoch) = loading.claim(attempt, deadline).await? else { continue };
-            // It is the owner now, whatever becomes of the bytes.
+            // This node is now the owner, even if the fetch fails.
             let obtained = loading.fetch.obtain(deadline, &meter).await.map_err(Error::unknown)?;
             return loading.finish(obtained, Some(epoch)).await.map_err(Error::unknown);
         }
         let obtained = match loading.fetch.obtain(deadline, &meter).await {
             Ok(obtained) => obtained,
-            // The version was retired while it was looked for: look up the head again (R13).
+            // The version was removed during the fetch: look up the head again (R13).
             Err(e) if loading.fetch.is_gone() && attempt < ATTEMPTS_MAX && request.version.is_none() => {
-                tracing::info!(name = %request.name, error = %e, "the version was retired meanwhile");
+                tracing::info!(name = %request.name, error = %e, "the version was removed during the load");
                 continue;
             }
             Err(e) => return Err(e),
@@ -140,14 +141,14 @@ async fn run(core: &Arc<Core>, request: &LoadRequest, meter: Arc<Meter>) -> Resu
             return loading.finish(obtained, None).await;
         }
         if let Some(epoch) = loading.claim(attempt, deadline).await? {
-            let obtained = loading.or_again(obtained, deadline, &meter).await.map_err(Error::unknown)?;
+            let obtained = loading.refetch_if_retired(obtained, deadline, &meter).await.map_err(Error::unknown)?;
             return loading.finish(obtained, Some(epoch)).await.map_err(Error::unknown);
         }
     }
     Err(busy(request))
 }
 
-/// How often a head that moves or is retired again and again is looked up.
+/// Maximum number of look-ups of a head that keeps moving or being removed.
 const ATTEMPTS_MAX: u32 = 8;
 
 fn busy(request: &LoadRequest) -> Error {
@@ -157,22 +158,20 @@ fn busy(request: &LoadRequest) -> Error {
 
 fn check(core: &Core, request: &LoadRequest) -> Result<(), Error> {
     if core.profile.role == Role::Storage {
-        let message = format!("{} is a storage-only node: nothing is loaded there", core.profile.name);
+        let message = format!("cannot load on {}: it is a storage-only node", core.profile.name);
         return Err(Error::new(Code::Conflict, message).hint("load on an executor node; see `cairn node ls`"));
     }
     if request.claim && request.stale {
-        return Err(Error::new(Code::Invalid, "--stale gives no ownership").hint("leave --stale or --claim away"));
+        return Err(Error::new(Code::Invalid, "a --stale load cannot claim a name").hint("omit --stale or --claim"));
     }
     if request.from_tier && request.stale {
-        return Err(
-            Error::new(Code::Invalid, "--from global asks the cluster where it lies").hint("leave --stale away")
-        );
+        return Err(Error::new(Code::Invalid, "--from global needs the cluster's current state").hint("omit --stale"));
     }
     Ok(())
 }
 
 fn lost_since(name: &Name) -> Error {
-    let message = format!("this request took {name} over before, and that ownership has ended since");
+    let message = format!("this request claimed {name} earlier, but that ownership has since ended");
     Error::new(Code::Conflict, message).hint("load it with a new request").unknown()
 }
 
@@ -189,9 +188,9 @@ fn wanted<'a>(segment: &'a Segment, request: &LoadRequest) -> Result<(Version, &
     if request.claim && version != segment.head {
         return Err(Error::new(
             Code::Conflict,
-            format!("only the newest version of {name} can be claimed, {}", segment.head),
+            format!("only the newest version of {name} can be claimed, which is {}", segment.head),
         )
-        .hint("leave --version away"));
+        .hint("omit --version"));
     }
     Ok((version, record))
 }
@@ -203,11 +202,11 @@ struct Loading<'a> {
 }
 
 impl Loading<'_> {
-    /// Becomes the owner of the head that was loaded; none if it moved meanwhile.
+    /// Claims the name at the loaded head and returns the new epoch. `None` if the head has moved.
     async fn claim(&self, attempt: u32, deadline: Duration) -> Result<Option<Epoch>, Error> {
         let Fetch { core, state, segment, .. } = self.fetch;
         let Segment { name, epoch, .. } = segment;
-        // An earlier try may have come to another attempt than this one: a request takes over once (F).
+        // An earlier try may have claimed in a different attempt. A request takes ownership only once (F).
         let taken = step_that_took_over(state, self.request);
         if taken.is_some() && segment.owner != Some(core.me()) {
             return Err(lost_since(name));
@@ -223,13 +222,13 @@ impl Loading<'_> {
         crash_point!("claim.done");
         match reply {
             Err(Rejection::HeadMoved { .. }) => Ok(None),
-            // An earlier try meant a registration that is gone, and perhaps it took that over.
+            // An earlier try addressed a registration that no longer exists, and may have claimed it.
             Err(Rejection::RequestMismatch) => {
-                let message = format!("{name} was removed, and registered anew, since this request was first made");
+                let message = format!("{name} was removed and registered again since this request was first sent");
                 Err(Error::new(Code::Conflict, message).hint("load it with a new request").unknown())
             }
             reply => match core.answer(name, reply)? {
-                // The answer to an earlier try: it says nothing of the bytes that were loaded now.
+                // This is the remembered reply to an earlier try. It does not apply to the bytes loaded now.
                 Outcome::Claimed { epoch: taken, .. } if taken < *epoch => Err(lost_since(name)),
                 Outcome::Claimed { epoch, .. } => Ok(Some(epoch)),
                 other => Err(unexpected(&other)),
@@ -237,9 +236,14 @@ impl Loading<'_> {
         }
     }
 
-    /// What was obtained; or, if it was let go of as one copy too many just before this node became the owner,
-    /// another one: that file goes at once, and an owner's stays.
-    async fn or_again(&self, obtained: Obtained, deadline: Duration, meter: &Arc<Meter>) -> Result<Obtained, Error> {
+    /// Returns `obtained`, or fetches again if that copy was retired as surplus just before this node became the
+    /// owner. A retired copy is deleted immediately, whereas an owner's copy is kept.
+    async fn refetch_if_retired(
+        &self,
+        obtained: Obtained,
+        deadline: Duration,
+        meter: &Arc<Meter>,
+    ) -> Result<Obtained, Error> {
         let Fetch { core, segment, version, .. } = self.fetch;
         let state = core.now().state;
         let ended = state.standing(segment.id, version, obtained.copy) == Standing::Ended;
@@ -255,11 +259,11 @@ impl Loading<'_> {
     async fn finish(&self, obtained: Obtained, claimed: Option<Epoch>) -> Result<Loaded, Error> {
         let Self { request, fetch } = self;
         let Fetch { core, state, segment, version, record, .. } = *fetch;
-        // A stale load asks nobody, and gives its copy a name of its own.
+        // A stale load does not contact the cluster. It links its copy into the spool instead.
         if let Some(mut receipt) = obtained.receipt.filter(|_| !request.stale) {
-            // A good copy takes the place of a bad one on the same node.
+            // A good copy replaces a bad one on the same node.
             let lost = record.copies.iter().any(|c| c.node == core.me() && c.state != CopyState::Durable);
-            // Who asks for the tier's copy wants to see that it is there.
+            // `--from global` only checks that the object is there, so it is no reason to register the copy.
             let recalled = !request.from_tier && obtained.sources.iter().any(|(node, _)| node.is_none());
             let wanted = claimed.is_some()
                 || recalled
@@ -270,7 +274,7 @@ impl Loading<'_> {
                 receipt = fetch.confirm(receipt).await?;
                 crash_point!("load.confirmed");
             }
-            // What nothing refers to stays for a while at least, so that the application can use it.
+            // Keep an unreferenced copy long enough for the application to use it.
             let time = core.now().state.time;
             if receipt.until < time.after(RENEW_BEFORE) && !fetch.is_referenced(receipt.copy) {
                 fetch.renewed(receipt, time).await?;
@@ -278,7 +282,7 @@ impl Loading<'_> {
         }
         let owner = if claimed.is_some() { Some(core.me()) } else { segment.owner };
         let name = |node: NodeId| state.name_of(node).cloned();
-        let source = |(node, bytes): Given| match node {
+        let source = |(node, bytes): Delivered| match node {
             Some(node) => Some(Source { node: Some(name(node)?), bytes }),
             None => Some(Source { node: None, bytes }),
         };
@@ -301,15 +305,16 @@ impl Loading<'_> {
         })
     }
 
-    /// The file for the application. A stale load gives it a name in the spool: no reference will ever hold the copy.
+    /// Returns the path of the file for the application. A stale load links the copy into the spool, because the
+    /// cluster will never refer to it.
     async fn path(&self, copy: CopyId) -> Result<std::path::PathBuf, Error> {
         let core = self.fetch.core;
         if !self.request.stale {
             return Ok(core.env.disk.seg(copy));
         }
-        // Each load's own, which its caller removes: the same copy may be exposed already.
+        // Each load gets its own link, which its caller removes. The same copy may already be linked.
         let file = format!("stale-{}", core.env.uuid());
         let exposed = core.env.on_disk(move |disk| disk.expose(copy, &file)).await;
-        exposed.map_err(|e| Error::new(Code::Internal, format!("the spool cannot be written: {e}")))
+        exposed.map_err(|e| Error::new(Code::Internal, format!("cannot write to the spool: {e}")))
     }
 }

@@ -1,4 +1,4 @@
-//! Ownership without bytes, pins, and removal of segments.
+//! Requests that transfer no data: claims, leases, pins and the removal of segments.
 
 use std::time::Duration;
 
@@ -13,21 +13,21 @@ use cairn_store::node::Role;
 use cairn_store::segment::{Epoch, Kind, Segment, Version};
 
 use super::Service;
-use super::answer::{no_such_name, unexpected};
+use super::errors::{no_such_name, unexpected};
 use super::step::{propose_step, until};
 
 impl Service {
     pub(super) async fn claim_here(&self, request: ClaimRequest) -> Result<Claimed, Error> {
         let (core, name) = (&self.core, &request.name);
         if core.profile.role == Role::Storage {
-            let message = format!("{} is a storage-only node: it owns nothing", core.profile.name);
+            let message = format!("{} is a storage-only node and cannot own segments", core.profile.name);
             return Err(
                 Error::new(Code::Conflict, message).hint("claim through an executor node; see `cairn node ls`")
             );
         }
         let deadline = self.deadline(request.wait);
-        // On another node it is another claim: at an address there may be another node by now. So is one that asks for something
-        // else under the same id.
+        // The step id covers the node and the arguments. The same request id is a different claim if its arguments
+        // differ, or if another node now has this address.
         let asked = format!("{name} {} {:?} {:?}", core.me(), request.lease, request.if_epoch);
         let step = |what: &str| request.request.step(&format!("{what} {asked}"));
         let claim = |step, segment: &Segment| {
@@ -35,11 +35,11 @@ impl Service {
             claim_of(until(core, step, deadline), segment, epoch, core.me(), request.lease)
         };
         let (first, second) = (step("claim"), step("claim what was read"));
-        // A segment remembers which claim set its owner for longer than answers are kept.
+        // A segment records the claim that set its owner for longer than replies are kept.
         let first_of =
             |segment: &Segment| if segment.claimed.is_some_and(|(by, _)| by == second) { second } else { first };
-        // What this node has applied is nearly always the newest, and a claim on anything older is refused: so one
-        // round is enough.
+        // The local state is almost always current, and a claim based on stale state is rejected. This saves the
+        // linearizable read in the common case.
         crash_point!("claim.begin");
         if let Some(segment) = core.now().state.by_name(name) {
             let reply = core.propose_and_see(claim(first_of(segment), segment), deadline).await?;
@@ -48,7 +48,7 @@ impl Service {
             }
         }
         let state = core.read(deadline).await?.state;
-        // The answer to the first step is remembered, refusals too; and an earlier try may have done either.
+        // An earlier try may have run either step. Their replies are remembered, including rejections.
         let answers = [second, first].map(|step| state.answer(step));
         if let Some(reply) = answers.into_iter().flatten().find(|reply| !reply.as_ref().is_err_and(outdated)) {
             return self.claimed(&request, reply.clone());
@@ -58,20 +58,21 @@ impl Service {
             _ => state,
         };
         let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?;
-        // Only what was refused is asked under another id: else a retry would take the first step, and claim once more.
+        // Use the second id only after the first was rejected. Otherwise a retry would run the first step and claim
+        // again.
         if state.answer(first).is_none() {
             let reply = core.propose_and_see(claim(first_of(segment), segment), deadline).await?;
             if !reply.as_ref().is_err_and(outdated) {
                 return self.claimed(&request, reply);
             }
         }
-        // The second step is the last word: a retry comes to it too.
+        // The second step is final: a retry ends here too.
         let state = core.read(deadline).await?.state;
         let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?;
         self.claimed(&request, core.propose_and_see(claim(second, segment), deadline).await?)
     }
 
-    /// Takes a name that has no version, to be claimed at once; or sees that somebody else has taken it.
+    /// Registers a name without a version, so that it can be claimed. Succeeds too if the name is already taken.
     async fn register(&self, request: &ClaimRequest, kind: Kind, deadline: Duration) -> Result<State, Error> {
         let (core, name) = (&self.core, &request.name);
         core.check_restored().await?;
@@ -94,7 +95,8 @@ impl Service {
             Outcome::Claimed { epoch, head } => {
                 let head = Some(head).filter(|head| *head != Version::NONE);
                 let state = self.core.now().state;
-                // What it had before stays. Of an answer that was remembered nothing else is known.
+                // An existing lease stays in force. For a remembered reply of an older epoch, only the requested one
+                // is known.
                 let lease = match state.by_name(name).filter(|segment| segment.epoch == epoch) {
                     Some(segment) => state.lease(segment.id).map(|lease| lease.span),
                     None => request.lease,
@@ -154,9 +156,9 @@ impl Service {
             .map(drop)
     }
 
-    /// Looks a name up, and has the cluster apply a command about its segment.
+    /// Looks up a name and proposes a command about its segment.
     ///
-    /// A retry is answered as before, whatever the name stands for by now: another registration of it, or none.
+    /// A retry gets the original reply, even if the name has since been removed or registered again.
     async fn change(
         &self,
         name: &Name,
@@ -179,7 +181,7 @@ impl Service {
     }
 }
 
-/// The command by which a node becomes the owner of what it saw (R3).
+/// Builds the command that makes `node` the owner, provided that the segment still matches `seen` (R3).
 pub(super) fn claim_of(
     request: Request,
     seen: &Segment,
@@ -194,16 +196,16 @@ pub(super) fn claim_of(
     }
 }
 
-/// Whether a command was refused because what it was made of is not the newest any more.
+/// Whether a command was rejected because it was based on stale state.
 fn outdated(rejection: &Rejection) -> bool {
     matches!(
         rejection,
         Rejection::StaleEpoch { .. }
             | Rejection::HeadMoved { .. }
             | Rejection::NoSuchSegment
-            // An earlier try meant a registration that is gone.
+            // An earlier try addressed a registration that no longer exists.
             | Rejection::RequestMismatch
-            // A node that was away for long knows an old time, by which the request was over when it came.
+            // A node that was long unreachable has a stale log time, so its request had expired on arrival.
             | Rejection::RequestExpired
     )
 }

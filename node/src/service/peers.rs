@@ -1,4 +1,4 @@
-//! Which members this node reaches itself.
+//! Checks which members this node can reach directly.
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use cairn_store::id::NodeId;
 use super::Service;
 use crate::raft::rpc;
 
-/// How long all members together may take.
-const PEERS_PATIENCE: Duration = Duration::from_secs(2);
-/// So many are asked at once; each costs a connection.
-const PEERS_AT_ONCE: usize = 256;
+/// Time-out for pinging all members.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of members that are pinged concurrently. Each needs a connection.
+const CONCURRENT_PINGS: usize = 256;
 
 impl Service {
-    /// Asks every member that this node knows: no quorum is needed.
+    /// Pings every member that this node knows. Needs no quorum.
     pub(super) async fn reach_peers(&self, wait: Duration) -> Vec<PeerInfo> {
         let members: Vec<_> = self.core.now().state.members.values().cloned().collect();
-        let rounds = members.len().div_ceil(PEERS_AT_ONCE).max(1);
-        let patience = wait.min(PEERS_PATIENCE) / u32::try_from(rounds).unwrap_or(u32::MAX);
+        let rounds = members.len().div_ceil(CONCURRENT_PINGS).max(1);
+        let timeout = wait.min(PING_TIMEOUT) / u32::try_from(rounds).unwrap_or(u32::MAX);
         let mut peers = Vec::new();
-        for some in members.chunks(PEERS_AT_ONCE) {
-            let asked = some.iter().map(|member| self.round_trip(member.id, patience));
+        for some in members.chunks(CONCURRENT_PINGS) {
+            let asked = some.iter().map(|member| self.round_trip(member.id, timeout));
             let answers = futures::future::join_all(asked).await;
             peers.extend(some.iter().zip(answers).map(|(member, round_trip)| PeerInfo {
                 node: member.profile.name.clone(),
@@ -32,8 +32,8 @@ impl Service {
         peers
     }
 
-    /// On a connection of its own: a kept one may be broken, and prove nothing of the member's port.
-    async fn round_trip(&self, to: NodeId, patience: Duration) -> Option<Duration> {
+    /// Pings a member over a new connection: a cached one may be broken, and does not test the member's port.
+    async fn round_trip(&self, to: NodeId, timeout: Duration) -> Option<Duration> {
         let core = &self.core;
         if to == core.me() {
             return Some(Duration::ZERO);
@@ -44,6 +44,6 @@ impl Service {
             peer.ping(rpc::context()).await.ok()?;
             Some(core.env.clock.now().saturating_sub(start))
         };
-        core.env.timeout(patience, asked).await.flatten()
+        core.env.timeout(timeout, asked).await.flatten()
     }
 }

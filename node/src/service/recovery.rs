@@ -1,4 +1,4 @@
-//! A cluster that begins with what another one knew: the steps of taking it over, how far that is, and its end.
+//! Recovery from another cluster's metadata: applies the restore steps, reports progress and ends the recovery.
 
 use std::time::Duration;
 
@@ -10,39 +10,39 @@ use futures::StreamExt;
 use super::Service;
 use crate::raft::rpc;
 
-/// How long a member may take to say what it brought along.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// So many are asked at once.
-const ASKED_AT_ONCE: usize = 32;
+/// Time-out for a member's report on its adopted copies.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of members that are queried concurrently.
+const CONCURRENT_REQUESTS: usize = 32;
 
 impl Service {
-    pub(super) async fn take_over(&self, request: RestoreRequest) -> Result<(), Error> {
+    pub(super) async fn restore_step(&self, request: RestoreRequest) -> Result<(), Error> {
         let reply = self.core.propose_and_see(request.step.into(), self.deadline(request.wait)).await?;
         reply.map(drop).map_err(|rejection| refused(&rejection))
     }
 
-    pub(super) async fn how_recovered(&self, wait: Duration) -> Result<Option<Recovery>, Error> {
+    pub(super) async fn recovery_status(&self, wait: Duration) -> Result<Option<Recovery>, Error> {
         let core = &self.core;
         let state = core.read(self.deadline(wait)).await?.state;
         let Some(origin) = state.origin.clone() else { return Ok(None) };
         let members: Vec<NodeId> = state.members.keys().copied().collect();
         let asked = members.into_iter().map(|node| async move {
             let ask = |peer: rpc::PeerClient| async move { peer.adopted(rpc::context()).await };
-            let said = if node == core.me() {
-                Some(core.foreign_copies.tell())
+            let report = if node == core.me() {
+                Some(core.foreign_copies.report())
             } else {
-                core.links.ask(node, PATIENCE, ask).await.ok()
+                core.links.ask(node, REPLY_TIMEOUT, ask).await.ok()
             };
-            (node, said)
+            (node, report)
         });
-        let said: Vec<(NodeId, Option<Adopted>)> =
-            futures::stream::iter(asked).buffered(ASKED_AT_ONCE).collect().await;
-        let told = state.clone();
-        let (missing, first_missing, thin) = self.blocking(move || misses(&told)).await?;
-        let each = LEFTOVERS_MAX / said.len().max(1);
-        let nodes = said.into_iter().filter_map(|(node, mut said)| {
+        let reports: Vec<(NodeId, Option<Adopted>)> =
+            futures::stream::iter(asked).buffered(CONCURRENT_REQUESTS).collect().await;
+        let scanned = state.clone();
+        let (missing, first_missing, thin) = self.blocking(move || count_losses(&scanned)).await?;
+        let each = LEFTOVERS_MAX / reports.len().max(1);
+        let nodes = reports.into_iter().filter_map(|(node, mut said)| {
             let node = state.name_of(node)?.clone();
-            said.iter_mut().for_each(|said| said.leftovers.truncate(each));
+            said.iter_mut().for_each(|report| report.leftovers.truncate(each));
             Some(Adoption { node, said })
         });
         Ok(Some(Recovery {
@@ -62,8 +62,9 @@ impl Service {
     }
 }
 
-/// The versions without a good copy, on nodes or in the global tier, the first of them, and how many have too few.
-fn misses(state: &State) -> (u64, Vec<Loss>, u64) {
+/// Returns the number of versions without a good copy on a node or in global storage, the first of those versions,
+/// and the number of under-replicated versions.
+fn count_losses(state: &State) -> (u64, Vec<Loss>, u64) {
     let (mut missing, mut first, mut thin) = (0, Vec::new(), 0);
     for segment in state.segments.values() {
         for (version, record) in &segment.versions {
@@ -83,17 +84,16 @@ fn misses(state: &State) -> (u64, Vec<Loss>, u64) {
 fn refused(rejection: &Rejection) -> Error {
     match rejection {
         Rejection::HasSegments => Error::new(Code::Conflict, rejection.to_string())
-            .hint("restore into a new cluster: `cairnd init` makes one"),
-        Rejection::OtherSource(_) => {
-            Error::new(Code::Conflict, rejection.to_string()).hint("go on with that backup: a cluster begins once")
-        }
-        Rejection::Restoring => Error::new(Code::Conflict, "the backup is not all in yet")
-            .hint("`cairn meta restore` with the same file goes on with it"),
+            .hint("create a new cluster with `cairnd init` and restore into that"),
+        Rejection::OtherSource(_) => Error::new(Code::Conflict, rejection.to_string())
+            .hint("continue with that backup: a cluster can be restored only once"),
+        Rejection::Restoring => Error::new(Code::Conflict, "the backup has not been restored completely yet")
+            .hint("resume with `cairn meta restore` and the same file"),
         Rejection::NotRecovering => Error::new(Code::Conflict, rejection.to_string())
-            .hint("`cairn meta restore` begins with a backup; see `cairn cluster recovery`"),
+            .hint("start a recovery with `cairn meta restore`; see `cairn cluster recovery`"),
         Rejection::NotFounded => Error::unavailable(rejection.to_string()),
         Rejection::OutOfBounds(_) | Rejection::NameTaken { .. } => {
-            Error::new(Code::Corrupt, format!("the backup makes no sense: {rejection}")).hint("use another backup")
+            Error::new(Code::Corrupt, format!("the backup is invalid: {rejection}")).hint("use another backup")
         }
         other => Error::new(Code::Internal, other.to_string()),
     }

@@ -1,4 +1,4 @@
-//! Nodes that are removed, or stopped for a while: what that would cost, and the steps of a removal.
+//! Predicts the effect of removing or temporarily stopping a node, and carries out a removal.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use cairn_store::plan::voters::{Elector, choose};
 use futures::{StreamExt, TryStreamExt};
 
 use super::Service;
-use super::answer::no_such_node;
 use super::cluster::{reason, voters};
 use super::drain::refused;
+use super::errors::no_such_node;
 use crate::raft::View;
 
-/// Steps of a removal that are under way at once.
-const STEPS_AT_ONCE: usize = 32;
-/// Steps that are taken before the member is looked at anew.
+/// Number of removal steps that are proposed concurrently.
+const CONCURRENT_STEPS: usize = 32;
+/// Maximum number of steps before the member's state is read again.
 const STEPS_MAX: usize = 1024;
-/// A node that was not heard for this part of the time after which it is marked down is not counted on when another
-/// one is to be stopped.
-const FRESH_PART: u32 = 3;
-/// How often a removal looks whether others have done their part.
-const GLANCE: Duration = Duration::from_millis(50);
+/// Before a node is stopped or removed, other nodes count as up only if the leader had contact with them within
+/// `down_after` divided by this number.
+const FRESH_DIVISOR: u32 = 3;
+/// Interval at which a removal checks whether other nodes have done their part.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Service {
     pub(super) async fn foretell_removal(
@@ -35,12 +35,12 @@ impl Service {
         force: bool,
         wait: Duration,
     ) -> Result<Removal, Error> {
-        let view = self.heard_view(self.deadline(wait)).await?;
+        let view = self.live_view(self.deadline(wait)).await?;
         let member = view.state.node_named(&node).ok_or_else(|| no_such_node(&node))?.clone();
         self.blocking(move || foretell(&view, &member, force)).await
     }
 
-    /// Goes on with a removal for a while. Each step may be taken again, by any node.
+    /// Advances a removal for a bounded time. Every step can be repeated, by any node.
     pub(super) async fn remove_member(&self, request: RemoveNodeRequest) -> Result<Progress<()>, Error> {
         let core = &self.core;
         let deadline = self.deadline(request.wait);
@@ -50,22 +50,22 @@ impl Service {
             return self.end_removal(&view, request.node, until).await;
         };
         let name = &member.profile.name;
-        // Who is not heard for a moment is no reason to stop in the middle: what counts then is checked at apply.
-        let asked = if request.begun { view.clone() } else { self.heard_view(deadline).await? };
+        // A briefly unresponsive node must not abort a removal that has begun. `apply` checks what matters by then.
+        let asked = if request.begun { view.clone() } else { self.live_view(deadline).await? };
         let seen = asked.state.members.get(&request.node).cloned().unwrap_or_else(|| member.clone());
         let foretold = self.blocking(move || foretell(&asked, &seen, request.force)).await?;
         if let Some(refusal) = foretold.refusal {
             return Err(match (request.begun, member.draining) {
                 (true, _) => half_way(name, &refusal),
-                // An earlier try, of which no answer came, may have begun it.
+                // An earlier try whose reply was lost may have started the removal.
                 (false, true) => refusal.unknown(),
                 (false, false) => refusal,
             });
         }
         if !member.draining {
             if request.begun {
-                let what = format!("somebody ended the emptying of {name}, and so its removal");
-                let hint = format!("`cairn node remove {name}` begins anew");
+                let what = format!("the drain of {name} was cancelled, which also cancels its removal");
+                let hint = format!("start again with `cairn node remove {name}`");
                 return Err(Error::new(Code::Conflict, what).hint(hint));
             }
             let command = Command::Drain { node: member.id, draining: true };
@@ -73,38 +73,47 @@ impl Service {
         }
         let running = |left: u64| Ok(Progress::Running { done: 0, total: left, steps: 0 });
         let left = foretold.copies.saturating_add(foretold.owned).saturating_add(2);
-        // The lead, and the vote if somebody can have it, go first: nobody else is to wait for an election.
+        // Hand over the leadership first, and the vote if there is a successor, so that nothing waits for an
+        // election.
         if !self.wait_until(until, |view| !has_to_hand_over(view, core.leader(), member.id)).await {
             return running(left);
         }
         let state = core.now().state;
         if foretold.copies + foretold.owned > 0 {
-            self.give_up(state, &member, request.force, deadline).await.map_err(|error| half_way(name, &error))?;
+            self.release_batch(state, &member, request.force, deadline)
+                .await
+                .map_err(|error| half_way(name, &error))?;
             return running(left);
         }
         let command = Command::Remove { node: member.id, incarnation: member.incarnation };
         match core.propose(command, deadline).await.map_err(|error| half_way(name, &error))? {
-            // A save that was under way has put another copy there, or a name was registered.
+            // `NotEmptied`: a concurrent save added a copy on the node, or a name was registered.
             Ok(_) | Err(Rejection::NotEmptied { .. }) => running(left),
             Err(rejection) => Err(half_way(name, &refused(name, &rejection))),
         }
     }
 
-    /// It is no member any more: is it out of Raft's membership too?
+    /// Waits until a node that is no longer a member has also left Raft's membership.
     async fn end_removal(&self, view: &View, node: NodeId, until: Duration) -> Result<Progress<()>, Error> {
         if !view.state.removed.contains_key(&node) {
             return Err(Error::new(Code::NotFound, format!("there is no node {node}")).hint("see `cairn node ls`"));
         }
         let is_over = |view: &View| view.membership.membership().nodes().all(|(id, _)| *id != node.0);
-        // Who was removed itself is not told of it.
+        // The removed node itself never receives that change.
         if self.core.me() == node || self.wait_until(until, is_over).await {
             return Ok(Progress::Done(()));
         }
         Ok(Progress::Running { done: 0, total: 1, steps: 0 })
     }
 
-    /// Has the next references to the member's copies, and its ownerships, ended.
-    async fn give_up(&self, state: State, member: &Member, force: bool, deadline: Duration) -> Result<(), Error> {
+    /// Releases the next batch of the member's copies and ownerships.
+    async fn release_batch(
+        &self,
+        state: State,
+        member: &Member,
+        force: bool,
+        deadline: Duration,
+    ) -> Result<(), Error> {
         let node = member.id;
         let steps = self.blocking(move || {
             let copies = ties(segments(&state), node, |other| state.stays(other));
@@ -118,13 +127,13 @@ impl Service {
         });
         let take = |(name, command)| async move {
             match self.core.propose(command, deadline).await? {
-                // The segment, or the version, is gone by itself; and what is leased waits until that is over.
+                // The segment or version has been removed meanwhile. A leased segment waits until its lease expires.
                 Err(Rejection::NoSuchSegment | Rejection::NoSuchVersion(_) | Rejection::Leased { .. }) => Ok(()),
                 reply => self.core.answer(&name, Reply::from(reply)).map(drop),
             }
         };
         let steps = futures::stream::iter(steps.await?.into_iter().map(take));
-        steps.buffer_unordered(STEPS_AT_ONCE).try_collect::<()>().await
+        steps.buffer_unordered(CONCURRENT_STEPS).try_collect::<()>().await
     }
 
     async fn wait_until(&self, until: Duration, holds: impl Fn(&View) -> bool) -> bool {
@@ -133,26 +142,29 @@ impl Service {
             if clock.now() >= until {
                 return false;
             }
-            clock.sleep(GLANCE).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
         true
     }
 
     pub(super) async fn why_not_stop(&self, node: NodeName, wait: Duration) -> Result<Health, Error> {
-        let view = self.heard_view(self.deadline(wait)).await?;
+        let view = self.live_view(self.deadline(wait)).await?;
         let member = view.state.node_named(&node).ok_or_else(|| no_such_node(&node))?.clone();
-        self.blocking(move || Health { reasons: reasons_to_go_on(&view, &member) }).await
+        self.blocking(move || Health { reasons: reasons_not_to_stop(&view, &member) }).await
     }
 
-    /// The newest state, but for who is up: the log says that of a node that stopped a moment ago, too. Who is not
-    /// heard now is not counted on.
-    async fn heard_view(&self, deadline: Duration) -> Result<View, Error> {
+    /// Returns the current state, with members marked down if the leader has had no recent contact with them. The log
+    /// still shows a node as up shortly after it has stopped.
+    async fn live_view(&self, deadline: Duration) -> Result<View, Error> {
         let mut view = self.core.read(deadline).await?;
-        let heard = self.heard().await.ok_or_else(|| Error::unavailable("no leader tells whom it hears"))?;
-        let fresh = u64::try_from((self.core.limits.down_after / FRESH_PART).as_millis()).unwrap_or(u64::MAX);
+        let contacts = self
+            .last_contacts()
+            .await
+            .ok_or_else(|| Error::unavailable("no leader is available to report which nodes are up"))?;
+        let fresh = u64::try_from((self.core.limits.down_after / FRESH_DIVISOR).as_millis()).unwrap_or(u64::MAX);
         let leader = self.core.leader();
-        let silent = |id: &NodeId| leader != Some(*id) && heard.get(id).is_none_or(|silence| *silence > fresh);
-        view.state = view.state.foretell_down(view.state.members.keys().copied().filter(silent));
+        let silent = |id: &NodeId| leader != Some(*id) && contacts.get(id).is_none_or(|silence| *silence > fresh);
+        view.state = view.state.preview_down(view.state.members.keys().copied().filter(silent));
         Ok(view)
     }
 }
@@ -161,29 +173,29 @@ fn segments(state: &State) -> impl Iterator<Item = &cairn_store::segment::Segmen
     state.segments.values().map(Arc::as_ref)
 }
 
-/// What keeps a removal from going on, once it has begun: some of it was done, and stays so.
+/// Wraps an error that interrupted a removal. The completed steps are not undone.
 fn half_way(name: &NodeName, error: &Error) -> Error {
     Error { message: format!("the removal of {name} stopped half-way: {}", error.message), ..error.clone() }
         .unknown()
         .hint(format!(
-            "{name} is still being emptied, and may own nothing any more: `cairn node drain {name}` moves away what is left, \
-             `cairn node undrain {name}` ends it"
+            "{name} is still being drained and cannot own segments: finish with `cairn node drain {name}`, \
+             or cancel with `cairn node undrain {name}`"
         ))
 }
 
-/// Whether a member that is being emptied has still to give its vote, or the lead, to another one.
+/// Whether a draining member still has to hand over its vote or the leadership.
 fn has_to_hand_over(view: &View, leader: Option<NodeId>, node: NodeId) -> bool {
     let voters = voters(view);
     let leads = leader == Some(node) && voters.iter().any(|voter| *voter != node);
     leads || (voters.contains(&node) && has_heir(&view.state, &voters, node))
 }
 
-/// Whether another member would vote in this one's place, as far as any node can tell.
+/// Whether another member would replace `node` as a voter, judged from the replicated state alone.
 fn has_heir(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> bool {
     choose_without(state, voters, node).is_some_and(|chosen| chosen.len() >= voters.len())
 }
 
-/// How many members would vote if this one were none.
+/// Returns the number of voters after the removal of `node`.
 fn voters_without(view: &View, node: NodeId) -> usize {
     let mut voters = voters(view);
     let chosen = choose_without(&view.state, &voters, node);
@@ -191,7 +203,7 @@ fn voters_without(view: &View, node: NodeId) -> usize {
     chosen.unwrap_or(voters).len()
 }
 
-/// Who would vote if this one were no member; none if the others stay as they are.
+/// Returns the voters after the removal of `node`. `None` if the other voters would not change.
 fn choose_without(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> Option<BTreeSet<NodeId>> {
     let elector = |m: &Arc<Member>| Elector {
         node: m.id,
@@ -205,7 +217,7 @@ fn choose_without(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> Opt
     choose(&others, voters)
 }
 
-/// What a removal would come to.
+/// Predicts the effect of removing `member`.
 fn foretell(view: &View, member: &Member, force: bool) -> Removal {
     let state = &view.state;
     let (mut losses, mut lost, mut thin) = (Vec::new(), 0u64, 0u64);
@@ -235,17 +247,19 @@ fn foretell(view: &View, member: &Member, force: bool) -> Removal {
 
 fn refusal(view: &View, member: &Member, force: bool, lost: u64, losses: &[Loss]) -> Option<Error> {
     let (state, name) = (&view.state, &member.profile.name);
-    if let Err(rejection) = state.foretell_drain(member.id) {
+    if let Err(rejection) = state.preview_drain(member.id) {
         return Some(refused(name, &rejection));
     }
     if let Some(why) = no_quorum_for_removal(view, member) {
-        let error = Error::new(Code::Conflict, format!("{name} is not removed: {why}"));
-        return Some(error.hint("let other nodes join, or come back, first; see `cairn node ls`"));
+        let error = Error::new(Code::Conflict, format!("cannot remove {name}: {why}"));
+        return Some(error.hint("add nodes or bring them back first; see `cairn node ls`"));
     }
     let leased = state.owned_by(member.id).filter(|segment| state.lease(segment.id).is_some());
-    if let Some(what) = reason(&format!("{name} has leases that are not over"), leased.map(|s| s.name.to_string())) {
+    if let Some(what) = reason(&format!("{name} holds unexpired leases"), leased.map(|s| s.name.to_string())) {
         let error = Error::new(Code::Conflict, what);
-        return Some(error.hint("end what runs there, or wait until they are over: `cairn show NAME` tells when"));
+        return Some(
+            error.hint("stop the applications that hold them, or wait until they expire; see `cairn show NAME`"),
+        );
     }
     if lost == 0 {
         return None;
@@ -254,24 +268,24 @@ fn refusal(view: &View, member: &Member, force: bool, lost: u64, losses: &[Loss]
     let what = reason(&format!("{name} has the last good copy of"), which).unwrap_or_default();
     match (member.up, force) {
         (true, _) => {
-            Some(Error::new(Code::Conflict, what).hint(format!("move them away: `cairn node drain {name}`")))
+            Some(Error::new(Code::Conflict, what).hint(format!("move the copies with `cairn node drain {name}`")))
         }
         (false, true) => None,
         (false, false) => Some(Error::new(Code::Conflict, what).hint(format!(
-            "start it again, and drain it; or give them up: `cairn node remove {name} --force` \
+            "restart and drain the node, or abandon these versions with `cairn node remove {name} --force` \
              (--dry-run lists them)"
         ))),
     }
 }
 
-/// Why too few voters would be there while the member's vote is taken away; none if they would be enough.
+/// Explains why the quorum would be lost while the member's vote is removed. `None` if it would hold.
 fn no_quorum_for_removal(view: &View, member: &Member) -> Option<String> {
-    // If another one takes over its vote, it is there until then.
+    // A member with a successor keeps voting until the successor takes over.
     let inherited = member.up && has_heir(&view.state, &voters(view), member.id);
     if inherited { None } else { no_quorum_without(view, member) }
 }
 
-/// Why the others could not decide anything; none if they could.
+/// Explains why the other voters have no quorum without `member`. `None` if they have one.
 fn no_quorum_without(view: &View, member: &Member) -> Option<String> {
     let voters = voters(view);
     if !voters.contains(&member.id) {
@@ -282,11 +296,11 @@ fn no_quorum_without(view: &View, member: &Member) -> Option<String> {
     (up < needed).then(|| format!("{needed} of {all} voters must be up, and without {name} only {up} are"))
 }
 
-/// Why a member should not be stopped now.
-fn reasons_to_go_on(view: &View, member: &Member) -> Vec<String> {
+/// Returns the reasons why a member should not be stopped now.
+fn reasons_not_to_stop(view: &View, member: &Member) -> Vec<String> {
     let state = &view.state;
     let no_quorum = no_quorum_without(view, member).map(|why| format!("no quorum: {why}"));
     let only = ties(segments(state), member.id, |other| state.is_up(other)).filter(|tie| tie.last);
     let only = only.map(|tie| format!("version {} of {}", tie.version, tie.name));
-    no_quorum.into_iter().chain(reason("no other node that is up has a good copy of", only)).collect()
+    no_quorum.into_iter().chain(reason("no other live node has a good copy of", only)).collect()
 }

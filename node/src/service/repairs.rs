@@ -1,4 +1,4 @@
-//! What is being done, and is to be done, so that every version has its copies.
+//! Lists running, planned and stuck repairs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,21 +14,21 @@ use super::Service;
 use crate::planning::survey;
 use crate::raft::rpc;
 
-/// How long the leader may take to tell what it is at.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Time-out for the leader's list of running repairs.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Service {
     pub(super) async fn list_repairs(&self, wait: Duration) -> Result<Repairs, Error> {
         let core = &self.core;
         let state = core.read(self.deadline(wait)).await?.state;
-        // Without the leader's word nothing is taken for running.
+        // If the leader does not reply, no repair is shown as running.
         let running = self.running().await.unwrap_or_default();
         let after = core.limits.repair_after;
-        let told = self.blocking(move || {
+        let repairs = self.blocking(move || {
             let rule = Rule { most: REPAIRS_MAX, ..Rule::default() };
-            tell(&state, &survey(&state, after, &rule), &running)
+            describe(&state, &survey(&state, after, &rule), &running)
         });
-        told.await
+        repairs.await
     }
 
     async fn running(&self) -> Option<BTreeSet<(SegmentId, Version)>> {
@@ -38,11 +38,11 @@ impl Service {
             return Some(core.repair_jobs.at_work().into_iter().collect());
         }
         let ask = |peer: rpc::PeerClient| async move { peer.repairing(rpc::context()).await };
-        Some(core.links.ask(leader, PATIENCE, ask).await.ok()?.into_iter().collect())
+        Some(core.links.ask(leader, REPLY_TIMEOUT, ask).await.ok()?.into_iter().collect())
     }
 }
 
-fn tell(state: &State, plan: &Plan, running: &BTreeSet<(SegmentId, Version)>) -> Repairs {
+fn describe(state: &State, plan: &Plan, running: &BTreeSet<(SegmentId, Version)>) -> Repairs {
     let node = |id| state.name_of(id).cloned();
     let steps = plan.steps.iter().filter_map(|step| {
         let of = step.case();
@@ -60,11 +60,11 @@ fn tell(state: &State, plan: &Plan, running: &BTreeSet<(SegmentId, Version)>) ->
     Repairs { repairs: steps.chain(stuck).collect(), lacking: plan.lacking, bytes: plan.bytes }
 }
 
-/// Why nothing can be done, in words.
+/// Returns the reason why a repair is stuck, as text.
 pub(super) fn why(why: Why) -> &'static str {
     match why {
-        Why::NoSource => "no node that is up has a good copy",
-        Why::NoTarget => "no other node is up, stays and has room for it",
+        Why::NoSource => "no live node has a good copy",
+        Why::NoTarget => "no other node is up, not draining and has enough space",
     }
 }
 

@@ -1,10 +1,10 @@
-//! A save: name, targets, bytes, receipts, commit — in this order, and nothing is acknowledged before the last.
+//! Saves: register the name, choose targets, send the bytes, collect receipts, commit, and only then acknowledge.
 //!
-//! - `transfer`: the copies on their way, and what replaces a target that fails;
-//! - `own`: the owner's own copy;
-//! - `global`: a save that waits for the global tier;
-//! - `inherit`: a first save that another node began, and that stopped;
-//! - `settled`: what became of the request before, and that a refusal is its last word.
+//! - `transfer`: makes the copies and replaces targets that fail;
+//! - `own`: makes the owner's copy;
+//! - `global`: waits for global storage;
+//! - `inherit`: takes over a first save from a node that has stopped;
+//! - `settled`: finds the result of an earlier try, and makes a refusal final.
 
 mod global;
 mod inherit;
@@ -31,7 +31,7 @@ use cairn_store::segment::{
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::answer::unexpected;
+use super::errors::unexpected;
 use super::step::{Answered, in_time, propose_step, until};
 use super::{Service, WAIT_MAX};
 use crate::core::Core;
@@ -45,7 +45,7 @@ impl Service {
     pub(super) async fn save_here(&self, request: SaveRequest) -> Result<Progress<Saved>, Error> {
         check(&request)?;
         let request = SaveRequest { wait: request.wait.min(WAIT_MAX), ..request };
-        // What a retry may say differently: where in the spool the bytes lie, and how long it waits.
+        // A retry may differ in the name of the spool file and in its time-out.
         let asked = SaveRequest { file: String::new(), wait: Duration::ZERO, ..request.clone() };
         let (core, id) = (self.core.clone(), asked.request);
         let begin = |meter| async move {
@@ -63,24 +63,24 @@ impl Service {
 fn check(request: &SaveRequest) -> Result<(), Error> {
     let long = |text: &String| text.is_empty() || text.len() > LABEL_BYTES_MAX;
     let wrong = if request.replicas > REPLICAS_MAX {
-        format!("--replicas goes up to {REPLICAS_MAX}")
+        format!("--replicas must be at most {REPLICAS_MAX}")
     } else if !(1..=KEEP_MAX).contains(&request.keep) {
-        format!("--keep goes from 1 to {KEEP_MAX}")
+        format!("--keep must be between 1 and {KEEP_MAX}")
     } else if request.labels.len() > LABELS_MAX
         || request.labels.keys().any(long)
         || request.labels.values().any(|value| value.len() > LABEL_BYTES_MAX)
     {
-        format!("at most {LABELS_MAX} labels, with keys of 1 to {LABEL_BYTES_MAX} bytes")
+        format!("at most {LABELS_MAX} labels are allowed, with keys of 1 to {LABEL_BYTES_MAX} bytes")
     } else if request.file.len() > FILE_NAME_MAX {
-        // Kept while the save waits for its turn.
-        "no file of the spool has so long a name".to_owned()
+        // Bounded because the name stays in memory while the save is queued.
+        format!("the name of the spool file is longer than {FILE_NAME_MAX} bytes")
     } else {
         return Ok(());
     };
     Err(Error::new(Code::Invalid, wrong).hint("see `cairn save --help`"))
 }
 
-/// The segment that a save goes to, and whether this save made it.
+/// The segment that a save writes to, and whether this save registered it.
 #[derive(Clone, Copy)]
 struct Target {
     segment: SegmentId,
@@ -91,19 +91,18 @@ struct Target {
     new: bool,
 }
 
-/// The longest name of a file, in bytes.
+/// Maximum length of a file name, in bytes.
 const FILE_NAME_MAX: usize = 255;
 
-/// How long a failed save tries to free the name that it took.
-const UNREGISTER_PATIENCE: Duration = Duration::from_secs(5);
-/// How often a first save that lasts says that its registration is not forgotten: a third of the time after which one
-/// without a version expires.
-const KEEP_NAME: Duration = Duration::from_secs(REGISTRATION_TTL.as_secs() / 3);
+/// Minimum time for which a failed save tries to free the name that it registered.
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which a long first save refreshes its registration, which expires if it has no version.
+const REFRESH_NAME_EVERY: Duration = Duration::from_secs(REGISTRATION_TTL.as_secs() / 3);
 
-/// How often a save looks whether the copies of earlier ones are there, or failed.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// Interval at which a save checks whether the pushes of earlier versions have finished or failed.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often one request may take its name anew, after it was freed.
+/// Maximum number of times that one request may register its name, if the name is freed in between.
 const REGISTERS_MAX: u32 = 64;
 
 /// One save.
@@ -117,19 +116,19 @@ impl Save {
     async fn run(&self) -> Result<Saved, Error> {
         let Self { core, request, meter } = self;
         if core.profile.role == Role::Storage {
-            let message = format!("{} is a storage-only node: it owns nothing", core.profile.name);
+            let message = format!("{} is a storage-only node and cannot own segments", core.profile.name);
             return Err(
                 Error::new(Code::Conflict, message).hint("save through an executor node; see `cairn node ls`")
             );
         }
         let _turn = meter.while_queued(&core.env, core.names.wait(&request.name)).await;
-        let place = meter.while_queued(&core.env, core.saving.clone().acquire_owned()).await;
-        let place = place.map_err(|_| Error::unavailable("the node is stopping"))?;
+        let permit = meter.while_queued(&core.env, core.saving.clone().acquire_owned()).await;
+        let permit = permit.map_err(|_| Error::unavailable("the node is stopping"))?;
         let deadline = self.deadline();
         let state = core.read(deadline).await?.state;
         if let Some(done) = self.committed(&state) {
-            // That may last, and takes nobody else's turn.
-            drop(place);
+            // Archiving may take long and must not block other saves.
+            drop(permit);
             return self.archived(done).await;
         }
         if let Some(refusal) = self.refused(&state) {
@@ -141,17 +140,17 @@ impl Save {
             None => check_new(request),
         };
         let checked = checked.and_then(|()| check_tier(core, &state, request));
-        // It stays refused, though what it lacks may come.
+        // Make the refusal final, even if its cause goes away later.
         if let Err(error) = checked {
             return self.rule_out(error).await;
         }
-        match self.attempt(&state, deadline, place).await {
+        match self.attempt(&state, deadline, permit).await {
             Err(error) if !error.retryable && error.outcome == api::Outcome::None => self.rule_out(error).await,
             result => result,
         }
     }
 
-    async fn attempt(&self, state: &State, deadline: Duration, place: OwnedSemaphorePermit) -> Result<Saved, Error> {
+    async fn attempt(&self, state: &State, deadline: Duration, permit: OwnedSemaphorePermit) -> Result<Saved, Error> {
         let Self { core, request, meter } = self;
         crash_point!("save.begin");
         let source = self.open().await?;
@@ -166,11 +165,11 @@ impl Save {
         };
         crash_point!("save.registered");
         let size = source.opened.size();
-        tracing::info!(name = %request.name, request = %request.request, size, "save begins");
+        tracing::info!(name = %request.name, request = %request.request, size, "save started");
         let saved = async {
             self.check_reached(state, &wish).await?;
             let order = Order::new(core, request, target, source, meter);
-            self.commit(target, Transfer::begin(order, wish, place)).await
+            self.commit(target, Transfer::begin(order, wish, permit)).await
         };
         let result = tokio::select! {
             biased;
@@ -191,7 +190,7 @@ impl Save {
         result
     }
 
-    /// From now on, as long as the client goes on asking.
+    /// Returns a deadline that grants the client's full time-out from now.
     fn deadline(&self) -> Duration {
         self.core.env.clock.now() + self.request.wait
     }
@@ -208,21 +207,21 @@ impl Save {
             Err(e) if is_transient(&e) => return Err(core.storage_failed(&e, "")),
             Err(e) => {
                 return Err(Error::new(Code::Invalid, format!("the file {file:?} of the spool cannot be used: {e}"))
-                    .hint("write a regular file into the node's spool first"));
+                    .hint("write a regular file to the node's spool first"));
             }
         };
         if opened.size() > SIZE_MAX {
-            return Err(Error::new(Code::Invalid, format!("a segment has at most {SIZE_MAX} bytes"))
+            return Err(Error::new(Code::Invalid, format!("a version can have at most {SIZE_MAX} bytes"))
                 .hint("save it in parts, under several names"));
         }
-        // Its bytes lie on the disk already; where they cannot be linked the copy itself finds out.
+        // The bytes are already on the disk. If they cannot be linked, copying them checks for space.
         if !core.has_room(opened.size(), 0).await {
             return Err(no_room());
         }
         Ok(Source { file, opened })
     }
 
-    /// What is to be placed; an error if there can never be enough.
+    /// Returns the placement request. Fails if too few nodes can take a copy.
     fn plan(&self, state: &State, size: u64) -> Result<Wish, Error> {
         let Self { core, request, .. } = self;
         let wish = Wish {
@@ -242,19 +241,18 @@ impl Save {
         let message = format!(
             "durability not reached: {} needs durable copies on {need} other nodes, and only {live} can take one{}",
             request.name,
-            who_cannot(&unable(&nodes, &wish))
+            describe_unable(&unable(&nodes, &wish))
         );
         let up = state.members.values().filter(|m| m.up && m.id != core.me()).count();
-        Err(Error::new(Code::Durability, message).hint(format!(
-            "{up} other nodes are up; see `cairn node ls`, add nodes, or ask for fewer with --replicas"
-        )))
+        Err(Error::new(Code::Durability, message)
+            .hint(format!("{up} other nodes are up; see `cairn node ls`, add nodes, or lower --replicas")))
     }
 
     fn register_step(&self, nth: u32) -> RequestId {
         self.step(&format!("register {nth}"))
     }
 
-    /// The step that registers. What an earlier try registered and freed again stays remembered, and is no answer.
+    /// Returns the step id for the registration. Skips ids whose remembered registration has since been freed.
     fn next_register(&self, state: &State) -> RequestId {
         let usable = |id: &RequestId| match state.answer(*id) {
             Some(Ok(Outcome::Registered { segment, .. })) => state.segments.contains_key(segment),
@@ -279,16 +277,16 @@ impl Save {
         }
     }
 
-    /// Registers again and again, which says that the first version is still on its way.
+    /// Refreshes the registration periodically, so that it does not expire before the first version is committed.
     async fn keep_name(&self, target: Target) -> Infallible {
-        // What an earlier request registered may be nearly over.
-        let mut pause = if target.new { KEEP_NAME } else { Duration::ZERO };
+        // A registration by an earlier request may be about to expire.
+        let mut delay = if target.new { REFRESH_NAME_EVERY } else { Duration::ZERO };
         loop {
-            self.core.env.clock.sleep(pause).await;
-            pause = KEEP_NAME;
-            // A name that was removed meanwhile is not taken again.
+            self.core.env.clock.sleep(delay).await;
+            delay = REFRESH_NAME_EVERY;
+            // Do not register a name again that has been removed meanwhile.
             if target.head == Version::NONE && self.core.now().state.segments.contains_key(&target.segment) {
-                // If it fails, the next one comes in time.
+                // A failure is harmless: the next refresh is still in time.
                 if let Ok(taken) = self.register(target.registered, self.deadline()).await
                     && taken.segment != target.segment
                 {
@@ -303,13 +301,13 @@ impl Save {
         transfer.until_enough().await?;
         let object = self.deposit(&mut transfer).await?;
         if object.is_none() {
-            // What is elsewhere itself makes earlier copies unnecessary.
+            // Once this version has a replica, the replicas of earlier versions no longer matter.
             transfer.keep_while_alone(meter.while_queued(&core.env, self.earlier_copies(target))).await?;
         }
-        // Again: that may have lasted, and receipts run out.
+        // Check again: the wait may have been long, and receipts expire.
         let table = transfer.until_enough().await?;
         crash_point!("save.enough");
-        // The transfer had as long as it moved; the commit gets the client's time anew.
+        // The transfer had no overall deadline. The commit gets the client's full time-out.
         let deadline = self.deadline();
         let commit = Commit {
             segment: target.segment,
@@ -330,10 +328,10 @@ impl Save {
         };
         let reply = match in_time(core, deadline, propose).await? {
             Answered::Again(Err(refused)) if !self.is_unchanged(target) => {
-                // The first one may have been applied, and its version be gone by now.
+                // The first proposal may have been applied, and its version removed since.
                 return Err(core.explain(&request.name, &refused).unknown());
             }
-            // Twice does no harm: a commit names the version that it follows.
+            // Proposing twice is harmless: a commit names the version that it follows.
             answered => answered.reply(),
         };
         crash_point!("save.committed");
@@ -342,7 +340,7 @@ impl Save {
             other => return Err(unexpected(&other)),
         };
         let replicas = transfer.replicas();
-        transfer.go_on(version);
+        transfer.finish_in_background(version);
         self.archived(Saved {
             name: request.name.clone(),
             segment: target.segment,
@@ -360,39 +358,39 @@ impl Save {
         .await
     }
 
-    /// Whether nothing was committed since this save began.
+    /// Whether the segment's epoch and head are the same as when this save began.
     fn is_unchanged(&self, target: Target) -> bool {
         let state = self.core.now().state;
         let known = state.segments.get(&target.segment);
         known.is_some_and(|known| (known.epoch, known.head) == (target.epoch, target.head))
     }
 
-    /// Waits while the commit would let go of an earlier version before any of its copies got to another node.
+    /// Waits while the commit would remove an earlier version whose first replica is still being pushed.
     async fn earlier_copies(&self, target: Target) {
         let (core, mut view) = (&self.core, self.core.view.clone());
         loop {
             let state = view.borrow_and_update().state.clone();
             let stays = |node| state.stays(node);
             let is_pushed = |version| core.pushed.is_held(target.segment, version);
-            // Of a name that was taken over the commit says so.
+            // If the name was taken over, the commit reports that.
             let ours = state.segments.get(&target.segment).filter(|known| known.epoch == target.epoch);
             if !ours.is_some_and(|known| runs_ahead(known, self.request.keep, stays, is_pushed)) {
                 return;
             }
-            // Copies that fail are no news of the state.
-            if let Some(Err(_)) = core.env.timeout(LOOK_AGAIN, view.changed()).await {
-                // This node is stopping: nothing more will be known.
+            // Poll as well, because a failed push does not change the state.
+            if let Some(Err(_)) = core.env.timeout(POLL_INTERVAL, view.changed()).await {
+                // This node is stopping and will apply no more entries.
                 std::future::pending().await
             }
         }
     }
 
-    /// The name was this save's own: it is free again. The copies are collected.
+    /// Frees the name that this save registered. The collector deletes the copies.
     async fn free_name(&self, target: Target) {
         let core = &self.core;
-        let deadline = self.deadline().max(core.env.clock.now() + UNREGISTER_PATIENCE);
-        // What is left in a log without a quorum may be agreed on later, when this save is asked again. The
-        // registration expires.
+        let deadline = self.deadline().max(core.env.clock.now() + UNREGISTER_TIMEOUT);
+        // Without a quorum, the entry could be committed later, during a retry of this save. Let the registration
+        // expire instead.
         if core.read(deadline).await.is_err() {
             return;
         }
@@ -402,9 +400,9 @@ impl Save {
     }
 }
 
-/// The owner's own copy is always wanted.
+/// Returns the error for a node without space for the owner's copy, which is always required.
 fn no_room() -> Error {
-    let message = "durability not reached: this node's storage has no room for its own copy; nothing was committed";
+    let message = "durability not reached: this node has no space for its own copy; nothing was committed";
     Error::new(Code::Durability, message).hint("free space, or remove segments with `cairn rm`")
 }
 
@@ -414,20 +412,19 @@ fn check_segment(core: &Core, state: &State, segment: &Segment, request: &SaveRe
         |rejection| Err(core.answer(name, Err(rejection)).err().unwrap_or_else(|| unexpected(&Outcome::Done)));
     if segment.owner != Some(core.me()) {
         let refused = refuse(Rejection::NotOwner { owner: segment.owner });
-        // Nothing is there to be taken over, as long as its first save goes on.
+        // There is nothing to take over while the first save is running.
         return match segment.head {
             Version::NONE if segment.owner.is_some() => {
-                refused.map_err(|error| error.hint(super::answer::without_version(name)))
+                refused.map_err(|error| error.hint(super::errors::without_version(name)))
             }
             _ => refused,
         };
     }
     if request.epoch.is_none() && state.lease(segment.id).is_some() {
-        let message = format!("{name} is leased: a save has to tell its epoch, {} now", segment.epoch);
+        let message = format!("{name} is leased: a save must specify its epoch, currently {}", segment.epoch);
         let error = Error::new(Code::Conflict, message);
-        return Err(
-            error.hint("pass --epoch E (CAIRN_EPOCH), as the claim told it: whoever lost the lease must not save")
-        );
+        return Err(error
+            .hint("pass the epoch from the claim as --epoch E (CAIRN_EPOCH); do not save after losing the lease"));
     }
     if request.epoch.is_some_and(|epoch| epoch != segment.epoch) {
         return refuse(Rejection::StaleEpoch { current: segment.epoch });
@@ -441,50 +438,50 @@ fn check_segment(core: &Core, state: &State, segment: &Segment, request: &SaveRe
     }
     if segment.labelled(&request.labels).len() > LABELS_MAX {
         let message = format!("{name} would have more than {LABELS_MAX} labels");
-        return Err(Error::new(Code::Invalid, message).hint("take one away with --label KEY="));
+        return Err(Error::new(Code::Invalid, message).hint("remove a label with --label KEY="));
     }
     Ok(())
 }
 
-/// Who asks for the tier is told at once if nobody has one.
+/// Fails early if the save needs global storage and no node has any.
 fn check_tier(core: &Core, state: &State, request: &SaveRequest) -> Result<(), Error> {
-    // What holds of every segment for which nobody asks is no demand.
+    // These policies can apply to any segment by default, so they do not require global storage.
     let unasked = [None, Some(Policy::Never), Some(Policy::Background)];
     let asks = request.ack == Ack::Global || !unasked.contains(&request.archive);
-    // This node may not have said so yet.
+    // This node may not have reported its global storage yet.
     if !asks || !state.tiers.is_empty() || core.tier.objects().is_some() {
         return Ok(());
     }
     let message = match request.ack {
         Ack::Global => format!(
-            "durability not reached: no node of this cluster has a global tier, so {} was not saved",
+            "durability not reached: no node in this cluster has global storage, so {} was not saved",
             request.name
         ),
-        _ => "no node of this cluster has a global tier".to_owned(),
+        _ => "no node in this cluster has global storage".to_owned(),
     };
     let code = if request.ack == Ack::Global { Code::Durability } else { Code::Invalid };
     Err(Error::new(code, message)
-        .hint("set global.url on a node, or leave --archive and --ack global away (docs/global.md)"))
+        .hint("set global.url on a node, or omit --archive and --ack global (docs/global.md)"))
 }
 
 fn check_new(request: &SaveRequest) -> Result<(), Error> {
     let name = &request.name;
     if request.if_version.is_some_and(|version| version != Version::NONE) {
         let error = Error::new(Code::Conflict, format!("{name} has no version yet"));
-        return Err(error.hint("leave --if-version away, or give 0"));
+        return Err(error.hint("omit --if-version, or pass 0"));
     }
     if request.epoch.is_some() {
-        let error = Error::new(Code::Conflict, format!("{name} is not registered, so no epoch of it is current"));
-        return Err(error.hint("it was removed, or never saved; leave --epoch (CAIRN_EPOCH) away to register it"));
+        let error = Error::new(Code::Conflict, format!("{name} is not registered, so it has no epoch"));
+        return Err(error.hint("omit --epoch (CAIRN_EPOCH) to register the name; it was removed or never saved"));
     }
     Ok(())
 }
 
-/// Why others cannot take a copy, in parentheses; nothing if all can.
-pub(super) fn who_cannot(unable: &Unable) -> String {
+/// Formats why nodes cannot take a copy, in parentheses. Empty if all of them can.
+pub(super) fn describe_unable(unable: &Unable) -> String {
     let Unable { down, draining, full } = *unable;
-    let reasons = [(down, "down"), (draining, "being emptied"), (full, "without room")];
-    let told: Vec<String> =
+    let reasons = [(down, "down"), (draining, "being drained"), (full, "out of space")];
+    let parts: Vec<String> =
         reasons.iter().filter(|(count, _)| *count > 0).map(|(count, why)| format!("{count} {why}")).collect();
-    if told.is_empty() { String::new() } else { format!(" ({})", told.join(", ")) }
+    if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
 }

@@ -1,4 +1,4 @@
-//! Segments, for people and programs.
+//! Lists and describes segments.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::{CopyState, Segment, Version, VersionRecord};
 
 use super::Service;
-use super::answer::{no_such_name, no_such_node};
+use super::errors::{no_such_name, no_such_node};
 
 impl Service {
     pub(super) async fn list_segments(&self, request: ListRequest) -> Result<Vec<SegmentSummary>, Error> {
@@ -26,7 +26,7 @@ impl Service {
             let segments = state.with_prefix(&request.prefix, request.after.as_ref());
             segments.filter(owned).take(limit).map(|segment| summary(&state, segment)).collect()
         };
-        // A page of them all is short; those of one owner may be few among many.
+        // An unfiltered page is cheap, but filtering by owner may scan many segments.
         if owner.is_some() { self.blocking(list).await } else { Ok(list()) }
     }
 
@@ -87,7 +87,7 @@ fn detail(state: &State, segment: &Segment, version: Version, record: &VersionRe
     }
 }
 
-/// Why the newest version is under-replicated.
+/// Explains why the newest version is under-replicated. `None` if it is not.
 fn waiting_for(state: &State, segment: &Segment, record: &VersionRecord) -> Option<String> {
     let missing = state.missing_copies(segment, record);
     if missing == 0 {

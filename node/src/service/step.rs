@@ -1,4 +1,4 @@
-//! The steps of a client's request, each of which the cluster carries out once (R6).
+//! The steps of a client's request. The cluster applies each step once (R6).
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use cairn_store::name::Name;
 
 use crate::core::Core;
 
-/// For how much longer than a client waits its answers are kept, in log time.
+/// Log time for which a reply is kept beyond the client's deadline.
 const ANSWER_MARGIN: Duration = Duration::from_secs(30);
 
-/// Has the cluster carry out a step of a request about `name`.
+/// Proposes one step of a request about `name` and returns its reply.
 ///
 /// # Errors
-/// Nobody decided it in time; or whether it was carried out is not known any more.
+/// The step was not committed in time, or it is no longer known whether it was applied.
 pub async fn propose_step(
     core: &Core,
     name: &Name,
@@ -25,34 +25,34 @@ pub async fn propose_step(
 ) -> Result<Reply, Error> {
     let propose = || core.propose(command(until(core, step, deadline)), deadline);
     match in_time(core, deadline, propose).await? {
-        Answered::AtOnce(reply) => Ok(reply),
-        // It may have been carried out at first, and its answer be forgotten.
+        Answered::First(reply) => Ok(reply),
+        // An earlier proposal may have been applied, and its reply forgotten.
         Answered::Again(reply) => core.answer(name, reply).map(Ok).map_err(Error::unknown),
     }
 }
 
-/// What became of a step, and when.
+/// The reply to a step, and the proposal that got it.
 pub enum Answered {
-    /// The first time.
-    AtOnce(Reply),
-    /// At first the request was over. It may have been carried out even so, by an earlier try.
+    /// The reply to the first proposal.
+    First(Reply),
+    /// The reply to a second proposal, after the first had expired. An earlier try may still have applied the step.
     Again(Reply),
 }
 
 impl Answered {
-    /// Of steps that do no harm when they are carried out twice.
+    /// Returns the reply of either proposal. Use only for steps that are harmless if applied twice.
     pub fn reply(self) -> Reply {
-        let (Self::AtOnce(reply) | Self::Again(reply)) = self;
+        let (Self::First(reply) | Self::Again(reply)) = self;
         reply
     }
 }
 
-/// Proposes a step; and once more, if the request was over when it arrived.
+/// Proposes a step, and proposes it once more if the request had expired on arrival.
 ///
-/// A node that was without a quorum for long knows an old log time, and counts from there.
+/// A node that has been without a quorum for a long time computes the expiry from a stale log time.
 ///
 /// # Errors
-/// Those of `propose`; of the second time nothing is known then.
+/// Returns the errors of `propose`. If the second proposal fails, the outcome is unknown.
 pub async fn in_time<F: Future<Output = Result<Reply, Error>>>(
     core: &Core,
     deadline: Duration,
@@ -60,13 +60,13 @@ pub async fn in_time<F: Future<Output = Result<Reply, Error>>>(
 ) -> Result<Answered, Error> {
     let reply = propose().await?;
     if reply != Err(Rejection::RequestExpired) {
-        return Ok(Answered::AtOnce(reply));
+        return Ok(Answered::First(reply));
     }
     core.read(deadline).await.map_err(Error::unknown)?;
     propose().await.map(Answered::Again).map_err(Error::unknown)
 }
 
-/// A step, as the state machine knows it: its answer is kept until a client that waits for so long has heard it.
+/// Returns the [`Request`] for a step. Its reply is kept until a client that waits until `deadline` has received it.
 pub fn until(core: &Core, step: RequestId, deadline: Duration) -> Request {
     let left = deadline.saturating_sub(core.env.clock.now());
     Request { id: step, until: core.view.borrow().state.time.after(left + ANSWER_MARGIN) }

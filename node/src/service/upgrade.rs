@@ -1,4 +1,4 @@
-//! Upgrades: which programs the members run, and the cluster's level.
+//! Upgrades: reports which releases the members run, and raises the cluster's level.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use futures::{StreamExt, stream};
 use super::Service;
 use crate::core::Core;
 
-/// Longest time for the answer of a member. Clients wait for all of them.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Longest time for the answer of a member that is down. Most do not answer at all.
-const DOWN_MAX: Duration = Duration::from_millis(500);
-/// Number of members that are asked at the same time.
-const ASKED_AT_ONCE: usize = 64;
+/// Time-out for a member's reply. The client waits for all members.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time-out for the reply of a member that is marked down. Most of those never reply.
+const DOWN_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Number of members that are queried concurrently.
+const CONCURRENT_REQUESTS: usize = 64;
 
 impl Service {
     pub(super) async fn show_upgrade(&self, wait: Duration) -> Result<Upgrade, Error> {
@@ -52,13 +52,13 @@ fn check_all(upgrade: &Upgrade) -> Result<(), Error> {
     let release = Level::NEWEST.release();
     Err(match version {
         Some(version) => Error::new(Code::Conflict, format!("node {node} still runs cairnd {version}"))
-            .hint(format!("install {release} or newer there, and start the node again")),
-        None => Error::new(Code::Conflict, format!("node {node} does not answer, so its program is unknown"))
+            .hint(format!("install {release} or newer on that node and restart it")),
+        None => Error::new(Code::Conflict, format!("node {node} does not answer, so its release is unknown"))
             .hint(format!("start it, or remove it: `cairn node remove {node}`")),
     })
 }
 
-/// The command that raises the level of a cluster with these members.
+/// Returns the command that raises the cluster's level, valid only for the members in `state`.
 pub fn raise(state: &State) -> Command {
     let members = state.members.values().map(|member| (member.id, member.incarnation));
     Command::Raise { level: Level::NEWEST, members: members.collect() }
@@ -67,13 +67,13 @@ pub fn raise(state: &State) -> Command {
 impl Core {
     /// Asks every member which program it runs.
     pub async fn upgrade(&self, state: &State) -> Upgrade {
-        let answers = self.hellos(members(state), ANSWER_MAX).await;
+        let answers = self.hellos(members(state), REPLY_TIMEOUT).await;
         let names = state.members.values().map(|member| member.profile.name.clone());
         let programs = names.zip(answers).map(|(name, hello)| Program::new(name, hello.map(|hello| hello.version)));
         Upgrade::new(state.level, programs.collect())
     }
 
-    /// Asks members who they are, in this order. `None`: no answer within `limit`.
+    /// Returns each member's `Hello`, in the order given. `None` if the member did not reply within `limit`.
     pub async fn hellos(&self, members: Vec<Arc<Member>>, limit: Duration) -> Vec<Option<Hello>> {
         let ask = |member: Arc<Member>| {
             let (env, links) = (self.env.clone(), self.links.clone());
@@ -83,14 +83,14 @@ impl Core {
             }
         };
         let asked: Vec<_> = members.into_iter().map(ask).collect();
-        stream::iter(asked).buffered(ASKED_AT_ONCE).collect().await
+        stream::iter(asked).buffered(CONCURRENT_REQUESTS).collect().await
     }
 
     /// Returns the members that are down because their programs are too old for the cluster, with the reason.
     pub async fn too_old(&self, state: &State) -> BTreeMap<NodeId, String> {
         let (level, release) = (state.level, state.level.release());
         let down: Vec<_> = members(state).into_iter().filter(|member| !member.up && level > Level::FIRST).collect();
-        let answers = self.hellos(down.clone(), DOWN_MAX).await;
+        let answers = self.hellos(down.clone(), DOWN_REPLY_TIMEOUT).await;
         let reason = |(member, hello): (Arc<Member>, Option<Hello>)| {
             let version = hello?.version;
             let is_old = Level::of_program(&version) < level;

@@ -1,5 +1,4 @@
-//! A version that the cluster knows, put into the tier: an object of its bytes, a manifest that says so, and the
-//! cluster's word.
+//! Archives a committed version: uploads the object, publishes its manifest and records it in the cluster.
 
 use std::sync::Arc;
 
@@ -19,10 +18,10 @@ use crate::env::{ObjectError, Objects, PayloadLimits};
 use crate::errand::fetch_copy;
 use crate::jobs::Meter;
 
-/// Has a version in the tier: does what is lacking for that. A version that is gone needs nothing.
+/// Archives a version, skipping the steps that are already done. Does nothing if the version has been removed.
 ///
 /// # Errors
-/// As [`TierError`] says; what was done lasts, or is collected.
+/// See [`TierError`]. Partial results are either reused or swept.
 pub async fn archive(
     core: &Arc<Core>,
     segment: SegmentId,
@@ -31,20 +30,20 @@ pub async fn archive(
     meter: &Arc<Meter>,
 ) -> Result<(), TierError> {
     let (objects, tier) = core.tier.reached()?;
-    // Only what is known to be the newest may say that a version is gone: whoever waits for it is told so.
+    // Use a linearizable read: stale state could report the version as removed to a waiting caller.
     let state = core.read(core.env.clock.now() + core.limits.idle).await.map_err(TierError::Cluster)?.state;
     let Some((segment, record)) = known(&state, segment, version) else { return Ok(()) };
     let (cluster, here) = (core.identity.cluster, (tier, core.identity.cluster));
     let good = |object: &&Object| object.state == CopyState::Durable && (object.tier, object.cluster) == here;
     let receipt = match state.object_of(segment.id, version).filter(good) {
         Some(object) if object.published => return Ok(()),
-        // It is referred to: no receipt can run out.
+        // The object is already referenced, so the expiry of its receipt does not matter.
         Some(object) => ObjectReceipt { object: object.id, tier, until: core.commit_window() },
         None => {
             let mine = record.durable().find(|copy| copy.node == core.me()).map(|copy| copy.id);
             let copy = match mine {
                 Some(copy) => copy,
-                // No holder reaches the tier: one more copy, which goes again when it is not needed.
+                // No holder can reach global storage. Fetch an extra copy, which is retired later as surplus.
                 None => fetch_copy(core, segment.id, version, meter).await.map_err(TierError::Cluster)?,
             };
             deposit(core, copy, limits, meter).await?
@@ -60,10 +59,10 @@ pub async fn archive(
     crash_point!("archive.published");
     let command = Command::Deposited { segment: segment.id, version, digest: record.digest, receipt };
     match core.propose_and_see(command, core.env.clock.now() + core.limits.idle).await {
-        // Another one was faster, or the version is gone: then this object is a stray.
+        // If another node was faster or the version has been removed, this object is orphaned.
         Ok(Ok(_) | Err(Rejection::Archived | Rejection::NoSuchVersion(_) | Rejection::NoSuchSegment)) => {
-            tracing::info!(name = %segment.name, %version, object = %receipt.object, "a version is in the global tier");
-            // Should it be lost, another one takes its place.
+            tracing::info!(name = %segment.name, %version, object = %receipt.object, "archived a version in global storage");
+            // If the object is lost later, a new one replaces it.
             core.tier.spent(receipt.object);
             Ok(())
         }
@@ -80,7 +79,7 @@ fn known(state: &State, segment: SegmentId, version: Version) -> Option<(&Arc<Se
     Some((segment, segment.versions.get(&version)?))
 }
 
-/// Says in the tier that the version is one. The same manifest twice is fine.
+/// Writes the manifest, which marks the object as a committed version. Idempotent.
 async fn publish(
     core: &Core,
     objects: &dyn Objects,
@@ -97,13 +96,13 @@ async fn publish(
     if call(core, objects.create(&key, encoded.clone())).await? {
         return if objects.compares() { Ok(()) } else { same(core, objects, &key, &encoded).await };
     }
-    // An earlier try wrote it, perhaps with what has changed since (labels, how many versions are kept).
+    // An earlier try wrote the manifest, possibly with other labels or another retention count.
     let size = call(core, objects.size(&key)).await?;
     let most = u64::try_from(MANIFEST_BYTES_MAX).unwrap_or(u64::MAX);
     let bytes = call(core, objects.read(&key, 0..size.min(most))).await?;
     match Manifest::decode(&bytes) {
         Ok(found) if found.stem() == *stem && found.size == record.size => Ok(()),
-        // It was damaged on its way, and its key is of no other object: nobody has anything to lose by another one.
+        // The manifest was corrupted in transit. Its key belongs only to this object, so overwriting is safe.
         _ => replace(core, objects, &key, encoded).await,
     }
 }

@@ -1,4 +1,4 @@
-//! A copy that lies here, put into the tier: its bytes as they are, then their block table.
+//! Uploads a local copy to global storage: first its unmodified bytes, then its block table.
 
 use std::io;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits, ReadAt};
 use crate::jobs::Meter;
 use crate::work::verify::verify;
 
-/// Where the bytes of an upload come from.
+/// The data source of an upload.
 #[derive(Clone)]
 enum Supply {
-    /// A copy: every block is compared on its way out, so that what has rotted here does not get there.
+    /// A local copy. Each block is verified as it is read, so that local corruption is not uploaded.
     Copy(Arc<dyn ReadAt>, Arc<BlockTable>),
-    /// Memory.
+    /// Bytes in memory.
     Bytes(Bytes),
 }
 
@@ -35,7 +35,7 @@ impl Supply {
         }
     }
 
-    /// The bytes from `offset`, which is the beginning of a block. Blocks.
+    /// Reads `length` bytes at `offset`, which must be a block boundary. Does blocking IO.
     fn part(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         let (file, table) = match self {
             Self::Bytes(bytes) => {
@@ -53,17 +53,17 @@ impl Supply {
     }
 }
 
-/// How often an upload is gone on with: one request that hangs says nothing of the store.
+/// Number of tries of an upload. One hung request does not mean that the store has failed.
 const TRIES: u32 = 2;
-/// How often, and after which pause, it is looked whether the store is still there: a moment's silence is not to cost a
-/// whole upload.
-const LOOKS: u32 = 3;
-const LOOK_PAUSE: Duration = Duration::from_secs(5);
+/// Number of checks that the store is still present after an upload. A brief outage must not waste the upload.
+const PRESENCE_CHECKS: u32 = 3;
+/// Delay between those checks.
+const PRESENCE_CHECK_DELAY: Duration = Duration::from_secs(5);
 
-/// Puts the bytes of a copy there, and gives the receipt for them. Again, it goes on where it was broken off.
+/// Uploads a copy and returns the receipt for the object. A repeated call resumes an interrupted upload.
 ///
 /// # Errors
-/// As [`TierError`] says. What is there of it by then is collected.
+/// See [`TierError`]. The sweep removes any partial object.
 pub async fn deposit(
     core: &Arc<Core>,
     copy: CopyId,
@@ -97,7 +97,7 @@ async fn deposit_once(
     let stem = Stem { cluster, segment, version, digest, object: attempt.object };
     let mut until = core.commit_window();
     let bytes = Upload { core, objects: &*objects, limits, meter };
-    // Its receipt counts from before anybody could see it (R1).
+    // The receipt's validity must start before the object becomes visible (R1).
     let appears = || until = core.tier.appears(copy, attempt.until.unwrap_or_else(|| core.commit_window()));
     let put = bytes.put(&stem.key(Part::Bytes).to_string(), supply, appears).await;
     if let Err(TierError::Copy(_)) = put {
@@ -112,14 +112,14 @@ async fn deposit_once(
         same(core, &*objects, &stem.key(Part::Table).to_string(), toc.table.as_bytes()).await?;
         compare(core, &*objects, &stem, &toc.table, meter).await?;
     }
-    // It may be another store by now, or a folder on which nothing is mounted any more.
-    let mut looks = 1;
+    // The store may have been replaced or unmounted meanwhile.
+    let mut checks = 1;
     while !is_there(core, &*objects, tier).await {
-        if looks == LOOKS {
+        if checks == PRESENCE_CHECKS {
             return Err(TierError::Changed);
         }
-        looks += 1;
-        meter.while_ticking(&core.env, core.env.clock.sleep(LOOK_PAUSE)).await;
+        checks += 1;
+        meter.while_ticking(&core.env, core.env.clock.sleep(PRESENCE_CHECK_DELAY)).await;
     }
     let receipt = ObjectReceipt { object: stem.object, tier, until };
     core.tier.arrived(copy, receipt);
@@ -133,11 +133,11 @@ async fn open(core: &Core, copy: CopyId) -> Result<(Toc, Supply), TierError> {
     if supply.size() == toc.table.size() {
         Ok((toc, supply))
     } else {
-        Err(TierError::Copy("its size is wrong".into()))
+        Err(TierError::Copy("it has the wrong size".into()))
     }
 }
 
-/// Uploads with the same bounds.
+/// Uploads objects under common limits.
 struct Upload<'a> {
     core: &'a Core,
     objects: &'a dyn Objects,
@@ -146,7 +146,7 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// `last` is called before the object can be seen.
+    /// Uploads one object. Calls `last` just before the object becomes visible.
     async fn put(&self, key: &str, supply: Supply, last: impl FnOnce()) -> Result<(), TierError> {
         let Self { core, objects, limits, meter } = *self;
         let (env, size) = (&core.env, supply.size());
@@ -164,7 +164,7 @@ impl Upload<'_> {
             let sent = u64::try_from(length).unwrap_or(u64::MAX);
             meter.add(sent);
             core.metrics.archived.inc_by(sent);
-            // Slowness ends by the time-out of each part.
+            // Ignore the minimum rate here: each part has its own time-out.
             let _ = pace.moved(sent, env.clock.now());
             let early = pace.early(env.clock.now());
             if !early.is_zero() {
@@ -176,7 +176,7 @@ impl Upload<'_> {
         self.within(rest, async { upload.finish().await.map_err(TierError::Store) }).await
     }
 
-    /// As long as so many bytes may take.
+    /// Awaits `step` with a time-out that allows for `bytes` at the minimum rate.
     async fn within<T>(
         &self,
         bytes: usize,
@@ -190,14 +190,14 @@ impl Upload<'_> {
     }
 }
 
-/// Reads a small object that was put there: where nothing else compares it.
+/// Reads a small object back and compares it with `bytes`. For stores that do not verify uploads.
 pub(super) async fn same(core: &Core, objects: &dyn Objects, key: &str, bytes: &[u8]) -> Result<(), TierError> {
     let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
     let read = call(core, objects.read(key, 0..size)).await?;
     if read == bytes { Ok(()) } else { Err(TierError::Differs) }
 }
 
-/// Reads what was put there: where nothing else compares it.
+/// Reads an object back and verifies it against its block table. For stores that do not verify uploads.
 async fn compare(
     core: &Core,
     objects: &dyn Objects,

@@ -1,4 +1,4 @@
-//! Which tier lies in an object store: a mark in it says so, whatever its address is.
+//! The mark: a small object that identifies global storage independently of its address.
 
 use bytes::Bytes;
 use cairn_store::archive::key::{MARK, probes};
@@ -9,9 +9,9 @@ use super::{TierError, call};
 use crate::core::Core;
 use crate::env::{ObjectError, Objects};
 
-/// The format that is written, and the newest that is read.
+/// The format version that is written, and the newest that can be read.
 const FORMAT: u16 = 1;
-/// The largest mark that is read, in bytes.
+/// Maximum size of a mark, in bytes.
 pub(crate) const MARK_BYTES_MAX: u64 = 4096;
 
 #[derive(Serialize, Deserialize)]
@@ -20,13 +20,13 @@ struct Mark {
     tier: TierId,
 }
 
-/// The tier that lies there.
+/// Returns the id of the global storage in `objects`.
 ///
-/// A store without a mark gets one only if the cluster has no tier, and nothing in one: else it is rather another
-/// store than should be here, or a folder on which nothing is mounted.
+/// Writes a new mark only if the cluster has no global storage and no objects yet. Otherwise a missing mark suggests
+/// the wrong store or an unmounted directory.
 ///
 /// # Errors
-/// The store is not reached; its mark is missing, and must not be; or it is no mark.
+/// The store is unreachable, or its mark is invalid or unexpectedly missing.
 pub async fn find(core: &Core, objects: &dyn Objects) -> Result<TierId, TierError> {
     for _ in 0..2 {
         match call(core, objects.size(MARK)).await {
@@ -42,46 +42,48 @@ pub async fn find(core: &Core, objects: &dyn Objects) -> Result<TierId, TierErro
         if elsewhere || state.cluster.is_none() || state.archives.values().any(|archive| !archive.objects.is_empty())
         {
             return Err(failed(&format!(
-                "there is no {MARK}, and this cluster has a tier: is it the right store, and is it mounted? (docs/global.md says how to begin another one)"
+                "there is no {MARK}, but this cluster already uses global storage: check that the store is the right one and is mounted (see docs/global.md to switch to a new one)"
             )));
         }
         let tier = TierId(core.env.uuid());
         let text = written(tier).map_err(|e| failed(&e.to_string()))?;
-        // If another node was first, its mark counts.
+        // If another node was first, its mark wins.
         call(core, objects.create(MARK, Bytes::from(text))).await?;
     }
-    Err(failed(&format!("{MARK} was written, and is not there")))
+    Err(failed(&format!("{MARK} is missing although it was just written")))
 }
 
-/// Writes something small there, and removes it: whether it can.
+/// Checks that the store is writable by writing and deleting a small object.
 ///
 /// # Errors
-/// It cannot.
+/// The write failed.
 pub async fn probe(core: &Core, objects: &dyn Objects) -> Result<(), TierError> {
-    // No key of a version or of a backup: nothing else looks at it.
+    // The key cannot collide with a version or a backup, and nothing reads it.
     let key = format!("{}/{}", probes(core.identity.cluster), core.me().0);
     let text = Bytes::from(format!("{}\n", core.profile.name));
     let mut upload = call(core, objects.upload(&key, text.len() as u64)).await?;
     call(core, upload.part(text)).await?;
     call(core, upload.finish()).await?;
-    // One that stays is swept.
+    // If the delete fails, the sweep removes the probe.
     let _ = call(core, objects.delete(&key)).await;
     Ok(())
 }
 
-/// The text of a mark.
+/// Encodes a mark.
 fn written(tier: TierId) -> Result<String, serde_json::Error> {
     serde_json::to_string(&Mark { format: FORMAT, tier }).map(|text| text + "\n")
 }
 
-/// The tier that a mark names.
+/// Decodes a mark and returns its id.
 ///
 /// # Errors
-/// It is no mark, or of a newer program.
+/// The bytes are not a mark, or a newer release wrote them.
 pub fn read(bytes: &[u8]) -> Result<TierId, String> {
     let Mark { format, tier } = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
     if format > FORMAT {
-        return Err(format!("it has format {format}, and this program reads up to {FORMAT}: a newer one wrote it"));
+        return Err(format!(
+            "a newer release wrote it in format {format}; this release reads formats up to {FORMAT}"
+        ));
     }
     Ok(tier)
 }
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_written_and_read_as_it_is_documented() {
+    fn mark_round_trips_in_the_documented_format() {
         let (text, tier) =
             ("{\"format\":1,\"tier\":\"00000000-0000-0000-0000-000000000007\"}\n", TierId(uuid::Uuid::from_u128(7)));
         assert_eq!(written(tier).unwrap(), text);

@@ -1,4 +1,4 @@
-//! What a former cluster left in the tier: its manifests, and backups of its metadata.
+//! Reads the manifests and metadata backups that a former cluster left in global storage.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +14,13 @@ use super::{TierError, call};
 use crate::core::Core;
 use crate::env::{Listed, Objects, PART_BYTES};
 
-/// Manifests that are read at once.
-const READ_AT_ONCE: usize = 64;
+/// Number of manifests that are read concurrently.
+const CONCURRENT_READS: usize = 64;
 
-/// The cluster that is meant: this one, or the only other one that has left something there.
+/// Returns `named`, or else the only other cluster that has data in global storage.
 ///
 /// # Errors
-/// The tier is not reached; there is none, or more than one.
+/// Global storage is unreachable, or no cluster was named and there is not exactly one candidate.
 pub async fn former(core: &Core, named: Option<ClusterId>) -> Result<ClusterId, Error> {
     let (objects, _) = core.tier.readable().map_err(unavailable)?;
     if let Some(named) = named {
@@ -31,20 +31,20 @@ pub async fn former(core: &Core, named: Option<ClusterId>) -> Result<ClusterId, 
     let others: Vec<ClusterId> = others.into_iter().filter(|cluster| *cluster != core.identity.cluster).collect();
     match others.as_slice() {
         [one] => Ok(*one),
-        [] => Err(Error::new(Code::NotFound, "no other cluster has left anything in the global tier")
-            .hint("see `cairn global status`: is it the right one?")),
+        [] => Err(Error::new(Code::NotFound, "global storage holds no data of another cluster")
+            .hint("check with `cairn global status` that this is the right global storage")),
         several => {
             let list = several.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            Err(Error::new(Code::Conflict, format!("several clusters have left something there: {list}"))
-                .hint("name one with --cluster"))
+            Err(Error::new(Code::Conflict, format!("global storage holds data of several other clusters: {list}"))
+                .hint("choose one with --cluster"))
         }
     }
 }
 
-/// What a cluster's manifests tell, of objects that are there.
+/// Rebuilds a cluster's metadata from the manifests whose objects exist.
 ///
 /// # Errors
-/// The tier is not reached.
+/// Global storage is unreachable.
 pub async fn from_manifests(core: &Core, cluster: ClusterId) -> Result<Salvage, Error> {
     let (objects, tier) = core.tier.readable().map_err(unavailable)?;
     let list = |part| listed(core, &*objects, cluster, part);
@@ -61,21 +61,21 @@ pub async fn from_manifests(core: &Core, cluster: ClusterId) -> Result<Salvage, 
             let size = there.get(&stem);
             let sound = manifest.filter(|manifest| manifest.stem() == stem && size == Some(&manifest.size));
             if sound.is_none() {
-                tracing::warn!(key = %stem.key(Part::Manifest), "a manifest is left out: it is damaged, or its object is not there");
+                tracing::warn!(key = %stem.key(Part::Manifest), "skipping a manifest that is corrupt or whose object is missing");
             }
             Ok::<_, TierError>(sound)
         }
     });
     let manifests: Vec<Option<Manifest>> =
-        read.buffer_unordered(READ_AT_ONCE).try_collect().await.map_err(unavailable)?;
+        read.buffer_unordered(CONCURRENT_READS).try_collect().await.map_err(unavailable)?;
     let mut manifests: Vec<Manifest> = manifests.into_iter().flatten().collect();
-    // Whatever came first: the same manifests make the same backup.
+    // Sort, so that the backup does not depend on the order in which the reads finished.
     manifests.sort_by_key(Manifest::stem);
     let there = there.keys().map(|stem| stem.object).collect();
     Ok(Salvage { there, ..salvage(cluster, tier, core.env.clock.wall(), manifests) })
 }
 
-/// One part of all objects of a cluster, with its size.
+/// Lists one part of each of a cluster's objects, with its size.
 async fn listed(
     core: &Core,
     objects: &dyn Objects,
@@ -91,7 +91,7 @@ async fn listed(
     Ok(found)
 }
 
-/// A manifest; none if it is damaged.
+/// Reads a manifest. `None` if it is corrupt.
 async fn read(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<Option<Manifest>, TierError> {
     let key = stem.key(Part::Manifest).to_string();
     let most = u64::try_from(MANIFEST_BYTES_MAX).unwrap_or(u64::MAX);
@@ -100,10 +100,10 @@ async fn read(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<Option<
     Ok(Manifest::decode(&bytes).ok())
 }
 
-/// The newest backup of a cluster's metadata. All of it is in memory, as a node's own state is.
+/// Returns the newest intact backup of a cluster's metadata. It is held in memory, like a node's own state.
 ///
 /// # Errors
-/// The tier is not reached, or has none that is whole.
+/// Global storage is unreachable or has no intact backup.
 pub async fn newest_backup(core: &Core, cluster: ClusterId) -> Result<Backup, Error> {
     let (objects, _) = core.tier.readable().map_err(unavailable)?;
     let listed =
@@ -115,15 +115,15 @@ pub async fn newest_backup(core: &Core, cluster: ClusterId) -> Result<Backup, Er
         match read_backup(core, &*objects, &one).await? {
             Ok(backup) => return Ok(backup),
             Err(error) => {
-                tracing::warn!(key = %one.key, %error, "a backup cannot be used: an older one is looked for")
+                tracing::warn!(key = %one.key, %error, "skipping an unusable backup and trying an older one")
             }
         }
     }
-    Err(Error::new(Code::NotFound, format!("cluster {cluster} has no whole backup in the global tier"))
-        .hint("`cairn global adopt` begins with its manifests alone"))
+    Err(Error::new(Code::NotFound, format!("cluster {cluster} has no intact backup in global storage"))
+        .hint("recover from its manifests alone with `cairn global adopt`"))
 }
 
-/// One backup, if it is whole.
+/// Reads one backup. The inner error means that it cannot be decoded.
 async fn read_backup(
     core: &Core,
     objects: &dyn Objects,
@@ -141,13 +141,13 @@ async fn read_backup(
 
 pub(crate) fn unavailable(error: TierError) -> Error {
     let (code, hint) = match &error {
-        TierError::Absent => (Code::Conflict, Some("ask a node that has one: see `cairn global status`")),
+        TierError::Absent => (Code::Conflict, Some("use a node that has global storage; see `cairn global status`")),
         TierError::Unreached(_) => (Code::Unavailable, Some("see `cairn global status`")),
         _ => (Code::Unavailable, None),
     };
-    let told = Error::new(code, format!("the global tier: {error}"));
+    let failure = Error::new(code, format!("global storage: {error}"));
     match hint {
-        Some(hint) => told.hint(hint),
-        None => told,
+        Some(hint) => failure.hint(hint),
+        None => failure,
     }
 }

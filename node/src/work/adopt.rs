@@ -1,9 +1,7 @@
-//! Takes over the copies that a node brought along from a former cluster, into one that began with what that knew
-//! (R12).
+//! Adopts this node's copies from a former cluster into a cluster that was restored from its metadata (R12).
 //!
-//! Each is read through first, then its `.toc` is written anew, as one of this cluster and with a new receipt, and only
-//! then the cluster is told: as of any new copy. Whatever is not a copy of a version that the cluster knows stays
-//! where it is.
+//! Each copy is verified, its `.toc` is rewritten for this cluster with a new receipt, and it is then confirmed like
+//! any new copy. Copies that match no known version are left in place.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -23,7 +21,7 @@ use crate::env::Disk;
 use crate::storage::is_transient;
 use crate::work::verify::{Verdict, verify};
 
-/// How many copies of the catalogue are looked at in one step.
+/// Number of catalogue entries that are read in one step.
 const PAGE: usize = 256;
 
 /// The copies of former clusters on this node.
@@ -33,41 +31,42 @@ pub struct ForeignCopies(Mutex<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     waiting: VecDeque<CopyId>,
-    /// Those of them that an earlier start wrote anew, and did not live to tell of.
+    /// Waiting copies whose `.toc` may have been rewritten but that are not confirmed yet, possibly since before a
+    /// restart.
     unfinished: BTreeSet<CopyId>,
-    /// Whether there are such was looked for.
-    looked: bool,
-    /// Those that were read through since the start, and are good.
+    /// Whether the catalogue has been scanned for unfinished copies.
+    scanned: bool,
+    /// Copies that have passed verification since the node started.
     verified: BTreeSet<CopyId>,
-    told: Adopted,
+    progress: Adopted,
 }
 
 impl ForeignCopies {
-    /// What lay here at the start.
+    /// Queues the foreign copies that were found when the node started.
     pub fn new(foreign: Vec<CopyId>) -> Self {
         Self(Mutex::new(Inner { waiting: foreign.into(), ..Inner::default() }))
     }
 
-    /// What became of them.
-    pub fn tell(&self) -> Adopted {
+    /// Returns the progress of the adoption.
+    pub fn report(&self) -> Adopted {
         let inner = self.lock();
-        Adopted { waiting: u64::try_from(inner.waiting.len()).unwrap_or(u64::MAX), ..inner.told.clone() }
+        Adopted { waiting: u64::try_from(inner.waiting.len()).unwrap_or(u64::MAX), ..inner.progress.clone() }
     }
 
-    /// Whether a copy may be this cluster's own by its `.toc`, and was never told: it looks like a stray.
+    /// Returns whether a copy may have a rewritten `.toc` but no confirmation yet. Such a copy looks orphaned.
     pub fn is_unfinished(&self, copy: CopyId) -> bool {
         let inner = self.lock();
-        !inner.looked || inner.unfinished.contains(&copy)
+        !inner.scanned || inner.unfinished.contains(&copy)
     }
 
-    /// It is good, and its `.toc` is about to be written anew: until the cluster was told, it looks like a stray.
+    /// Records that a verified copy's `.toc` is about to be rewritten. It looks orphaned until it is confirmed.
     fn begin(&self, copy: CopyId) {
         let mut inner = self.lock();
         inner.verified.insert(copy);
         inner.unfinished.insert(copy);
     }
 
-    /// Whether that was found out before, and its `.toc` could not be written, or the cluster not be told.
+    /// Whether the copy passed verification in an earlier try that failed to rewrite or confirm it.
     fn is_verified(&self, copy: CopyId) -> bool {
         self.lock().verified.contains(&copy)
     }
@@ -80,7 +79,7 @@ impl ForeignCopies {
         self.lock().waiting.len()
     }
 
-    /// Told while it is still counted as waiting, so that nothing seems to be lost meanwhile.
+    /// Returns the next copy. It stays queued until it is settled, so that reports always count it.
     fn next(&self) -> Option<CopyId> {
         self.lock().waiting.front().copied()
     }
@@ -93,15 +92,15 @@ impl ForeignCopies {
                 inner.waiting.extend(copy);
                 return;
             }
-            Done::Adopted => inner.told.adopted += 1,
-            Done::Spare => inner.told.spare += 1,
+            Done::Adopted => inner.progress.adopted += 1,
+            Done::Spare => inner.progress.spare += 1,
             Done::Gone => {}
             Done::Left(leftover) => {
                 let Leftover { path, why, .. } = &leftover;
-                tracing::warn!(path = %path.display(), %why, "a copy of a former cluster was not taken over");
-                inner.told.left += 1;
-                if inner.told.leftovers.len() < LEFTOVERS_MAX {
-                    inner.told.leftovers.push(leftover);
+                tracing::warn!(path = %path.display(), %why, "did not adopt a copy from a former cluster");
+                inner.progress.left += 1;
+                if inner.progress.leftovers.len() < LEFTOVERS_MAX {
+                    inner.progress.leftovers.push(leftover);
                 }
             }
         }
@@ -113,11 +112,11 @@ impl ForeignCopies {
 }
 
 impl Core {
-    /// Refuses new names and nodes while this node's folder still has what it knew of a lost cluster, and this one has not
-    /// begun with that: a restore needs a cluster without names, and agents may be quicker than the operator.
+    /// Refuses new names and nodes while the data directory holds a lost cluster's metadata and no restore has begun.
+    /// A restore needs a cluster without names, and agents may be faster than the operator.
     ///
     /// # Errors
-    /// Unavailable, until the restore has begun.
+    /// Returns `Unavailable` until the restore has begun.
     pub async fn check_restored(&self) -> Result<(), Error> {
         if self.now().state.origin.is_some() {
             return Ok(());
@@ -126,14 +125,14 @@ impl Core {
         if !awaits {
             return Ok(());
         }
-        let message = "this cluster waits for what a lost one knew: it takes no new names and nodes before that";
-        Err(Error::unavailable(message).hint("restore it with `cairn meta restore`; if nothing is to be restored, move the folder former/ of this node away"))
+        let message = "this cluster accepts no new names or nodes until the metadata of the lost cluster is restored";
+        Err(Error::unavailable(message).hint("run `cairn meta restore`; if there is nothing to restore, move former/ out of this node's data directory"))
     }
 }
 
-/// What became of a copy.
+/// The result of trying to adopt a copy.
 enum Done {
-    /// It could not be looked at, or the cluster could not be told.
+    /// The copy could not be read or confirmed, and is retried later.
     Later,
     Adopted,
     Spare,
@@ -141,15 +140,15 @@ enum Done {
     Left(Leftover),
 }
 
-/// Runs until the node ends.
+/// Adopts queued copies until the node stops.
 pub async fn adopt(core: Arc<Core>) {
     while !core.stop.is_set() {
-        // Also when the recovery is over: a node may come late, and may be the last one with a copy.
+        // Continue after the recovery has ended: a node may join late with the last copy of a version.
         if core.now().state.phase().is_some_and(|phase| phase != Phase::Loading) {
-            if !core.foreign_copies.lock().looked
+            if !core.foreign_copies.lock().scanned
                 && let Err(e) = queue_unfinished(&core).await
             {
-                tracing::warn!(error = %e, "what was begun to be taken over cannot be looked for now");
+                tracing::warn!(error = %e, "failed to scan for unfinished adoptions; will retry");
             }
             for _ in 0..core.foreign_copies.waiting() {
                 let Some(copy) = core.foreign_copies.next() else { break };
@@ -164,7 +163,7 @@ pub async fn adopt(core: Arc<Core>) {
     }
 }
 
-/// Copies of this cluster that nothing refers to, and that are of a version which has none here.
+/// Queues interrupted adoptions: unreferenced copies of this cluster whose version lists no copy on this node.
 async fn queue_unfinished(core: &Core) -> io::Result<()> {
     let (mut after, mut unfinished): (Option<Held>, BTreeSet<CopyId>) = (None, BTreeSet::new());
     loop {
@@ -179,7 +178,7 @@ async fn queue_unfinished(core: &Core) -> io::Result<()> {
                 && fate_of(core, core.identity.cluster, held) == Fate::Adopt
         };
         for copy in page.iter().filter(fits).map(|held| held.copy) {
-            // What was made in this cluster, for a load perhaps, is no part of what was brought along.
+            // Skip copies that were created in this cluster, for example by a load.
             let disk = core.env.disk.clone();
             match core.env.blocking(move || disk.read_toc(copy)).await? {
                 Ok(toc) if toc.epoch >= floor => {}
@@ -190,14 +189,14 @@ async fn queue_unfinished(core: &Core) -> io::Result<()> {
     let mut inner = core.foreign_copies.lock();
     inner.waiting.extend(&unfinished);
     inner.unfinished = unfinished;
-    inner.looked = true;
+    inner.scanned = true;
     Ok(())
 }
 
-/// What a copy that was made in `cluster` is to this one now.
+/// Decides what to do with a copy that was created in `cluster`.
 fn fate_of(core: &Core, cluster: ClusterId, held: &Held) -> Fate {
     let state = core.now().state;
-    // Only a cluster that began with a backup has ancestors, and looks.
+    // Only a restored cluster has ancestors and adopts copies.
     let Some(origin) = &state.origin else { return Fate::Stranger };
     let record = state.version(held.segment, held.version);
     let Held { copy, size, digest, .. } = *held;
@@ -211,11 +210,11 @@ async fn take_over(core: &Core, copy: CopyId) -> Done {
         Ok(toc) => toc,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Done::Gone,
         Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-            let why = format!("its table cannot be read: {e}");
+            let why = format!("its block table cannot be read: {e}");
             return Done::Left(Leftover { path, name: None, version: None, size: None, why });
         }
         Err(e) => {
-            tracing::warn!(%copy, error = %e, "a copy of a former cluster cannot be looked at now");
+            tracing::warn!(%copy, error = %e, "failed to read a copy from a former cluster; will retry");
             return Done::Later;
         }
     };
@@ -224,47 +223,47 @@ async fn take_over(core: &Core, copy: CopyId) -> Done {
         Done::Left(Leftover { path: path.clone(), name, version, size, why: why.into() })
     };
     match fate_of(core, toc.cluster, &Held::from(&toc)) {
-        // The answer of an earlier try may have been lost on its way.
+        // The reply to an earlier try may have been lost.
         Fate::Known => return Done::Adopted,
         Fate::Spare => return Done::Spare,
         Fate::Unmatched => {
-            return left("the cluster knows no such version with these bytes (which were not looked at)");
+            return left("the cluster has no such version with this size and digest (the data was not verified)");
         }
-        Fate::Stranger => return left("it is of another cluster (its bytes were not looked at)"),
+        Fate::Stranger => return left("it belongs to another cluster (the data was not verified)"),
         Fate::Adopt => {}
     }
-    // Not again and again on a disk without room for its table.
+    // Verify only once, even if a full disk keeps preventing the rewrite of the block table.
     let verdict =
         if core.foreign_copies.is_verified(copy) { Verdict::Good } else { verify(core, copy, Arc::default()).await };
     match verdict {
         Verdict::Good => {}
         Verdict::Unknown => return Done::Later,
         Verdict::Missing => return Done::Gone,
-        Verdict::Corrupt => return left("its bytes are damaged"),
+        Verdict::Corrupt => return left("its data is damaged"),
     }
     core.foreign_copies.begin(copy);
     crash_point!("adopt.verified");
     match make_ours(core, &toc).await {
         Ok(done) => done,
-        Err(rejection) => left(&format!("the cluster does not take it: {rejection}")),
+        Err(rejection) => left(&format!("the cluster rejected it: {rejection}")),
     }
 }
 
-/// Writes the table of a good copy anew, and tells the cluster, as of any new copy.
+/// Rewrites the block table of a verified copy for this cluster and confirms it like any new copy.
 ///
 /// # Errors
-/// Why the cluster does not take it, for good.
+/// The cluster rejected the copy permanently.
 async fn make_ours(core: &Core, toc: &Toc) -> Result<Done, Rejection> {
     let Toc { copy, segment, version, digest, .. } = *toc;
     let ours = Toc { cluster: core.identity.cluster, node: core.me(), until: core.commit_window(), ..toc.clone() };
     let receipt = match core.write_toc(ours).await {
         Ok(receipt) => receipt,
         Err(e) if is_transient(&e) || e.kind() == io::ErrorKind::StorageFull => {
-            tracing::warn!(%copy, error = %e, "a copy of a former cluster cannot be taken over now");
+            tracing::warn!(%copy, error = %e, "failed to adopt a copy from a former cluster; will retry");
             return Ok(Done::Later);
         }
         Err(e) => {
-            core.stop.fault(format!("a copy could not be taken over: {e}"));
+            core.stop.fault(format!("failed to adopt a copy: {e}"));
             return Ok(Done::Later);
         }
     };
@@ -272,10 +271,10 @@ async fn make_ours(core: &Core, toc: &Toc) -> Result<Done, Rejection> {
     let command = Command::Confirm { segment, version, digest, receipt };
     match core.propose(command, core.env.clock.now() + core.limits.idle).await {
         Ok(Ok(_)) => {
-            tracing::info!(name = %toc.name, %version, %copy, "a copy of a former cluster was taken over");
+            tracing::info!(name = %toc.name, %version, %copy, "adopted a copy from a former cluster");
             Ok(Done::Adopted)
         }
-        // Another copy of it came to this node meanwhile.
+        // This node has received another copy of the version meanwhile.
         Ok(Err(Rejection::Redundant)) => Ok(Done::Spare),
         Ok(Err(Rejection::ReceiptExpired)) | Err(_) => Ok(Done::Later),
         Ok(Err(rejection)) => Err(rejection),

@@ -1,4 +1,4 @@
-//! Puts backups of the cluster's metadata into the global tier, and removes the oldest.
+//! Uploads backups of the cluster's metadata to global storage and deletes the oldest ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::core::Core;
 use crate::env::{Listed, ObjectError, Objects, PART_BYTES};
 use crate::tier::{TierError, call};
 
-/// How long after a start the first one is at the latest: a node may be restarted often.
-const FIRST: Duration = Duration::from_secs(300);
+/// Maximum delay of the first backup, so that a node that restarts often still takes backups.
+const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
 
-/// Runs until the node ends.
+/// Takes periodic backups until the node stops.
 pub async fn back_up(core: Arc<Core>) {
     let Some(objects) = core.tier.objects() else { return };
-    let mut due = core.env.clock.now() + core.limits.backup_every.min(FIRST);
+    let mut due = core.env.clock.now() + core.limits.backup_every.min(FIRST_DELAY_MAX);
     while !core.stop.is_set() {
         core.env.clock.sleep(core.limits.work).await;
         if core.env.clock.now() < due {
@@ -31,7 +31,7 @@ pub async fn back_up(core: Arc<Core>) {
             && core.is_keeper()
             && let Err(error) = take(&core, &*objects).await
         {
-            tracing::warn!(%error, "the metadata could not be backed up into the global tier");
+            tracing::warn!(%error, "failed to back up the metadata to global storage");
         }
     }
 }
@@ -50,7 +50,7 @@ async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), TierError> 
     if kept.last() != Some(&key) {
         let backup = Backup { taken: core.env.clock.wall(), state };
         send(core, objects, &key, backup).await?;
-        tracing::info!(%key, "the metadata were backed up into the global tier");
+        tracing::info!(%key, "backed up the metadata to global storage");
         kept.push(key);
     }
     let surplus = kept.len().saturating_sub(core.limits.backups);
@@ -60,9 +60,9 @@ async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), TierError> 
     Ok(())
 }
 
-/// Puts a backup there, a part at a time.
+/// Uploads a backup, one part at a time.
 async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> Result<(), TierError> {
-    // Once to know how long it is: a state is a clone, and says the same twice.
+    // Encode once to get the size. The state is an immutable clone, so the second pass yields the same bytes.
     let counted = backup.clone();
     let size = core.env.blocking(move || counted.records().map(|record| record.map(|r| r.len() as u64)).sum());
     let size: Result<u64, RecordError> = size.await.map_err(|e| failed(&e))?;
@@ -80,7 +80,7 @@ async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> 
             if skip == 0 {
                 call(core, upload.part(bytes)).await?;
             } else {
-                // An earlier try has sent it.
+                // An earlier try has uploaded this part.
                 skip = skip.saturating_sub(bytes.len() as u64);
             }
         }
@@ -93,7 +93,7 @@ async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> 
     if objects.compares() { Ok(()) } else { compare(core, objects, key, size, hasher.finalize().into()).await }
 }
 
-/// Reads what was put there: where nothing else compares it.
+/// Reads a backup back and compares its digest. For stores that do not verify uploads.
 async fn compare(
     core: &Core,
     objects: &dyn Objects,

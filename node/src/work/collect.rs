@@ -1,4 +1,4 @@
-//! The one collector: compares what lies on disk with what this node has applied, and does all deletion.
+//! The collector: compares the copies on disk with the applied state, and deletes those that are no longer needed.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -18,54 +18,55 @@ use crate::env::Disk;
 use crate::storage::is_transient;
 use crate::work::verify::verify;
 
-/// How many copies are looked at in one step.
+/// Number of catalogue entries that are read in one step.
 const PAGE: usize = 256;
-/// How many go at once: their fsyncs share what the file system writes.
+/// Number of concurrent deletions. Their fsyncs share the file system's writes.
 const DELETIONS_MAX: usize = 16;
-/// The pause after a pass over all copies.
-const PASS_PAUSE: Duration = Duration::from_secs(2);
-/// Where nothing goes the pause is so many times as long as the pass, up to this: a node may have millions of copies.
-const IDLE_PAUSES: u32 = 10;
-const IDLE_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Delay after a pass over all copies.
+const PASS_DELAY: Duration = Duration::from_secs(2);
+/// Delay after a pass that deleted nothing, as a multiple of its duration. A node may have millions of copies.
+const IDLE_DELAY_FACTOR: u32 = 10;
+/// Upper bound of that delay.
+const IDLE_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// How often, at most, what the cluster counts on here is compared with what lies here.
+/// Minimum interval between checks that this node's referenced copies exist on disk.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
 
-/// Runs until the node ends.
+/// Collects copies until the node stops.
 pub async fn collect(core: Arc<Core>) {
-    // Only a state that has caught up says what should lie here.
+    // Catch up first: only a current state shows which copies should be here.
     while !core.stop.is_set() && core.read(core.env.clock.now() + core.limits.idle).await.is_err() {}
     let mut compared: Option<Duration> = None;
     while !core.stop.is_set() {
         let begun = core.env.clock.now();
         let passed = async {
-            // Again and again: a report that found no leader must not be lost.
+            // Repeat the comparison, so that a report that reached no leader is not lost.
             if compared.is_none_or(|at| begun.saturating_sub(at) >= COMPARE_EVERY) {
                 compared = Some(begun);
                 compare(&core).await?;
             }
             pass(&core).await
         };
-        let pause = match passed.await {
+        let delay = match passed.await {
             Ok(0) => {
                 let took = core.env.clock.now().saturating_sub(begun);
-                (took * IDLE_PAUSES).clamp(PASS_PAUSE, IDLE_PAUSE_MAX)
+                (took * IDLE_DELAY_FACTOR).clamp(PASS_DELAY, IDLE_DELAY_MAX)
             }
-            Ok(_) => PASS_PAUSE,
+            Ok(_) => PASS_DELAY,
             Err(e) if is_transient(&e) => {
-                tracing::warn!(error = %e, "local storage cannot be tidied now");
-                PASS_PAUSE
+                tracing::warn!(error = %e, "failed to clean up local storage; will retry");
+                PASS_DELAY
             }
             Err(e) => {
-                core.stop.fault(format!("local storage cannot be tidied: {e}"));
+                core.stop.fault(format!("failed to clean up local storage: {e}"));
                 return;
             }
         };
-        core.env.clock.sleep(pause).await;
+        core.env.clock.sleep(delay).await;
     }
 }
 
-/// One pass over the copies on this node. Tells how many went.
+/// Makes one pass over this node's copies. Returns the number deleted.
 async fn pass(core: &Arc<Core>) -> io::Result<usize> {
     let (mut after, mut gone): (Option<Held>, usize) = (None, 0);
     loop {
@@ -78,21 +79,21 @@ async fn pass(core: &Arc<Core>) -> io::Result<usize> {
         let due = |held: &Held| core.may_collect(&state, held, core.identity.cluster, held.until);
         let due: Vec<Held> = page.into_iter().filter(due).collect();
         for some in due.chunks(DELETIONS_MAX) {
-            // Their receipts may have been renewed since the catalogue was read, and are not while they go.
-            let _alone = core.storage.deleting.lock().await;
-            let ended = join_all(some.iter().map(|held| core.let_go(*held))).await;
+            // Receipts may have been renewed since the catalogue was read. The lock blocks renewals during deletion.
+            let _guard = core.storage.deleting.lock().await;
+            let ended = join_all(some.iter().map(|held| core.delete_copy(*held))).await;
             let ended = ended.into_iter().collect::<io::Result<Vec<bool>>>()?;
-            gone += ended.into_iter().filter(|went| *went).count();
+            gone += ended.into_iter().filter(|deleted| *deleted).count();
         }
     }
 }
 
-/// What the cluster counts on here and what lies here, compared: it must not count on copies that are gone, and what
-/// lies in quarantine is kept only as long as the cluster lists it.
+/// Reports referenced copies that are absent from the disk, and deletes quarantined copies that the cluster no longer
+/// lists.
 async fn compare(core: &Core) -> io::Result<()> {
-    let aside = core.env.on_disk(Disk::quarantined).await?;
+    let quarantined = core.env.on_disk(Disk::quarantined).await?;
     let (state, me) = (core.now().state, core.me());
-    // Every segment is looked at: not where other tasks wait.
+    // This scans every segment, so it runs on a blocking thread.
     let gone = move |disk: &Disk| {
         let records = state.segments.values().flat_map(|s| s.versions.values().map(move |record| (s.id, record)));
         let copies = records.flat_map(|(segment, record)| record.copies.iter().map(move |copy| (segment, copy)));
@@ -100,45 +101,47 @@ async fn compare(core: &Core) -> io::Result<()> {
         let is_gone = |copy| disk.open_copy(copy).is_err_and(|e| e.kind() == ErrorKind::NotFound);
         Ok(mine.filter(|(_, copy)| is_gone(copy.id)).map(|(segment, copy)| (segment, copy.id)).collect::<Vec<_>>())
     };
-    // Put aside while the cluster could not be told, or deleted by somebody else's hand.
+    // These copies were quarantined while the cluster was unreachable, or deleted from outside.
     for (segment, copy) in core.env.on_disk(gone).await? {
-        // Again at the next comparison, if it does not get through.
+        // If the report fails, the next comparison repeats it.
         let verdict = verify(core, copy, Arc::default()).await;
         core.act_on(copy, Some(segment), verdict).await;
     }
-    // What was damaged in a former cluster may be all that is left of a version, and no state lists it.
-    if aside.is_empty() || core.env.on_disk(Disk::has_former).await? {
+    // A copy quarantined in a former cluster is not listed in any state, but may be all that is left of a version.
+    if quarantined.is_empty() || core.env.on_disk(Disk::has_former).await? {
         return Ok(());
     }
     let state = core.now().state;
     let listed = core.env.blocking(move || state.copies_on(me)).await?;
-    for copy in aside.into_iter().filter(|copy| !listed.contains(copy)) {
-        tracing::info!(%copy, "a copy leaves quarantine for good");
+    for copy in quarantined.into_iter().filter(|copy| !listed.contains(copy)) {
+        tracing::info!(%copy, "deleting a quarantined copy");
         core.env.on_disk(move |disk| disk.forget(copy)).await?;
     }
     Ok(())
 }
 
 impl Core {
-    /// Whether a copy may go by one applied prefix of this node's own, taken after it was seen to exist (R1).
+    /// Whether a copy may be deleted, according to one applied state that was read after the copy was seen (R1).
     fn may_collect(&self, state: &State, held: &Held, cluster: ClusterId, until: LogTime) -> bool {
-        // What nothing refers to may be what is missing elsewhere, or the last resort of those who removed this node,
+        // An unreferenced copy may be missing elsewhere, or be the last resort after this node's removal.
         let all_stay = state.is_recovering() || state.removed.contains_key(&self.me());
-        // or was not told of yet (R12).
-        let untold = state.origin.is_some() && self.foreign_copies.is_unfinished(held.copy);
+        // An adopted copy may not have been confirmed yet (R12).
+        let unconfirmed = state.origin.is_some() && self.foreign_copies.is_unfinished(held.copy);
         let standing = state.standing(held.segment, held.version, held.copy);
-        !all_stay && !untold && collectable(Found { cluster, standing, until }, self.identity.cluster, state.time)
+        !all_stay
+            && !unconfirmed
+            && collectable(Found { cluster, standing, until }, self.identity.cluster, state.time)
     }
 
-    /// Deletes a copy, if it may still go: by what its `.toc` says now, and as far as no load is after it. Tells whether
-    /// it went.
-    async fn let_go(&self, held: Held) -> io::Result<bool> {
+    /// Deletes a copy if its current `.toc` still allows that and no load protects it. Returns whether it was
+    /// deleted.
+    async fn delete_copy(&self, held: Held) -> io::Result<bool> {
         if self.storage.is_kept(held.segment, held.version) {
             return Ok(false);
         }
         let (cluster, until) = match self.env.on_disk(move |disk| disk.read_toc(held.copy)).await {
             Ok(toc) => (toc.cluster, toc.until),
-            // Without one it is no copy any more; of a damaged one the time that was last read holds.
+            // Without a `.toc` the file is no longer a copy. If the `.toc` is corrupt, the last known expiry applies.
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
                 (self.identity.cluster, held.until)
             }
@@ -147,7 +150,7 @@ impl Core {
         if !self.may_collect(&self.now().state, &held, cluster, until) {
             return Ok(false);
         }
-        tracing::info!(copy = %held.copy, "a copy goes");
+        tracing::info!(copy = %held.copy, "deleting a copy");
         crash_point!("retire.decided");
         let catalogue = self.env.catalogue.clone();
         let removed = move |disk: &Disk| {

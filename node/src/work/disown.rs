@@ -1,4 +1,4 @@
-//! What a node owns that is being emptied has no owner any more: whoever claims it next takes it over.
+//! Releases the segments that draining nodes own, so that other nodes can claim them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,35 +11,35 @@ use futures::StreamExt;
 use super::lead::propose;
 use crate::core::Core;
 
-/// The most ownerships that end in one round.
+/// Maximum number of segments released in one round.
 const ENDED_MAX: usize = 1024;
-/// The most that end at once.
-const AT_ONCE: usize = 32;
+/// Number of releases that are proposed concurrently.
+const CONCURRENT_PROPOSALS: usize = 32;
 
-/// What a leader has seen of it.
+/// The leader's progress in releasing the segments of draining nodes.
 #[derive(Debug, Default)]
 pub struct Disowning {
-    /// Nodes that are being emptied and own nothing. Whoever is emptied takes over nothing, so it stays like that until
-    /// something changes about the member: it may have stopped, and begun anew, since.
+    /// Draining nodes that own nothing. A draining node cannot take ownership, so an entry is valid until the
+    /// member's record changes: the drain may then have been cancelled and restarted.
     done: BTreeMap<NodeId, Arc<Member>>,
 }
 
 impl Disowning {
-    /// One round, for as long as this node leads.
-    pub async fn look(&mut self, core: &Core, state: &State) {
+    /// Runs one round. Call only while this node is the leader.
+    pub async fn run_round(&mut self, core: &Core, state: &State) {
         self.done.retain(|node, known| state.members.get(node).is_some_and(|member| Arc::ptr_eq(member, known)));
-        let emptied = state.members.values().filter(|member| member.draining).map(|member| member.id);
-        let left: BTreeSet<NodeId> = emptied.filter(|node| !self.done.contains_key(node)).collect();
+        let draining = state.members.values().filter(|member| member.draining).map(|member| member.id);
+        let left: BTreeSet<NodeId> = draining.filter(|node| !self.done.contains_key(node)).collect();
         if left.is_empty() {
             return;
         }
-        // Every segment is looked at: not where other tasks wait.
+        // This scans every segment, so it runs on a blocking thread.
         let (known, owners) = (state.clone(), left.clone());
         let found = core.env.blocking(move || {
             let owned = known.segments.values().filter_map(|segment| Some((segment.id, segment.owner?)));
             let mut owned = owned.filter(|(_, owner)| owners.contains(owner)).peekable();
             let nothing = owned.peek().is_none();
-            // What is leased stays until that is over (R5).
+            // A leased segment keeps its owner until the lease expires (R5).
             (
                 nothing,
                 owned.filter(|(segment, _)| known.lease(*segment).is_none()).take(ENDED_MAX).collect::<Vec<_>>(),
@@ -50,6 +50,6 @@ impl Disowning {
             self.done.extend(left.iter().filter_map(|node| Some((*node, state.members.get(node)?.clone()))));
         }
         let commands = free.into_iter().map(|(segment, node)| propose(core, Command::Disown { segment, node }));
-        futures::stream::iter(commands).buffer_unordered(AT_ONCE).collect::<Vec<_>>().await;
+        futures::stream::iter(commands).buffer_unordered(CONCURRENT_PROPOSALS).collect::<Vec<_>>().await;
     }
 }

@@ -1,4 +1,4 @@
-//! What only the leader does.
+//! The leader's periodic duties.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,31 +19,33 @@ use crate::core::Core;
 use crate::raft::View;
 use crate::raft::types::Peer;
 
-/// How long one change by the leader may take.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The most registrations that expire at once.
+/// Time-out of one proposal or membership change.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of registrations that are expired in one round.
 const EXPIRE_MAX: usize = 100;
-/// The most leases that are told to be over at once.
+/// Maximum number of expired leases that are ended in one round.
 const LAPSES_MAX: usize = 100;
-/// A learner may vote, and a voter lead, when it lacks at most so many entries.
+/// Maximum number of log entries that a learner may lack to become a voter, or a voter to become the leader.
 const LAG_MAX: u64 = 1000;
 
-/// After a change of the membership the next one is likely near: for so long the leader looks more often.
+/// Time for which the leader polls faster after a membership change, because another one is likely to follow.
 const HURRY: Duration = Duration::from_secs(1);
-/// How many times as often.
+/// Factor by which it polls faster.
 const HURRY_FACTOR: u32 = 8;
 
-/// Runs until the node ends.
+/// Performs the leader's duties whenever this node leads, until the node stops.
 pub async fn lead(core: Arc<Core>) {
-    let (mut reign, mut handover, mut hurry_until) = (None::<Reign>, Handover::default(), Duration::ZERO);
+    let mut leadership = None::<Leadership>;
+    let mut handover = Handover::default();
+    let mut hurry_until = Duration::ZERO;
     while !core.stop.is_set() {
-        reign = core.leading().map(|term| match reign.take() {
+        leadership = core.leading().map(|term| match leadership.take() {
             Some(known) if known.term == term => known,
-            _ => Reign::begin(&core, term),
+            _ => Leadership::begin(&core, term),
         });
-        if let Some(reign) = &mut reign {
-            reign.look(&core).await;
-            // With the marks that were just made: whoever is back keeps its vote.
+        if let Some(leadership) = &mut leadership {
+            leadership.run_round(&core).await;
+            // Use the state with this round's marks, so that a member that has just returned keeps its vote.
             if reshape(&core, &core.now(), &mut handover).await {
                 hurry_until = core.env.clock.now() + HURRY;
             }
@@ -56,29 +58,29 @@ pub async fn lead(core: Arc<Core>) {
 }
 
 /// One term in which this node leads.
-struct Reign {
+struct Leadership {
     term: u64,
     since: Duration,
-    /// The newest revision, and when it was seen first.
+    /// The latest revision, and when it was first seen.
     newest: (u64, Duration),
-    /// Begins anew with each term: another leader may have ended an emptying, and begun it again.
+    /// Reset in each term: under another leader, a drain may have been cancelled and restarted.
     disowning: Disowning,
 }
 
-impl Reign {
+impl Leadership {
     fn begin(core: &Core, term: u64) -> Self {
         let now = core.env.clock.now();
         Self { term, since: now, newest: (core.now().state.revision, now), disowning: Disowning::default() }
     }
 
-    /// One round: marks who is up, keeps log time going, ends what is over.
-    async fn look(&mut self, core: &Core) {
+    /// Runs one round: advances log time, marks members up or down, and ends expired registrations and leases.
+    async fn run_round(&mut self, core: &Core) {
         let (now, view) = (core.env.clock.now(), core.now());
         let revision = view.state.revision;
         if self.newest.0 != revision {
             self.newest = (revision, now);
         }
-        // A new leader's clock starts with its own first entry; an idle one must not let log time stand still.
+        // A new leader's clock starts with its first entry, and an idle leader must keep log time advancing.
         let is_idle = now.saturating_sub(self.newest.1) >= core.limits.tick;
         if is_idle || !view.stamped_in(self.term) {
             propose(core, Command::Tick).await;
@@ -86,37 +88,37 @@ impl Reign {
         mark(core, &view.state, now.saturating_sub(self.since)).await;
         expire(core, &view.state).await;
         lapse(core, &view).await;
-        self.disowning.look(core, &view.state).await;
+        self.disowning.run_round(core, &view.state).await;
     }
 }
 
-/// Changes the membership or gives the lead away, one step at a time. Tells whether the membership changed.
+/// Makes at most one membership change or handover. Returns whether the membership changed.
 async fn reshape(core: &Core, view: &View, handover: &mut Handover) -> bool {
-    // Of a leader that is being emptied the lead goes first, and then the vote.
+    // A draining leader gives up the leadership first, then its vote.
     let leaves = view.state.members.get(&core.me()).is_some_and(|member| member.draining);
-    if leaves && handover.look(core, view).await {
+    if leaves && handover.run_round(core, view).await {
         return false;
     }
     match membership(core, view).await {
-        // Only between two changes of the membership.
+        // Hand over only between membership changes.
         Ok(false) if !leaves => {
-            handover.look(core, view).await;
+            handover.run_round(core, view).await;
             false
         }
         Ok(changed) => changed,
         Err(error) => {
-            tracing::debug!(%error, "the membership could not be changed now");
+            tracing::debug!(%error, "failed to change the membership; will retry");
             false
         }
     }
 }
 
-/// Tells whether it was applied. If not, it is asked again at the next round.
+/// Proposes a command and returns whether it was applied. If not, the next round proposes it again.
 pub(super) async fn propose(core: &Core, command: Command) -> bool {
-    match core.env.timeout(PATIENCE, core.propose_here(command)).await {
+    match core.env.timeout(PROPOSE_TIMEOUT, core.propose_here(command)).await {
         Some(Ok(_)) => true,
         Some(Err(e)) => {
-            tracing::debug!(error = ?e, "the leader's own command was not applied now");
+            tracing::debug!(error = ?e, "failed to apply a command of the leader; will retry");
             false
         }
         None => false,
@@ -132,7 +134,7 @@ async fn mark(core: &Core, state: &State, leading: Duration) {
     let signs: Vec<Sign> = state.members.values().map(sign).collect();
     for (node, up) in marks(&signs, leading, core.limits.down_after) {
         if propose(core, Command::Mark { node, up }).await {
-            tracing::info!(node = %core.name_of(node), up, "the leader marked a node");
+            tracing::info!(node = %core.name_of(node), up, "marked a node up or down");
         }
     }
 }
@@ -146,7 +148,7 @@ async fn expire(core: &Core, state: &State) {
     }
 }
 
-/// Ends the leases that are over, so that watchers are told. Whoever claims does not wait for that.
+/// Ends expired leases, so that watchers get an event. Claims do not wait for this.
 async fn lapse(core: &Core, view: &View) {
     let Some(term) = core.leading() else { return };
     let now = view.clock(term, core.env.clock.now());
@@ -158,8 +160,8 @@ async fn lapse(core: &Core, view: &View) {
     }
 }
 
-/// Makes members learn, learners vote, and addresses follow what members say of themselves: one change at a time. Tells
-/// whether there was one.
+/// Makes at most one change to Raft's membership: adds or removes a learner, updates an address or changes the
+/// voters. Returns whether it made one.
 async fn membership(core: &Core, view: &View) -> Result<bool, String> {
     let membership = view.membership.membership();
     let known: std::collections::BTreeMap<u64, Peer> =
@@ -172,7 +174,7 @@ async fn membership(core: &Core, view: &View) -> Result<bool, String> {
         };
         match known.get(&member.id.0) {
             None => {
-                tracing::info!(node = %member.profile.name, "a member begins to learn");
+                tracing::info!(node = %member.profile.name, "adding a member as a learner");
                 let added = core.raft.add_learner(member.id.0, peer, false);
                 return within(core, added).await.map(|()| true);
             }
@@ -183,20 +185,20 @@ async fn membership(core: &Core, view: &View) -> Result<bool, String> {
             Some(_) => {}
         }
     }
-    // The second step of a change is the asker's: if it was lost on the way, any later leader takes it.
+    // The leader that starts a joint configuration normally ends it. If it did not, a later leader does.
     if let [_, .., last] = membership.get_joint_config().as_slice() {
-        tracing::info!(voters = ?last, "a change of the voters is finished");
+        tracing::info!(voters = ?last, "completing a change of voters");
         return within(core, core.raft.change_membership(last.clone(), true)).await.map(|()| true);
     }
     let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     let removed = |id: &u64| view.state.removed.contains_key(&NodeId(*id));
     if let Some(id) = known.keys().find(|id| removed(id) && !voters.contains(&NodeId(**id))) {
-        tracing::info!(node = %NodeId(*id), "a node that was removed is forgotten");
+        tracing::info!(node = %NodeId(*id), "dropping a removed node from Raft's membership");
         let change = ChangeMembers::RemoveNodes([*id].into());
         return within(core, core.raft.change_membership(change, true)).await.map(|()| true);
     }
     if let Some(voters) = choose(&electors(core, view), &voters) {
-        tracing::info!(?voters, "the voters change");
+        tracing::info!(?voters, "changing the voters");
         let ids: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
         return within(core, core.raft.change_membership(ids, true)).await.map(|()| true);
     }
@@ -204,19 +206,19 @@ async fn membership(core: &Core, view: &View) -> Result<bool, String> {
 }
 
 fn electors(core: &Core, view: &View) -> Vec<Elector> {
-    let away = |id| id != core.me() && view.state.is_gone(id, core.limits.repair_after);
+    let long_down = |id| id != core.me() && view.state.is_gone(id, core.limits.repair_after);
     let elector = |m: &Arc<cairn_store::node::Member>| Elector {
         node: m.id,
         zone: m.profile.zone.clone(),
         executor: m.profile.role == Role::Executor,
         ready: m.up && !m.draining && caught_up(core, m.id),
         leads: m.id == core.me(),
-        leaving: m.draining || away(m.id),
+        leaving: m.draining || long_down(m.id),
     };
     view.state.members.values().map(elector).collect()
 }
 
-/// Whether a member has the log nearly to its end, as this leader sees it.
+/// Whether a member's log is within `LAG_MAX` entries of this leader's.
 pub(super) fn caught_up(core: &Core, id: NodeId) -> bool {
     let metrics = core.raft_metrics.borrow_watched();
     let last = metrics.last_log_index.unwrap_or(0);
@@ -228,8 +230,8 @@ async fn within<T, E: std::fmt::Display>(
     core: &Core,
     change: impl Future<Output = Result<T, E>>,
 ) -> Result<(), String> {
-    match core.env.timeout(PATIENCE, change).await {
+    match core.env.timeout(PROPOSE_TIMEOUT, change).await {
         Some(done) => done.map(drop).map_err(|e| e.to_string()),
-        None => Err("it took too long".into()),
+        None => Err("the membership change timed out".into()),
     }
 }

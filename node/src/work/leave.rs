@@ -1,4 +1,4 @@
-//! A node that was removed from the cluster ends: nobody speaks with it any more.
+//! Stops a node that has been removed from the cluster. The other members no longer accept its connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,25 +9,27 @@ use crate::core::Core;
 use crate::links::Port;
 use crate::stop::Fault;
 
-/// So long it goes on once it knows: whoever asked it for its own removal is still to be answered.
+/// Time that a removed node keeps running, so that it can reply to a client that requested the removal through it.
 const LINGER: Duration = Duration::from_secs(3);
-/// So long at most if it had a vote, as far as it knows: without it the others may be unable to take that vote away.
-/// Whether they have done so it may never hear. Some elections fit in.
+/// Maximum time that a removed node keeps running while it still appears to be a voter. The others may need its vote
+/// to remove that vote, and it may never learn that they have. Long enough for several elections.
 const VOTE_LINGER: Duration = Duration::from_secs(10);
 
-/// Runs until the node ends.
+/// Watches for this node's removal until the node stops.
 pub async fn leave(core: Arc<Core>) {
-    let (mut since, mut asked, mut last) = (None, core.env.clock.now(), core.me());
+    let mut since = None;
+    let mut asked = core.env.clock.now();
+    let mut last = core.me();
     while !core.stop.is_set() {
         let now = core.env.clock.now();
         let (removed, votes) = standing(&core);
-        // Whoever says so has taken the vote away, too.
-        let told = core.links.was_removed();
-        let (removed, votes) = (removed || told, votes && !told);
-        // Who was away when it happened is told by whomever it speaks with. One that only follows, and that no leader
-        // knows any more, speaks with nobody: so everybody asks, now and then.
+        // A member that reports the removal has also removed this node's vote.
+        let notified = core.links.was_removed();
+        let (removed, votes) = (removed || notified, votes && !notified);
+        // A node that was offline during its removal learns of it from any member that it contacts. A follower that
+        // the leader has dropped opens no connections, so every node greets another member periodically.
         let pace = if removed { core.limits.work } else { core.limits.tick };
-        if !told && now.saturating_sub(asked) >= pace {
+        if !notified && now.saturating_sub(asked) >= pace {
             asked = now;
             last = greet_next(&core, last).await;
         }
@@ -46,27 +48,27 @@ pub async fn leave(core: Arc<Core>) {
 }
 
 async fn mark(core: &Core) {
-    let life = core.identity.incarnation;
-    if let Err(error) = core.env.on_disk(move |disk| disk.mark_removed(life)).await {
-        // It ends in any case, and learns it again if it is started again.
-        tracing::warn!(%error, "that this node was removed could not be written down");
+    let incarnation = core.identity.incarnation;
+    if let Err(error) = core.env.on_disk(move |disk| disk.mark_removed(incarnation)).await {
+        // The node stops anyway, and learns of its removal again after a restart.
+        tracing::warn!(%error, "failed to record this node's removal on disk");
     }
 }
 
-/// Greets the member after `last`, going round. [`crate::links::Links`] notes if it says that this node was removed.
+/// Greets the member after `last`, round robin. [`crate::links::Links`] records a reply that this node was removed.
 async fn greet_next(core: &Core, last: NodeId) -> NodeId {
     let members = core.now().state.members;
     let others = || members.values().filter(|member| member.id != core.me());
-    // Who is down would only keep it waiting, unless nobody else is known.
+    // Skip members that are down, which would only time out, unless no member is up.
     let any_up = others().any(|member| member.up);
     let ids = || others().filter(|member| member.up || !any_up).map(|member| member.id);
     let Some(next) = ids().find(|id| *id > last).or_else(|| ids().next()) else { return last };
-    // Whoever cannot be reached says nothing, and another one is asked next time.
+    // If the member is unreachable, the next call tries another one.
     let _ = core.links.dial(next, Port::Rpc, None).await;
     next
 }
 
-/// Whether this node has applied its own removal, and whether it votes by what it has applied.
+/// Returns whether this node is removed, and whether it is a voter, according to its applied state.
 fn standing(core: &Core) -> (bool, bool) {
     let view = core.view.borrow();
     let votes = view.membership.voter_ids().map(NodeId).any(|id| id == core.me());

@@ -1,4 +1,4 @@
-//! Says in the log why there is no quorum, while a majority of the voters does not answer.
+//! Logs why there is no quorum while a majority of the voters is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +6,12 @@ use std::time::Duration;
 use crate::contact::ADVICE;
 use crate::core::Core;
 
-/// Time without a quorum before the first line. An election, or the restart of a node, takes less.
+/// Time without a quorum before the first log line. An election or a node restart takes less.
 const SILENT_FOR: Duration = Duration::from_secs(5);
-/// Time between two lines.
+/// Interval between log lines.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 
-/// Runs until the node ends.
+/// Logs the reason for a lost quorum until the node stops.
 pub async fn report(core: Arc<Core>) {
     let mut lines = Lines::default();
     while !core.stop.is_set() {
@@ -25,7 +25,7 @@ pub async fn report(core: Arc<Core>) {
     }
 }
 
-/// When the log was written to.
+/// Rate limit for the log lines.
 #[derive(Debug, Default)]
 struct Lines {
     since: Option<Duration>,
@@ -33,15 +33,15 @@ struct Lines {
 }
 
 impl Lines {
-    /// Returns whether a line is due at `now`, and takes it for written.
+    /// Returns whether a line is due at `now` and, if so, records it as written.
     fn is_due(&mut self, silent: bool, now: Duration) -> bool {
         if !silent {
             *self = Self::default();
             return false;
         }
         let since = *self.since.get_or_insert(now);
-        let (from, pause) = self.last.map_or((since, SILENT_FOR), |last| (last, REPEAT_EVERY));
-        let due = now.saturating_sub(from) >= pause;
+        let (from, delay) = self.last.map_or((since, SILENT_FOR), |last| (last, REPEAT_EVERY));
+        let due = now.saturating_sub(from) >= delay;
         if due {
             self.last = Some(now);
         }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_names_the_reason_after_five_seconds_and_every_minute() {
+    fn lost_quorum_is_logged_after_five_seconds_then_every_minute() {
         let mut lines = Lines::default();
         let due: Vec<u64> = (0..200).filter(|now| lines.is_due(*now != 150, Duration::from_secs(*now))).collect();
         assert_eq!(due, [5, 65, 125, 156]);

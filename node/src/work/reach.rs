@@ -1,4 +1,4 @@
-//! Looks which global tier this node reaches, and tells the cluster when that changes.
+//! Checks whether this node can reach global storage, and reports changes to the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +9,17 @@ use cairn_store::meta::Command;
 use crate::core::Core;
 use crate::tier::{Found, mark};
 
-/// How often the tier is looked for while it is not reached.
+/// Interval between checks while global storage is unreachable or read-only.
 const DOWN_EVERY: Duration = Duration::from_secs(2);
-/// How often it is looked at while it is reached.
+/// Interval between checks while global storage is usable.
 const UP_EVERY: Duration = Duration::from_secs(20);
-/// How long the cluster is tried to be told.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Time-out of a report to the cluster.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the node ends.
+/// Checks global storage periodically until the node stops.
 pub async fn reach(core: Arc<Core>) {
-    // Without one there is nothing to look for; only what was said before may have to be taken back.
-    let Some(objects) = core.tier.objects() else { return tell_until(&core, None).await };
+    // Without global storage there is nothing to check, but an earlier report may have to be withdrawn.
+    let Some(objects) = core.tier.objects() else { return report_until_done(&core, None).await };
     while !core.stop.is_set() {
         let state = core.now().state;
         if state.cluster.is_none() {
@@ -27,17 +27,17 @@ pub async fn reach(core: Arc<Core>) {
             continue;
         }
         let before = state.tiers.get(&core.me()).and_then(|reach| reach.known());
-        // That this node has one is known before it is found.
+        // Report that this node has global storage configured, even before the first check.
         if !state.tiers.contains_key(&core.me()) {
-            tell(&core, Some(Reach::Down(None))).await;
+            report(&core, Some(Reach::Down(None))).await;
         }
         let found = match mark::find(&core, &*objects).await {
-            Ok(tier) if core.tier.is_unwritten() => match mark::probe(&core, &*objects).await {
+            Ok(tier) if core.tier.last_write_failed() => match mark::probe(&core, &*objects).await {
                 Ok(()) => {
                     core.tier.wrote();
                     Found::Tier(tier)
                 }
-                // It is left to others to put things there.
+                // Other nodes have to do the uploads.
                 Err(error) => Found::Readable(tier, error.to_string()),
             },
             Ok(tier) => Found::Tier(tier),
@@ -46,13 +46,13 @@ pub async fn reach(core: Arc<Core>) {
         if core.tier.found() != found {
             match &found {
                 Found::Tier(tier) => {
-                    tracing::info!(%tier, address = %objects.address(), "the global tier is reached")
+                    tracing::info!(%tier, address = %objects.address(), "global storage is reachable")
                 }
                 Found::Readable(_, why) => {
-                    tracing::warn!(%why, address = %objects.address(), "the global tier cannot be written to");
+                    tracing::warn!(%why, address = %objects.address(), "global storage is not writable");
                 }
                 Found::Failure(why) => {
-                    tracing::warn!(%why, address = %objects.address(), "the global tier is not reached");
+                    tracing::warn!(%why, address = %objects.address(), "global storage is unreachable");
                 }
                 Found::Nothing => {}
             }
@@ -63,38 +63,38 @@ pub async fn reach(core: Arc<Core>) {
             Found::Readable(tier, _) => (Reach::Readable(tier), DOWN_EVERY),
             Found::Nothing | Found::Failure(_) => (Reach::Down(before), DOWN_EVERY),
         };
-        let told = tell(&core, Some(reach)).await;
-        let every = if told { every } else { DOWN_EVERY };
-        core.env.timeout(every, core.tier.doubted.notified()).await;
+        let reported = report(&core, Some(reach)).await;
+        let every = if reported { every } else { DOWN_EVERY };
+        core.env.timeout(every, core.tier.recheck.notified()).await;
     }
 }
 
-async fn tell_until(core: &Core, reach: Option<Reach>) {
-    // Until this node knows what the cluster knows of it.
+async fn report_until_done(core: &Core, reach: Option<Reach>) {
+    // Catch up first, to compare with the cluster's current record of this node.
     while !core.stop.is_set() {
-        let caught_up = core.read(core.env.clock.now() + PATIENCE).await.is_ok();
-        if caught_up && tell(core, reach).await {
+        let caught_up = core.read(core.env.clock.now() + PROPOSE_TIMEOUT).await.is_ok();
+        if caught_up && report(core, reach).await {
             return;
         }
         core.env.clock.sleep(DOWN_EVERY).await;
     }
 }
 
-/// Tells the cluster, if it does not know; whether it does now.
-async fn tell(core: &Core, reach: Option<Reach>) -> bool {
+/// Reports `reach` unless the cluster already has it. Returns whether the cluster is now up to date.
+async fn report(core: &Core, reach: Option<Reach>) -> bool {
     let state = core.now().state;
     if !state.members.contains_key(&core.me()) || state.tiers.get(&core.me()).copied() == reach {
         return true;
     }
     let command = Command::Reach { node: core.me(), incarnation: core.identity.incarnation, reach };
-    match core.propose_and_see(command, core.env.clock.now() + PATIENCE).await {
+    match core.propose_and_see(command, core.env.clock.now() + PROPOSE_TIMEOUT).await {
         Ok(Ok(_)) => true,
         Ok(Err(rejection)) => {
-            tracing::debug!(%rejection, "the cluster does not hear of this node's global tier");
+            tracing::debug!(%rejection, "the cluster rejected this node's global storage status");
             false
         }
         Err(error) => {
-            tracing::debug!(%error, "the cluster could not be told of this node's global tier now");
+            tracing::debug!(%error, "failed to report this node's global storage status; will retry");
             false
         }
     }

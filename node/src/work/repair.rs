@@ -1,8 +1,8 @@
-//! The leader has copies made again, and lets go of what is not needed: it plans ([`cairn_store::plan::repair`]) and
-//! asks members to do it.
+//! Repair on the leader: plans re-replication and the retirement of surplus copies ([`cairn_store::plan::repair`]),
+//! and delegates the steps to members.
 //!
-//! What was begun is checked against the newest state before it is done, and once more where it counts: at apply. So a
-//! plan may be old, and two leaders may be at work for a moment; at the worst a copy is made too many, and goes again.
+//! Each step is checked against the latest state before it runs, and again in `apply`. A stale plan or two
+//! overlapping leaders are therefore harmless: at worst they create a surplus copy, which is retired later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,100 +21,101 @@ use crate::planning::{is_still_planned, repairs_of, survey};
 use crate::raft::rpc;
 use crate::work::verify::Verdict;
 
-/// The most steps of a plan.
+/// Maximum number of steps in a plan.
 const STEPS_MAX: usize = 4096;
-/// A version must have lacked a copy for so long, as this leader saw it: a save's last copies may be on their way,
-/// and a node that is marked down may be heard in a moment.
+/// Time for which this leader must have seen the need for a step before it acts. A save's last pushes may still be
+/// running, and a node that is marked down may return.
 const SETTLE: Duration = Duration::from_secs(5);
-/// A node that failed to take a copy, or could not let it go, is not asked for the same again for so long.
-const FAILED_FOR: Duration = Duration::from_secs(60);
-/// The most failures that are remembered.
+/// Back-off before a node that failed to take or retire a copy gets the same step again.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
+/// Maximum number of failures that are remembered.
 const FAILED_MAX: usize = 4096;
-/// Planning takes no more than one part in so many of a leader's time.
-const PLAN_SHARE: u32 = 20;
-/// How often it is looked whether a version lacks copies by now, while others of it are read through.
-const GLANCE: Duration = Duration::from_secs(1);
-/// The longest pause between two plans.
-const PLAN_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// After planning, the next plan waits this many times as long as the planning took.
+const PLAN_DELAY_FACTOR: u32 = 20;
+/// Interval at which a retirement checks whether its version has become under-replicated during verification.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum delay between two plans.
+const PLAN_DELAY_MAX: Duration = Duration::from_secs(30);
 
 type Key = (SegmentId, Version);
 
-/// What this leader has others do.
+/// The repair steps that this leader has delegated.
 #[derive(Clone, Debug, Default)]
 pub struct RepairJobs {
-    going: Arc<Mutex<Going>>,
-    /// A step has ended.
+    inner: Arc<Mutex<Inner>>,
+    /// Notified when a step has ended.
     ended: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
-struct Going {
-    /// What was begun: the node that a copy is for, and its bytes.
+struct Inner {
+    /// Running steps. A step that makes a copy has its target node and size in bytes.
     steps: BTreeMap<Key, Option<(NodeId, u64)>>,
-    /// Until when whoever failed is not asked again.
+    /// End of the back-off for each failed step.
     failed: BTreeMap<(SegmentId, Version, NodeId), Duration>,
-    /// One node's turns: for copies that are made, and for those that go, which may last as long as others are read
-    /// through.
-    turns: BTreeMap<(NodeId, bool), Arc<Semaphore>>,
-    /// Since when this leader sees that something is to be done.
+    /// Permits for each node, separately for making copies (`true`) and for retiring them (`false`). A retirement
+    /// lasts as long as the verification of the remaining copies.
+    permits: BTreeMap<(NodeId, bool), Arc<Semaphore>>,
+    /// When this leader first saw that each version needs a step.
     seen: BTreeMap<Key, Duration>,
 }
 
 impl RepairJobs {
-    /// The versions about which something is being done.
+    /// Returns the versions that have a running step.
     pub fn at_work(&self) -> Vec<(SegmentId, Version)> {
         self.lock().steps.keys().copied().collect()
     }
 
-    /// What a plan goes by.
+    /// Returns the parameters for the next plan.
     fn rule(&self, now: Duration) -> Rule {
-        let mut going = self.lock();
-        going.failed.retain(|_, until| *until > now);
+        let mut inner = self.lock();
+        inner.failed.retain(|_, until| *until > now);
         let mut arriving: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for (node, bytes) in going.steps.values().flatten() {
+        for (node, bytes) in inner.steps.values().flatten() {
             *arriving.entry(*node).or_default() += bytes;
         }
-        let busy = going.steps.keys().copied().collect();
-        let failed = going.failed.keys().copied().collect();
+        let busy = inner.steps.keys().copied().collect();
+        let failed = inner.failed.keys().copied().collect();
         Rule { most: STEPS_MAX, busy, arriving, failed, ..Rule::default() }
     }
 
-    /// The steps that were seen before, and that it is time for.
+    /// Returns the steps that have been planned continuously for at least `SETTLE`.
     fn settled(&self, steps: Vec<Step>, now: Duration) -> Vec<Step> {
-        let mut going = self.lock();
+        let mut inner = self.lock();
         let keys: BTreeSet<Key> = steps.iter().map(|step| key(step.case())).collect();
-        going.seen.retain(|key, _| keys.contains(key));
-        let mut due = |step: &Step| now.saturating_sub(*going.seen.entry(key(step.case())).or_insert(now)) >= SETTLE;
+        inner.seen.retain(|key, _| keys.contains(key));
+        let mut due = |step: &Step| now.saturating_sub(*inner.seen.entry(key(step.case())).or_insert(now)) >= SETTLE;
         steps.into_iter().filter(|step| due(step)).collect()
     }
 
-    /// Begins a step, if its node has a free turn.
+    /// Marks a step as running. `None` if its node has no free permit.
     fn begin(&self, step: &Step, transfers: usize) -> Option<Begun> {
         let (node, bytes) = match step {
             Step::Make { of, to } => (*to, Some((*to, of.size))),
             Step::Retire { node, .. } => (*node, None),
         };
-        let mut going = self.lock();
-        let turns = going.turns.entry((node, bytes.is_some())).or_insert_with(|| Arc::new(Semaphore::new(transfers)));
-        let turn = turns.clone().try_acquire_owned().ok()?;
-        going.steps.insert(key(step.case()), bytes);
-        Some(Begun { repair_jobs: self.clone(), key: key(step.case()), _turn: turn })
+        let mut inner = self.lock();
+        let permits =
+            inner.permits.entry((node, bytes.is_some())).or_insert_with(|| Arc::new(Semaphore::new(transfers)));
+        let permit = permits.clone().try_acquire_owned().ok()?;
+        inner.steps.insert(key(step.case()), bytes);
+        Some(Begun { repair_jobs: self.clone(), key: key(step.case()), _permit: permit })
     }
 
     fn note_failure(&self, of: &Case, node: NodeId, now: Duration) {
-        let mut going = self.lock();
-        if going.failed.len() < FAILED_MAX {
-            going.failed.insert((of.segment, of.version, node), now + FAILED_FOR);
+        let mut inner = self.lock();
+        if inner.failed.len() < FAILED_MAX {
+            inner.failed.insert((of.segment, of.version, node), now + FAILURE_BACKOFF);
         }
     }
 
-    /// What an earlier term has seen is no reason to act in the next one.
+    /// Forgets when steps were first seen: observations from an earlier term must not trigger action in the next.
     fn forget(&self) {
         self.lock().seen.clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Going> {
-        self.going.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -122,11 +123,11 @@ fn key(of: &Case) -> Key {
     (of.segment, of.version)
 }
 
-/// One step; it ends when this is dropped.
+/// Marks a step as running until it is dropped.
 struct Begun {
     repair_jobs: RepairJobs,
     key: Key,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Drop for Begun {
@@ -136,47 +137,47 @@ impl Drop for Begun {
     }
 }
 
-/// What is to be done, by the last plan.
+/// The steps of the last plan that have not started yet.
 #[derive(Default)]
 struct Queue {
     /// The most urgent first.
     steps: Vec<Step>,
-    /// When it is planned anew.
+    /// Time of the next plan.
     due: Duration,
 }
 
-/// Runs until the node ends.
+/// Runs repairs whenever this node leads, until the node stops.
 pub async fn repair(core: Arc<Core>) {
     let mut queue = Queue::default();
     while !core.stop.is_set() {
         match core.leading() {
-            // Until a recovery ends, the copies that are missing may lie on nodes that have not joined again (R12).
+            // During a recovery, missing copies may be on nodes that have not rejoined yet (R12).
             Some(term) if core.now().stamped_in(term) && !core.now().state.is_recovering() => {
-                queue.go_on(&core).await
+                queue.advance(&core).await
             }
             _ => {
                 queue = Queue::default();
                 core.repair_jobs.forget();
             }
         }
-        // A turn that is free again is taken at once.
+        // Wake up as soon as a permit is released.
         core.env.timeout(core.limits.work, core.repair_jobs.ended.notified()).await;
     }
 }
 
 impl Queue {
-    /// Plans if it is time, and begins whatever has a free turn.
-    async fn go_on(&mut self, core: &Arc<Core>) {
+    /// Plans if a plan is due, and starts every step that has a free permit.
+    async fn advance(&mut self, core: &Arc<Core>) {
         let now = core.env.clock.now();
         if now >= self.due {
             let (state, after, rule) = (core.now().state, core.limits.repair_after, core.repair_jobs.rule(now));
             let Ok(found) = core.env.blocking(move || survey(&state, after, &rule)).await else { return };
             let planned = core.env.clock.now();
             self.steps = core.repair_jobs.settled(found.steps, planned);
-            let pause = (planned.saturating_sub(now) * PLAN_SHARE).min(PLAN_PAUSE_MAX);
-            self.due = planned + pause.max(core.limits.work);
+            let delay = (planned.saturating_sub(now) * PLAN_DELAY_FACTOR).min(PLAN_DELAY_MAX);
+            self.due = planned + delay.max(core.limits.work);
         }
-        // Nobody could tell the cluster of a new copy.
+        // A leader with a full disk would refuse the confirmation of a new copy.
         let full = core.nearly_full();
         self.steps.retain(|step| {
             if full && matches!(step, Step::Make { .. }) {
@@ -203,15 +204,15 @@ async fn carry_out(core: &Arc<Core>, step: Step) {
     let name = name.as_ref().map_or_else(|| of.segment.to_string(), ToString::to_string);
     match step {
         Step::Make { to, .. } => {
-            // Whoever saved it may be about to make that copy.
+            // The saving node may still be pushing this copy.
             if still_pushed(core, &state, &of).await {
                 return;
             }
             let (target, live, wanted) = (core.name_of(to), of.live, of.wanted);
-            tracing::info!(%name, version = %of.version, %target, live, wanted, "a copy is made again");
+            tracing::info!(%name, version = %of.version, %target, live, wanted, "re-replicating a version");
             let errand = Errand::Fetch { segment: of.segment, version: of.version };
-            if let Err(error) = core.send_on(to, errand).await {
-                tracing::warn!(%name, version = %of.version, %target, %error, "a copy could not be made");
+            if let Err(error) = core.delegate(to, errand).await {
+                tracing::warn!(%name, version = %of.version, %target, %error, "failed to re-replicate a version");
                 core.repair_jobs.note_failure(&of, to, core.env.clock.now());
             }
         }
@@ -219,17 +220,17 @@ async fn carry_out(core: &Arc<Core>, step: Step) {
             let retired = tokio::select! {
                 biased;
                 retired = retire(core, &step, copy) => retired,
-                // Nothing else is done for a version meanwhile, and what it lacks comes first.
+                // A version has only one step at a time, and re-replication takes priority.
                 () = until_lacking(core, &of) => return,
             };
             match retired {
                 Ok(true) => {
-                    tracing::info!(%name, version = %of.version, %copy, node = %core.name_of(node), "a copy is not needed");
+                    tracing::info!(%name, version = %of.version, %copy, node = %core.name_of(node), "retired a surplus copy");
                 }
-                // Reading through what stays costs something: not again at once.
+                // Back off, because verifying the remaining copies is expensive.
                 Ok(false) => core.repair_jobs.note_failure(&of, node, core.env.clock.now()),
                 Err(error) => {
-                    tracing::debug!(%name, version = %of.version, %copy, %error, "a copy stays for now");
+                    tracing::debug!(%name, version = %of.version, %copy, %error, "failed to retire a surplus copy");
                     core.repair_jobs.note_failure(&of, node, core.env.clock.now());
                 }
             }
@@ -247,28 +248,28 @@ async fn still_pushed(core: &Arc<Core>, state: &State, of: &Case) -> bool {
     }
     let (segment, version) = (of.segment, of.version);
     let ask = |peer: rpc::PeerClient| async move { peer.is_pushed(rpc::context(), segment, version).await };
-    // Who does not answer is down, or soon will be marked so.
+    // A node that does not reply is down, or will soon be marked down.
     core.links.ask(saver, core.limits.handshake, ask).await.unwrap_or(false)
 }
 
-/// Returns once a version lacks copies.
+/// Waits until the version needs another copy.
 async fn until_lacking(core: &Core, of: &Case) {
     let lacks = |step: &Step| matches!(step, Step::Make { of: now, .. } if now.version == of.version);
     while !repairs_of(&core.now().state, core.limits.repair_after, of.segment).iter().any(lacks) {
-        core.env.clock.sleep(GLANCE).await;
+        core.env.clock.sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Has those verified that stay, and lets the copy go if enough of them are good (R8). Tells whether it went.
+/// Verifies the remaining copies and retires `copy` if enough of them are good (R8). Returns whether it was retired.
 async fn retire(core: &Arc<Core>, step: &Step, copy: CopyId) -> Result<bool, Error> {
     let Step::Retire { of, stay, .. } = step else { return Ok(false) };
     let mut good = Vec::new();
     for (node, one) in stay {
-        if core.send_on(*node, Errand::Verify { copy: *one }).await? == Report::Verified(Verdict::Good) {
+        if core.delegate(*node, Errand::Verify { copy: *one }).await? == Report::Verified(Verdict::Good) {
             good.push(*one);
         }
     }
-    // Reading may have taken hours.
+    // Check the plan again: the verification may have taken hours.
     if good.len() < of.wanted || !is_still_planned(&core.now().state, core.limits.repair_after, step) {
         return Ok(false);
     }

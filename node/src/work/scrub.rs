@@ -1,5 +1,5 @@
-//! Every copy of this node is read through once in a period, spread over it, so that a bad one is found while there are
-//! good ones.
+//! Verifies every local copy once per period, spread evenly over it, so that corruption is found while good copies
+//! still exist.
 
 use std::io;
 use std::sync::Arc;
@@ -15,30 +15,30 @@ use crate::jobs::Meter;
 use crate::storage::is_transient;
 use crate::work::verify::{Verdict, verify_slowly};
 
-/// How many copies are taken from the catalogue at once.
+/// Number of catalogue entries that are read in one step.
 const PAGE: usize = 64;
-/// What a copy costs beside its bytes, in bytes: it is opened, and its table read.
+/// Fixed cost of opening a copy and reading its block table, expressed in bytes.
 const COPY_COST: u64 = 64 << 10;
-/// The longest rest: a node that has little to read looks so often whether there is more.
-const REST_MAX: Duration = Duration::from_secs(60);
+/// Longest sleep. A node with little to scrub checks for new copies at this interval.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
 
-/// Runs until the node ends.
+/// Scrubs until the node stops.
 pub async fn scrub(core: Arc<Core>) {
     while !core.stop.is_set() {
         match round(&core).await {
             Ok(()) => {}
-            Err(e) if is_transient(&e) => tracing::warn!(error = %e, "the copies cannot be read through now"),
+            Err(e) if is_transient(&e) => tracing::warn!(error = %e, "failed to scrub the copies; will retry"),
             Err(e) => {
                 core.stop.fault(format!("the catalogue cannot be used: {e}"));
                 return;
             }
         }
-        // A node without copies rests here.
-        core.env.clock.sleep(REST_MAX.min(core.limits.scrub_period)).await;
+        // A node without copies spends its time in this sleep.
+        core.env.clock.sleep(SLEEP_MAX.min(core.limits.scrub_period)).await;
     }
 }
 
-/// From where the last round was broken off to the end of the catalogue.
+/// Scrubs from the saved position to the end of the catalogue.
 async fn round(core: &Arc<Core>) -> io::Result<()> {
     let limits = PayloadLimits { rate_max: core.limits.scrub_rate, ..core.limits.payload() };
     let catalogue = core.env.catalogue.clone();
@@ -51,13 +51,13 @@ async fn round(core: &Arc<Core>) -> io::Result<()> {
             let verdict = verify_slowly(core, held.copy, limits, &Meter::default()).await;
             let counts = core.now().state.standing(held.segment, held.version, held.copy) == Standing::Referenced;
             if counts && verdict != Verdict::Good {
-                tracing::warn!(copy = %held.copy, ?verdict, "the scrub found a copy that is not good");
+                tracing::warn!(copy = %held.copy, ?verdict, "the scrub could not verify a copy");
             }
             core.act_on(held.copy, Some(held.segment), verdict).await;
             core.metrics.scrubbed.inc_by(held.size);
-            // At once: the next life goes on here, and a page may last for days.
-            note(core, Some(*held)).await?;
-            // What nothing refers to is not among what shares the period: it costs no more than an empty copy.
+            // Save the position after each copy: a restart resumes here, and a page may take days.
+            save_position(core, Some(*held)).await?;
+            // Unreferenced copies have no share of the period, so they cost as much as an empty copy.
             rest(core, if counts { held.size } else { 0 }, begun).await;
             if core.stop.is_set() {
                 return Ok(());
@@ -65,17 +65,17 @@ async fn round(core: &Arc<Core>) -> io::Result<()> {
         }
         after = page.last().copied();
         if after.is_none() {
-            return note(core, None).await;
+            return save_position(core, None).await;
         }
     }
 }
 
-async fn note(core: &Core, last: Option<Held>) -> io::Result<()> {
+async fn save_position(core: &Core, last: Option<Held>) -> io::Result<()> {
     let catalogue = core.env.catalogue.clone();
     core.env.blocking(move || catalogue.set_scrubbed(last.as_ref())).await?
 }
 
-/// Until the copy's part of the period is over. There may be more copies, and so less time for each, before that.
+/// Sleeps until the copy's share of the period has passed. The share shrinks if copies are added meanwhile.
 async fn rest(core: &Core, size: u64, begun: Duration) {
     while !core.stop.is_set() {
         let usage = core.now().state.usage_of(core.me());
@@ -84,11 +84,11 @@ async fn rest(core: &Core, size: u64, begun: Duration) {
         if left.is_zero() {
             return;
         }
-        core.env.clock.sleep(left.min(REST_MAX)).await;
+        core.env.clock.sleep(left.min(SLEEP_MAX)).await;
     }
 }
 
-/// A copy's part of the period.
+/// Returns a copy's share of the period.
 fn share(size: u64, all: Usage, period: Duration) -> Duration {
     let cost = |bytes: u64, copies: u64| bytes.saturating_add(copies.saturating_mul(COPY_COST)) as f64;
     let part = cost(size, 1) / cost(all.bytes, all.copies).max(cost(size, 1));
@@ -100,14 +100,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_copies_together_take_the_whole_period() {
+    fn shares_of_all_copies_add_up_to_the_period() {
         let period = Duration::from_secs(1000);
         let sizes = [0, 1, 5 << 20, 1 << 30];
         let all = Usage { copies: 4, bytes: sizes.iter().sum() };
         let parts: Duration = sizes.iter().map(|size| share(*size, all, period)).sum();
         assert!(parts.abs_diff(period) < Duration::from_millis(1), "{parts:?}");
         assert!(share(0, all, period) > Duration::ZERO);
-        // A stray is not among those that are counted.
+        // An orphaned copy is not included in the usage.
         assert_eq!(share(10, Usage::default(), period), period);
     }
 }

@@ -1,9 +1,9 @@
 //! Finds members at the addresses that `cairnd start --peer` names.
 //!
-//! If all nodes get new addresses at once, the replicated state has the old ones, and no leader can be elected who would
-//! replace them. So a node asks at each named address which member is there, and uses it for that member
-//! ([`Links::redirect`](crate::links::Links::redirect)). Then a leader is elected, every node registers its new address
-//! ([`describe`](super::describe)), and the member answers at its registered address again: that is the end of the search.
+//! If all addresses change together, the replicated state still has the old ones, and no leader can be elected to
+//! replace them. A node therefore asks each given address which member it belongs to, and uses it for that member
+//! ([`Links::redirect`](crate::links::Links::redirect)). A leader is then elected and every node registers its new
+//! address ([`describe`](super::describe)). The search ends when the member answers at its registered address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::core::Core;
 use crate::identity::Identity;
 use crate::raft::types::Peer;
 
-/// Time between two questions to one address.
+/// Interval between requests to one address.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Number of questions without a good answer after which the log says so. Nodes that are started together need some time.
+/// Number of failed requests before a warning is logged. Nodes that are started together need some time.
 const WARN_AFTER: u32 = 10;
 
-/// Starts the search at each address, `HOST:PORT` of a service. An address of this node itself is left out.
+/// Starts a search at each service address (`HOST:PORT`). This node's own address is ignored.
 pub fn seek(core: &Arc<Core>, addresses: &[String]) {
     for address in addresses {
         core.env.spawn(find(core.clone(), address.clone()));
@@ -30,7 +30,7 @@ pub fn seek(core: &Arc<Core>, addresses: &[String]) {
 async fn find(core: Arc<Core>, address: String) {
     let (mut found, mut failed) = (None, 0_u32);
     while !core.stop.is_set() {
-        match judge(core.links.hello(&address).await, &core.identity) {
+        match classify(core.links.hello(&address).await, &core.identity) {
             Answer::Own => return,
             Answer::Member(hello) if core.links.is_registered(hello.id).await => {
                 core.links.redirect(hello.id, None);
@@ -39,7 +39,7 @@ async fn find(core: Arc<Core>, address: String) {
             }
             Answer::Member(hello) => {
                 if let Some(other) = found.filter(|found| *found != hello.id) {
-                    // It has given this address to another member.
+                    // The address now belongs to a different member.
                     core.links.redirect(other, None);
                 }
                 let peer = Peer { rpc: address.clone(), data: hello.data, incarnation: Some(hello.incarnation) };
@@ -49,13 +49,13 @@ async fn find(core: Arc<Core>, address: String) {
                 (found, failed) = (Some(hello.id), 0);
             }
             Answer::Nobody(why) => {
-                // It may have moved on, and registered that.
+                // The member may have moved again and registered its new address.
                 if let Some(node) = found.take() {
                     core.links.redirect(node, None);
                 }
                 failed = failed.saturating_add(1);
                 if failed == WARN_AFTER {
-                    tracing::warn!(%address, reason = why, "no member was found at an address of --peer");
+                    tracing::warn!(%address, reason = why, "no member found at a --peer address");
                 }
             }
         }
@@ -68,16 +68,18 @@ async fn find(core: Arc<Core>, address: String) {
 enum Answer {
     /// This node itself.
     Own,
-    /// Another member of its cluster.
+    /// Another member of this cluster.
     Member(Hello),
-    /// No member of its cluster, and the reason.
+    /// No member of this cluster, with the reason.
     Nobody(&'static str),
 }
 
-fn judge(hello: Option<Hello>, me: &Identity) -> Answer {
+fn classify(hello: Option<Hello>, me: &Identity) -> Answer {
     match hello {
-        None => Answer::Nobody("no service of a node answers there yet"),
-        Some(hello) if hello.cluster != me.cluster => Answer::Nobody("a node of another cluster answers there"),
+        None => Answer::Nobody("no node answers at this address yet"),
+        Some(hello) if hello.cluster != me.cluster => {
+            Answer::Nobody("the node at this address belongs to another cluster")
+        }
         Some(hello) if hello.id == me.node => Answer::Own,
         Some(hello) => Answer::Member(hello),
     }
@@ -106,9 +108,9 @@ mod tests {
             data: "n:2".into(),
             version: "1".into(),
         };
-        assert_eq!(judge(Some(hello(one, 1)), &me), Answer::Own);
-        assert_eq!(judge(Some(hello(one, 2)), &me), Answer::Member(hello(one, 2)));
-        assert!(matches!(judge(Some(hello(other, 2)), &me), Answer::Nobody(_)));
-        assert!(matches!(judge(None, &me), Answer::Nobody(_)));
+        assert_eq!(classify(Some(hello(one, 1)), &me), Answer::Own);
+        assert_eq!(classify(Some(hello(one, 2)), &me), Answer::Member(hello(one, 2)));
+        assert!(matches!(classify(Some(hello(other, 2)), &me), Answer::Nobody(_)));
+        assert!(matches!(classify(None, &me), Answer::Nobody(_)));
     }
 }

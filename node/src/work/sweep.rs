@@ -1,9 +1,9 @@
-//! The collector of the global tier: compares what lies there with what this node has applied, and does all deletion
-//! there.
+//! The collector for global storage: compares its objects with the applied state, and is the only code that deletes
+//! them.
 //!
-//! By the rule of stray copies (R1). An object has no table of its own that says until when it may be referred to; so
-//! that time counts from when it was seen first, by a state that was read afterwards: whoever put it there read its
-//! own time before.
+//! It follows the rule for orphaned copies (R1). An object does not record until when it may become referenced, so
+//! that window starts at the log time of a state read after the object was first seen. The uploader read its own log
+//! time earlier than that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,18 +23,18 @@ use crate::core::Core;
 use crate::env::Objects;
 use crate::tier::{Parts, TierError, call, is_missing, is_there};
 
-/// Strays whose time is not over that are remembered. More are seen anew the next time.
+/// Maximum number of unexpired orphaned objects that are remembered. Others count as new in the next pass.
 const SEEN_MAX: usize = 1 << 20;
-/// So many objects that cannot be removed end a pass.
+/// Number of failed deletions that aborts a pass.
 const FAILED_MAX: u32 = 16;
-/// How long after a start the first look is at the latest: a node may be restarted often.
-const FIRST: Duration = Duration::from_secs(300);
+/// Maximum delay of the first pass, so that a node that restarts often still sweeps.
+const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
 
-/// Runs until the node ends.
+/// Sweeps periodically until the node stops.
 pub async fn sweep(core: Arc<Core>) {
     let Some(objects) = core.tier.objects() else { return };
     let mut seen: BTreeMap<Stem, LogTime> = BTreeMap::new();
-    let mut due = core.env.clock.now() + core.limits.sweep_every.min(FIRST);
+    let mut due = core.env.clock.now() + core.limits.sweep_every.min(FIRST_DELAY_MAX);
     while !core.stop.is_set() {
         core.env.clock.sleep(core.limits.work).await;
         if core.env.clock.now() < due {
@@ -44,37 +44,37 @@ pub async fn sweep(core: Arc<Core>) {
         if core.is_keeper()
             && let Err(error) = pass(&core, &*objects, &mut seen).await
         {
-            tracing::warn!(%error, "the global tier cannot be tidied now");
+            tracing::warn!(%error, "failed to sweep global storage; will retry");
         }
     }
 }
 
-/// One pass over all that this cluster has there.
+/// Makes one pass over all of this cluster's objects.
 async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogTime>) -> Result<(), TierError> {
     let (cluster, (_, tier)) = (core.identity.cluster, core.tier.readable()?);
-    // Each part by itself: whatever of an object is left over is found.
+    // List each part separately, to find the remains of incomplete objects too.
     let mut there: BTreeMap<Stem, Parts> = BTreeMap::new();
     let before = core.now().state;
     for part in Part::ALL {
         let mut listed = objects.list(&folder(cluster, part));
         while let Some(one) = call(core, async { listed.try_next().await }).await? {
-            // What has another name is none of ours.
+            // Ignore keys that Cairn did not create.
             if let Ok(Key::Object(stem, part)) = one.key.parse() {
                 there.entry(stem).or_default().add(part, one.size);
             }
         }
     }
-    // A list is empty too where nothing is mounted.
+    // An unmounted directory also yields an empty listing.
     if !is_there(core, objects, tier).await {
         return Ok(());
     }
-    miss(core, &before, objects, tier, &there).await;
-    // Read after they were seen: no receipt for them is of a later time than this.
+    report_lost_objects(core, &before, objects, tier, &there).await;
+    // Read the state after the listing, so that no receipt for a listed object is based on a later log time.
     let Ok(view) = core.read(core.env.clock.now() + core.limits.idle).await else { return Ok(()) };
     if let Some((stem, _)) = there.iter().find(|(stem, there)| there.manifest && is_ahead(&view.state, stem)) {
         tracing::error!(
             key = %stem.key(Part::Manifest),
-            "the global tier has a newer version than this cluster, whose disks went back in time: nothing is removed there"
+            "global storage has a newer version than this cluster, whose disks went back in time: the sweep deletes nothing"
         );
         return Ok(());
     }
@@ -97,11 +97,11 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
         };
         let found = Found { cluster: stem.cluster, standing, until: first.after(COMMIT_WINDOW) };
         if collectable(found, cluster, state.time) {
-            tracing::info!(key = %stem.key(Part::Bytes), ?standing, "an object of the global tier goes");
+            tracing::info!(key = %stem.key(Part::Bytes), ?standing, "deleting an object from global storage");
             crash_point!("sweep.decided");
             if let Err(error) = remove(core, objects, &stem).await {
-                // One that cannot be removed keeps no other from it; a store that is away keeps all.
-                tracing::warn!(key = %stem.key(Part::Bytes), %error, "an object of the global tier stays");
+                // One failed deletion does not block the others, but an unreachable store ends the pass.
+                tracing::warn!(key = %stem.key(Part::Bytes), %error, "failed to delete an object from global storage");
                 failed += 1;
                 if failed >= FAILED_MAX {
                     return Err(error);
@@ -118,13 +118,13 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
     Ok(())
 }
 
-/// Whether an object is of a version that is still to come. Manifests are written when their version is committed, so none
-/// is, unless the state is older than what was acknowledged: then the tier may have the only copy.
+/// Whether an object's version is newer than the segment's head. Manifests are written after the commit, so this
+/// means that the state has lost acknowledged commits, and global storage may have the only copy.
 fn is_ahead(state: &State, stem: &Stem) -> bool {
     state.segments.get(&stem.segment).is_some_and(|segment| stem.version > segment.head)
 }
 
-/// The manifest first: nothing says that bytes are there which are not.
+/// Deletes an object, starting with its manifest so that no manifest refers to missing data.
 async fn remove(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<(), TierError> {
     for part in Part::ALL {
         call(core, objects.delete(&stem.key(part).to_string())).await?;
@@ -133,9 +133,15 @@ async fn remove(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<(), T
     Ok(())
 }
 
-/// What the cluster counts on there and what lies there, compared. `state` is from before the list was asked for:
-/// what it refers to was there by then.
-async fn miss(core: &Core, state: &State, objects: &dyn Objects, tier: TierId, there: &BTreeMap<Stem, Parts>) {
+/// Reports referenced objects that are corrupt or missing. `state` must predate the listing `there`, so that every
+/// object it refers to was uploaded before the listing began.
+async fn report_lost_objects(
+    core: &Core,
+    state: &State,
+    objects: &dyn Objects,
+    tier: TierId,
+    there: &BTreeMap<Stem, Parts>,
+) {
     let cluster = core.identity.cluster;
     for (id, archive) in &state.archives {
         let Some(segment) = state.segments.get(id) else { continue };
@@ -155,7 +161,7 @@ async fn miss(core: &Core, state: &State, objects: &dyn Objects, tier: TierId, t
                 Parts { manifest: false, .. } if object.published => Part::Manifest,
                 Parts { .. } => continue,
             };
-            // A list can be of a store that came and went meanwhile.
+            // Check again: the store may have been briefly unavailable during the listing.
             if is_missing(core, objects, tier, &stem.key(missing).to_string()).await {
                 core.lose_object(&stem, Finding::Missing).await;
             }
@@ -164,13 +170,13 @@ async fn miss(core: &Core, state: &State, objects: &dyn Objects, tier: TierId, t
 }
 
 impl Core {
-    /// Tells the cluster that an object is not what it counts on, if it can be told within a while.
+    /// Reports a corrupt or missing object to the cluster. Gives up after the idle time-out.
     pub async fn lose_object(&self, stem: &Stem, finding: Finding) {
         let Stem { segment, version, object, .. } = *stem;
-        tracing::warn!(key = %stem.key(Part::Bytes), ?finding, "an object of the global tier is lost");
+        tracing::warn!(key = %stem.key(Part::Bytes), ?finding, "an object in global storage is corrupt or missing");
         self.metrics.checksum_failures.inc();
         let command = Command::LoseObject { segment, version, object, finding };
-        // If it does not get through, the next look finds it again.
+        // If the report fails, the next check finds the problem again.
         let _ = self.propose(command, self.env.clock.now() + self.limits.idle).await;
     }
 }

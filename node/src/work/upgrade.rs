@@ -1,7 +1,7 @@
 //! Finishes an upgrade: the leader raises the cluster's level once all members run programs that support it.
 //!
-//! It waits for a day without a restart of any member, because afterwards none can go back to its older program.
-//! `cairn cluster upgrade --now` does not wait.
+//! It waits until no member has restarted for a day, because no member can be downgraded afterwards. `cairn cluster
+//! upgrade --now` does not wait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use super::lead::propose;
 use crate::core::Core;
 use crate::service::upgrade::{members, raise};
 
-/// Time between two rounds in which the leader asks the members for their programs.
+/// Interval at which the leader asks the members which release they run.
 const ASK_EVERY: Duration = Duration::from_secs(60);
-/// Time without a restart of any member, and without another leader, before the level is raised.
+/// Time without a member restart or a leader change before the level is raised.
 const SETTLED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
-/// Runs until the node ends.
+/// Raises the level when it is due. Runs until the node stops.
 pub async fn finish_upgrade(core: Arc<Core>) {
     let mut settled = Settled::default();
     while !core.stop.is_set() {
@@ -32,14 +32,14 @@ pub async fn finish_upgrade(core: Arc<Core>) {
         let asked = core.hellos(members(&state), core.limits.handshake).await.into_iter();
         let answer = |hello: Hello| (Level::of_program(&hello.version) >= Level::NEWEST).then_some(hello.process);
         let answers: Vec<_> = asked.map(|hello| hello.map(answer)).collect();
-        if settled.look(core.env.clock.now(), &answers) && propose(&core, raise(&state)).await {
-            tracing::info!(level = %core.now().state.level, "the upgrade of the cluster is finished");
+        if settled.record(core.env.clock.now(), &answers) && propose(&core, raise(&state)).await {
+            tracing::info!(level = %core.now().state.level, "finished the cluster upgrade");
         }
     }
 }
 
-/// Once the level is raised, writes `node.toml` in the version that older programs refuse with a clear message, before they
-/// touch anything else. If that fails, they still cannot read the log.
+/// Rewrites `node.toml` after the level is raised, in a format version that older releases refuse with a clear
+/// message before they touch anything else. If the rewrite fails, they are still unable to read the log.
 pub async fn bar_older_programs(core: Arc<Core>) {
     let raised =
         core.view.clone().wait_for(|view| view.state.level > Level::FIRST).await.map(|view| view.state.level);
@@ -51,14 +51,14 @@ pub async fn bar_older_programs(core: Arc<Core>) {
         Err(error) => Err(error.to_string()),
     };
     if let Err(error) = written {
-        tracing::warn!(%error, "node.toml keeps its version: it is tried again at the next start");
+        tracing::warn!(%error, "failed to update the format version of node.toml; will retry at the next start");
     }
 }
 
-/// Answer of a member: its process, if its program supports the next level.
+/// A member's reply: its process id, or `None` if its release does not support the next level.
 type Answer = Option<Uuid>;
 
-/// The last answer of each member, and when one of them changed.
+/// The last reply of each member, and the time at which one last changed.
 #[derive(Debug, Default)]
 struct Settled {
     answers: Vec<Option<Answer>>,
@@ -66,9 +66,9 @@ struct Settled {
 }
 
 impl Settled {
-    /// Takes in a round of answers; a lost one changes nothing. Returns whether all members have answered now, and none has
-    /// changed for long enough.
-    fn look(&mut self, now: Duration, answers: &[Option<Answer>]) -> bool {
+    /// Records a round of replies, ignoring missing ones. Returns whether all members replied that they support the
+    /// next level, and no reply has changed for `SETTLED_AFTER`.
+    fn record(&mut self, now: Duration, answers: &[Option<Answer>]) -> bool {
         let mut pairs = self.answers.iter().zip(answers);
         let is_same = pairs.all(|(known, answer)| known.is_none() || answer.is_none() || known == answer);
         if !is_same || self.answers.len() != answers.len() {
@@ -86,15 +86,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restart_begins_the_day_again() {
+    fn member_restart_resets_the_one_day_wait() {
         let (mut settled, hours) = (Settled::default(), |hours: u64| Duration::from_secs(hours * 3600));
         let runs = |number| Some(Some(Uuid::from_u128(number)));
-        assert!(!settled.look(hours(1), &[runs(1), Some(None)]), "an older program");
-        assert!(!settled.look(hours(30), &[runs(1), runs(2)]));
-        assert!(!settled.look(hours(53), &[runs(1), runs(2)]));
-        assert!(!settled.look(hours(55), &[runs(1), runs(3)]), "a member has restarted");
-        assert!(!settled.look(hours(80), &[runs(1), None]), "a member does not answer");
-        assert!(settled.look(hours(81), &[runs(1), runs(3)]), "and was not restarted");
-        assert!(!settled.look(hours(82), &[runs(1), runs(3), runs(4)]), "a node has joined");
+        assert!(!settled.record(hours(1), &[runs(1), Some(None)]), "an older program");
+        assert!(!settled.record(hours(30), &[runs(1), runs(2)]));
+        assert!(!settled.record(hours(53), &[runs(1), runs(2)]));
+        assert!(!settled.record(hours(55), &[runs(1), runs(3)]), "a member has restarted");
+        assert!(!settled.record(hours(80), &[runs(1), None]), "a member does not answer");
+        assert!(settled.record(hours(81), &[runs(1), runs(3)]), "the member is back without a restart");
+        assert!(!settled.record(hours(82), &[runs(1), runs(3), runs(4)]), "a node has joined");
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a copy of this node is good. A bad one is put aside, and the cluster stops counting on it.
+//! Verifies local copies. A bad copy is quarantined and reported to the cluster.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,14 +17,14 @@ use crate::jobs::Meter;
 use crate::raft::rpc;
 use crate::storage::is_transient;
 
-/// The most copies that are looked at at once. What is doubted beyond is doubted again.
+/// Maximum number of concurrent background verifications. Further requests are dropped, and recur later.
 const VERIFICATIONS_MAX: usize = 8;
 
-/// The copies that are being looked at: each once at a time.
+/// The copies that are being verified in the background. Each has at most one verification at a time.
 #[derive(Clone, Debug, Default)]
 pub struct Verifications(Arc<Mutex<BTreeSet<CopyId>>>);
 
-/// One look; ends when dropped.
+/// Marks a copy as being verified until it is dropped.
 struct Verification {
     all: Verifications,
     copy: CopyId,
@@ -48,25 +48,25 @@ impl Drop for Verification {
     }
 }
 
-/// What a look at a copy found.
+/// The result of verifying a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
     /// Every block matches.
     Good,
-    /// Some block does not.
+    /// The copy is damaged or unreadable.
     Corrupt,
     /// There is no such copy.
     Missing,
-    /// It could not be looked at now.
+    /// The copy could not be verified for now.
     Unknown,
 }
 
-/// Reads a whole copy and compares it with its table.
+/// Reads a whole copy and verifies it against its block table.
 pub async fn verify(core: &Core, copy: CopyId, meter: Arc<Meter>) -> Verdict {
-    let look = move |disk: &Disk| {
+    let check = move |disk: &Disk| {
         let read = Reading::open(disk, copy).and_then(|mut reading| {
             loop {
-                match reading.read(BLOCKS_AT_ONCE)? {
+                match reading.read(BLOCKS_PER_STEP)? {
                     Read::More(bytes) => meter.tick(bytes),
                     Read::End(good) => return Ok(good),
                 }
@@ -74,15 +74,15 @@ pub async fn verify(core: &Core, copy: CopyId, meter: Arc<Meter>) -> Verdict {
         });
         Ok(verdict_of(disk, copy, read))
     };
-    core.note(core.env.on_disk(look).await.unwrap_or(Verdict::Unknown))
+    core.count_verdict(core.env.on_disk(check).await.unwrap_or(Verdict::Unknown))
 }
 
-/// The same without haste: no more than `rate_max` bytes a second.
+/// Like [`verify`], but reads at most `limits.rate_max` bytes per second.
 pub async fn verify_slowly(core: &Core, copy: CopyId, limits: PayloadLimits, meter: &Meter) -> Verdict {
     let mut pace = Pace::new(limits, core.env.clock.now());
     let open = move |disk: &Disk| {
         let reading = Reading::open(disk, copy)?;
-        // What is to be found is what the disk has, and not what the memory still knows.
+        // Verify the data on the disk, not in the page cache.
         forget_cached(reading.source.as_ref());
         Ok(reading)
     };
@@ -94,7 +94,7 @@ pub async fn verify_slowly(core: &Core, copy: CopyId, limits: PayloadLimits, met
             (reading, step) = core
                 .env
                 .blocking(move || {
-                    let step = reading.read(BLOCKS_AT_ONCE);
+                    let step = reading.read(BLOCKS_PER_STEP);
                     (reading, step)
                 })
                 .await?;
@@ -102,7 +102,7 @@ pub async fn verify_slowly(core: &Core, copy: CopyId, limits: PayloadLimits, met
                 Read::More(bytes) => {
                     meter.tick(bytes);
                     let now = core.env.clock.now();
-                    // That the disk is slow is no fault of the copy.
+                    // Ignore the minimum rate: a slow disk does not make the copy bad.
                     let _ = pace.moved(bytes, now);
                     core.env.clock.sleep(pace.early(now)).await;
                 }
@@ -112,33 +112,33 @@ pub async fn verify_slowly(core: &Core, copy: CopyId, limits: PayloadLimits, met
     };
     let read = read.await;
     let verdict = core.env.on_disk(move |disk| Ok(verdict_of(disk, copy, read))).await;
-    core.note(verdict.unwrap_or(Verdict::Unknown))
+    core.count_verdict(verdict.unwrap_or(Verdict::Unknown))
 }
 
-/// What the outcome of a reading says of the copy.
+/// Converts the result of reading a copy into a verdict.
 fn verdict_of(disk: &Disk, copy: CopyId, read: io::Result<bool>) -> Verdict {
     match read {
         Ok(true) => Verdict::Good,
         Ok(false) => Verdict::Corrupt,
-        // Whoever looked just before may have put it aside: then it is not missing.
+        // A concurrent verification may have quarantined the copy, so it is corrupt rather than missing.
         Err(e) if e.kind() == io::ErrorKind::NotFound => match disk.quarantined() {
-            Ok(aside) if aside.contains(&copy) => Verdict::Corrupt,
+            Ok(quarantined) if quarantined.contains(&copy) => Verdict::Corrupt,
             Ok(_) => Verdict::Missing,
             Err(_) => Verdict::Unknown,
         },
         // Damaged, or too short.
         Err(e) if matches!(e.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => Verdict::Corrupt,
-        // The disk cannot read its own bytes any more.
+        // The disk can no longer read the data.
         Err(e) if is_unreadable(&e) => Verdict::Corrupt,
-        // Out of descriptors or of memory: that says nothing about the bytes.
+        // A lack of file descriptors or memory does not show that the data is bad.
         Err(_) => Verdict::Unknown,
     }
 }
 
-/// How many blocks are read at once.
-const BLOCKS_AT_ONCE: u64 = 4;
+/// Number of blocks read in one step.
+const BLOCKS_PER_STEP: u64 = 4;
 
-/// A copy that is being read through.
+/// A verification in progress.
 struct Reading {
     toc: Toc,
     source: Box<dyn ReadAt>,
@@ -146,11 +146,11 @@ struct Reading {
     buffer: Vec<u8>,
 }
 
-/// How far it is.
+/// The result of one step of a verification.
 enum Read {
-    /// So many bytes were good, and there may be more.
+    /// This number of bytes matched, and more may follow.
     More(u64),
-    /// Whether all of them are what they should be.
+    /// The verification has ended: `true` if the whole copy matched.
     End(bool),
 }
 
@@ -186,47 +186,49 @@ impl Reading {
 }
 
 impl Core {
-    /// Counts what was found bad.
-    fn note(&self, verdict: Verdict) -> Verdict {
+    /// Counts a corrupt verdict in the metrics and returns the verdict.
+    fn count_verdict(&self, verdict: Verdict) -> Verdict {
         if verdict == Verdict::Corrupt {
             self.metrics.checksum_failures.inc();
         }
         verdict
     }
 
-    /// Somebody doubts a copy of this node: look, in the background. Who doubts it meanwhile need not be heard.
+    /// Verifies a suspect local copy in the background, unless it is already being verified.
     pub fn suspect(self: &Arc<Self>, copy: CopyId) {
-        let Some(look) = self.verifications.begin(copy) else { return };
+        let Some(check) = self.verifications.begin(copy) else { return };
         let core = self.clone();
         self.env.spawn(async move {
-            let _look = look;
+            let _check = check;
             let verdict = verify(&core, copy, Arc::default()).await;
             core.act_on(copy, None, verdict).await;
         });
     }
 
-    /// Asks a holder to look at its copy, in the background.
-    pub fn ask_to_look(self: &Arc<Self>, holder: NodeId, copy: CopyId) {
+    /// Asks a holder to verify its copy, without waiting for the result.
+    pub fn request_verification(self: &Arc<Self>, holder: NodeId, copy: CopyId) {
         let core = self.clone();
         self.env.spawn(async move {
             let ask = |peer: rpc::PeerClient| async move { peer.suspect(rpc::context(), copy).await };
-            // It looks by itself at the latest when it serves the copy again.
+            // If this request is lost, the holder gets another chance to notice when it next serves the copy.
             let _ = core.links.ask(holder, core.limits.idle, ask).await;
         });
     }
 
-    /// Puts a copy aside that was found bad, and tells the cluster. A good one stays as it is. Whoever knows of which
-    /// segment it is says so: else all are looked through.
+    /// Quarantines a corrupt or missing copy and reports it to the cluster. Does nothing for other verdicts. If the
+    /// segment `of` is `None`, all segments are searched for the copy.
     pub async fn act_on(&self, copy: CopyId, of: Option<SegmentId>, verdict: Verdict) {
         let finding = match verdict {
             Verdict::Good | Verdict::Unknown => return,
             Verdict::Corrupt => Finding::Corrupt,
             Verdict::Missing => Finding::Missing,
         };
-        // Whoever doubts may know more than this node has applied. Without a leader, the next comparison tells.
+        // Catch up, because the reporter may have newer state. Without a leader, the collector reports the copy
+        // later.
         let _ = self.read(self.env.clock.now() + self.limits.idle).await;
         let state = self.now().state;
-        // A corrupt copy that was put aside is missed by whoever asks for it next: that is no second finding.
+        // Match only durable copies: a quarantined copy appears missing to the next reader, which is not a new
+        // finding.
         let me = self.me();
         let mine = move |c: &Copy| c.id == copy && c.node == me && c.state == CopyState::Durable;
         let found_in = move |segment: &Segment| {
@@ -235,21 +237,21 @@ impl Core {
         };
         let referenced = match of {
             Some(segment) => state.segments.get(&segment).and_then(|segment| found_in(segment)),
-            // Not where other tasks wait.
+            // This scans every segment, so it runs on a blocking thread.
             None => {
-                let look = move || state.segments.values().find_map(|segment| found_in(segment));
-                let Ok(found) = self.env.blocking(look).await else { return };
+                let check = move || state.segments.values().find_map(|segment| found_in(segment));
+                let Ok(found) = self.env.blocking(check).await else { return };
                 found
             }
         };
         if referenced.is_none() && verdict == Verdict::Missing {
-            // Long gone, or never here.
+            // The copy was deleted long ago, or never existed here.
             return;
         }
         let catalogue = self.env.catalogue.clone();
-        let alone = self.storage.deleting.lock().await;
-        let put_aside = self.env.on_disk(move |disk| {
-            // Its `.toc` may be what is bad: then only the catalogue knows it.
+        let guard = self.storage.deleting.lock().await;
+        let quarantined = self.env.on_disk(move |disk| {
+            // The `.toc` itself may be corrupt, in which case only the catalogue describes the copy.
             let held = match referenced {
                 Some((segment, version)) => catalogue.find(segment, version)?.into_iter().find(|h| h.copy == copy),
                 None => disk.read_toc(copy).ok().map(|toc| crate::catalogue::Held::from(&toc)),
@@ -260,20 +262,20 @@ impl Core {
             }
             held.map_or(Ok(()), |held| catalogue.remove(&held))
         });
-        let put_aside = put_aside.await;
-        drop(alone);
-        match put_aside {
+        let quarantined = quarantined.await;
+        drop(guard);
+        match quarantined {
             Ok(()) => {}
             Err(e) if is_transient(&e) => {
-                tracing::warn!(%copy, error = %e, "a bad copy could not be put aside now");
+                tracing::warn!(%copy, error = %e, "failed to quarantine a bad copy; will retry");
                 return;
             }
             Err(e) => {
-                self.stop.fault(format!("a bad copy could not be put aside: {e}"));
+                self.stop.fault(format!("failed to quarantine a bad copy: {e}"));
                 return;
             }
         }
-        tracing::error!(%copy, ?finding, "a copy of this node is lost");
+        tracing::error!(%copy, ?finding, "a local copy is corrupt or missing");
         if let Some((segment, version)) = referenced {
             let deadline = self.env.clock.now() + self.limits.idle;
             let _ = self.propose(Command::Lose { segment, version, copy, finding }, deadline).await;

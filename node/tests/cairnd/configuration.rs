@@ -1,4 +1,4 @@
-//! A configuration that cannot be used.
+//! Tests of configuration errors and of `cairnd config`.
 
 use std::fs;
 use std::path::Path;
@@ -6,27 +6,27 @@ use std::path::Path;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{cairnd, config, refused, run, told};
+use crate::harness::{cairnd, code_and_stderr, config, refused, run};
 
 #[test]
-fn a_wrong_configuration_is_refused_before_anything_is_made() {
+fn invalid_configuration_is_refused_before_anything_is_created() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "capacty = \"1GiB\"");
-    let word = file.to_str().unwrap();
-    for command in [&["init", "--config", word][..], &["start", "--config", word]] {
-        refused(&run(command), 78, &["node.capacty", "node.capacity", word]);
+    let config_path = file.to_str().unwrap();
+    for command in [&["init", "--config", config_path][..], &["start", "--config", config_path]] {
+        refused(&run(command), 78, &["node.capacty", "node.capacity", config_path]);
     }
     refused(&run(&["start", "--config", "/no/such.toml"]), 78, &["/no/such.toml"]);
     config(dir.path(), "");
-    let open = ["init", "--config", word, "--set", "listen.rpc=0.0.0.0:7420"];
+    let open = ["init", "--config", config_path, "--set", "listen.rpc=0.0.0.0:7420"];
     refused(&run(&open), 78, &["listen.rpc", "listen.insecure"]);
-    let by_variable = cairnd(&["init", "--config", word]).env("CAIRN_NODE_ROLE", "boss").output().unwrap();
+    let by_variable = cairnd(&["init", "--config", config_path]).env("CAIRN_NODE_ROLE", "boss").output().unwrap();
     refused(&by_variable, 78, &["CAIRN_NODE_ROLE", "storage"]);
     assert!(!dir.path().join("data").exists());
 }
 
 #[test]
-fn every_command_refuses_it_alike() {
+fn every_command_refuses_an_invalid_configuration_with_78() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "");
     let whole = fs::read_to_string(&file).unwrap();
@@ -35,10 +35,10 @@ fn every_command_refuses_it_alike() {
         (whole.replace("127.0.0.1", "127.0.0.1:1"), "listen.rpc", "an address"),
         (whole.replace("rpc = \"127.0.0.1:", "rpc = \"127.0.0.1:9"), "listen.rpc", "65535"),
         (whole.replace("name = \"n1\"", "name = \"n 1\""), "node.name", "n 1"),
-        (whole.replace("[listen]", "[listen"), "not TOML", "mend"),
+        (whole.replace("[listen]", "[listen"), "not valid TOML", "fix the syntax"),
     ] {
         fs::write(&file, &text).unwrap();
-        let word = file.to_str().unwrap();
+        let config_path = file.to_str().unwrap();
         for command in [
             &["init"][..],
             &["join", "--seed", "127.0.0.1:1"],
@@ -46,40 +46,40 @@ fn every_command_refuses_it_alike() {
             &["config", "check"],
             &["config", "print"],
         ] {
-            let words = [command, &["--config", word]].concat();
-            refused(&run(&words), 78, &[&format!("{word}:"), key, line]);
+            let words = [command, &["--config", config_path]].concat();
+            refused(&run(&words), 78, &[&format!("{config_path}:"), key, line]);
         }
     }
     assert!(!dir.path().join("data").exists());
 }
 
 #[test]
-fn a_configuration_that_can_be_used_is_said_to_be() {
+fn config_check_prints_one_line_for_a_valid_file() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "");
     let output = run(&["config", "check", "--config", file.to_str().unwrap()]);
-    assert_eq!(told(&output), (0, String::new()));
+    assert_eq!(code_and_stderr(&output), (0, String::new()));
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(said.lines().count() == 1 && said.contains(file.to_str().unwrap()), "{said}");
     assert!(!dir.path().join("data").exists());
 }
 
 #[test]
-fn each_value_is_printed_with_where_it_came_from() {
+fn config_print_shows_each_value_with_its_origin() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "zone = \"z1\"");
-    let word = file.to_str().unwrap();
-    let words = ["config", "print", "--config", word, "--set", "raft.heartbeat=100ms"];
+    let config_path = file.to_str().unwrap();
+    let words = ["config", "print", "--config", config_path, "--set", "raft.heartbeat=100ms"];
     let print = |more: &[&str]| {
         let output = cairnd(&[&words[..], more].concat()).env("CAIRN_LOG_FORMAT", "json").output().unwrap();
-        assert_eq!(told(&output), (0, String::new()));
+        assert_eq!(code_and_stderr(&output), (0, String::new()));
         String::from_utf8(output.stdout).unwrap()
     };
     let document: Value = serde_json::from_str(&print(&["-o", "json"])).unwrap();
     assert_eq!(document.as_object().unwrap().keys().collect::<Vec<_>>(), ["keys"]);
     let keys = document["keys"].as_array().unwrap();
     for (key, value, origin) in [
-        ("node.zone", "z1", format!("{word}:4")),
+        ("node.zone", "z1", format!("{config_path}:4")),
         ("raft.heartbeat", "100ms", "flag".into()),
         ("log.format", "json", "CAIRN_LOG_FORMAT".into()),
         ("log.level", "info", "default".into()),
@@ -97,7 +97,7 @@ fn each_value_is_printed_with_where_it_came_from() {
 }
 
 #[test]
-fn an_error_is_json_where_data_would_be() {
+fn json_output_prints_errors_as_json_on_stderr() {
     let output = run(&["config", "print", "--config", "/no/such.toml", "-o", "json"]);
     assert_eq!(output.status.code(), Some(78));
     let error: Value = serde_json::from_slice(&output.stderr).unwrap();
@@ -107,10 +107,10 @@ fn an_error_is_json_where_data_would_be() {
 }
 
 #[test]
-fn the_default_is_the_example_and_can_be_used() {
+fn config_default_prints_the_example_which_is_valid() {
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/config.example.toml");
     let output = run(&["config", "default"]);
-    assert_eq!(told(&output), (0, String::new()));
+    assert_eq!(code_and_stderr(&output), (0, String::new()));
     assert_eq!(output.stdout, fs::read(example).unwrap());
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("c.toml");
@@ -119,14 +119,15 @@ fn the_default_is_the_example_and_can_be_used() {
 }
 
 #[test]
-fn whoever_asks_for_json_gets_it_of_errors_too() {
+fn json_output_covers_warnings_and_usage_errors() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "");
-    let word = file.to_str().unwrap();
-    let output = run(&["config", "check", "--config", word, "-o", "json", "--set", "global.url=file:///no/such"]);
-    let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((&told["node"], output.stderr.as_slice()), (&Value::from("n1"), &b""[..]), "{told}");
-    assert!(told["warnings"][0].as_str().unwrap().contains("/no/such is not there"), "{told}");
+    let config_path = file.to_str().unwrap();
+    let output =
+        run(&["config", "check", "--config", config_path, "-o", "json", "--set", "global.url=file:///no/such"]);
+    let document: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((&document["node"], output.stderr.as_slice()), (&Value::from("n1"), &b""[..]), "{document}");
+    assert!(document["warnings"][0].as_str().unwrap().contains("/no/such does not exist"), "{document}");
     for (args, exit, code) in [
         (&["start", "--bogus", "-o", "json"][..], 2, "invalid"),
         (&["fsck", "--output=jsonl"], 2, "invalid"),

@@ -1,4 +1,4 @@
-//! A log that is damaged: what the check says of it, and what the start does.
+//! Tests of `fsck` and `start` on a damaged log.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,7 +13,7 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::type_config::alias::CommittedLeaderIdOf;
 use tempfile::TempDir;
 
-use crate::harness::{Running, cairnd, initialised, refused, run, told, wait_until};
+use crate::harness::{Running, cairnd, code_and_stderr, initialised, refused, run, wait_until};
 
 /// A node that ran once, and was killed.
 struct Node {
@@ -30,14 +30,14 @@ impl Node {
         node
     }
 
-    /// Runs until it leads its cluster, and is killed; gives what it told.
+    /// Runs the node until it is ready, kills it, and returns its log output.
     fn run(&self) -> String {
-        let (told, socket) = (self.dir.path().join("told"), self.data().join("cairnd.sock"));
+        let (log, socket) = (self.dir.path().join("stderr"), self.data().join("cairnd.sock"));
         let mut start = cairnd(&["start", "--config", self.config.to_str().unwrap()]);
-        let running = Running::start(&mut start, &told, &socket);
+        let running = Running::start(&mut start, &log, &socket);
         let text = fs::read_to_string(&self.config).unwrap();
         let address = text.lines().find_map(|line| line.strip_prefix("http = ")).unwrap().trim_matches('"');
-        wait_until("the node's word that it can serve", || {
+        wait_until("the node's readiness", || {
             let mut asked = TcpStream::connect(address).unwrap();
             asked.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
             let mut answer = String::new();
@@ -45,7 +45,7 @@ impl Node {
             answer.split(' ').nth(1) == Some("200")
         });
         drop(running);
-        fs::read_to_string(told).unwrap()
+        fs::read_to_string(log).unwrap()
     }
 
     fn start(&self) -> Output {
@@ -55,16 +55,16 @@ impl Node {
     fn fsck(&self) -> (i32, String) {
         let checked = run(&["fsck", "--dir", self.data().to_str().unwrap()]);
         let said = String::from_utf8_lossy(&checked.stdout).into_owned();
-        (told(&checked).0, said)
+        (code_and_stderr(&checked).0, said)
     }
 
-    /// In files of a few entries each.
+    /// Opens the log with chunks of a few entries each.
     fn log(&self) -> WalLog {
         let tuning = LogTuning { chunk_bytes: 600, ..LogTuning::default() };
         WalLog::open(&self.data().join("log"), tuning).unwrap()
     }
 
-    /// Adds entries, as Raft itself adds some; gives the last one's id.
+    /// Appends blank entries, as Raft itself does, and returns the id of the last one.
     fn append(&self, count: u64) -> LogId {
         let mut log = self.log();
         let end = log.span().unwrap().last.unwrap();
@@ -83,14 +83,15 @@ impl Node {
         wal_of(&self.data().join("log")).remove(0)
     }
 
-    /// It neither starts nor changes anything; and both programs say what is left to do.
-    fn must_join_anew(&self, words: &[&str]) {
+    /// Asserts that the node refuses to start, that the log is unchanged, and that `fsck` and `start` both advise
+    /// joining as a new node.
+    fn assert_must_rejoin(&self, words: &[&str]) {
         let before = content(&self.data().join("log"));
         let (code, said) = self.fsck();
         assert_eq!(code, 6, "{said}");
         assert!(said.contains("join as a new node"), "{said}");
         refused(&self.start(), 1, &[words, &["nothing was changed", "join as a new node"]].concat());
-        assert_eq!(content(&self.data().join("log")), before, "what is damaged stays as it is");
+        assert_eq!(content(&self.data().join("log")), before, "the damaged log is left unchanged");
     }
 }
 
@@ -106,14 +107,14 @@ fn content(log: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn a_damaged_record_is_never_cut_off() {
+fn damaged_record_is_never_truncated() {
     let node = Node::that_ran();
     node.append(40);
     let files = content(&node.data().join("log"));
     assert!(files.len() > 3, "{} files", files.len());
     let put_back = || files.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
-    // In the middle of the last file, in its last record, in its first one, and in another file: a write that never
-    // finished is shorter, but not other.
+    // Flip a bit in the middle, last record and first record of the last file, and in another file. An unfinished
+    // write is only shorter, never different.
     let (last, good) = files.last().unwrap();
     for (path, good, at) in
         [(last, good, good.len() / 2), (last, good, good.len() - 1), (last, good, 3), (&files[1].0, &files[1].1, 40)]
@@ -121,39 +122,39 @@ fn a_damaged_record_is_never_cut_off() {
         let mut bad = good.clone();
         bad[at] ^= 1;
         fs::write(path, bad).unwrap();
-        node.must_join_anew(&["the raft log in"]);
+        node.assert_must_rejoin(&["the raft log in"]);
         put_back();
     }
-    // A file that others follow was whole before they were written to.
+    // A file is complete before the next one is written, so only the last can be torn.
     for (path, good) in [&files[0], &files[files.len() - 2]] {
         for left in [good.len() - 1, 0] {
             fs::write(path, &good[..left]).unwrap();
-            node.must_join_anew(&["the raft log in"]);
+            node.assert_must_rejoin(&["the raft log in"]);
             put_back();
         }
     }
     fs::remove_file(&files[1].0).unwrap();
-    node.must_join_anew(&["the raft log in"]);
+    node.assert_must_rejoin(&["the raft log in"]);
     put_back();
     node.run();
 }
 
 #[test]
-fn a_write_that_never_finished_is_cut_off_and_told() {
+fn unfinished_write_is_truncated_and_logged_once() {
     let node = Node::that_ran();
     let good = fs::read(node.wal()).unwrap();
     fs::write(node.wal(), &good[..good.len() - 3]).unwrap();
     let (code, said) = node.fsck();
     assert_eq!(code, 0, "{said}");
     assert!(said.contains("a write that never finished"), "{said}");
-    let told = node.run();
-    assert!(told.contains("ended with a write that never finished"), "{told}");
+    let logged = node.run();
+    assert!(logged.contains("truncated a write that never finished"), "{logged}");
     assert!(!node.run().contains("never finished"), "once");
 }
 
-/// Files that were made and never written to, as several may be after a crash, are no damage.
+/// A crash can leave several files that were created but never written. They are not damage.
 #[test]
-fn files_that_were_only_begun_are_removed() {
+fn unwritten_log_files_are_removed() {
     let node = Node::that_ran();
     let good = fs::read(node.wal()).unwrap();
     let next = |at: usize| node.data().join("log").join(format!("r-{}.wal", padded(at)));
@@ -165,7 +166,7 @@ fn files_that_were_only_begun_are_removed() {
     assert!(node.run().contains("never finished"));
 }
 
-/// As raft-log writes the numbers in its files' names.
+/// Formats a number as raft-log does in its file names.
 fn padded(number: usize) -> String {
     let digits = format!("{number:020}");
     let (first, rest) = digits.split_at(2);
@@ -174,7 +175,7 @@ fn padded(number: usize) -> String {
 }
 
 #[test]
-fn a_snapshot_that_was_lost_is_missed() {
+fn lost_snapshot_is_detected() {
     let node = Node::that_ran();
     let end = node.append(3);
     let mut log = node.log();
@@ -182,5 +183,5 @@ fn a_snapshot_that_was_lost_is_missed() {
     drop(log);
     let (_, said) = node.fsck();
     assert!(said.contains("there is no snapshot"), "{said}");
-    node.must_join_anew(&["the snapshot was lost"]);
+    node.assert_must_rejoin(&["the snapshot was lost"]);
 }

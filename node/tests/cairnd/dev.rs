@@ -1,4 +1,4 @@
-//! A cluster of processes.
+//! Tests of `cairnd dev`.
 
 use std::fs;
 use std::net::TcpListener;
@@ -22,7 +22,7 @@ fn dev_names_the_port_that_is_in_use() {
 }
 
 #[test]
-fn dev_keeps_its_folder_and_its_nodes_end_with_it() {
+fn dev_reuses_its_directory_and_its_nodes_exit_with_it() {
     let dir = TempDir::new().unwrap();
     let dev = Dev::start(dir.path());
     let first = nodes(dir.path());
@@ -31,11 +31,11 @@ fn dev_keeps_its_folder_and_its_nodes_end_with_it() {
     assert!(first.iter().all(|n| n["id"].is_u64() && n["pid"].is_u64() && n["http"].is_string()), "{first:?}");
     assert_eq!(first[1]["dir"], dir.path().join("s1").to_str().unwrap());
 
-    // Killed without a word, it takes its nodes with it.
+    // The nodes exit even if `dev` is killed.
     dev.end(Signal::KILL);
     wait_until("the end of the nodes", || first.iter().all(|n| gone(&n["pid"])));
 
-    // The same command starts the same cluster, on the same ports, and ends it when asked to.
+    // The same command restarts the same cluster on the same ports, and SIGTERM stops it.
     let dev = Dev::start(dir.path());
     let second = nodes(dir.path());
     let other = cairnd(&["dev", "--base-port", "0", "--dir"]).arg(dir.path()).output().unwrap();
@@ -44,12 +44,12 @@ fn dev_keeps_its_folder_and_its_nodes_end_with_it() {
     assert!(same("id") && same("endpoint") && same("dir") && !same("pid"), "{second:?}");
     assert_eq!(dev.end(Signal::TERM), Some(0));
     assert!(second.iter().all(|n| gone(&n["pid"])));
-    // Another shape is another cluster.
+    // Different node counts or ports are refused.
     let dev = |words: &[&str]| cairnd(&["dev", "--dir"]).arg(dir.path()).args(words).output().unwrap();
     refused(&dev(&["--nodes", "2"]), 2, &["holds another cluster", "--nodes 1 --storage-nodes 1"]);
     let same = ["--nodes", "1", "--storage-nodes", "1"];
     refused(&dev(&[&same[..], &["--base-port", "20000"]].concat()), 2, &["not 20000", "--base-port"]);
-    // A node that is missing is not made anew: the others know it.
+    // A missing node is not re-created, because the other nodes know it.
     let (file, aside) = (dir.path().join("n1/node.toml"), dir.path().join("aside"));
     fs::rename(&file, &aside).unwrap();
     refused(&dev(&same), 4, &["node n1", "restore"]);
@@ -60,7 +60,7 @@ fn dev_keeps_its_folder_and_its_nodes_end_with_it() {
 }
 
 #[test]
-fn dev_leaves_a_folder_alone_that_is_not_its_own() {
+fn dev_refuses_a_directory_with_unrelated_data() {
     let dir = TempDir::new().unwrap();
     for (folder, file) in [("a", "photos/me.jpg"), ("b", "n1/photo.jpg")] {
         let path = dir.path().join(folder).join(file);
@@ -73,12 +73,12 @@ fn dev_leaves_a_folder_alone_that_is_not_its_own() {
     let fifo = dir.path().join("fifo");
     mkfifoat(CWD, &fifo, Mode::from_raw_mode(0o600)).unwrap();
     for file in [dir.path().join("a/photos/me.jpg"), fifo] {
-        refused(&cairnd(&["dev", "--dir"]).arg(&file).output().unwrap(), 2, &["not a folder"]);
+        refused(&cairnd(&["dev", "--dir"]).arg(&file).output().unwrap(), 2, &["not a directory"]);
     }
 }
 
 #[test]
-fn dev_says_what_cannot_be_and_leaves_nothing() {
+fn dev_refuses_invalid_arguments_and_creates_nothing() {
     let dir = TempDir::new().unwrap();
     let dev = |words: &[&str]| cairnd(&["dev"]).args(words).env("TMPDIR", dir.path()).output().unwrap();
     for (words, part) in [
@@ -98,10 +98,10 @@ fn dev_says_what_cannot_be_and_leaves_nothing() {
 }
 
 #[test]
-fn dev_tidies_up_when_its_terminal_is_closed() {
+fn dev_cleans_up_on_sighup() {
     let dir = TempDir::new().unwrap();
     let words = ["dev", "--nodes", "1", "--storage-nodes", "0", "--base-port", "0"];
-    // Whoever runs the tests may ignore the signal, under `nohup` for one; the program starts without that.
+    // The test runner may ignore SIGHUP, for example under `nohup`. Reset the signal for the child.
     let mut dev = Command::new("env");
     dev.arg("--default-signal=HUP").arg(env!("CARGO_BIN_EXE_cairnd")).args(words);
     let dev = Dev::spawn(dev.env("TMPDIR", dir.path()));

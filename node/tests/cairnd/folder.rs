@@ -1,39 +1,39 @@
-//! A node's folder: made once, and only then used.
+//! Tests of initialising a data directory.
 
 use std::fs;
 use std::net::TcpListener;
 
 use tempfile::TempDir;
 
-use crate::harness::{config, refused, run, told};
+use crate::harness::{code_and_stderr, config, refused, run};
 
 #[test]
-fn a_folder_is_initialised_once_and_only_then_started() {
+fn init_works_once_and_is_required_before_start() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "");
-    let word = file.to_str().unwrap();
-    refused(&run(&["start", "--config", word]), 1, &["cairnd init", "cairnd join"]);
-    let made = run(&["init", "--config", word]);
-    assert!(made.status.success(), "{:?}", told(&made));
+    let config_path = file.to_str().unwrap();
+    refused(&run(&["start", "--config", config_path]), 1, &["cairnd init", "cairnd join"]);
+    let made = run(&["init", "--config", config_path]);
+    assert!(made.status.success(), "{:?}", code_and_stderr(&made));
     let identity = fs::read_to_string(dir.path().join("data/node.toml")).unwrap();
-    refused(&run(&["init", "--config", word]), 4, &["cairnd start"]);
+    refused(&run(&["init", "--config", config_path]), 4, &["cairnd start"]);
     assert_eq!(fs::read_to_string(dir.path().join("data/node.toml")).unwrap(), identity);
-    // A port that another process has.
+    // A port that is already in use.
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = held.local_addr().unwrap().to_string();
-    refused(&run(&["start", "--config", word, "--set", &format!("listen.rpc={taken}")]), 1, &[&taken]);
+    refused(&run(&["start", "--config", config_path, "--set", &format!("listen.rpc={taken}")]), 1, &[&taken]);
 }
 
 #[test]
-fn an_init_that_was_interrupted_is_repeated_and_a_lost_identity_is_not_replaced() {
+fn interrupted_init_can_be_repeated_but_a_lost_identity_is_not_replaced() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "");
-    let word = file.to_str().unwrap();
-    assert!(run(&["init", "--config", word]).status.success());
+    let config_path = file.to_str().unwrap();
+    assert!(run(&["init", "--config", config_path]).status.success());
     let identity = dir.path().join("data/node.toml");
     fs::remove_file(&identity).unwrap();
-    assert!(run(&["init", "--config", word]).status.success(), "only folders were there");
+    assert!(run(&["init", "--config", config_path]).status.success(), "only empty directories existed");
     fs::write(dir.path().join("data/log/r-0.wal"), "x").unwrap();
     fs::remove_file(&identity).unwrap();
-    refused(&run(&["init", "--config", word]), 4, &["node.toml is gone"]);
+    refused(&run(&["init", "--config", config_path]), 4, &["node.toml is missing"]);
 }

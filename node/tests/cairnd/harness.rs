@@ -1,4 +1,4 @@
-//! What the tests have in common.
+//! Helpers shared by the tests.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long anything may take.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Time-out of every wait.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn cairnd(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cairnd"));
@@ -20,14 +20,14 @@ pub(crate) fn run(words: &[&str]) -> Output {
     cairnd(words).output().unwrap()
 }
 
-/// The exit code and what was said on stderr.
-pub(crate) fn told(output: &Output) -> (i32, String) {
+/// Returns the exit code and stderr.
+pub(crate) fn code_and_stderr(output: &Output) -> (i32, String) {
     (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Two lines: what failed, and what to do.
+/// Asserts the exit code, and that stderr has an error, a hint and all of `words`.
 pub(crate) fn refused(output: &Output, exit: i32, words: &[&str]) {
-    let (code, text) = told(output);
+    let (code, text) = code_and_stderr(output);
     assert_eq!(code, exit, "{text}");
     assert!(text.contains("error: ") && text.contains("hint: "), "{text}");
     for word in words {
@@ -35,7 +35,7 @@ pub(crate) fn refused(output: &Output, exit: i32, words: &[&str]) {
     }
 }
 
-/// A configuration on three ports that were free just now.
+/// Writes a configuration with three ports that were free a moment ago.
 pub(crate) fn config(dir: &Path, more: &str) -> PathBuf {
     let held: Vec<TcpListener> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     let address: Vec<String> = held.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
@@ -51,12 +51,12 @@ pub(crate) fn config(dir: &Path, more: &str) -> PathBuf {
 pub(crate) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !done() {
-        assert!(begun.elapsed() < PATIENCE, "{what} takes too long");
+        assert!(begun.elapsed() < TIMEOUT, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// A `dev` in a folder that stays.
+/// A running `cairnd dev`, killed on drop.
 pub(crate) struct Dev {
     process: Child,
 }
@@ -71,7 +71,7 @@ impl Dev {
         let process = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut dev = Self { process };
         let lines = BufReader::new(dev.process.stdout.take().unwrap()).lines();
-        assert!(lines.map_while(Result::ok).any(|line| line == "ready"), "dev ended before it was ready");
+        assert!(lines.map_while(Result::ok).any(|line| line == "ready"), "dev exited before it was ready");
         dev
     }
 
@@ -94,13 +94,13 @@ pub(crate) fn nodes(dir: &Path) -> Vec<serde_json::Value> {
     record["nodes"].as_array().unwrap().clone()
 }
 
-/// Whether the process is gone; one that only waits to be reaped is.
+/// Whether the process has exited. A zombie counts as exited.
 pub(crate) fn gone(pid: &serde_json::Value) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('Z'))
 }
 
-/// A folder that is ready to be started; its configuration.
+/// Initialises a data directory and returns the path of its configuration.
 pub(crate) fn initialised(dir: &Path) -> PathBuf {
     let file = config(dir, "");
     assert!(run(&["init", "--config", file.to_str().unwrap()]).status.success());

@@ -1,4 +1,4 @@
-//! Becoming a member: of the right cluster, once, and without traces if it fails.
+//! Tests of `cairnd join`: it joins only the right cluster, only once, and leaves nothing behind on failure.
 
 use std::fs;
 use std::net::TcpListener;
@@ -7,7 +7,7 @@ use std::process::Output;
 
 use tempfile::TempDir;
 
-use crate::harness::{Dev, config, nodes, refused, run, told};
+use crate::harness::{Dev, code_and_stderr, config, nodes, refused, run};
 
 fn join(file: &Path, seed: &str) -> Output {
     run(&["join", "--config", file.to_str().unwrap(), "--seed", seed])
@@ -19,12 +19,12 @@ fn rename(file: &Path, name: &str) {
 }
 
 #[test]
-fn without_a_member_that_answers_nothing_is_made() {
+fn join_without_a_reachable_seed_creates_nothing() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    // It speaks first, and something else.
+    // A server that speaks first, in another protocol.
     let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
     let (silent_at, stranger_at) = (silent.local_addr().unwrap(), stranger.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -33,7 +33,7 @@ fn without_a_member_that_answers_nothing_is_made() {
             let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n");
             stream
         };
-        // Held open: what matters is what it says.
+        // Keep the connections open, so that the join fails on the reply and not on a close.
         stranger.incoming().flatten().map(greet).collect::<Vec<_>>()
     });
     std::thread::scope(|scope| {
@@ -48,20 +48,20 @@ fn without_a_member_that_answers_nothing_is_made() {
 }
 
 #[test]
-fn a_member_is_told_so_and_a_stranger_is_refused() {
+fn repeated_join_succeeds_and_conflicting_joins_are_refused() {
     let dir = TempDir::new().unwrap();
     let _dev = Dev::start(dir.path());
     let seed = nodes(dir.path())[0]["endpoint"].as_str().unwrap().to_owned();
     let again = join(&dir.path().join("s1/cairnd.toml"), &seed);
-    assert!(again.status.success(), "{:?}", told(&again));
-    assert!(String::from_utf8_lossy(&again.stdout).contains("has joined already"));
+    assert!(again.status.success(), "{:?}", code_and_stderr(&again));
+    assert!(String::from_utf8_lossy(&again.stdout).contains("has already joined"));
 
     let other = TempDir::new().unwrap();
     let file = config(other.path(), "");
     assert!(run(&["init", "--config", file.to_str().unwrap()]).status.success());
-    refused(&join(&file, &seed), 4, &["empty folder"]);
+    refused(&join(&file, &seed), 4, &["empty directory"]);
 
-    // A name that is taken: nothing is made, and under another name it may join.
+    // A name that is taken creates nothing, and the node can then join under another name.
     let joiner = TempDir::new().unwrap();
     let file = config(joiner.path(), "");
     refused(&join(&file, &seed), 4, &["n1", "node.name"]);
@@ -71,7 +71,7 @@ fn a_member_is_told_so_and_a_stranger_is_refused() {
     assert!(join(&file, &seed).status.success());
     refused(&run(&["init", "--config", file.to_str().unwrap()]), 4, &["cairnd start"]);
 
-    // A join whose last step was lost gets the same id again.
+    // A join that was interrupted before its last step gets the same id again.
     let identity = data.join("node.toml");
     let before = fs::read_to_string(&identity).unwrap();
     let incarnation = before.lines().find_map(|line| line.strip_prefix("incarnation = ")).unwrap();

@@ -1,7 +1,7 @@
-//! The `cairnd` program, as an operator meets it: a file for each part of what it does.
+//! Tests of the `cairnd` binary from an operator's point of view, with one file per area.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test that panics has failed, as it should")]
-#![allow(clippy::disallowed_methods, reason = "real processes and files: outside the seams")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
+#![allow(clippy::disallowed_methods, reason = "the tests use real processes and files, not `Env`")]
 
 mod configuration;
 mod damage;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::harness::{refused, run};
 
 #[test]
-fn help_lists_what_is_built_and_nothing_else() {
+fn help_lists_exactly_the_public_commands() {
     let help = String::from_utf8(run(&["--help"]).stdout).unwrap();
     let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
     let names: Vec<&str> = commands.filter_map(|line| line.split_whitespace().next()).collect();
@@ -30,6 +30,6 @@ fn the_manual_has_a_page_for_each_command() {
     for page in ["cairnd.1", "cairnd-start.1", "cairnd-config-print.1"] {
         assert!(std::fs::read_to_string(dir.path().join(page)).unwrap().contains(".TH"), "{page}");
     }
-    assert!(!dir.path().join("cairnd-demo-app.1").exists(), "what is hidden has no page");
+    assert!(!dir.path().join("cairnd-demo-app.1").exists(), "hidden commands have no page");
     refused(&run(&["man", "/no/such/folder"]), 1, &["/no/such/folder"]);
 }

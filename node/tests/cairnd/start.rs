@@ -1,4 +1,4 @@
-//! What a start finds in its folder, and what it takes from the system.
+//! Tests of `cairnd start`: unexpected contents of the data directory, and system limits.
 
 use std::fs;
 use std::os::unix::net::UnixListener;
@@ -15,10 +15,10 @@ fn fifo(path: &Path) {
 }
 
 #[test]
-fn what_is_no_file_is_named_and_does_not_make_it_wait() {
+fn special_files_are_reported_without_blocking() {
     let dir = TempDir::new().unwrap();
     let file = initialised(dir.path());
-    let (data, word) = (dir.path().join("data"), file.to_str().unwrap());
+    let (data, config_path) = (dir.path().join("data"), file.to_str().unwrap());
     for name in ["node.toml", "lock", "log-begun", "log/x", "catalogue/db", "snapshots/state"] {
         let (path, aside) = (data.join(name), dir.path().join("aside"));
         let kept = path.exists();
@@ -26,15 +26,15 @@ fn what_is_no_file_is_named_and_does_not_make_it_wait() {
             fs::rename(&path, &aside).unwrap();
         }
         fifo(&path);
-        refused(&run(&["start", "--config", word]), 1, &[path.to_str().unwrap(), "not a regular file"]);
+        refused(&run(&["start", "--config", config_path]), 1, &[path.to_str().unwrap(), "not a regular file"]);
         fs::remove_file(&path).unwrap();
         let socket = UnixListener::bind(&path).unwrap();
-        refused(&run(&["start", "--config", word]), 1, &[path.to_str().unwrap(), "not a regular file"]);
+        refused(&run(&["start", "--config", config_path]), 1, &[path.to_str().unwrap(), "not a regular file"]);
         drop(socket);
         fs::remove_file(&path).unwrap();
         if matches!(name, "node.toml" | "lock") {
             fs::create_dir(&path).unwrap();
-            refused(&run(&["start", "--config", word]), 1, &[path.to_str().unwrap()]);
+            refused(&run(&["start", "--config", config_path]), 1, &[path.to_str().unwrap()]);
             fs::remove_dir(&path).unwrap();
         }
         if kept {
@@ -43,20 +43,20 @@ fn what_is_no_file_is_named_and_does_not_make_it_wait() {
     }
     fs::remove_file(data.join("spool/.node")).unwrap();
     fs::create_dir(data.join("spool/.node")).unwrap();
-    refused(&run(&["start", "--config", word]), 1, &["spool/.node"]);
+    refused(&run(&["start", "--config", config_path]), 1, &["spool/.node"]);
     fs::remove_dir(data.join("spool/.node")).unwrap();
 }
 
 #[test]
-fn what_a_newer_program_wrote_stops_it_and_stays_as_it_is() {
+fn data_of_a_newer_release_is_refused_and_left_unchanged() {
     let dir = TempDir::new().unwrap();
     let file = initialised(dir.path());
-    let (data, word) = (dir.path().join("data"), file.to_str().unwrap());
+    let (data, config_path) = (dir.path().join("data"), file.to_str().unwrap());
     let (log, socket) = (dir.path().join("log"), data.join("cairnd.sock"));
-    drop(Running::start(&mut cairnd(&["start", "--config", word]), &log, &socket));
+    drop(Running::start(&mut cairnd(&["start", "--config", config_path]), &log, &socket));
     let identity = fs::read(data.join("node.toml")).unwrap();
 
-    // Its first record: kind, version 2, an empty body.
+    // The snapshot's first record: kind, version 2, and an empty body.
     let snapshot = [b"RAFT".as_slice(), &2_u16.to_le_bytes(), &[0; 8]].concat();
     fs::write(data.join("snapshots/state"), &snapshot).unwrap();
     let wal = || {
@@ -68,7 +68,7 @@ fn what_a_newer_program_wrote_stops_it_and_stays_as_it_is() {
     let before = wal();
     assert!(before.iter().any(|chunk| !chunk.is_empty()));
     refused(
-        &run(&["start", "--config", word]),
+        &run(&["start", "--config", config_path]),
         1,
         &["snapshot", "version 2", "a newer cairnd", "nothing was changed"],
     );
@@ -82,29 +82,33 @@ fn what_a_newer_program_wrote_stops_it_and_stays_as_it_is() {
         .replace("version = 2", "version = 3");
     fs::write(data.join("node.toml"), &newer).unwrap();
     for command in ["start", "init"] {
-        refused(&run(&[command, "--config", word]), 1, &["version 3", "a newer cairnd", "nothing was changed"]);
+        refused(
+            &run(&[command, "--config", config_path]),
+            1,
+            &["version 3", "a newer cairnd", "nothing was changed"],
+        );
     }
     assert_eq!(fs::read_to_string(data.join("node.toml")).unwrap(), newer);
     assert_eq!(wal(), before);
 }
 
 #[test]
-fn a_log_that_was_lost_in_the_first_run_is_noticed() {
+fn log_lost_after_the_first_run_is_detected() {
     let dir = TempDir::new().unwrap();
     let file = initialised(dir.path());
-    let (data, word) = (dir.path().join("data"), file.to_str().unwrap());
+    let (data, config_path) = (dir.path().join("data"), file.to_str().unwrap());
     let run_once = || {
         let socket = data.join("cairnd.sock");
-        // That of the run before would be taken for this one's.
+        // Remove the previous run's socket, which would be mistaken for this run's.
         let _ = fs::remove_file(&socket);
-        drop(Running::start(&mut cairnd(&["start", "--config", word]), &dir.path().join("log"), &socket));
+        drop(Running::start(&mut cairnd(&["start", "--config", config_path]), &dir.path().join("log"), &socket));
     };
     let lose_log = || {
         fs::remove_dir_all(data.join("log")).unwrap();
         fs::create_dir(data.join("log")).unwrap();
     };
     run_once();
-    // As a power cut leaves it before the mark is written, or a cairnd from before there was one.
+    // The marker is missing after a power cut before it is written, and in directories of releases that predate it.
     let mark = fs::read(data.join("log-begun")).unwrap();
     fs::remove_file(data.join("log-begun")).unwrap();
     run_once();
@@ -112,17 +116,20 @@ fn a_log_that_was_lost_in_the_first_run_is_noticed() {
 
     lose_log();
     let refuses = || {
-        refused(&run(&["start", "--config", word]), 1, &["this node ran before", "join as a new node"]);
+        refused(&run(&["start", "--config", config_path]), 1, &["this node has run before", "join as a new node"]);
         let checked = run(&["fsck", "--dir", data.to_str().unwrap()]);
-        let told = String::from_utf8_lossy(&checked.stdout);
-        assert!(checked.status.code() == Some(6) && told.contains("it is empty, and the node ran before"), "{told}");
+        let stdout = String::from_utf8_lossy(&checked.stdout);
+        assert!(
+            checked.status.code() == Some(6) && stdout.contains("it is empty, but the node has run before"),
+            "{stdout}"
+        );
     };
     refuses();
     refuses();
-    // A damaged mark is one all the same.
+    // A damaged marker still counts.
     fs::write(data.join("log-begun"), "x").unwrap();
     refuses();
-    // That of another life is what an emptied folder has: this life's log was never begun.
+    // An emptied directory can keep the marker of another incarnation, which does not count for this one.
     fs::write(data.join("log-begun"), "00000000-0000-0000-0000-000000000001\n").unwrap();
     lose_log();
     run_once();
@@ -130,7 +137,7 @@ fn a_log_that_was_lost_in_the_first_run_is_noticed() {
 }
 
 #[test]
-fn the_spool_is_marked_anew_and_rid_of_what_clients_left_long_ago() {
+fn start_rewrites_the_spool_marker_and_removes_stale_client_files() {
     let dir = TempDir::new().unwrap();
     let file = initialised(dir.path());
     let data = dir.path().join("data");
@@ -150,7 +157,7 @@ fn the_spool_is_marked_anew_and_rid_of_what_clients_left_long_ago() {
 }
 
 #[test]
-fn it_opens_as_many_files_as_it_may_and_says_if_they_are_few() {
+fn start_raises_the_descriptor_limit_and_warns_if_it_is_low() {
     let dir = TempDir::new().unwrap();
     let mut shell = Command::new("sh");
     shell.args(["-c", "ulimit -Sn 500 && ulimit -Hn 2000 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_cairnd")]);

@@ -1,4 +1,4 @@
-//! The simulated application: writes its state step by step, and crashes, hangs or ends.
+//! The simulated application: writes its state step by step, and crashes, hangs or exits.
 
 use std::cell::Cell;
 use std::io;
@@ -13,60 +13,60 @@ use tokio::time::sleep;
 use super::content::{Content, step_bytes};
 use super::site::Site;
 
-/// Exit code of an application that cannot use its state, or cannot write it.
+/// Exit code of an application that cannot use or write its state.
 const FAILED: i32 = 3;
-/// Longest time to start, in milliseconds.
+/// Longest start-up time, in milliseconds.
 const START_MS_MAX: u64 = 300;
-/// Longest pause between two steps, in milliseconds.
+/// Longest delay between two steps, in milliseconds.
 const STEP_MS_MAX: u64 = 1_500;
 /// Longest time to write a step in place, in milliseconds.
 const WRITE_MS_MAX: u64 = 700;
-/// The same for an application that keeps the file open: longer than two saves are apart.
+/// Longest time to write a step while keeping the file open, in milliseconds. Exceeds the interval between saves.
 const LONG_WRITE_MS_MAX: u64 = 6_000;
-/// An application asks its agent for a save after one of this many steps.
+/// The application requests a save after one step in this many, on average.
 const REQUEST_EVERY: u64 = 10;
 /// Latest time of a crash, in milliseconds.
 const CRASH_MS_MAX: u64 = 40_000;
 
 /// How an application writes its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
-    /// A whole state takes the place of the last one.
+pub enum WriteMode {
+    /// Replaces the state with a complete new file.
     Renames,
-    /// Each step is added in place, in two parts: a crash between them leaves a half.
+    /// Appends each step in place, in two writes. A crash between them leaves a torn state.
     InPlace,
-    /// The same, slowly, and the file stays open all the time.
+    /// Like `InPlace`, but slower, and the file stays open throughout.
     KeepsOpen,
 }
 
-/// Settings that all applications of one name share.
+/// Settings shared by all applications of one name.
 #[derive(Debug)]
-pub struct Habits {
-    /// Manner of writing. `None`: a random one at each start.
-    pub manner: Option<Manner>,
-    /// Whether they sync what they write.
+pub struct Behaviour {
+    /// Write mode. `None` picks a random mode at each start.
+    pub mode: Option<WriteMode>,
+    /// Whether the applications sync their writes.
     pub synced: bool,
-    /// From now on they neither crash nor hang nor end by themselves.
+    /// Once set, newly started applications do not crash, hang or exit on their own.
     pub calm: Cell<bool>,
 }
 
-/// Fate of an application after its start.
+/// The outcome that an application is assigned when it starts.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Lasts,
     Crashes,
     Fails,
     Hangs,
-    /// Its work is done.
+    /// Finishes its work and exits.
     Ends,
 }
 
-/// Reaction of an application to a request to end.
+/// An application's reaction to a termination signal.
 #[derive(Clone, Copy, Debug)]
-enum Manners {
+enum OnSignal {
     /// Writes its last step.
     Finishes,
-    /// Ends at once, in the middle of a step.
+    /// Exits immediately, even in the middle of a step.
     Drops,
     Ignores,
 }
@@ -74,18 +74,19 @@ enum Manners {
 /// A running application.
 pub(super) struct Application {
     site: Rc<Site>,
-    manner: Manner,
+    mode: WriteMode,
     fate: Fate,
-    when_asked: Manners,
-    /// Whether it has stopped answering health checks.
+    on_signal: OnSignal,
+    /// Whether the application has stopped replying to health checks.
     hung: Rc<Cell<bool>>,
 }
 
 impl Application {
     pub(super) fn new(site: Rc<Site>, hung: Rc<Cell<bool>>) -> Self {
-        let (luck, habits) = (&site.luck, &site.habits);
-        let manner = luck.one_of([Manner::Renames, Manner::InPlace, Manner::KeepsOpen]);
-        let fate = luck.one_of([
+        let rng = &site.rng;
+        let behaviour = &site.behaviour;
+        let mode = rng.one_of([WriteMode::Renames, WriteMode::InPlace, WriteMode::KeepsOpen]);
+        let fate = rng.one_of([
             Fate::Lasts,
             Fate::Lasts,
             Fate::Lasts,
@@ -95,24 +96,25 @@ impl Application {
             Fate::Hangs,
             Fate::Ends,
         ]);
-        let when_asked = luck.one_of([Manners::Finishes, Manners::Finishes, Manners::Drops, Manners::Ignores]);
-        let (manner, calm) = (habits.manner.unwrap_or(manner), habits.calm.get());
+        let on_signal = rng.one_of([OnSignal::Finishes, OnSignal::Finishes, OnSignal::Drops, OnSignal::Ignores]);
+        let mode = behaviour.mode.unwrap_or(mode);
+        let calm = behaviour.calm.get();
         let fate = if calm { Fate::Lasts } else { fate };
-        let when_asked = if calm { Manners::Finishes } else { when_asked };
-        tracing::info!(?manner, ?fate, ?when_asked, "an application starts");
-        Self { site, manner, fate, when_asked, hung }
+        let on_signal = if calm { OnSignal::Finishes } else { on_signal };
+        tracing::info!(?mode, ?fate, ?on_signal, "application starting");
+        Self { site, mode, fate, on_signal, hung }
     }
 
-    /// Runs until it ends by itself or by a signal. Dropped, it is killed.
+    /// Runs until the application exits or a signal terminates it. Dropping the future kills it.
     pub(super) async fn run(self, mut signals: mpsc::UnboundedReceiver<i32>) -> Ended {
         let (ask, mut asked) = mpsc::unbounded_channel();
         let ended_by = async {
             while let Some(signal) = signals.recv().await {
-                match self.when_asked {
-                    Manners::Drops => return signal,
-                    // It may have ended.
-                    Manners::Finishes => drop(ask.send(())),
-                    Manners::Ignores => {}
+                match self.on_signal {
+                    OnSignal::Drops => return signal,
+                    // The application may already have exited.
+                    OnSignal::Finishes => drop(ask.send(())),
+                    OnSignal::Ignores => {}
                 }
             }
             std::future::pending().await
@@ -126,8 +128,8 @@ impl Application {
     }
 
     async fn meet_fate(&self) -> Ended {
-        let luck = &self.site.luck;
-        sleep(Duration::from_millis(luck.below(CRASH_MS_MAX))).await;
+        let rng = &self.site.rng;
+        sleep(Duration::from_millis(rng.below(CRASH_MS_MAX))).await;
         match self.fate {
             Fate::Crashes => return signalled(Signal::SEGV.as_raw()),
             Fate::Fails => return exited(FAILED),
@@ -137,27 +139,27 @@ impl Application {
         std::future::pending().await
     }
 
-    /// Writes step after step, until it is asked to end.
+    /// Writes steps until the application is asked to exit or its work is done.
     async fn work(&self, asked: &mut mpsc::UnboundedReceiver<()>) -> io::Result<()> {
-        let Site { luck, home, .. } = &*self.site;
-        sleep(Duration::from_millis(luck.below(START_MS_MAX))).await;
+        let Site { rng, home, .. } = &*self.site;
+        sleep(Duration::from_millis(rng.below(START_MS_MAX))).await;
         let mut content = home.content();
         if !content.whole {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let _open = (self.manner == Manner::KeepsOpen).then(|| home.open());
-        let done_after = luck.below(CRASH_MS_MAX / STEP_MS_MAX);
+        let _open = (self.mode == WriteMode::KeepsOpen).then(|| home.open());
+        let done_after = rng.below(CRASH_MS_MAX / STEP_MS_MAX);
         for count in 0.. {
             let last = tokio::select! {
                 biased;
                 _ = asked.recv() => true,
-                () = sleep(Duration::from_millis(luck.below(STEP_MS_MAX))) => false,
+                () = sleep(Duration::from_millis(rng.below(STEP_MS_MAX))) => false,
             };
             if self.hung.get() {
                 std::future::pending::<()>().await;
             }
             self.write(&mut content).await?;
-            if luck.below(REQUEST_EVERY) == 0 {
+            if rng.below(REQUEST_EVERY) == 0 {
                 self.site.order(Order::Save);
             }
             if last || matches!(self.fate, Fate::Ends) && count >= done_after {
@@ -168,21 +170,21 @@ impl Application {
     }
 
     async fn write(&self, content: &mut Content) -> io::Result<()> {
-        let Site { luck, home, habits, .. } = &*self.site;
-        let step = luck.below(u64::MAX) + 1;
+        let Site { rng, home, behaviour, .. } = &*self.site;
+        let step = rng.below(u64::MAX) + 1;
         content.steps.push(step);
-        if self.manner == Manner::Renames {
-            sleep(Duration::from_millis(luck.below(WRITE_MS_MAX))).await;
-            return home.replace(self.site.now(), &content.bytes(), habits.synced);
+        if self.mode == WriteMode::Renames {
+            sleep(Duration::from_millis(rng.below(WRITE_MS_MAX))).await;
+            return home.replace(self.site.now(), &content.bytes(), behaviour.synced);
         }
         let longest =
-            if self.manner == Manner::KeepsOpen && luck.below(4) == 0 { LONG_WRITE_MS_MAX } else { WRITE_MS_MAX };
+            if self.mode == WriteMode::KeepsOpen && rng.below(4) == 0 { LONG_WRITE_MS_MAX } else { WRITE_MS_MAX };
         let _open = home.open();
         let bytes = step_bytes(step);
         let (first, rest) = bytes.split_at(bytes.len() / 2);
-        home.append(self.site.now(), first, habits.synced)?;
-        sleep(Duration::from_millis(luck.below(longest))).await;
-        home.append(self.site.now(), rest, habits.synced)
+        home.append(self.site.now(), first, behaviour.synced)?;
+        sleep(Duration::from_millis(rng.below(longest))).await;
+        home.append(self.site.now(), rest, behaviour.synced)
     }
 }
 

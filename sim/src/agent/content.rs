@@ -1,21 +1,21 @@
-//! The state of the simulated application: a list of steps, each of which only adds to those before it.
+//! The state of the simulated application: an append-only list of steps.
 
-/// Size of one step, in bytes: its number, again and again.
+/// Size of one step, in bytes. A step consists of its number, repeated.
 const STEP_BYTES: usize = 64;
-/// Size of its number.
+/// Size of a step's number, in bytes.
 const WORD_BYTES: usize = size_of::<u64>();
 
-/// Content of a state.
+/// The parsed contents of a state file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Content {
-    /// The steps, up to the first one that is not whole.
+    /// The steps before the first torn one.
     pub steps: Vec<u64>,
-    /// Whether all of them are whole. The application refuses to start with a half.
+    /// Whether all steps are complete. The application refuses to start with a torn state.
     pub whole: bool,
 }
 
 impl Content {
-    /// Reads a state. No bytes are a whole state without steps.
+    /// Parses a state. Empty input is a complete state without steps.
     pub fn read(bytes: &[u8]) -> Self {
         let mut steps = Vec::new();
         for chunk in bytes.chunks(STEP_BYTES) {
@@ -27,18 +27,17 @@ impl Content {
         Self { steps, whole: true }
     }
 
-    /// The state as bytes.
+    /// Encodes the state.
     pub fn bytes(&self) -> Vec<u8> {
         self.steps.iter().flat_map(|step| step_bytes(*step)).collect()
     }
 }
 
-/// One step as bytes.
 pub(super) fn step_bytes(step: u64) -> Vec<u8> {
     step.to_le_bytes().repeat(STEP_BYTES / WORD_BYTES)
 }
 
-/// The number of a whole step. No step has the number 0: that is what a power cut leaves.
+/// Returns the number of a complete step. 0 is never a step number, because a power failure leaves zeros.
 fn number(chunk: &[u8]) -> Option<u64> {
     let first = chunk.first_chunk().map(|word| u64::from_le_bytes(*word)).filter(|number| *number != 0)?;
     (chunk == step_bytes(first)).then_some(first)
@@ -49,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_half_is_recognised() {
+    fn torn_state_is_detected() {
         let whole = Content { steps: vec![3, 1, 2], whole: true };
         let bytes = whole.bytes();
         assert_eq!(Content::read(&bytes), whole);

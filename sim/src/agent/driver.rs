@@ -1,4 +1,4 @@
-//! The driver of an agent: carries out what its machine decides, and reports what happens, as `cairn run` does.
+//! The agent's driver: executes the actions of its state machine and feeds events back, as `cairn run` does.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,28 +10,28 @@ use futures::future::LocalBoxFuture;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Duration, sleep};
 
-use super::guard::{self, Guard, Word};
+use super::guard::{self, Guard, Report};
 use super::keeper::{Held, Keeper};
 use super::name::{self, Follower};
 use super::saver::{self, Saver};
 use super::site::Site;
 
-/// Longest time of a health check, in milliseconds.
+/// Longest duration of a health check, in milliseconds.
 const CHECK_MS_MAX: u64 = 50;
 
-/// Number of times in a row that the machine may ask to be woken for nothing.
+/// Most consecutive wake-ups of the state machine that may produce no action.
 const IDLE_TICKS_MAX: u32 = 20;
 
-/// Data that the tasks of an agent share.
+/// Data shared by the tasks of an agent.
 struct Agent {
     site: Rc<Site>,
-    /// The mark beside the path. On a full disk the one that is there may be older.
+    /// The current mark. If the disk is full, the mark file beside the state may be older.
     mark: RefCell<Option<Mark>>,
     follower: Mutex<Follower>,
     saver: Saver,
 }
 
-/// Work whose answer the machine waits for. New work takes the place of what is under way.
+/// An operation whose result the state machine is waiting for. A new operation replaces the pending one.
 struct Slot<T>(Option<LocalBoxFuture<'static, T>>);
 
 impl<T> Slot<T> {
@@ -39,20 +39,20 @@ impl<T> Slot<T> {
         self.0 = Some(work.boxed_local());
     }
 
-    /// The answer. May be dropped at any point.
+    /// Waits for the result. Cancel-safe.
     async fn next(&mut self) -> T {
         let Some(work) = &mut self.0 else { return std::future::pending().await };
-        let answer = work.await;
+        let result = work.await;
         self.0 = None;
-        answer
+        result
     }
 }
 
-/// An agent at work.
+/// A running agent.
 struct Driver {
     agent: Rc<Agent>,
     machine: Machine,
-    /// Requests about the name, saves, and health checks: one of each kind at a time.
+    /// Pending operations: at most one request about the name, one save and one health check.
     asking: Slot<(Event, Option<Keeper>)>,
     saving: Slot<Event>,
     checking: Slot<Event>,
@@ -62,11 +62,11 @@ struct Driver {
     guard: Option<Guard>,
 }
 
-/// Runs an agent until it ends.
+/// Runs an agent until it exits.
 pub(super) async fn run(site: &Rc<Site>, mut orders: mpsc::UnboundedReceiver<Order>) -> Exit {
     let mark = site.home.read_mark();
     let (machine, mut actions) =
-        Machine::start(site.now(), site.terms.settings.clone(), site.name.clone(), mark.clone());
+        Machine::start(site.now(), site.options.settings.clone(), site.name.clone(), mark.clone());
     let agent =
         Agent { site: site.clone(), mark: RefCell::new(mark), follower: Mutex::default(), saver: Saver::default() };
     let mut driver = Driver {
@@ -89,31 +89,30 @@ pub(super) async fn run(site: &Rc<Site>, mut orders: mpsc::UnboundedReceiver<Ord
             driver.act(action);
         }
         let event = driver.next(&mut orders).await;
-        tracing::debug!(?event, "an event");
+        tracing::debug!(?event, "agent event");
         let is_tick = event == Event::Tick;
         actions = driver.machine.handle(site.now(), event);
         idle_ticks = if is_tick && actions.is_empty() { idle_ticks + 1 } else { 0 };
         if idle_ticks > IDLE_TICKS_MAX {
-            site.ledger.accuse(format!("the agent on {} wakes up all the time, and does nothing", site.machine.name));
+            site.ledger.add_violation(format!("the agent on {} keeps waking up without acting", site.machine.name));
             return Exit::Done;
         }
         if driver.machine.owned().is_none() {
-            // A save that continued would belong to an ownership that has ended.
+            // Cancel any pending save: it belongs to an ownership that has ended.
             (driver.keeper, driver.saving) = (None, Slot(None));
         }
     }
 }
 
 impl Driver {
-    /// Begins an action.
+    /// Starts executing an action.
     fn act(&mut self, action: Action) {
-        tracing::debug!(?action, "an action");
+        tracing::debug!(?action, "agent action");
         let agent = self.agent.clone();
         let epoch = self.machine.owned().map(|(epoch, _)| epoch).unwrap_or_default();
         match action {
-            Action::Look { wait, path } => {
-                self.ask(async move { agent.follower.lock().await.look(&agent.site, wait, path, &agent.mark).await })
-            }
+            Action::Look { wait, path } => self
+                .ask(async move { agent.follower.lock().await.inspect(&agent.site, wait, path, &agent.mark).await }),
             Action::Receive { to_path } => {
                 self.ask(async move { agent.follower.lock().await.receive(&agent.site, to_path, &agent.mark).await });
             }
@@ -134,7 +133,7 @@ impl Driver {
             Action::CheckHealth => self.check_health(),
             Action::Write(mark) => {
                 if let Err(fault) = agent.site.home.write_mark(&mark) {
-                    tracing::info!(%fault, "the mark is not written");
+                    tracing::info!(%fault, "cannot write the mark");
                     agent.site.ledger.unmarked(&agent.site);
                 }
                 agent.mark.replace(Some(mark));
@@ -158,7 +157,7 @@ impl Driver {
 
     fn order(&self, order: guard::Order) {
         if let Some(guard) = &self.guard {
-            // It may have ended.
+            // The guard may already have exited.
             let _ = guard.orders.send(order);
         }
     }
@@ -167,7 +166,7 @@ impl Driver {
         self.agent.saver.expect(version);
         let guard = Guard::start(&self.agent.site, epoch);
         if let Some(keeper) = &self.keeper {
-            keeper.tell(Some(guard.orders.clone()));
+            keeper.forward_to(Some(guard.orders.clone()));
         }
         self.guard = Some(guard);
     }
@@ -176,8 +175,8 @@ impl Driver {
         let Some(guard) = &self.guard else { return };
         let (hung, site) = (guard.hung.clone(), self.agent.site.clone());
         self.checking.begin(async move {
-            sleep(Duration::from_millis(site.luck.below(CHECK_MS_MAX))).await;
-            Event::Checked(if hung.get() { Err("no answer".into()) } else { Ok(()) })
+            sleep(Duration::from_millis(site.rng.below(CHECK_MS_MAX))).await;
+            Event::Checked(if hung.get() { Err("no reply".into()) } else { Ok(()) })
         });
     }
 
@@ -190,7 +189,7 @@ impl Driver {
                 None => std::future::pending().await,
             }
         };
-        let word = async {
+        let report = async {
             match &mut self.guard {
                 Some(guard) => guard.next().await,
                 None => std::future::pending().await,
@@ -204,12 +203,12 @@ impl Driver {
         };
         tokio::select! {
             Some(order) = orders.recv() => Event::Order(order),
-            word = word => match word {
-                Word::Started => Event::Started(1),
-                Word::Stopping => Event::Late,
-                Word::Ended(ended) => {
+            report = report => match report {
+                Report::Started => Event::Started(1),
+                Report::Stopping => Event::Late,
+                Report::Ended(ended) => {
                     self.drop_guard();
-                    Event::Ended(ended, self.agent.site.home.look(self.agent.site.now()))
+                    Event::Ended(ended, self.agent.site.home.stat(self.agent.site.now()))
                 }
             },
             held = held => match held {
@@ -242,7 +241,7 @@ impl Driver {
         self.guard = None;
         self.checking = Slot(None);
         if let Some(keeper) = &self.keeper {
-            keeper.tell(None);
+            keeper.forward_to(None);
         }
     }
 }

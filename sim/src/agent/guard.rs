@@ -1,5 +1,5 @@
-//! The guard of a command, by the rule of R5: the command is asked to end, and then killed, when its lease was not
-//! renewed in time, whatever its agent does. It is killed at once when the agent is gone.
+//! The guard of a command (R5). If the lease is not renewed in time, the guard asks the command to exit and then
+//! kills it, whatever the agent does. If the agent exits, the guard kills the command immediately.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,77 +14,78 @@ use tokio::sync::mpsc;
 use super::application::{Application, signalled};
 use super::site::Site;
 
-/// Order to a guard.
+/// A message from the agent to its guard.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Order {
-    /// The lease lasts until then.
+    /// The current lease term.
     Until(Term),
     Signal(i32),
     Kill,
 }
 
-/// Report of a guard.
+/// A message from the guard to its agent.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Word {
+pub(super) enum Report {
     Started,
-    /// The lease was not renewed in time: the command was asked to end.
+    /// The lease was not renewed in time, and the command was asked to exit.
     Stopping,
     Ended(Ended),
 }
 
-/// A command that runs, for the judges.
+/// A running command, as the checkers see it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Running {
     pub(super) epoch: Epoch,
-    /// When its lease ends, on the machine's clock.
+    /// Expiry of the lease, on the machine's clock.
     pub(super) lease_end: Duration,
     pub(super) began: Duration,
-    /// Whether it began with a whole state.
+    /// Whether the command started with a complete state.
     pub(super) whole: bool,
 }
 
-/// Shows a command to the judges, until it is gone: also with its machine.
-struct Shown(Rc<Site>);
+/// Makes a command visible to the checkers until it is dropped, which also happens when the machine crashes.
+struct Visible(Rc<Site>);
 
-impl Shown {
+impl Visible {
     fn new(site: &Rc<Site>, running: Running) -> Self {
         site.running.replace(Some(running));
         Self(site.clone())
     }
 }
 
-impl Drop for Shown {
+impl Drop for Visible {
     fn drop(&mut self) {
         self.0.running.take();
     }
 }
 
-/// The agent's end of a guard. Dropped, the command is killed.
+/// The agent's handle to a guard. Dropping it kills the command.
 pub(super) struct Guard {
     pub(super) orders: mpsc::UnboundedSender<Order>,
-    words: mpsc::UnboundedReceiver<Word>,
-    /// Whether the application has stopped answering health checks.
+    reports: mpsc::UnboundedReceiver<Report>,
+    /// Whether the application has stopped replying to health checks.
     pub(super) hung: Rc<Cell<bool>>,
 }
 
 impl Guard {
-    /// Starts a command, as soon as its lease is known.
+    /// Starts the guard, which starts the command once it has received a lease.
     pub(super) fn start(site: &Rc<Site>, epoch: Epoch) -> Self {
-        let ((orders, inbox), (tell, words)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (orders, inbox) = mpsc::unbounded_channel();
+        let (sender, reports) = mpsc::unbounded_channel();
         let (here, hung) = (site.clone(), Rc::default());
         let application = Application::new(site.clone(), Rc::clone(&hung));
         site.spawn(async move {
-            let ended = guard(&here, epoch, application, inbox, &tell).await;
-            // The agent may be gone.
-            let _ = tell.send(Word::Ended(ended));
+            let ended = guard(&here, epoch, application, inbox, &sender).await;
+            // The agent may already have exited.
+            let _ = sender.send(Report::Ended(ended));
         });
-        Self { orders, words, hung }
+        Self { orders, reports, hung }
     }
 
-    /// The next report. May be dropped at any point.
-    pub(super) async fn next(&mut self) -> Word {
-        match self.words.recv().await {
-            Some(word) => word,
+    /// Waits for the next report. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Report {
+        match self.reports.recv().await {
+            Some(report) => report,
             None => std::future::pending().await,
         }
     }
@@ -95,13 +96,13 @@ async fn guard(
     epoch: Epoch,
     application: Application,
     mut orders: mpsc::UnboundedReceiver<Order>,
-    tell: &mpsc::UnboundedSender<Word>,
+    sender: &mpsc::UnboundedSender<Report>,
 ) -> Ended {
-    // The command of an earlier agent on this machine ends first.
+    // Wait for the command of an earlier agent on this machine to exit.
     let _lock = site.guard.clone().lock_owned().await;
     let mut term = loop {
         match orders.recv().await {
-            // A lease that is over starts nothing: the name may be another node's.
+            // Never start on an expired lease: another node may own the name.
             Some(Order::Until(new)) if site.now() < new.stop_at().since_boot() => break new,
             Some(Order::Until(_)) => {}
             Some(Order::Signal(_) | Order::Kill) | None => return Ended::default(),
@@ -109,11 +110,11 @@ async fn guard(
     };
     let found = site.home.content();
     site.ledger.began(site, epoch, &found);
-    let _shown = Shown::new(
+    let _visible = Visible::new(
         site,
         Running { epoch, lease_end: term.end().since_boot(), began: site.now(), whole: found.whole },
     );
-    let _ = tell.send(Word::Started);
+    let _ = sender.send(Report::Started);
     let (signals, inbox) = mpsc::unbounded_channel();
     let ended = {
         let mut running = std::pin::pin!(application.run(inbox));
@@ -134,7 +135,7 @@ async fn guard(
                 () = site.until(term.kill_at().since_boot()) => break signalled(Signal::KILL.as_raw()),
                 () = site.until(term.stop_at().since_boot()), if !asked => {
                     asked = true;
-                    let _ = tell.send(Word::Stopping);
+                    let _ = sender.send(Report::Stopping);
                     let _ = signals.send(Signal::TERM.as_raw());
                 }
                 ended = &mut running => break ended,

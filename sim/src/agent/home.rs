@@ -1,4 +1,4 @@
-//! The path of a state on a machine's disk, and the mark beside it.
+//! The state file on a machine's disk, and the mark beside it.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, ErrorKind};
@@ -14,35 +14,32 @@ use super::content::Content;
 use crate::disk::MemDisk;
 use crate::files::Files;
 
-/// The folder of the state.
 const FOLDER: &str = "home";
-/// The state.
 pub(super) const STATE: &str = "home/state";
-/// A state that is about to take its place.
+/// Temporary file that is renamed to `STATE`.
 const DRAFT: &str = "home/state.new";
-/// A state that an agent moved aside.
+/// Where an agent moves a state that it replaces.
 const ASIDE: &str = "home/state.replaced";
-/// The mark.
 const MARK: &str = "home/.state.cairn";
-/// The next mark.
+/// Temporary file that is renamed to `MARK`.
 const MARK_DRAFT: &str = "home/.state.cairn-new";
-/// A file that was written this short a time ago may be written again without another time.
+/// Timestamp granularity: a second write within this time may leave the modification time unchanged.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The folder of a state.
+/// The directory that contains the state.
 pub(super) struct Home {
     disk: MemDisk,
-    /// The file at the path, counted.
+    /// Stands in for the inode number: incremented whenever the file is replaced.
     file: Cell<u64>,
-    /// Changes of it, counted.
+    /// Number of changes to the state.
     changes: Cell<u64>,
     changed_at: Cell<Duration>,
     writers: Rc<Cell<u32>>,
-    /// The digest of a content that was read or brought there.
+    /// Cached digest, and the value of `changes` for which it is valid.
     known: RefCell<Option<(u64, Digest)>>,
 }
 
-/// A file of the state that a process has open for writing.
+/// A process's write handle to the state file.
 pub(super) struct Open(Rc<Cell<u32>>);
 
 impl Drop for Open {
@@ -63,7 +60,7 @@ impl Home {
         }
     }
 
-    /// The machine starts: a power cut may have changed everything.
+    /// Records a boot. A power failure may have changed every file.
     pub(super) fn reboot(&self) {
         self.changed(Duration::ZERO, true);
         self.writers.set(0);
@@ -75,12 +72,13 @@ impl Home {
         self.changed_at.set(now);
     }
 
-    /// Returns the bytes of the state. `None`: there is no state.
+    /// Returns the bytes of the state, or `None` if there is no state.
     pub(super) fn read(&self) -> Option<Vec<u8>> {
         self.disk.with_files(|files| files.open(STATE)).ok().map(|file| file.with(<[u8]>::to_vec))
     }
 
-    /// Returns the state as the application reads it. An empty file counts as a half: a power cut can leave one.
+    /// Returns the state as the application reads it. An empty file counts as torn, because a power failure can leave
+    /// one.
     pub(super) fn content(&self) -> Content {
         match self.read() {
             Some(bytes) if bytes.is_empty() => Content { whole: false, ..Content::default() },
@@ -88,8 +86,8 @@ impl Home {
         }
     }
 
-    /// Returns the [`Print`] of the state. `None`: there is no state.
-    pub(super) fn look(&self, now: Duration) -> Option<Print> {
+    /// Returns the [`Print`] of the state, or `None` if there is no state.
+    pub(super) fn stat(&self, now: Duration) -> Option<Print> {
         let there = self.disk.with_files(|files| files.exists(STATE));
         let sure = self.changed_at.get() + TICK < now;
         there.then(|| Print { file: self.file.get(), content: self.changes.get(), sure })
@@ -129,7 +127,7 @@ impl Home {
         Ok(())
     }
 
-    /// Puts a whole state into place.
+    /// Atomically replaces the state.
     pub(super) fn replace(&self, now: Duration, bytes: &[u8], synced: bool) -> io::Result<()> {
         self.disk.with_files(|files| put(files, DRAFT, STATE, bytes, synced))?;
         self.changed(now, true);
@@ -141,7 +139,7 @@ impl Home {
         self.replace(now, bytes, true).map_err(|error| fault("write", STATE, &error))
     }
 
-    /// Makes the state durable, whether or not the application did.
+    /// Syncs the state, whether or not the application already has.
     pub(super) fn sync(&self) {
         self.disk.with_files(|files| {
             if let Ok(file) = files.open(STATE) {
@@ -159,13 +157,13 @@ impl Home {
         }
     }
 
-    /// The mark. A damaged one counts as none.
+    /// Reads the mark. A corrupt mark counts as missing.
     pub(super) fn read_mark(&self) -> Option<Mark> {
         let file = self.disk.with_files(|files| files.open(MARK)).ok()?;
         file.with(|bytes| serde_json::from_slice(bytes).ok())
     }
 
-    /// Writes the mark, durably.
+    /// Writes the mark durably.
     pub(super) fn write_mark(&self, mark: &Mark) -> Result<(), Fault> {
         let written = serde_json::to_vec(mark)
             .map_err(io::Error::from)
@@ -174,8 +172,8 @@ impl Home {
     }
 }
 
-/// Writes a file beside its place, and renames it. Common file systems write the bytes of a file before it takes the place of
-/// another one; only the rename may be lost.
+/// Writes a temporary file and renames it to `path`. Common file systems flush a file's data before it replaces
+/// another file, so only the rename can be lost.
 fn put(files: &mut Files, draft: &str, path: &str, bytes: &[u8], synced: bool) -> io::Result<()> {
     files.remove(draft);
     files.create(draft, 0)?;
@@ -202,7 +200,7 @@ pub(super) fn fault(doing: &str, path: &str, error: &io::Error) -> Fault {
     FileFault::new(doing, Path::new(path), error).into()
 }
 
-/// The fault of a disk without room.
+/// Returns the fault for a full disk.
 pub(super) fn full(doing: &str, path: &str) -> Fault {
     fault(doing, path, &ErrorKind::StorageFull.into())
 }

@@ -1,4 +1,4 @@
-//! Records what the agents of one name did and reported, and judges it.
+//! Records what the agents of one name did and reported, and checks it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,12 +20,12 @@ use crate::invariants::bounded::{self, Bound};
 use crate::invariants::continued::{self, Beginning};
 use crate::invariants::whole;
 
-/// Most pins of a name: six of its owner, and what former owners have not removed yet.
+/// Most pins on a name: six by its owner, plus those that former owners have not removed yet.
 const PINS_MAX: u64 = 12;
-/// An agent with this many restarts tries the state that it has, the newest version, the one before, and a pinned one.
+/// Restarts that an agent needs to try its own state, the newest version, the previous one and a pinned one.
 const RESTARTS_FOR_ALL: usize = 4;
 
-/// The evidence, and the judgement.
+/// The record of one name's agents, and the checks on it.
 pub struct Ledger {
     name: Name,
     cluster: Cluster,
@@ -34,13 +34,13 @@ pub struct Ledger {
     /// The newest version that was reported as saved.
     reported: Cell<Option<Version>>,
     last: RefCell<Option<Last>>,
-    /// The newest whole version that was reported as saved.
+    /// The newest version with a complete state that was reported as saved.
     whole: Cell<Option<Version>>,
-    /// Whether the agent of the last command has reported no failure at its end.
+    /// Whether the agent of the last command exited without reporting a failure.
     ended_well: Cell<bool>,
-    /// The revision that was judged last.
+    /// The last revision that was checked.
     seen: Cell<u64>,
-    /// Whether an agent could not write its mark.
+    /// Whether an agent has failed to write its mark.
     unmarked: Cell<bool>,
     wrong: RefCell<Vec<String>>,
 }
@@ -49,14 +49,15 @@ pub struct Ledger {
 struct Last {
     node: NodeName,
     epoch: Epoch,
-    /// The whole state that it left. `None`: it runs, or no command has to continue with its state.
+    /// The complete state that the command left. `None` if it is still running, or if no later command has to
+    /// continue from its state.
     left: Option<Vec<u64>>,
-    /// Whether each of the commands of this ownership began with a whole state.
+    /// For each command of this ownership, whether it started with a complete state.
     began: Vec<bool>,
 }
 
 impl Ledger {
-    /// The ledger of a name.
+    /// Creates an empty ledger for `name`.
     pub fn new(cluster: &Cluster, name: Name) -> Self {
         Self {
             name,
@@ -72,20 +73,20 @@ impl Ledger {
         }
     }
 
-    /// The name.
+    /// Returns the name that the agents run under.
     pub fn name(&self) -> &Name {
         &self.name
     }
 
-    /// Whether a whole version was ever reported as saved.
+    /// Whether a version with a complete state was ever reported as saved.
     pub fn had_whole(&self) -> bool {
         self.whole.get().is_some()
     }
 
-    /// Judges the versions that the cluster keeps, if they have changed.
+    /// Checks the retained versions, if the cluster's state has changed.
     ///
     /// # Errors
-    /// They violate an invariant, or an agent did so before.
+    /// The versions violate an invariant, or an agent has violated one earlier.
     pub fn check(&self) -> anyhow::Result<()> {
         if let Some(wrong) = self.wrong.borrow().first() {
             bail!("{wrong}");
@@ -106,13 +107,13 @@ impl Ledger {
         Ok(())
     }
 
-    /// The name, as the cluster has it.
+    /// Returns the segment from the newest state of any node.
     fn segment(&self) -> Option<Arc<Segment>> {
         let views = self.cluster.machines().iter().filter_map(|machine| machine.view());
         views.max_by_key(|view| view.state.revision)?.state.by_name(&self.name).cloned()
     }
 
-    /// The versions that the cluster keeps, and whether they are whole.
+    /// Returns each retained version and whether its state is complete.
     fn kept(&self) -> Vec<(Version, bool)> {
         let Some(segment) = self.segment() else { return Vec::new() };
         let contents = self.contents.borrow();
@@ -120,13 +121,12 @@ impl Ledger {
         segment.versions.iter().map(|(version, record)| (*version, is_whole(&record.digest))).collect()
     }
 
-    /// The versions that are pinned.
     fn pinned(&self) -> Vec<Version> {
         let Some(segment) = self.segment() else { return Vec::new() };
         segment.versions.iter().filter(|(_, record)| record.pinned).map(|(version, _)| *version).collect()
     }
 
-    /// The steps of each version from this one on, as they were committed.
+    /// Returns the steps of every committed version, starting at `from`.
     fn committed_since(&self, from: Version) -> Vec<(Version, Vec<u64>)> {
         let (oracle, contents) = (self.cluster.oracle.borrow(), self.contents.borrow());
         let events = oracle.chronicle.events();
@@ -146,17 +146,17 @@ impl Ledger {
         owners.any(|event| event.owner.is_some_and(|owner| oracle.chronicle.name_of(owner) != Some(node)))
     }
 
-    /// Something is wrong with an agent.
-    pub(super) fn accuse(&self, wrong: String) {
+    /// Records a violation by an agent.
+    pub(super) fn add_violation(&self, wrong: String) {
         self.wrong.borrow_mut().push(wrong);
     }
 
-    /// An agent is about to save this.
+    /// Records a state that an agent is about to save.
     pub(super) fn staged(&self, digest: Digest, content: Content) {
         self.contents.borrow_mut().insert(digest, content);
     }
 
-    /// An agent has reported this version as saved.
+    /// Records that an agent reported `version` as saved.
     pub(super) fn reported(&self, version: Option<Version>) {
         self.reported.set(version);
         let versions = self.kept();
@@ -165,7 +165,7 @@ impl Ledger {
         }
     }
 
-    /// A command begins.
+    /// Records and checks the start of a command.
     pub(super) fn began(&self, site: &Site, epoch: Epoch, found: &Content) {
         let saved = self.reported.get().map(|from| self.committed_since(from)).unwrap_or_default();
         let saved: Vec<_> = saved.iter().map(|(version, steps)| (*version, steps.as_slice())).collect();
@@ -176,19 +176,19 @@ impl Ledger {
         let left = left.and_then(|last| last.left.as_deref());
         let beginning = Beginning { node: &site.machine.name, found: &found.steps, saved: &saved, left };
         self.wrong.borrow_mut().extend(continued::violations(&self.name, &beginning));
-        tracing::info!(%epoch, steps = found.steps.len(), whole = found.whole, "a command begins");
+        tracing::info!(%epoch, steps = found.steps.len(), whole = found.whole, "command starting");
         let mut began = last.take().filter(|last| last.epoch == epoch).map(|last| last.began).unwrap_or_default();
         began.push(found.whole);
         *last = Some(Last { node: site.node.clone(), epoch, left: None, began });
     }
 
-    /// A command has ended, or was killed.
+    /// Records that a command has exited or was killed.
     pub(super) fn ended(&self, site: &Site, ended: &Ended) {
-        tracing::info!(?ended, "a command has ended");
+        tracing::info!(?ended, "command ended");
         self.leave(site);
     }
 
-    /// A machine starts. A power cut may have changed what a command had left.
+    /// Records a boot. A power failure may have changed the state that the last command left.
     pub(super) fn rebooted(&self, site: &Site) {
         self.leave(site);
     }
@@ -200,13 +200,13 @@ impl Ledger {
         }
     }
 
-    /// An agent could not write its mark. The next one does not know whose the state is.
+    /// Records that an agent could not write its mark. The next agent cannot know where the state came from.
     pub(super) fn unmarked(&self, site: &Site) {
         self.unmarked.set(true);
         self.excuse(site);
     }
 
-    /// An agent has moved what its command left aside, and uses an older version.
+    /// Records that an agent moved its command's state aside and rolled back to `version`.
     pub(super) fn went_back(&self, site: &Site, version: Version) {
         self.excuse(site);
         for known in [&self.reported, &self.whole] {
@@ -220,24 +220,27 @@ impl Ledger {
         }
     }
 
-    /// An agent could not bring an older version to the path.
+    /// Records that an agent could not roll back to an older version.
     pub(super) fn stayed(&self) {
         if let Some(last) = self.last.borrow_mut().as_mut() {
             last.began.clear();
         }
     }
 
-    /// Judges the end: the state that the last command left is the newest version, unless its agent has reported a
-    /// failure. Every pin has an agent that will remove it.
+    /// Runs the final checks. The state that the last command left must be the newest version, unless its agent
+    /// reported a failure. Every pin must be known to an agent that will remove it.
     ///
     /// # Errors
-    /// One of these does not hold.
+    /// One of the checks fails.
     pub fn check_end(&self, sites: &[Rc<Site>]) -> anyhow::Result<()> {
         self.check()?;
         let marks = sites.iter().filter_map(|site| site.home.read_mark());
         let known: BTreeSet<Version> = marks.flat_map(|mark| mark.pins).collect();
-        let strays: Vec<Version> = self.pinned().into_iter().filter(|version| !known.contains(version)).collect();
-        ensure!(strays.is_empty() || self.unmarked.get(), "J: no agent knows of its pins of versions {strays:?}");
+        let unknown: Vec<Version> = self.pinned().into_iter().filter(|version| !known.contains(version)).collect();
+        ensure!(
+            unknown.is_empty() || self.unmarked.get(),
+            "J: the pins on versions {unknown:?} are not known to any agent"
+        );
         if !self.ended_well.get() {
             return Ok(());
         }
@@ -245,17 +248,17 @@ impl Ledger {
         let last = self.last.borrow();
         let left = last.as_ref().and_then(|last| last.left.as_ref());
         let saved = newest.as_ref().map(|(_, steps)| steps);
-        // An application that ends in the middle of a step leaves a half.
+        // An application that exits in the middle of a step leaves a torn state.
         ensure!(left.is_none() || left == saved, "J: the last state of {} was not saved", self.name);
         Ok(())
     }
 
-    /// An agent has ended by itself.
+    /// Records that an agent has exited on its own.
     pub(super) fn exited(&self, site: &Site, exit: &Exit) {
         let last = self.last.borrow();
         let Some(last) = last.as_ref().filter(|last| last.node == site.node) else { return };
         self.ended_well.set(*exit == Exit::Done);
-        let restarts = site.terms.settings.restarts as usize;
+        let restarts = site.options.settings.restarts as usize;
         if matches!(exit, Exit::Failed { .. }) && restarts >= RESTARTS_FOR_ALL && last.began.len() > restarts {
             let versions = self.kept();
             let wrong = whole::given_up(&self.name, &site.machine.name, &last.began, &versions);

@@ -1,4 +1,4 @@
-//! An agent's requests about its name: inspects it, brings its versions to the machine, claims it and releases it.
+//! An agent's requests about its name: inspect, load, claim, release, pin and unpin.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,30 +16,36 @@ use super::home::{STATE, fault};
 use super::keeper::Keeper;
 use super::site::Site;
 
-/// Longest time of one request.
+/// Time-out of one request.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(10);
-/// Longest time of a load, and of the release of a name.
-const LONG_MAX: Duration = Duration::from_secs(30);
-/// Time after the expected end of a lease after which the name is looked at without a change.
+/// Time-out of a load and of a release.
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay after the expected expiry of a lease before the name is polled, if no change has arrived.
 const LAPSE_MARGIN: Duration = Duration::from_secs(1);
-/// Pause between two looks at a name that is not registered, or that has no lease.
-const LOOK: Duration = Duration::from_secs(2);
+/// Polling interval for a name that is not registered or has no lease.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A name in the cluster, as an agent follows it.
+/// Tracks a name in the cluster for an agent.
 #[derive(Default)]
 pub(super) struct Follower {
     shown: Option<SegmentDetail>,
     watch: Option<Watch>,
-    /// When to look again without a change.
-    look_at: Option<Instant>,
+    /// When to poll again if no change arrives.
+    poll_at: Option<Instant>,
     /// The newest version in the node's local storage.
     received: Option<Version>,
 }
 
 impl Follower {
-    /// Looks at the name, after a change if `wait` is set, and at the path.
-    pub(super) async fn look(&mut self, site: &Site, wait: bool, path: bool, mark: &RefCell<Option<Mark>>) -> Event {
-        match self.try_look(site, wait).await {
+    /// Inspects the name and, if `path` is set, the state file. If `wait` is set, first waits for a change.
+    pub(super) async fn inspect(
+        &mut self,
+        site: &Site,
+        wait: bool,
+        path: bool,
+        mark: &RefCell<Option<Mark>>,
+    ) -> Event {
+        match self.try_inspect(site, wait).await {
             Ok(()) => {
                 let seen = self.seen(site);
                 let here = if path { self.judge(site, mark).0 } else { Here::Nothing };
@@ -49,7 +55,7 @@ impl Follower {
         }
     }
 
-    async fn try_look(&mut self, site: &Site, wait: bool) -> Result<(), Error> {
+    async fn try_inspect(&mut self, site: &Site, wait: bool) -> Result<(), Error> {
         if wait {
             self.changed(site).await?;
         }
@@ -60,7 +66,7 @@ impl Follower {
             Err(error) => return Err(error),
         };
         let lease = self.shown.as_ref().and_then(|shown| shown.lease);
-        self.look_at = Some(Instant::now() + lease.map_or(LOOK, |lease| lease + LAPSE_MARGIN));
+        self.poll_at = Some(Instant::now() + lease.map_or(POLL_INTERVAL, |lease| lease + LAPSE_MARGIN));
         if self.watch.is_none() {
             let from = self.shown.as_ref().map(|shown| shown.revision + 1);
             self.watch = Some(client.watch(site.name.as_str(), from));
@@ -69,9 +75,9 @@ impl Follower {
     }
 
     async fn changed(&mut self, site: &Site) -> Result<(), Error> {
-        let (Some(watch), Some(look_at)) = (&mut self.watch, self.look_at) else { return Ok(()) };
+        let (Some(watch), Some(poll_at)) = (&mut self.watch, self.poll_at) else { return Ok(()) };
         loop {
-            match timeout_at(look_at, watch.next()).await {
+            match timeout_at(poll_at, watch.next()).await {
                 Ok(Ok(News::Event(event))) if event.name != site.name => {}
                 Ok(Ok(_)) | Err(_) => return Ok(()),
                 Ok(Err(error)) => return Err(error),
@@ -92,15 +98,15 @@ impl Follower {
         })
     }
 
-    /// Judges the state at the path by the mark and the newest version.
+    /// Classifies the state file by comparing it with the mark and the newest version.
     fn judge(&self, site: &Site, mark: &RefCell<Option<Mark>>) -> (Here, Option<Print>) {
-        let Some(print) = site.home.look(site.now()) else { return (Here::Nothing, None) };
+        let Some(print) = site.home.stat(site.now()) else { return (Here::Nothing, None) };
         let newest = self.shown.as_ref().and_then(|shown| shown.summary.digest);
         let found = Found::State { digest: site.home.digest(), print };
         (Mark::judge(mark.borrow().as_ref(), found, self.seen(site).as_ref(), newest), Some(print))
     }
 
-    /// Brings the newest version to this node, and to the path.
+    /// Loads the newest version to this node and, if `to_path` is set, writes it to the state file.
     pub(super) async fn receive(&mut self, site: &Site, to_path: bool, mark: &RefCell<Option<Mark>>) -> Event {
         self.try_receive(site, to_path, mark).await.unwrap_or_else(Event::Failed)
     }
@@ -113,7 +119,7 @@ impl Follower {
     ) -> Result<Event, Fault> {
         let head = self.shown.as_ref().and_then(|shown| shown.summary.head);
         if head.is_none() {
-            return Ok(Event::Received { version: None, digest: None, print: site.home.look(site.now()) });
+            return Ok(Event::Received { version: None, digest: None, print: site.home.stat(site.now()) });
         }
         if !to_path {
             if self.received < head {
@@ -131,18 +137,18 @@ impl Follower {
             return Ok(Event::Received { version: head, digest, print });
         }
         if !matches!(here, Here::Nothing | Here::Copy) {
-            tracing::info!(?here, "a state is put aside");
+            tracing::info!(?here, "moving the state aside");
             site.home.put_aside(site.now());
         }
         let (loaded, bytes) = load(site, None).await?;
         self.received = Some(loaded.version);
         site.home.deliver(site.now(), &bytes)?;
-        let print = site.home.look(site.now());
+        let print = site.home.stat(site.now());
         Ok(Event::Received { version: Some(loaded.version), digest: Some(loaded.digest), print })
     }
 }
 
-/// Loads a version, the newest unless one is named, and reads it.
+/// Loads and reads `version`, or the newest version if it is `None`.
 async fn load(site: &Site, version: Option<Version>) -> Result<(Loaded, Vec<u8>), Fault> {
     let client = site.client(REQUEST_MAX);
     let request = LoadRequest {
@@ -156,7 +162,7 @@ async fn load(site: &Site, version: Option<Version>) -> Result<(Loaded, Vec<u8>)
         stale: false,
         from_tier: false,
     };
-    let deadline = Instant::now() + LONG_MAX;
+    let deadline = Instant::now() + LONG_TIMEOUT;
     let loaded = loop {
         let asked = client.call(false, |rpc, context| {
             let request = request.clone();
@@ -165,24 +171,24 @@ async fn load(site: &Site, version: Option<Version>) -> Result<(Loaded, Vec<u8>)
         match asked.await? {
             Progress::Done(loaded) => break loaded,
             Progress::Running { .. } if Instant::now() < deadline => {}
-            Progress::Running { .. } => return Err(Error::unavailable("the load takes too long").into()),
+            Progress::Running { .. } => return Err(Error::unavailable("the load timed out").into()),
         }
     };
-    // It may be gone by now, as the client's library finds too, and loads again.
+    // The copy may have been deleted since. The client library hits the same error and loads again.
     let bytes = site.machine.disk.read(&loaded.path).map_err(|error| Error::unavailable(error.to_string()))?;
     Ok((loaded, bytes))
 }
 
-/// Claims the name. The lease is kept from then on.
+/// Claims the name and starts renewing the lease.
 pub(super) async fn claim(site: &Rc<Site>, if_epoch: Option<Epoch>) -> (Event, Option<Keeper>) {
     let options = ClaimOptions {
-        lease: Some(site.terms.lease),
+        lease: Some(site.options.lease),
         if_epoch,
         create: if_epoch.is_none().then_some(Kind::File),
         request: site.new_request(),
         name: site.name.clone(),
     };
-    // Before the request is sent (R5).
+    // The lease counts from before the request is sent (R5).
     let asked = site.now();
     match site.client(REQUEST_MAX).claim(options).await {
         Ok(claimed) => {
@@ -194,7 +200,7 @@ pub(super) async fn claim(site: &Rc<Site>, if_epoch: Option<Epoch>) -> (Event, O
     }
 }
 
-/// Moves what a command left aside, and brings an older version to the path.
+/// Moves the command's state aside and replaces it with an older version.
 pub(super) async fn go_back(site: &Site, below: Option<Version>) -> Event {
     let found = async {
         let shown = site.client(REQUEST_MAX).show(&site.name).await?;
@@ -207,7 +213,7 @@ pub(super) async fn go_back(site: &Site, below: Option<Version>) -> Event {
         site.home.deliver(site.now(), &bytes)?;
         site.ledger.went_back(site, version);
         let gone = || fault("read", STATE, &std::io::ErrorKind::NotFound.into());
-        Ok::<_, Fault>(Some((version, site.home.look(site.now()).ok_or_else(gone)?)))
+        Ok::<_, Fault>(Some((version, site.home.stat(site.now()).ok_or_else(gone)?)))
     };
     found.await.map_or_else(
         |fault| {
@@ -218,13 +224,13 @@ pub(super) async fn go_back(site: &Site, below: Option<Version>) -> Event {
     )
 }
 
-/// Gives up the name.
+/// Releases the name.
 pub(super) async fn release(site: &Site, epoch: Epoch) -> Event {
-    let released = site.client_of_all(LONG_MAX).release(site.new_request(), &site.name, epoch).await;
+    let released = site.client_of_all(LONG_TIMEOUT).release(site.new_request(), &site.name, epoch).await;
     Event::Released(released.map_err(Fault::from))
 }
 
-/// Pins a version, unless it is pinned.
+/// Pins a version, unless it is already pinned.
 pub(super) async fn pin(site: &Site, version: Version) -> Event {
     let client = site.client(REQUEST_MAX);
     let pinned = async {

@@ -1,11 +1,11 @@
-//! Stops and resumes processes: an agent, as SIGSTOP does, or everything on a machine that sleeps.
+//! Suspends and resumes simulated processes: an agent, as SIGSTOP does, or everything on a sleeping machine.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// Whether some processes are stopped. Clones are the same processes.
+/// A switch that suspends a group of processes. Clones control the same group.
 #[derive(Clone, Default)]
 pub(super) struct Pause(Rc<Inner>);
 
@@ -17,23 +17,20 @@ struct Inner {
 }
 
 impl Pause {
-    /// Whether they are stopped.
     pub(super) fn is_stopped(&self) -> bool {
         self.0.stopped.get()
     }
 
-    /// Stops them.
     pub(super) fn stop(&self) {
         self.0.stopped.set(true);
     }
 
-    /// Resumes them.
     pub(super) fn resume(&self) {
         self.0.stopped.set(false);
         self.0.waiting.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Runs `work` as one of the processes.
+    /// Runs `work` as a process of this group: it is not polled while the group is stopped.
     pub(super) async fn hold<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
         poll_fn(|context| {

@@ -1,4 +1,4 @@
-//! Saves the state of an agent, under the epoch of its ownership.
+//! Saves an agent's state under the epoch of its ownership.
 
 use std::cell::Cell;
 
@@ -14,38 +14,38 @@ use super::home::{STATE, full};
 use super::name::REQUEST_MAX;
 use super::site::Site;
 
-/// Number of tries of one save, if the command saves by itself meanwhile.
+/// Most attempts at one save, if the command concurrently saves versions itself.
 const TRIES: u32 = 4;
-/// Longest time of a save.
+/// Time-out of a save.
 const SAVE_MAX: Duration = Duration::from_secs(30);
-/// Longest time in which the state is copied, in milliseconds.
+/// Longest time to copy the state, in milliseconds.
 const COPY_MS_MAX: u64 = 10;
 
-/// The newest version, as far as an agent knows.
+/// The newest version known to the agent.
 #[derive(Clone, Copy, Debug, Default)]
 struct Newest {
     version: Option<Version>,
     digest: Option<Digest>,
 }
 
-/// The saves of an agent.
+/// Saves an agent's state and tracks the newest version.
 #[derive(Default)]
 pub(super) struct Saver(Cell<Newest>);
 
 impl Saver {
-    /// This is the newest version, and its digest if that is known.
+    /// Records the newest version, and its digest if known.
     pub(super) fn begin(&self, version: Option<Version>, digest: Option<Digest>) {
         self.0.set(Newest { version, digest });
     }
 
-    /// The command starts from this version.
+    /// Records that the command starts from `version`.
     pub(super) fn expect(&self, version: Option<Version>) {
         if self.0.get().version < version {
             self.begin(version, None);
         }
     }
 
-    /// Saves what is at the path.
+    /// Saves the state file.
     pub(super) async fn save(&self, site: &Site, epoch: Epoch, ack: Option<Ack>, look: Look) -> Event {
         self.try_save(site, epoch, ack, look).await.unwrap_or_else(Event::NotSaved)
     }
@@ -60,7 +60,7 @@ impl Saver {
                 return Ok(Event::Saved { version, new: None, under_replicated: false });
             }
             site.ledger.staged(digest, Content::read(&bytes));
-            // From now on another version may be the newest, whether or not this agent receives the answer.
+            // From here on the newest version may change, even if this agent never receives the reply.
             self.0.set(Newest { digest: None, ..newest });
             match save(site, epoch, ack, newest.version, &bytes).await {
                 Ok(saved) => {
@@ -78,7 +78,9 @@ impl Saver {
                 Err(fault) => return Err(Unsaved::Failed(fault)),
             }
         }
-        Err(Unsaved::Failed(FileFault::other("the application saves by itself all the time").into()))
+        Err(Unsaved::Failed(
+            FileFault::other("every attempt conflicted with a save by the application itself").into(),
+        ))
     }
 }
 
@@ -99,13 +101,15 @@ async fn show(site: &Site) -> Result<SegmentDetail, Unsaved> {
     })
 }
 
-/// Copies the state as it was inspected, and nothing else.
+/// Copies the state. Fails if it has changed since it was inspected.
 async fn take(site: &Site, look: Look) -> Result<Vec<u8>, Fault> {
-    let Some(bytes) = site.home.read() else { return Err(FileFault::other(format!("{STATE} is gone")).into()) };
+    let Some(bytes) = site.home.read() else {
+        return Err(FileFault::other(format!("{STATE} no longer exists")).into());
+    };
     let before = site.home.is_open();
-    sleep(Duration::from_millis(site.luck.below(COPY_MS_MAX))).await;
+    sleep(Duration::from_millis(site.rng.below(COPY_MS_MAX))).await;
     let opened = (before || site.home.is_open()) && look.writer != Writer::Open;
-    if opened || site.home.look(site.now()).is_none_or(|now| now.content != look.print.content) {
+    if opened || site.home.stat(site.now()).is_none_or(|now| now.content != look.print.content) {
         return Err(FileFault::other(format!("{STATE} changed while it was saved")).into());
     }
     site.home.sync();
@@ -127,9 +131,9 @@ async fn save(
         name: site.name.clone(),
         file: format!("agent-{request}"),
         kind: Kind::File,
-        replicas: site.terms.replicas,
-        ack: ack.unwrap_or(site.terms.settings.ack),
-        keep: site.terms.keep,
+        replicas: site.options.replicas,
+        ack: ack.unwrap_or(site.options.settings.ack),
+        keep: site.options.keep,
         if_version: Some(newest.unwrap_or(Version::NONE)),
         epoch: Some(epoch),
         labels: Default::default(),
@@ -151,7 +155,7 @@ async fn save(
             Ok(Progress::Done(saved)) => break Ok(saved),
             Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
             Ok(Progress::Running { .. }) => {
-                break Err(Error::unavailable("the save takes too long").unknown().into());
+                break Err(Error::unavailable("the save timed out").unknown().into());
             }
             Err(error) => break Err(error.into()),
         }
@@ -160,7 +164,7 @@ async fn save(
     saved
 }
 
-/// A file in the spool. Dropped, it is removed.
+/// A file in the spool, removed on drop.
 struct Spooled<'a> {
     site: &'a Site,
     file: String,
@@ -172,8 +176,8 @@ impl Drop for Spooled<'_> {
     }
 }
 
-/// Looks at what is to be saved.
+/// Inspects the state file before a save.
 pub(super) fn inspect(site: &Site) -> Event {
     let writer = if site.home.is_open() { Writer::Open } else { Writer::None };
-    Event::Inspected(site.home.look(site.now()).map(|print| Look { print, writer, sound: false }))
+    Event::Inspected(site.home.stat(site.now()).map(|print| Look { print, writer, sound: false }))
 }

@@ -1,4 +1,4 @@
-//! One machine's agent, and what its parts share.
+//! One machine's agent, and the data that its parts share.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::application::Habits;
+use super::application::Behaviour;
 use super::content::Content;
 use super::driver;
 use super::guard::Running;
@@ -30,68 +30,68 @@ use crate::net::SimNet;
 use crate::rng::SplitMix;
 use crate::world::Machine;
 
-/// Longest time until a timer notices that the clock has leapt.
-const CLOCK_LOOK: Duration = Duration::from_millis(50);
-/// Time that a guard gets to kill its command after the machine woke up.
+/// Longest time until a timer notices a clock jump.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time that a guard has to kill its command after the machine wakes up.
 const WAKE_UP: Duration = Duration::from_millis(200);
-/// Shortest pause before an agent that has ended is started again.
+/// Shortest delay before an agent that has exited is restarted.
 const RESTART_MIN: Duration = Duration::from_secs(1);
-/// Longest pause, in milliseconds.
+/// Longest random addition to that delay, in milliseconds.
 const RESTART_MS_MAX: u64 = 5_000;
 
-/// How an agent is started.
+/// The options with which an agent is started.
 #[derive(Clone, Debug)]
-pub struct Terms {
-    /// The settings of the machine.
+pub struct Options {
+    /// Settings of the agent's state machine.
     pub settings: Settings,
     /// Lease duration.
     pub lease: Duration,
-    /// Durable copies on other nodes.
+    /// Number of other nodes that must hold a durable copy.
     pub replicas: u8,
     /// Number of versions to keep.
     pub keep: u32,
 }
 
-/// The agent of a name on one machine. It is started at each boot, and again whenever it ends.
+/// The agent of a name on one machine. It starts at each boot and restarts whenever it exits.
 pub struct Site {
-    /// Where it runs.
+    /// The machine that runs the agent.
     pub machine: Rc<Machine>,
     pub(super) node: NodeName,
     pub(super) name: Name,
-    pub(super) terms: Terms,
-    pub(super) habits: Rc<Habits>,
+    pub(super) options: Options,
+    pub(super) behaviour: Rc<Behaviour>,
     pub(super) home: Home,
     pub(super) ledger: Rc<Ledger>,
-    pub(super) luck: SplitMix,
-    /// The command that runs.
+    pub(super) rng: SplitMix,
+    /// The running command, if any.
     pub(super) running: RefCell<Option<Running>>,
-    /// Held by a guard as long as its command is there.
+    /// Held by a guard for as long as its command exists.
     pub(super) guard: Arc<Mutex<()>>,
-    /// The node of this machine, then the others.
+    /// Addresses of all nodes, this machine's first.
     endpoints: Vec<String>,
-    /// The age of the world, and what the clock had leapt, when the machine was started.
+    /// Simulated time and the sum of clock jumps at the last boot.
     booted: Cell<(Duration, Duration)>,
-    /// The age of the world when the clock leapt last, or the machine woke up.
+    /// Simulated time of the last clock jump or wake-up.
     woken: Cell<Duration>,
     orders: RefCell<Option<mpsc::UnboundedSender<Order>>>,
     killed: Notify,
-    /// It is not started again.
+    /// Whether the agent must not be restarted.
     ending: Cell<bool>,
-    /// Everything on the machine but its node.
+    /// Suspends everything on the machine except its node.
     machine_pause: Pause,
     pub(super) agent_pause: Pause,
 }
 
 impl Site {
-    /// An agent that is not installed yet.
+    /// Creates an agent, without installing it.
     ///
     /// # Errors
-    /// There is no such machine.
+    /// The machine does not exist.
     pub fn new(
         cluster: &Cluster,
         machine: &str,
-        terms: Terms,
-        habits: &Rc<Habits>,
+        options: Options,
+        behaviour: &Rc<Behaviour>,
         ledger: &Rc<Ledger>,
     ) -> anyhow::Result<Rc<Self>> {
         let machine = cluster.machine(machine)?.clone();
@@ -99,11 +99,11 @@ impl Site {
         Ok(Rc::new(Self {
             node: machine.node_name()?,
             name: ledger.name().clone(),
-            terms,
-            habits: habits.clone(),
+            options,
+            behaviour: behaviour.clone(),
             home: Home::new(machine.disk.clone()),
             ledger: ledger.clone(),
-            luck: SplitMix::of(cluster.rng.below(u64::MAX), &machine.name, 0),
+            rng: SplitMix::of(cluster.rng.below(u64::MAX), &machine.name, 0),
             running: RefCell::default(),
             guard: Arc::default(),
             endpoints: std::iter::once(machine.rpc()).chain(others.map(|other| other.rpc())).collect(),
@@ -118,12 +118,12 @@ impl Site {
         }))
     }
 
-    /// Puts a state at the path, as an application that ran before.
+    /// Writes an initial state file, as if an application had run before.
     ///
     /// # Errors
     /// The disk is full.
     pub fn put_first_state(&self) -> io::Result<()> {
-        let content = Content { steps: vec![self.luck.below(u64::MAX) + 1], whole: true };
+        let content = Content { steps: vec![self.rng.below(u64::MAX) + 1], whole: true };
         self.home.replace(Duration::ZERO, &content.bytes(), true)
     }
 
@@ -133,7 +133,7 @@ impl Site {
         self.machine.install(Rc::new(move || here.clone().supervise().boxed_local()));
     }
 
-    /// Starts the agent again and again, as a service manager does.
+    /// Restarts the agent whenever it exits, as a service manager does.
     async fn supervise(self: Rc<Self>) {
         self.boot();
         let here = self.clone();
@@ -143,54 +143,54 @@ impl Site {
                 here.orders.replace(Some(orders));
                 tokio::select! {
                     biased;
-                    () = here.killed.notified() => tracing::info!("an agent is killed"),
-                    exit = here.agent_pause.hold(driver::run(&here, inbox)) => tracing::info!(?exit, "an agent has ended"),
+                    () = here.killed.notified() => tracing::info!("agent killed"),
+                    exit = here.agent_pause.hold(driver::run(&here, inbox)) => tracing::info!(?exit, "agent exited"),
                 }
                 here.orders.take();
                 here.agent_pause.resume();
-                sleep(RESTART_MIN + Duration::from_millis(here.luck.below(RESTART_MS_MAX))).await;
+                sleep(RESTART_MIN + Duration::from_millis(here.rng.below(RESTART_MS_MAX))).await;
             }
         };
         self.machine_pause.hold(supervised).await;
     }
 
     fn boot(&self) {
-        self.booted.set((elapsed(), self.machine.skew.leapt()));
+        self.booted.set((elapsed(), self.machine.skew.jumped()));
         self.machine_pause.resume();
         self.agent_pause.resume();
         self.home.reboot();
         self.ledger.rebooted(self);
     }
 
-    /// Starts a process that continues after the agent has ended.
+    /// Starts a process that outlives the agent.
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
         let pause = self.machine_pause.clone();
         tokio::task::spawn_local(async move { pause.hold(work).await })
     }
 
-    /// The time since the machine was started, sleep included.
+    /// Returns the time since boot, including sleep.
     pub(super) fn now(&self) -> Duration {
-        let (at, leapt) = self.booted.get();
-        (elapsed() + self.machine.skew.leapt()).saturating_sub(at + leapt)
+        let (at, jumped) = self.booted.get();
+        (elapsed() + self.machine.skew.jumped()).saturating_sub(at + jumped)
     }
 
-    /// Waits until this time of the machine's clock.
+    /// Waits until the machine's clock reaches `at`.
     pub(super) async fn until(&self, at: Duration) {
         loop {
             let left = at.saturating_sub(self.now());
             if left.is_zero() {
                 return;
             }
-            sleep(left.min(CLOCK_LOOK)).await;
+            sleep(left.min(CLOCK_POLL_INTERVAL)).await;
         }
     }
 
-    /// Sends requests to the node of this machine.
+    /// Returns a client of this machine's node.
     pub(super) fn client(&self, timeout: Duration) -> Client {
         self.client_of(self.endpoints.iter().take(1).cloned().collect(), timeout)
     }
 
-    /// Sends requests to any node, this machine's first.
+    /// Returns a client of all nodes that tries this machine's node first.
     pub(super) fn client_of_all(&self, timeout: Duration) -> Client {
         self.client_of(self.endpoints.clone(), timeout)
     }
@@ -200,43 +200,43 @@ impl Site {
     }
 
     pub(super) fn new_request(&self) -> RequestId {
-        RequestId(uuid::Builder::from_random_bytes(self.luck.bytes(16).try_into().unwrap_or_default()).into_uuid())
+        RequestId(uuid::Builder::from_random_bytes(self.rng.bytes(16).try_into().unwrap_or_default()).into_uuid())
     }
 
-    /// Sends an order to the agent, if it runs.
+    /// Sends an order to the agent, if it is running.
     pub fn order(&self, order: Order) {
         if let Some(orders) = &*self.orders.borrow() {
-            // It may be about to end.
+            // The agent may be about to exit.
             let _ = orders.send(order);
         }
     }
 
-    /// Asks the agent to end. It is not started again.
+    /// Asks the agent to exit. It is not restarted.
     pub fn end(&self) {
         self.ending.set(true);
         self.order(Order::End(Signal::TERM.as_raw()));
     }
 
-    /// Returns whether the agent has ended after [`Self::end`].
+    /// Returns whether the agent has exited after [`Self::end`].
     pub fn has_ended(&self) -> bool {
         self.ending.get() && self.orders.borrow().is_none()
     }
 
-    /// Kills the agent. It is started again some seconds later.
+    /// Kills the agent. It restarts a few seconds later.
     pub fn kill(&self) {
         if self.orders.borrow().is_some() {
             self.killed.notify_one();
         }
     }
 
-    /// Stops the agent for `span`, as SIGSTOP does. Its guard and its command continue.
+    /// Suspends the agent for `span`, as SIGSTOP does. Its guard and its command keep running.
     pub async fn stop_for(&self, span: Duration) {
         self.agent_pause.stop();
         sleep(span).await;
         self.agent_pause.resume();
     }
 
-    /// Stops everything on the machine except its node for `span`.
+    /// Suspends everything on the machine except its node for `span`.
     pub async fn sleep_for(&self, span: Duration) {
         self.machine_pause.stop();
         sleep(span).await;
@@ -244,13 +244,14 @@ impl Site {
         self.machine_pause.resume();
     }
 
-    /// The clock of the machine leaps.
-    pub fn leap(&self, span: Duration) {
+    /// Makes the machine's clock jump forward by `span`.
+    pub fn jump(&self, span: Duration) {
         self.woken.set(elapsed());
-        self.machine.skew.leap(span);
+        self.machine.skew.jump(span);
     }
 
-    /// The command that runs here, for [`crate::invariants::alone`]. `None`: there is none, or the machine sleeps.
+    /// Returns the running command, for [`crate::invariants::alone`]. `None` if there is none or the machine is
+    /// asleep.
     pub fn command(&self) -> Option<Command<'_>> {
         let (epoch, end) = self.running.borrow().as_ref().map(|running| (running.epoch, running.lease_end))?;
         let awake = !self.machine_pause.is_stopped();
@@ -258,7 +259,7 @@ impl Site {
         awake.then(|| Command { node: &self.machine.name, epoch, leased: self.now() < end, woke })
     }
 
-    /// How long the present command has run with a state that was whole when it began.
+    /// Returns how long the current command has been running, or zero unless it started with a complete state.
     pub fn steady(&self) -> Duration {
         let running = self.running.borrow();
         let began = running.as_ref().filter(|running| running.whole).map(|running| running.began);
@@ -266,7 +267,7 @@ impl Site {
     }
 }
 
-/// The age of the world.
+/// Returns the simulated time since the start of the run.
 fn elapsed() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }

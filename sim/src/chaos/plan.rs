@@ -1,4 +1,4 @@
-//! What a seed will do to a cluster: clients' steps and faults, as data.
+//! The plan of a seed: the clients' steps and the faults, as plain data.
 
 use std::time::Duration;
 
@@ -8,90 +8,90 @@ use cairn_node::node::RaftTimes;
 use crate::rng::SplitMix;
 use crate::world::Spec;
 
-/// Clients at work.
+/// Number of concurrent clients.
 const CLIENTS: usize = 6;
-/// Steps of each client.
+/// Number of steps per client.
 pub(super) const STEPS: usize = 98;
-/// Faults of a seed: each kind once in a while.
-const STRIKES: usize = 28;
-/// Within which time faults begin: about as long as clients work.
-const STORM: Duration = Duration::from_secs(36);
-/// The longest that a client does nothing between two steps, in milliseconds.
-const PAUSE_MS_MAX: u64 = 250;
-/// Names that everybody works on; names with as many calls as a search for an order can bear; and names that hardly
-/// anybody works on.
+/// Number of faults per seed.
+const FAULTS: usize = 28;
+/// Window in which faults start: about as long as the clients work.
+const FAULT_WINDOW: Duration = Duration::from_secs(36);
+/// Longest delay between two steps of a client, in milliseconds.
+const DELAY_MS_MAX: u64 = 250;
+/// Numbers of names by contention. Hot names are used constantly, warm names get about as many calls as the
+/// linearisability search can handle, and cold names are rarely used.
 const HOT_NAMES: u64 = 3;
 const WARM_NAMES: u64 = 7;
 const COLD_NAMES: u64 = 40;
 
-/// What will be done.
+/// The steps and faults of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// To which cluster.
+    /// The cluster to simulate.
     pub spec: Spec,
-    /// By each client, one after the other.
+    /// The steps of each client, in order.
     pub clients: Vec<Vec<Step>>,
-    /// What goes wrong meanwhile.
-    pub strikes: Vec<Strike>,
+    /// The faults to inject while the clients work.
+    pub strikes: Vec<ScheduledFault>,
 }
 
-/// One thing that a client does.
+/// One operation of a client.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// Its number in the plan.
+    /// Id within the plan.
     pub id: usize,
-    /// How long the client does nothing before.
-    pub pause: Duration,
-    /// What.
+    /// Delay before the step.
+    pub delay: Duration,
+    /// The operation.
     pub act: Act,
-    /// About which name.
+    /// The name to operate on.
     pub name: String,
-    /// Decides the rest.
-    pub luck: u64,
+    /// Seed for the remaining random choices.
+    pub seed: u64,
 }
 
-/// What a client does.
+/// The kind of a client's operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Act {
-    /// Saves.
+    /// Saves a new version.
     Save,
-    /// Saves if nothing changed.
+    /// Saves on the condition that the epoch, and sometimes the head, is unchanged.
     SaveGuarded,
     /// Loads the newest version.
     Load,
-    /// Loads and takes over.
+    /// Loads and claims.
     LoadAndClaim,
-    /// Loads what the node knows.
+    /// Loads the newest version that the node knows, which may be stale.
     LoadStale,
-    /// Loads some version.
+    /// Loads a random version.
     LoadVersion,
-    /// Takes over.
+    /// Claims the name.
     Claim,
-    /// Keeps a lease for longer.
+    /// Renews a lease.
     Renew,
-    /// Gives up.
+    /// Releases the name.
     Release,
-    /// Takes a segment away.
+    /// Removes the segment.
     Remove,
-    /// Takes a version away.
+    /// Removes one version.
     RemoveVersion,
-    /// Keeps a version.
+    /// Pins a version.
     Pin,
-    /// Ends that.
+    /// Unpins one version or all of them.
     Unpin,
-    /// Asks for the changes from some revision on.
+    /// Watches the changes since a random revision.
     Watch,
-    /// Looks at everything.
+    /// Lists segments, nodes and the cluster's status.
     Look,
-    /// Empties a node, or no longer.
+    /// Drains a node, then cancels the drain.
     Drain,
-    /// Proposes what must be refused.
+    /// Proposes a command that must be rejected.
     Probe,
-    /// Sends what makes no sense.
+    /// Sends random bytes.
     Garbage,
 }
 
-/// How often each is done, of a hundred.
+/// Frequency of each operation, in percent.
 const ACTS: [(Act, u64); 18] = [
     (Act::Save, 40),
     (Act::SaveGuarded, 8),
@@ -113,49 +113,49 @@ const ACTS: [(Act, u64); 18] = [
     (Act::Garbage, 1),
 ];
 
-/// One fault.
+/// One scheduled fault.
 #[derive(Clone, Debug)]
-pub struct Strike {
-    /// Its number in the plan.
+pub struct ScheduledFault {
+    /// Id within the plan.
     pub id: usize,
-    /// When it begins.
+    /// Start time, counted from when the clients start.
     pub at: Duration,
-    /// How long it lasts.
+    /// Duration of the fault.
     pub span: Duration,
-    /// What happens.
+    /// The kind of fault.
     pub fault: Fault,
-    /// Decides the rest.
-    pub luck: u64,
+    /// Seed for the remaining random choices.
+    pub seed: u64,
 }
 
-/// What goes wrong.
+/// The kind of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A machine's power goes, and comes again.
+    /// A machine loses power and restarts.
     Crash,
-    /// The leader's does.
+    /// The leader loses power.
     CrashLeader,
-    /// All machines' at once.
+    /// All machines lose power simultaneously.
     CrashAll,
-    /// The owner's, while it saves.
+    /// An owner loses power during a save.
     CrashOwner,
-    /// A machine's power goes in the middle of a sequence of writes.
+    /// A machine loses power in the middle of a sequence of writes.
     CrashInWrite,
     /// A minority without the leader is cut off.
     CutMinority,
     /// The leader is cut off with a minority, or alone.
     CutLeader,
-    /// A machine sends and hears nothing, or the other way round.
+    /// A machine can send but not receive, or the reverse.
     OneWay,
-    /// Cut and mended, again and again.
+    /// A machine is repeatedly cut off and reconnected.
     Flapping,
-    /// Messages between two machines stop, and all come later.
+    /// Messages between two machines are held back and delivered later.
     Held,
-    /// Messages of a machine take long.
+    /// A machine's links have high latency.
     SlowLink,
-    /// Messages of a machine get lost.
+    /// A machine's links lose messages.
     LossyLink,
-    /// What was sent comes again, and late.
+    /// Earlier messages are delivered a second time, late.
     Echo,
     /// A disk is slow.
     SlowDisk,
@@ -165,28 +165,28 @@ pub enum Fault {
     LogError,
     /// A disk is full.
     DiskFull,
-    /// A byte of a copy turns.
+    /// A byte of a copy is flipped.
     Rot,
-    /// A byte of a table turns.
+    /// A byte of a block table is flipped.
     RotTable,
-    /// Somebody deletes a copy.
+    /// A copy is deleted by hand.
     Deleted,
-    /// Somebody sets a clock to another day.
+    /// A wall clock is set forward or back by hours.
     WallClock,
-    /// A machine sleeps for hours and does not know it.
+    /// A machine sleeps for hours without noticing.
     Slept,
-    /// A machine's disks are replaced by empty ones; it joins as a new node.
+    /// A machine's disks are replaced by empty ones, and it joins as a new node.
     Replaced,
-    /// A machine never comes back.
+    /// A machine is lost permanently.
     Lost,
     /// A new machine joins.
     Joins,
-    /// A node is removed from the cluster; its machine comes back as a new one.
+    /// A node is removed from the cluster, and its machine rejoins as a new node.
     Removed,
 }
 
 impl Fault {
-    /// All of them.
+    /// Every kind of fault.
     pub const ALL: [Self; 26] = [
         Self::Crash,
         Self::CrashLeader,
@@ -216,14 +216,14 @@ impl Fault {
         Self::Removed,
     ];
 
-    /// Whether a machine is gone for good by it: no more of these than the voters bear.
-    fn is_for_good(self) -> bool {
+    /// Whether the fault loses a node permanently. A plan has no more such faults than the quorum tolerates.
+    fn is_permanent(self) -> bool {
         matches!(self, Self::Replaced | Self::Lost)
     }
 }
 
 impl Plan {
-    /// The plan of this seed.
+    /// Generates the plan for `seed`.
     pub fn of(seed: u64) -> Self {
         let rng = SplitMix::of(seed, "plan", 0);
         let spec = spec(&rng);
@@ -236,17 +236,17 @@ impl Plan {
         Self { spec, clients, strikes }
     }
 
-    /// How many steps and strikes there are, under numbers from 0 on: steps first.
+    /// Returns the number of steps and faults. Their ids start at 0, steps first.
     pub fn parts(&self) -> usize {
         self.clients.iter().map(Vec::len).sum::<usize>() + self.strikes.len()
     }
 
-    /// Whether nothing was left out.
+    /// Whether no part has been removed.
     pub fn is_whole(&self) -> bool {
-        self.parts() == CLIENTS * STEPS + STRIKES
+        self.parts() == CLIENTS * STEPS + FAULTS
     }
 
-    /// Leaves out all parts but these.
+    /// Removes every part whose id `kept` rejects.
     pub fn keep(&mut self, kept: impl Fn(usize) -> bool) {
         self.clients.iter_mut().for_each(|steps| steps.retain(|step| kept(step.id)));
         self.strikes.retain(|strike| kept(strike.id));
@@ -292,27 +292,28 @@ fn step(id: usize, seed: u64) -> Step {
     };
     Step {
         id,
-        pause: Duration::from_millis(rng.below(PAUSE_MS_MAX)),
+        delay: Duration::from_millis(rng.below(DELAY_MS_MAX)),
         act: act.map_or(Act::Look, |(act, _)| *act),
         name,
-        luck: rng.below(u64::MAX),
+        seed: rng.below(u64::MAX),
     }
 }
 
-fn strikes(seed: u64, spec: &Spec) -> Vec<Strike> {
+fn strikes(seed: u64, spec: &Spec) -> Vec<ScheduledFault> {
     let steps = CLIENTS * STEPS;
     let voters = if spec.executors - spec.late + spec.storage >= 5 { 5 } else { 3 };
-    let mut bearable = (voters - 1) / 2;
+    let mut tolerable = (voters - 1) / 2;
     let mut left = spec.late;
     let mut strikes = Vec::new();
-    for number in 0..STRIKES {
+    for number in 0..FAULTS {
         let rng = SplitMix::of(seed, "strike", number as u64);
         let mut fault = rng.one_of(Fault::ALL);
-        if fault.is_for_good() {
-            match bearable {
-                // The last one that the voters bear is kept for crashes: without it nothing would go on for long.
-                0 | 1 if rng.below(3) > 0 || bearable == 0 => fault = Fault::Crash,
-                _ => bearable -= 1,
+        if fault.is_permanent() {
+            match tolerable {
+                // Usually reserve the last tolerable failure for crashes. Otherwise every crash would stall the
+                // cluster.
+                0 | 1 if rng.below(3) > 0 || tolerable == 0 => fault = Fault::Crash,
+                _ => tolerable -= 1,
             }
         }
         if fault == Fault::Joins {
@@ -321,13 +322,13 @@ fn strikes(seed: u64, spec: &Spec) -> Vec<Strike> {
                 _ => left -= 1,
             }
         }
-        let at = Duration::from_millis(rng.below(STORM.as_millis() as u64));
+        let at = Duration::from_millis(rng.below(FAULT_WINDOW.as_millis() as u64));
         let span = Duration::from_millis(match rng.below(4) {
             0 => rng.below(300),
             1 | 2 => 300 + rng.below(2_500),
             _ => 2_000 + rng.below(6_000),
         });
-        strikes.push(Strike { id: steps + number, at, span, fault, luck: rng.below(u64::MAX) });
+        strikes.push(ScheduledFault { id: steps + number, at, span, fault, seed: rng.below(u64::MAX) });
     }
     strikes
 }
@@ -337,7 +338,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_as_large_as_it_has_to_be_and_parts_can_be_left_out() {
+    fn plan_is_large_enough_and_parts_can_be_removed() {
         assert_eq!(ACTS.iter().map(|(_, share)| share).sum::<u64>(), 100);
         let mut plan = Plan::of(7);
         assert!(plan.clients.iter().map(Vec::len).sum::<usize>() >= 500);
@@ -352,11 +353,11 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_comes_and_no_more_machines_are_lost_than_the_voters_bear() {
+    fn plans_cover_every_fault_and_lose_at_most_two_machines() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let plan = Plan::of(seed);
-            let lost = plan.strikes.iter().filter(|strike| strike.fault.is_for_good()).count();
+            let lost = plan.strikes.iter().filter(|strike| strike.fault.is_permanent()).count();
             assert!(lost <= 2, "seed {seed}");
             seen.extend(plan.strikes.iter().map(|strike| strike.fault));
         }

@@ -1,5 +1,5 @@
-//! Commands that must be refused, straight to the leader's log: what no honest node would propose, because it looks
-//! first, but what arrives there all the same when the state has moved on in between.
+//! Proposes commands that must be rejected, directly to the leader's log. A correct node checks a command before
+//! proposing it, but such commands still reach the log when the state changes in between.
 
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use cairn_store::segment::{Ack, CopyState, Epoch, Kind, Receipt, Segment, Versio
 use cairn_store::time::LogTime;
 use uuid::Uuid;
 
-use super::desk::Desk;
+use super::client::Desk;
 use crate::rng::SplitMix;
 
-/// Further than anything moves on meanwhile.
+/// An offset that no epoch, version or node id reaches during a run.
 const FAR: u64 = 1_000;
-/// How long a request's answer is kept.
+/// How long the reply to a request is remembered.
 const KEPT: Duration = Duration::from_secs(20);
 
-/// Has the leader propose one of them.
+/// Makes the leader propose one random invalid command.
 pub(super) async fn probe(desk: &Desk, name: &Name, rng: &SplitMix) -> anyhow::Result<()> {
     let leading = desk.cluster.machines().iter().filter_map(|machine| Some((machine.leads()?, machine)));
     let Some((_, leader)) = leading.max_by_key(|(term, _)| *term) else { return Ok(()) };
@@ -34,7 +34,7 @@ pub(super) async fn probe(desk: &Desk, name: &Name, rng: &SplitMix) -> anyhow::R
     let proposed = tokio::time::timeout(KEPT, proposed).await;
     desk.tally.call(format!("probe {what}"));
     match (command, proposed) {
-        // By the time that they are applied these may be right.
+        // These commands may have become valid by the time they are applied.
         (
             Command::Register { .. }
             | Command::Unregister { .. }
@@ -47,12 +47,12 @@ pub(super) async fn probe(desk: &Desk, name: &Name, rng: &SplitMix) -> anyhow::R
             | Command::Lapse { .. },
             _,
         ) => Ok(()),
-        // For who is of this cluster it is a join.
+        // With the id of this cluster, the command acts as a join.
         (Command::Found { cluster, .. }, _) if state.cluster == Some(cluster) => Ok(()),
         (command, Ok(Some(Ok(Decided { reply: Ok(outcome), .. })))) => {
-            anyhow::bail!("{command:?} was to be refused, and came to {outcome:?}")
+            anyhow::bail!("{command:?} should have been rejected, but returned {outcome:?}")
         }
-        // Refused, or on its way.
+        // Rejected, or still pending.
         _ => Ok(()),
     }
 }
@@ -140,7 +140,7 @@ impl Probe<'_> {
             21 => self.end_too_early()?,
             22 => self.lease()?,
             _ => {
-                // The id of an answered request, for something else. Its answer is kept for a while yet.
+                // Reuse the id of a completed request, whose reply is still remembered, for another command.
                 let old = self.state.answers.iter().filter(|(_, answer)| answer.until > self.state.time.after(KEPT));
                 let ids: Vec<&RequestId> = old.map(|(id, _)| id).collect();
                 let request = Request { id: **ids.get(self.rng.index(ids.len()))?, until: self.until() };
@@ -149,7 +149,7 @@ impl Probe<'_> {
         })
     }
 
-    /// The end of a lease that is not over, or a renewal, by whomever.
+    /// Returns the expiry of a lease that is still valid, or a renewal by an arbitrary caller.
     fn lease(&self) -> Option<Command> {
         match self.state.leases.keys().next() {
             Some(segment) if self.rng.below(2) == 0 => Some(Command::Lapse { segment: *segment }),
@@ -169,7 +169,7 @@ impl Probe<'_> {
         Command::Register { request, name, segment, owner, kind: Kind::File }
     }
 
-    /// A commit that would be right, but for one thing.
+    /// Returns a valid commit after `spoil` has made one field invalid.
     fn commit(&self, segment: &Segment, spoil: impl FnOnce(&mut Commit)) -> Command {
         let owner = segment.owner.unwrap_or(NodeId(FAR));
         let mut commit = Commit {
@@ -203,7 +203,7 @@ impl Probe<'_> {
         Some(Command::Confirm { segment: segment.id, version, digest, receipt })
     }
 
-    /// A receipt of a copy that was lost, or given up.
+    /// Returns a receipt for a copy that was lost or released.
     fn confirm_spent(&self) -> Option<Command> {
         let mut spent = Vec::new();
         for segment in self.state.segments.values() {
@@ -218,8 +218,8 @@ impl Probe<'_> {
         Some(Command::Confirm { segment, version, digest, receipt })
     }
 
-    /// A step of a removal that comes too early: the only copy of a version is given up, or the member goes with what
-    /// it has.
+    /// Returns a premature step of a node removal: abandons the only copy of a version, or removes a member that
+    /// still holds copies.
     fn end_too_early(&self) -> Option<Command> {
         let holds = |node: &NodeId| self.state.usage_of(*node).copies > 0;
         let going = self.state.members.values().find(|member| member.draining && holds(&member.id))?;
@@ -237,8 +237,8 @@ impl Probe<'_> {
         Some(Command::Abandon { segment, version, copy, force: false })
     }
 
-    /// The removal of a version that is pinned, or must stay. Nobody else may end that meanwhile, so only a head will
-    /// do.
+    /// Returns the removal of a version that is pinned or retained. The protection must not end concurrently, so only
+    /// a head version qualifies.
     fn pinned_or_retained(&self) -> Option<Command> {
         let only = |segment: &&std::sync::Arc<Segment>| segment.versions.len() == 1 && segment.owner.is_none();
         let segments: Vec<_> = self.state.segments.values().filter(only).collect();
@@ -247,7 +247,7 @@ impl Probe<'_> {
         Some(Command::Unregister { request: self.request(), segment: segment.id, scope })
     }
 
-    /// A segment that cannot expire: it has versions, or it is young.
+    /// Returns a segment that cannot expire, because it has versions or was registered recently.
     fn young_or_full(&self) -> Option<SegmentId> {
         let ids: Vec<&SegmentId> = self.state.segments.keys().collect();
         ids.get(self.rng.index(ids.len())).map(|id| **id)

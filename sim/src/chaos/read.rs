@@ -1,4 +1,4 @@
-//! Everything that a cluster has is read, once it is whole; and what clients were told of must be there.
+//! Reads every retained version once the cluster is healthy, and checks that acknowledged versions still exist.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,20 +12,21 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Segment, Version, VersionRecord};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 
-use super::desk::{CALM_PATIENCE, Desk};
+use super::client::{CALM_TIMEOUT, Desk};
 use crate::expect::{Expected, Listed};
-use crate::history::{Ask, Told};
+use crate::history::{Ask, Reply};
 use crate::invariants::acknowledged::Kept;
 use crate::world::Machine;
 
-/// Names that are read at once.
+/// Number of names that are read concurrently.
 const READERS: usize = 6;
-/// How long a load is tried of what nobody has any more.
-const LOST_PATIENCE: Duration = Duration::from_secs(1);
+/// Time-out of a load of a version that has no intact copy.
+const LOST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A: every version that the cluster lists is loaded somewhere; and every name, whose owner and head are told.
+/// A: loads every listed version on a random executor. Also loads the head of every name, which records its owner and
+/// head in the history.
 pub(super) async fn everything(desk: &Desk, executors: &[Rc<Machine>]) -> anyhow::Result<Vec<Kept>> {
-    let state = executors.first().and_then(|machine| machine.view()).context("no node runs")?.state;
+    let state = executors.first().and_then(|machine| machine.view()).context("no node is running")?.state;
     check_acknowledged(desk, &state)?;
     let asked: BTreeSet<Name> = desk.history.borrow().calls.iter().map(|call| call.name.clone()).collect();
     let reader = Reader { desk, state: &state, executors };
@@ -34,7 +35,7 @@ pub(super) async fn everything(desk: &Desk, executors: &[Rc<Machine>]) -> anyhow
     Ok(read.concat())
 }
 
-/// Reads what a cluster that is whole has.
+/// Reads the versions of a healthy cluster.
 struct Reader<'a> {
     desk: &'a Desk,
     state: &'a State,
@@ -46,39 +47,39 @@ impl Reader<'_> {
         &self,
         name: &Name,
         version: Option<Version>,
-        patience: Duration,
-    ) -> anyhow::Result<(&Machine, Told)> {
+        timeout: Duration,
+    ) -> anyhow::Result<(&Machine, Reply)> {
         let (desk, rng) = (self.desk, &self.desk.cluster.rng);
         let machine = self.executors.get(rng.index(self.executors.len())).context("no executor")?;
         let ask = Ask::Load { version, claim: false, stale: false };
-        let told = desk.call_for(patience, machine, desk.cluster.new_request(), name, ask).await?;
-        Ok((machine, told))
+        let reply = desk.call_for(timeout, machine, desk.cluster.new_request(), name, ask).await?;
+        Ok((machine, reply))
     }
 
-    /// One name: its newest version, and then all.
+    /// Loads the newest version of `name`, then each of its versions.
     async fn read(&self, name: &Name) -> anyhow::Result<Vec<Kept>> {
         let Some(segment) = self.state.by_name(name) else {
-            let (machine, head) = self.load(name, None, CALM_PATIENCE).await?;
-            // A save that nobody waits for any more may have registered it since.
-            let now = machine.view().context("it does not run")?.state;
+            let (machine, head) = self.load(name, None, CALM_TIMEOUT).await?;
+            // A save that its client abandoned may have registered the name since.
+            let now = machine.view().context("the node is not running")?.state;
             let is_there = now.by_name(name).is_some();
-            ensure!(head == Told::Absent || is_there, "{name} is not there, and loads: {head:?}");
+            ensure!(head == Reply::Absent || is_there, "{name} does not exist, but a load returned {head:?}");
             return Ok(Vec::new());
         };
-        // Without an intact copy a load only waits.
+        // Without an intact copy, the load would only time out.
         if segment.versions.last_key_value().is_some_and(|(_, head)| self.is_intact(head)) {
-            let (_, head) = self.load(name, None, CALM_PATIENCE).await?;
+            let (_, head) = self.load(name, None, CALM_TIMEOUT).await?;
             ensure!(head.is_success(), "A: the newest version of {name} does not load: {head:?}");
         }
         let mut kept = Vec::new();
         for (version, record) in &segment.versions {
             let intact = self.is_intact(record);
-            let patience = if intact { CALM_PATIENCE } else { LOST_PATIENCE };
-            let (machine, told) = self.load(name, Some(*version), patience).await?;
-            // A load may make a newer version whole, which lets go of this one.
-            let now = machine.view().context("it does not run")?.state;
+            let timeout = if intact { CALM_TIMEOUT } else { LOST_TIMEOUT };
+            let (machine, reply) = self.load(name, Some(*version), timeout).await?;
+            // A load may complete the replication of a newer version, after which retention deletes this one.
+            let now = machine.view().context("the node is not running")?.state;
             let still = |segment: &Arc<Segment>| segment.versions.contains_key(version);
-            if told == Told::Absent && !now.by_name(name).is_some_and(still) {
+            if reply == Reply::Absent && !now.by_name(name).is_some_and(still) {
                 continue;
             }
             kept.push(Kept {
@@ -86,10 +87,10 @@ impl Reader<'_> {
                 version: *version,
                 digest: record.digest,
                 intact,
-                loaded: match told {
-                    Told::Loaded { read, .. } => Ok(read),
-                    Told::Refused(code) => Err(code),
-                    Told::Absent => Err(Code::NotFound),
+                loaded: match reply {
+                    Reply::Loaded { read, .. } => Ok(read),
+                    Reply::Refused(code) => Err(code),
+                    Reply::Absent => Err(Code::NotFound),
                     _ => Err(Code::Unavailable),
                 },
             });
@@ -97,17 +98,17 @@ impl Reader<'_> {
         Ok(kept)
     }
 
-    /// Whether a machine that runs must have a copy that the cluster counts: no fault took it away.
+    /// Whether a surviving machine has a referenced copy that no fault has damaged.
     fn is_intact(&self, record: &VersionRecord) -> bool {
         record.durable().any(|copy| {
             let name = self.state.members.get(&copy.node).map(|member| &member.profile.name);
             let machine = name.and_then(|name| self.desk.cluster.machine_of(name).ok());
-            machine.is_some_and(|machine| !machine.is_lost() && !machine.is_harmed(copy.id))
+            machine.is_some_and(|machine| !machine.is_lost() && !machine.is_damaged(copy.id))
         })
     }
 }
 
-/// A: what clients were told of is there.
+/// A: checks that the acknowledged versions are still listed.
 fn check_acknowledged(desk: &Desk, state: &State) -> anyhow::Result<()> {
     let history = desk.history.borrow();
     for (name, calls) in history.by_name() {

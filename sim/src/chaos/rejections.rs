@@ -1,13 +1,13 @@
-//! What the state machine can refuse: a run of many seeds must have met all of it.
+//! The rejections of the state machine. A large batch of seeds must cover all of them.
 
 use cairn_store::meta::Rejection;
 
 macro_rules! kinds {
     ($($kind:ident),+ $(,)?) => {
-        /// Every kind of refusal.
+        /// The name of every kind of rejection.
         pub const REJECTIONS: &[&str] = &[$(stringify!($kind)),+];
 
-        /// Does not compile while a kind is missing above.
+        /// Fails to compile if a kind is missing from the list.
         const _: fn(&Rejection) = |rejection| match rejection {
             $(Rejection::$kind { .. } => {})+
         };
@@ -65,21 +65,21 @@ kinds!(
     MembersChanged,
 );
 
-/// Refusals that no simulated cluster can meet, or hardly ever one, and why. Golden scripts and tests of bounds in
-/// the store meet them.
+/// Rejections that random runs never or rarely reach, each with the reason. The store's golden scripts and limit
+/// tests cover them.
 pub const UNMET: [(&str, &str); 14] = [
-    ("TooManyNodes", "a thousand members"),
-    ("TooManyCopies", "a thousand lost copies of a version"),
-    ("TooManyPins", "64 pinned versions of a segment"),
-    ("RequestsFull", "half a million answers"),
-    ("LastNode", "somebody who empties all nodes but one, in one of some thousand lives"),
-    ("HasSegments", "a life's cluster begins with nothing"),
-    ("OtherSource", "a life's cluster begins with nothing"),
-    ("Restoring", "a life's cluster begins with nothing"),
-    ("Recovering", "a life's cluster begins with nothing"),
-    ("NotRecovering", "a life's cluster begins with nothing"),
-    ("NoObject", "a life's nodes have no global tier; the story `global` has"),
-    ("Archived", "a life's nodes have no global tier; the story `global` has"),
-    ("TooOld", "a life's nodes run one program; the story `upgrade` has an older one"),
-    ("MembersChanged", "a life's cluster is at the newest level from the start; the story `upgrade` raises one"),
+    ("TooManyNodes", "needs a thousand members"),
+    ("TooManyCopies", "needs a thousand lost copies of a version"),
+    ("TooManyPins", "needs 64 pinned versions of a segment"),
+    ("RequestsFull", "needs half a million remembered replies"),
+    ("LastNode", "needs all nodes but one to be draining: one run in several thousand"),
+    ("HasSegments", "a random run never restores a backup"),
+    ("OtherSource", "a random run never restores a backup"),
+    ("Restoring", "a random run never restores a backup"),
+    ("Recovering", "a random run never restores a backup"),
+    ("NotRecovering", "a random run never restores a backup"),
+    ("NoObject", "a random run has no global storage; the scenario `global` does"),
+    ("Archived", "a random run has no global storage; the scenario `global` does"),
+    ("TooOld", "a random run has only one release; the scenario `upgrade` has an older one"),
+    ("MembersChanged", "a random run starts at the newest level; the scenario `upgrade` raises the level"),
 ];

@@ -1,4 +1,4 @@
-//! Members that are removed: in the middle of all faults, and in the end those that will not come back.
+//! Removal of members: while faults are injected, and at the end of a run for the nodes that were lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,41 +9,41 @@ use cairn_store::meta::State;
 use cairn_store::node::NodeName;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::desk::{Desk, PATIENCE};
+use super::client::{Desk, TIMEOUT};
 use crate::rng::SplitMix;
 use crate::world::{Action, Machine};
 
-/// How long somebody goes on with a removal among faults.
+/// Time-out of a removal while faults are injected.
 const REMOVAL_MAX: Duration = Duration::from_secs(12);
-/// How long one that was removed may go on: it may be cut off from all who would tell it.
-const PARTING_MAX: Duration = Duration::from_secs(20);
-/// How often that is looked at.
-const GLANCE: Duration = Duration::from_millis(100);
+/// How long to wait for a removed node to stop. It may be cut off from every node that could notify it.
+const STOP_MAX: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A member, and how it is removed.
+/// The removal of one member.
 pub(super) struct Removal<'a> {
     pub(super) desk: &'a Desk,
-    /// Whose node goes.
+    /// The machine whose node is removed.
     pub(super) machine: &'a Machine,
-    /// Who is asked for it.
+    /// The machine that receives the request.
     pub(super) at: &'a Machine,
-    /// How long it is emptied before, if it is.
+    /// Duration of the drain before the removal, if there is one.
     pub(super) span: Duration,
     pub(super) rng: &'a SplitMix,
 }
 
 impl Removal<'_> {
-    /// Has it removed, emptied before or not, while somebody asks for the same once more, or for the opposite. Tells
-    /// whether it came to that: it may be refused, and it may take too long. Then the machine is another node.
+    /// Removes the node, with or without draining it first. A concurrent request may repeat the removal or cancel the
+    /// drain. Returns whether the node was removed, since the request may be refused or time out. The machine of a
+    /// removed node rejoins as a new node.
     pub(super) async fn carry_out(self) -> anyhow::Result<bool> {
         let Self { desk, machine, at, span, rng } = self;
         let node = machine.node_name()?;
         let member = at.view().and_then(|view| view.state.node_named(&node).cloned());
         let Some(id) = member.map(|member| member.id) else { return Ok(false) };
-        let client = desk.cluster.client_for(&at.name, PATIENCE)?;
+        let client = desk.cluster.client_for(&at.name, TIMEOUT)?;
         desk.note_drain(&node);
         if rng.below(2) == 0 {
-            // One that was not answered may be carried out yet; and the removal does it as well.
+            // Ignore errors: a request without a reply may still take effect, and the removal drains too.
             let _ = client.drain(&node, true).await;
             sleep(span).await;
         }
@@ -59,21 +59,21 @@ impl Removal<'_> {
             }
         });
         let (asked, meanwhile) = futures::join!(asked, meanwhile);
-        tracing::info!(%node, ?asked, ?meanwhile, "a removal among faults ended");
+        tracing::info!(%node, ?asked, ?meanwhile, "node removal finished");
         if !is_removed(desk, machine) {
-            // What is on its way may still be carried out.
-            sleep(PATIENCE).await;
+            // A pending request may still take effect.
+            sleep(TIMEOUT).await;
             let _ = timeout(REMOVAL_MAX, client.drain(&node, false)).await;
         }
         if !is_removed(desk, machine) {
             return Ok(false);
         }
         desk.tally.call("remove a node done".into());
-        let give_up = Instant::now() + PARTING_MAX;
-        while machine.is_on() && Instant::now() < give_up {
-            sleep(GLANCE).await;
+        let deadline = Instant::now() + STOP_MAX;
+        while machine.is_on() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
         }
-        // One that is still cut off has to end once all has healed.
+        // A node that is still cut off must stop once the network has healed.
         if !machine.is_on() {
             renew(desk, machine).await;
         }
@@ -81,49 +81,50 @@ impl Removal<'_> {
     }
 }
 
-/// Whether any node that runs knows that a machine's node was removed.
+/// Whether any running node knows that the machine's node was removed.
 fn is_removed(desk: &Desk, machine: &Machine) -> bool {
-    let knows = |state: State| state.removed.values().any(|life| *life == machine.incarnation());
+    let knows = |state: State| state.removed.values().any(|incarnation| *incarnation == machine.incarnation());
     desk.cluster.machines().iter().filter_map(|machine| machine.view()).any(|view| knows(view.state))
 }
 
-/// A machine that is off gets empty disks, and joins as a new node.
+/// Wipes a machine that is off and lets it join as a new node.
 async fn renew(desk: &Desk, machine: &Machine) {
     desk.cluster.act(Action::Wipe(machine.name.clone())).await;
     desk.cluster.start(&[&machine.name]).await;
 }
 
-/// Machines whose nodes were removed, and have ended by themselves, go on as others. Who does not end is not whole;
-/// but one that was removed before anybody told it of the others has nobody to ask, and is ended by its operator.
+/// Lets the machines of removed nodes that have stopped rejoin as new nodes. A removed node that keeps running fails
+/// the health check. The exception is a node that was removed before it learnt of any member: it has no one to ask,
+/// so its operator stops it.
 pub(super) async fn renew_removed(desk: &Desk) {
     for machine in desk.cluster.machines().iter().filter(|machine| !machine.is_lost()) {
-        if (!machine.is_on() || machine.knows_nobody()) && is_removed(desk, machine) {
+        if (!machine.is_on() || machine.knows_no_member()) && is_removed(desk, machine) {
             desk.cluster.crash(&[&machine.name]).await;
             renew(desk, machine).await;
         }
     }
 }
 
-/// Members that are not among these nodes are removed, with the last copies that they had. R14: no such life ever
-/// joins again.
+/// Removes every member that is not in `here`, even if it held the last copy of a version. R14: checks that a removed
+/// incarnation cannot rejoin.
 pub(super) async fn remove_absent(desk: &Desk, at: &Machine, here: &BTreeSet<NodeName>) -> anyhow::Result<()> {
     let client = desk.cluster.client(&at.name)?;
-    let state = at.view().context("it does not run")?.state;
+    let state = at.view().context("the node is not running")?.state;
     for member in state.members.values().filter(|member| !here.contains(&member.profile.name)) {
         let name = &member.profile.name;
         desk.note_drain(name);
-        let foretold = client.check_remove_node(name, true).await?;
-        ensure!(foretold.refusal.is_none(), "G: {name} cannot be removed: {:?}", foretold.refusal);
-        client.remove_node(member.id, true).await.with_context(|| format!("G: {name} is not removed"))?;
+        let preview = client.check_remove_node(name, true).await?;
+        ensure!(preview.refusal.is_none(), "G: {name} cannot be removed: {:?}", preview.refusal);
+        client.remove_node(member.id, true).await.with_context(|| format!("G: the removal of {name} failed"))?;
         match client.join(member.incarnation, member.profile.clone()).await {
             Err(error) if error.code == Code::Conflict => {}
-            other => bail!("I: {name} was removed, and asked to join again: {other:?}"),
+            other => bail!("I: {name} was removed, but its request to rejoin returned {other:?}"),
         }
         desk.tally.call("remove a node done".into());
     }
-    let view = at.view().context("it does not run")?;
+    let view = at.view().context("the node is not running")?;
     let voting: Vec<_> = view.membership.membership().nodes().map(|(id, _)| *id).collect();
     let members: Vec<_> = view.state.members.keys().map(|id| id.0).collect();
-    ensure!(voting == members, "G: Raft counts on {voting:?}, and members are {members:?}");
+    ensure!(voting == members, "G: the Raft membership is {voting:?}, but the members are {members:?}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a run did, counted: for the summary over many seeds.
+//! Counts of the events in a run, for the summary over many seeds.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
 
-/// What crashes do to writes that no fsync covered.
+/// The effects of a crash on writes that were not synced.
 pub const LOSSES: [&str; 2] = ["LostWrites", "TornWrites"];
 
-/// What clients ask, and what must be done for them at times.
+/// The kinds of calls that must each succeed at least once in a large batch of seeds.
 pub const ASKED: [&str; 13] = [
     "save",
     "load",
@@ -26,66 +26,66 @@ pub const ASKED: [&str; 13] = [
     "remove a node",
 ];
 
-/// The counts of one run. Clones count together.
+/// The counters of one run. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct Tally(Rc<RefCell<Counts>>);
 
-/// What was counted.
+/// The counts of one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Faults that struck, by kind.
+    /// Injected faults, by kind.
     pub faults: BTreeMap<String, u64>,
-    /// Calls, by what was asked and how it ended.
+    /// Calls, by operation and result.
     pub calls: BTreeMap<String, u64>,
-    /// Refusals of the state machine, by kind.
+    /// Rejections by the state machine, by kind.
     pub rejections: BTreeMap<String, u64>,
     /// Virtual time, in milliseconds.
     pub virtual_ms: u64,
-    /// Names that were searched for an order.
+    /// Number of names that were searched for a linearisation.
     pub searched: u64,
-    /// Names with too many calls for that.
+    /// Number of names that the search skipped, mostly for having too many calls.
     pub left_out: u64,
 }
 
 impl Tally {
-    /// A fault struck.
+    /// Counts an injected fault.
     pub fn fault(&self, kind: &str) {
         *self.0.borrow_mut().faults.entry(kind.to_owned()).or_default() += 1;
     }
 
-    /// A crash lost writes or tore them, so many times.
+    /// Counts the writes that crashes lost or tore.
     pub fn losses(&self, lost: u64, torn: u64) {
         for (kind, count) in LOSSES.iter().zip([lost, torn]).filter(|(_, count)| *count > 0) {
             *self.0.borrow_mut().faults.entry((*kind).to_owned()).or_default() += count;
         }
     }
 
-    /// A call ended.
+    /// Counts a finished call.
     pub fn call(&self, what: String) {
         *self.0.borrow_mut().calls.entry(what).or_default() += 1;
     }
 
-    /// How many calls ended, and how many faults struck.
+    /// Returns the numbers of finished calls and injected faults.
     pub fn so_far(&self) -> (u64, u64) {
         let counts = self.0.borrow();
         (counts.calls.values().sum(), counts.faults.values().sum())
     }
 
-    /// Names were searched for an order, or left out.
+    /// Counts the names that the linearisability search covered and skipped.
     pub fn searched(&self, names: usize, left_out: usize) {
         let mut counts = self.0.borrow_mut();
         counts.searched += names as u64;
         counts.left_out += left_out as u64;
     }
 
-    /// All counts; the rejections come from the trace.
+    /// Returns all counts. The caller takes `rejections` from the trace.
     pub fn counts(&self, rejections: BTreeMap<String, u64>, virtual_ms: u64) -> Counts {
         Counts { rejections, virtual_ms, ..self.0.borrow().clone() }
     }
 }
 
 impl Counts {
-    /// Adds another run's.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         let sum = |into: &mut BTreeMap<String, u64>, from: &BTreeMap<String, u64>| {
             from.iter().for_each(|(kind, count)| *into.entry(kind.clone()).or_default() += count);

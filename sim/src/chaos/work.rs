@@ -1,4 +1,4 @@
-//! Clients at work: each does its steps one after the other.
+//! The clients of a random run. Each executes its steps in order.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -14,18 +14,18 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::sleep;
 
 use super::CALLS_MIN;
-use super::desk::{Desk, Known, PATIENCE, file_of};
+use super::client::{Desk, Known, TIMEOUT, file_of};
 use super::plan::{Act, STEPS, Step};
 use super::probe;
-use crate::history::{Ask, Told};
+use crate::history::{Ask, Reply};
 use crate::rng::SplitMix;
 use crate::world::Machine;
 
-/// The most bytes of what makes no sense.
+/// Largest amount of garbage sent on one connection, in bytes.
 const GARBAGE_BYTES_MAX: u64 = 4_000;
 
-/// One client does its steps; and all of them once more, as long as a whole life has too few calls: there may have
-/// been nobody to ask for long.
+/// Executes one client's steps. With a complete plan, repeats them at most once while the run has too few calls,
+/// which happens if no node was available for a long time.
 pub(super) async fn client(desk: &Rc<Desk>, steps: &[Step]) -> anyhow::Result<()> {
     desk.busy.set(desk.busy.get() + 1);
     let again = steps.iter().filter(|_| steps.len() == STEPS);
@@ -33,14 +33,14 @@ pub(super) async fn client(desk: &Rc<Desk>, steps: &[Step]) -> anyhow::Result<()
         if number >= steps.len() && desk.tally.so_far().0 >= CALLS_MIN {
             break;
         }
-        sleep(step.pause).await;
-        Worker { desk, step, rng: SplitMix::new(step.luck) }.work().await?;
+        sleep(step.delay).await;
+        Worker { desk, step, rng: SplitMix::new(step.seed) }.work().await?;
     }
     desk.busy.set(desk.busy.get() - 1);
     Ok(())
 }
 
-/// One step at work.
+/// Executes one step.
 struct Worker<'a> {
     desk: &'a Desk,
     step: &'a Step,
@@ -71,21 +71,21 @@ impl Worker<'_> {
                 self.ask(&name, Ask::Unpin { version }).await
             }
             Act::Watch => self.watch().await,
-            Act::Look => self.look().await,
+            Act::Look => self.list().await,
             Act::Drain => self.drain().await,
             Act::Probe => probe::probe(self.desk, &name, &self.rng).await,
             Act::Garbage => self.send_garbage().await,
         }
     }
 
-    /// A machine that may own; the owner's, mostly.
+    /// Picks an executor, usually the `likely` owner.
     fn executor(&self, likely: Option<&NodeName>) -> Option<Rc<Machine>> {
         let machines = self.desk.cluster.machines();
         let owner = likely.and_then(|owner| self.desk.cluster.machine_of(owner).ok());
         if let Some(owner) = owner.filter(|owner| owner.is_on() && self.rng.below(10) < 8) {
             return Some(owner.clone());
         }
-        // Few ask where nobody answers: that only takes time.
+        // Rarely pick a machine that is off: such a call only wastes time.
         let any = self.rng.below(8) == 0;
         let can = |m: &&Rc<Machine>| m.role == Role::Executor && !m.is_lost() && (any || m.is_on());
         let executors: Vec<_> = machines.iter().filter(can).collect();
@@ -96,7 +96,7 @@ impl Worker<'_> {
         let Some(machine) = self.executor(known.owner.as_ref()) else { return Ok(()) };
         let request = self.desk.cluster.new_request();
         let bytes = self.bytes(request);
-        // Where no machine runs, no application does.
+        // No application runs on a machine that is off.
         if !machine.is_on() || machine.disk.write_spool(&file_of(request), &bytes).is_err() {
             return Ok(());
         }
@@ -109,14 +109,14 @@ impl Worker<'_> {
             if_version: Some(known.head).filter(|_| guarded && self.rng.below(2) == 0),
             epoch: Some(known.epoch).filter(|epoch| guarded && *epoch != Epoch::default()),
         };
-        let told = self.repeat(&machine, request, name, ask).await?;
-        if told != Told::Unknown {
+        let reply = self.repeat(&machine, request, name, ask).await?;
+        if reply != Reply::Unknown {
             machine.disk.remove_spool(&file_of(request));
         }
         Ok(())
     }
 
-    /// Bytes that no other save has.
+    /// Returns a payload that is unique to this save.
     fn bytes(&self, request: RequestId) -> Vec<u8> {
         let length = match self.rng.below(100) {
             0..70 => self.rng.below(4_000),
@@ -135,36 +135,36 @@ impl Worker<'_> {
         self.repeat(&machine, request, name, ask).await.map(drop)
     }
 
-    /// Asks; sometimes again after no answer, and sometimes again after one.
-    async fn repeat(&self, machine: &Machine, request: RequestId, name: &Name, ask: Ask) -> anyhow::Result<Told> {
+    /// Sends a request, and sometimes repeats it, whether or not it got a reply.
+    async fn repeat(&self, machine: &Machine, request: RequestId, name: &Name, ask: Ask) -> anyhow::Result<Reply> {
         let node = machine.node_name()?;
-        let mut told = self.desk.call(machine, request, name, ask.clone()).await?;
+        let mut reply = self.desk.call(machine, request, name, ask.clone()).await?;
         for _ in 0..2 {
-            let again = match &told {
-                Told::Unknown => self.rng.below(2) == 0,
-                Told::Refused(code) if ask.is_final(*code) => self.rng.below(6) == 0,
-                told => told.is_success() && self.rng.below(12) == 0,
+            let again = match &reply {
+                Reply::Unknown => self.rng.below(2) == 0,
+                Reply::Refused(code) if ask.is_final(*code) => self.rng.below(6) == 0,
+                reply => reply.is_success() && self.rng.below(12) == 0,
             };
             if !again || !changes(&ask) {
                 break;
             }
             sleep(Duration::from_millis(self.rng.below(1_500))).await;
-            // On another node's disk there is another node.
+            // The machine's disks were replaced, so it now runs a different node.
             if machine.node_name()? != node {
                 break;
             }
             let next = self.desk.call(machine, request, name, ask.clone()).await?;
-            if next != Told::Unknown {
-                told = next;
+            if next != Reply::Unknown {
+                reply = next;
             }
         }
-        Ok(told)
+        Ok(reply)
     }
 
-    /// Whoever has a lease keeps it: the oracle sees to it that nobody else takes over before it ends (R5).
+    /// Renews a lease. The oracle checks that no other node takes over before the lease expires (R5).
     async fn renew(&self, name: &Name, known: &Known) -> anyhow::Result<()> {
         let Some(machine) = self.executor(known.owner.as_ref()) else { return Ok(()) };
-        // Mostly a lease that is there.
+        // Prefer an existing lease.
         let leased = machine.view().and_then(|view| {
             let state = &view.state;
             let ids: Vec<_> = state.leases.keys().collect();
@@ -172,7 +172,7 @@ impl Worker<'_> {
             Some((segment.name.clone(), segment.epoch))
         });
         let (name, epoch) = leased.unwrap_or_else(|| (name.clone(), known.epoch));
-        let client = self.desk.cluster.client_for(&machine.name, PATIENCE)?;
+        let client = self.desk.cluster.client_for(&machine.name, TIMEOUT)?;
         let ended = match client.renew(self.desk.cluster.new_request(), &name, epoch).await {
             Ok(_) => "done".into(),
             Err(error) => format!("refused: {}", error.code),
@@ -181,13 +181,13 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Changes come in order, and none is left out, whichever node tells them; or it says that some are gone (R15).
+    /// R15: checks that any node reports changes in order and without gaps, or asks the watcher to list again.
     async fn watch(&self) -> anyhow::Result<()> {
         let Some(machine) = self.executor(None) else { return Ok(()) };
-        let client = self.desk.cluster.client_for(&machine.name, PATIENCE)?;
+        let client = self.desk.cluster.client_for(&machine.name, TIMEOUT)?;
         let from = 1 + self.rng.below(self.desk.cluster.moment().revision + 2);
         let asked = client.call(false, |rpc, context| {
-            let request = WatchRequest { prefix: String::new(), from: Some(from), cluster: None, wait: PATIENCE / 3 };
+            let request = WatchRequest { prefix: String::new(), from: Some(from), cluster: None, wait: TIMEOUT / 3 };
             async move { rpc.watch(context, request).await }
         });
         let Ok(watched) = asked.await else { return Ok(()) };
@@ -195,23 +195,26 @@ impl Worker<'_> {
         if watched.relist {
             return Ok(());
         }
-        let told = watched.events.iter().map(|e| (e.revision, e.change, &e.name, e.version, e.epoch));
+        let reported = watched.events.iter().map(|e| (e.revision, e.change, &e.name, e.version, e.epoch));
         let oracle = self.desk.cluster.oracle.borrow();
         let known = oracle.chronicle.events().filter(|event| (from..watched.next).contains(&event.revision));
         let known = known.map(|e| (e.revision, e.change, &e.name, e.version, e.epoch));
         let node = machine.node_name()?;
-        anyhow::ensure!(told.eq(known), "{node} tells other changes from revision {from} on than were committed");
+        anyhow::ensure!(
+            reported.eq(known),
+            "the changes that {node} reports from revision {from} on differ from the committed ones"
+        );
         Ok(())
     }
 
-    async fn look(&self) -> anyhow::Result<()> {
+    async fn list(&self) -> anyhow::Result<()> {
         let Some(machine) = self.executor(None) else { return Ok(()) };
-        let client = self.desk.cluster.client_for(&machine.name, PATIENCE)?;
+        let client = self.desk.cluster.client_for(&machine.name, TIMEOUT)?;
         if let Ok(all) = client.list_all("", None).await {
             let names: BTreeSet<&Name> = all.iter().map(|segment| &segment.name).collect();
-            anyhow::ensure!(names.len() == all.len(), "a list has a name twice");
+            anyhow::ensure!(names.len() == all.len(), "a listing contains a name twice");
             if let Some(segment) = all.get(self.rng.index(all.len())) {
-                // It may be gone by now.
+                // The segment may have been removed since.
                 let _ = client.show(&segment.name).await;
             }
         }
@@ -222,7 +225,7 @@ impl Worker<'_> {
 
     async fn drain(&self) -> anyhow::Result<()> {
         let Some(machine) = self.executor(None) else { return Ok(()) };
-        let client = self.desk.cluster.client_for(&machine.name, PATIENCE)?;
+        let client = self.desk.cluster.client_for(&machine.name, TIMEOUT)?;
         let node = machine.node_name()?;
         self.desk.note_drain(&node);
         let drained = client.drain(&node, true).await.is_ok();
@@ -232,13 +235,13 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// H: whatever comes in, the node stays up, and the connection ends.
+    /// H: sends random bytes. The node must stay up and close the connection.
     async fn send_garbage(&self) -> anyhow::Result<()> {
         let machines = self.desk.cluster.machines();
         let Some(machine) = machines.get(self.rng.index(machines.len())) else { return Ok(()) };
         let address = if self.rng.below(2) == 0 { machine.rpc() } else { machine.data() };
         let count = usize::try_from(self.rng.below(GARBAGE_BYTES_MAX))?;
-        let connected = tokio::time::timeout(PATIENCE, turmoil::net::TcpStream::connect(address)).await;
+        let connected = tokio::time::timeout(TIMEOUT, turmoil::net::TcpStream::connect(address)).await;
         if let Ok(Ok(mut stream)) = connected {
             let _ = stream.write_all(&self.rng.bytes(count)).await;
             sleep(Duration::from_millis(self.rng.below(500))).await;
@@ -248,7 +251,7 @@ impl Worker<'_> {
     }
 }
 
-/// Whether the same request may be asked again: a read is another one each time.
+/// Whether the request changes state and may therefore be retried with the same id. Every read is a new request.
 fn changes(ask: &Ask) -> bool {
     !matches!(ask, Ask::Load { claim: false, .. })
 }

@@ -1,4 +1,4 @@
-//! The beginning and the end of every scenario: a cluster that is whole.
+//! The start and end of every scenario: waiting for a healthy cluster.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +12,14 @@ use super::Cluster;
 use crate::invariants::archived;
 
 impl Cluster {
-    /// Waits until every machine that is on is a member and up, voters vote, and all see the same leader.
+    /// Waits until every running machine is a member and up, the cluster has the expected number of voters, and all
+    /// nodes follow the same leader.
     pub async fn ready(&self) -> anyhow::Result<()> {
         let machines: Vec<_> = self.machines.iter().filter(|machine| machine.is_on()).collect();
         let all = machines.len();
         let odd = if all % 2 == 1 { all } else { all.saturating_sub(1) };
         let voters = odd.clamp(1, VOTERS_MAX);
-        self.until("a whole cluster", || {
+        self.until("a healthy cluster", || {
             let leaders: BTreeSet<Option<String>> = machines.iter().map(|m| m.leader()).collect();
             let same = leaders.len() == 1 && leaders.iter().all(Option::is_some);
             let whole = |m: &&std::rc::Rc<super::Machine>| {
@@ -32,12 +33,12 @@ impl Cluster {
         .await
     }
 
-    /// Ends all faults, waits until the cluster is whole again, and checks every promise: each name loads bit for bit
-    /// on some executor, each copy that the cluster counts as durable lies on its disk and is right, and so does each
-    /// object in the global tier.
+    /// Ends all faults, waits until the cluster is healthy, and checks every acknowledged save. Each name must load
+    /// bit for bit on a random executor. Each copy and each object in global storage that is recorded as durable must
+    /// exist and be intact.
     pub async fn settle(&self) -> anyhow::Result<()> {
         self.heal().await;
-        self.objects.mend();
+        self.objects.clear_faults();
         let off: Vec<&str> = self.machines.iter().filter(|m| !m.is_on()).map(|m| m.name.as_str()).collect();
         self.start(&off).await;
         self.ready().await?;
@@ -58,33 +59,38 @@ impl Cluster {
     }
 
     fn check_objects(&self) -> anyhow::Result<()> {
-        let state = self.machines.first().and_then(|m| m.view()).context("no node runs")?.state;
+        let state = self.machines.first().and_then(|m| m.view()).context("no node is running")?.state;
         let archives = state.archives.iter().map(|(id, archive)| (*id, &**archive));
-        let (read, harmed) = (|key: &str| self.objects.bytes(key), |key: &str| self.objects.is_harmed(key));
-        match archived::violations(&state, archives, read, harmed).first() {
+        let read = |key: &str| self.objects.bytes(key);
+        let damaged = |key: &str| self.objects.is_damaged(key);
+        match archived::violations(&state, archives, read, damaged).first() {
             Some(wrong) => bail!("{wrong}"),
             None => Ok(()),
         }
     }
 
     fn check_copies(&self) -> anyhow::Result<()> {
-        let view = self.machines.first().and_then(|m| m.view()).context("no node runs")?;
+        let view = self.machines.first().and_then(|m| m.view()).context("no node is running")?;
         for segment in view.state.segments.values() {
             for (version, record) in &segment.versions {
                 for copy in record.copies.iter().filter(|c| c.state == CopyState::Durable) {
-                    let member = view.state.members.get(&copy.node).context("a copy on a stranger")?;
+                    let member =
+                        view.state.members.get(&copy.node).context("a copy is on a node that is not a member")?;
                     let disk = &self.machine_of(&member.profile.name)?.disk;
                     let what = || format!("version {version} of {} on {}", segment.name, member.profile.name);
                     disk.read_toc(copy.id).with_context(what)?;
                     let bytes = disk.read(&disk.seg(copy.id)).with_context(what)?;
-                    ensure!(Digest::of(&bytes) == record.digest, "{}: its bytes are wrong", what());
+                    ensure!(Digest::of(&bytes) == record.digest, "{}: the bytes do not match the digest", what());
                 }
             }
         }
         // A storage-only node owns nothing.
         let storage = |m: &std::sync::Arc<cairn_store::node::Member>| m.profile.role == Role::Storage;
         let owner = |id| view.state.members.get(&id).is_some_and(storage);
-        ensure!(!view.state.segments.values().any(|s| s.owner.is_some_and(owner)), "a storage-only node owns");
+        ensure!(
+            !view.state.segments.values().any(|s| s.owner.is_some_and(owner)),
+            "a storage-only node owns a segment"
+        );
         Ok(())
     }
 }

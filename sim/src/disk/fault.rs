@@ -1,26 +1,26 @@
-//! Which step of a disk fails.
+//! Selects the disk operation that fails.
 
 use std::io;
 
-/// What the kernel calls an error of a device.
+/// The kernel's error number for a device error.
 const EIO: i32 = 5;
 
-/// How a step fails.
+/// How a disk operation fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The device reports an error, and nothing happens. Later steps work again.
+    /// The device reports an error and the operation has no effect. Later operations succeed.
     Eio,
-    /// The power goes: this step and all later ones fail, reads too, until the machine has crashed.
+    /// The power fails: this operation and all later ones, including reads, fail until the machine has crashed.
     PowerOff,
 }
 
-/// What is to fail, and what did.
+/// The planned failure of a disk, and the failure that has occurred.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
-    /// After so many more steps.
+    /// Number of operations until the failure, and its kind.
     planned: Option<(u32, Failure)>,
     struck: Option<Failure>,
-    /// Whether an fsync was what failed.
+    /// Whether the operation that failed was an fsync.
     unsynced: bool,
 }
 
@@ -37,17 +37,17 @@ impl Faults {
         self.unsynced
     }
 
-    /// Something is read.
-    pub(super) fn look(&self) -> io::Result<()> {
+    /// Fails if the machine has no power. Called before every read.
+    pub(super) fn check_power(&self) -> io::Result<()> {
         match self.struck {
             Some(Failure::PowerOff) => Err(io::Error::other("the machine has no power")),
             _ => Ok(()),
         }
     }
 
-    /// Something is changed, or made durable.
+    /// Counts a write or sync, and fails if it is the one that was planned to fail.
     pub(super) fn step(&mut self, syncs: bool) -> io::Result<()> {
-        self.look()?;
+        self.check_power()?;
         let Some((left, how)) = &mut self.planned else { return Ok(()) };
         *left -= 1;
         if *left > 0 {
@@ -55,7 +55,7 @@ impl Faults {
         }
         (self.struck, self.unsynced) = (Some(*how), syncs);
         self.planned = None;
-        self.look()?;
+        self.check_power()?;
         Err(io::Error::from_raw_os_error(EIO))
     }
 }

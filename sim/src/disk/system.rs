@@ -12,7 +12,7 @@ use cairn_store::disk::{FileSystem, Names, NewFile, ReadAt, Space};
 use super::fault::Faults;
 use crate::files::{File, Files};
 
-/// The file system of one machine. Clones are the same one.
+/// The file system of one machine. Clones share the same files.
 #[derive(Clone)]
 pub(super) struct MemFileSystem(Arc<Inner>);
 
@@ -22,7 +22,7 @@ struct Inner {
     state: Mutex<State>,
 }
 
-/// What lies here, and what is to fail.
+/// The files and the planned failure.
 pub(super) struct State {
     pub(super) files: Files,
     pub(super) faults: Faults,
@@ -41,34 +41,34 @@ impl MemFileSystem {
         Self(Arc::new(Inner { machine: machine.to_owned(), root, state: Mutex::new(state) }))
     }
 
-    /// The node's folder.
+    /// Returns the node's data directory.
     pub(super) fn root(&self) -> &Path {
         &self.0.root
     }
 
-    /// A path as [`Files`] has it.
+    /// Converts a path to the relative form that [`Files`] uses.
     pub(super) fn inside<'a>(&self, path: &'a Path) -> io::Result<&'a str> {
         let path = path.strip_prefix(&self.0.root).map_err(|_| ErrorKind::NotFound)?;
         path.to_str().ok_or_else(|| ErrorKind::InvalidInput.into())
     }
 
-    /// For the world, which no fault stops.
+    /// Locks the state for the simulation itself, bypassing faults.
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For what changes nothing.
-    fn look(&self) -> io::Result<MutexGuard<'_, State>> {
+    /// Locks the state for a read.
+    fn for_read(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state();
-        state.faults.look()?;
+        state.faults.check_power()?;
         Ok(state)
     }
 
-    /// For one step that changes something.
+    /// Locks the state for one write or sync, which may be chosen to fail.
     fn step(&self, what: &str, path: &str) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
         let stepped = state.faults.step(what.starts_with("sync"));
-        // Bytes come in many pieces, and say nothing new.
+        // Successful appends are too frequent to be worth tracing.
         if what != "append" || stepped.is_err() {
             tracing::trace!(target: "cairn_sim::disk", machine = self.0.machine, what, path, failed = stepped.is_err());
         }
@@ -87,7 +87,7 @@ impl MemFileSystem {
         Ok(())
     }
 
-    /// The file behind `source`, if it is one of these.
+    /// Returns the file behind `source`, if it belongs to this file system.
     fn own<'a>(&self, source: &'a dyn ReadAt) -> Option<&'a OpenFile> {
         let source: &dyn Any = source;
         source.downcast_ref::<OpenFile>().filter(|opened| Arc::ptr_eq(&opened.system.0, &self.0))
@@ -96,25 +96,25 @@ impl MemFileSystem {
 
 impl FileSystem for MemFileSystem {
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.look()?.files.exists(self.inside(path)?))
+        Ok(self.for_read()?.files.exists(self.inside(path)?))
     }
 
     fn size(&self, path: &Path) -> io::Result<u64> {
-        Ok(self.look()?.files.open(self.inside(path)?)?.len())
+        Ok(self.for_read()?.files.open(self.inside(path)?)?.len())
     }
 
     fn list(&self, folder: &Path) -> io::Result<Names> {
-        let names = self.look()?.files.list(self.inside(folder)?);
+        let names = self.for_read()?.files.list(self.inside(folder)?);
         Ok(Box::new(names.into_iter().map(|name| Ok(name.into()))))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadAt>> {
-        let file = self.look()?.files.open(self.inside(path)?)?;
+        let file = self.for_read()?.files.open(self.inside(path)?)?;
         Ok(Box::new(OpenFile { system: self.clone(), size: file.len(), file }))
     }
 
     fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-        let file = self.look()?.files.open(self.inside(path)?)?;
+        let file = self.for_read()?.files.open(self.inside(path)?)?;
         let most = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         Ok(file.with(|bytes| bytes.get(..most).unwrap_or(bytes).to_vec()))
     }
@@ -161,8 +161,8 @@ impl FileSystem for MemFileSystem {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let path = self.inside(path)?;
-        // Looking for what is not there changes nothing.
-        if !self.look()?.files.exists(path) {
+        // Removing a missing file changes nothing, so it does not count as an operation.
+        if !self.for_read()?.files.exists(path) {
             return Err(ErrorKind::NotFound.into());
         }
         self.step("remove", path)?.files.remove(path);
@@ -176,8 +176,8 @@ impl FileSystem for MemFileSystem {
     }
 
     fn space(&self, _folder: &Path) -> io::Result<Space> {
-        let state = self.look()?;
-        Ok(Space { total: state.files.capacity(), free: state.files.free(), nameless: false })
+        let state = self.for_read()?;
+        Ok(Space { total: state.files.capacity(), free: state.files.free(), low_on_inodes: false })
     }
 }
 
@@ -198,11 +198,11 @@ impl NewFile for MemWriter {
     }
 }
 
-/// A file that was opened once. The name may go; the bytes stay as long as this is held.
+/// An open file. Its bytes stay readable until it is dropped, even if it is unlinked.
 struct OpenFile {
     system: MemFileSystem,
     file: File,
-    /// When it was opened. Files only grow, so it tells whether one was changed.
+    /// Size when the file was opened. Files only grow, so the size reveals any change.
     size: u64,
 }
 
@@ -212,7 +212,7 @@ impl ReadAt for OpenFile {
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let _state = self.system.look()?;
+        let _state = self.system.for_read()?;
         let from = usize::try_from(offset).unwrap_or(usize::MAX);
         self.file.with(|bytes| {
             let found = bytes.get(from..from.saturating_add(buffer.len())).ok_or(ErrorKind::UnexpectedEof)?;
@@ -222,7 +222,7 @@ impl ReadAt for OpenFile {
     }
 
     fn unchanged(&self) -> io::Result<bool> {
-        let _state = self.system.look()?;
+        let _state = self.system.for_read()?;
         Ok(self.file.len() == self.size)
     }
 
@@ -231,7 +231,7 @@ impl ReadAt for OpenFile {
     }
 }
 
-/// The folder of a path.
+/// Returns the parent directory of `path`.
 pub(super) fn folder_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }

@@ -1,4 +1,4 @@
-//! The real disk's order over files that forget, and each fault.
+//! Tests of the real disk's write order on the simulated file system, and of each fault.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};
@@ -41,7 +41,7 @@ fn toc(id: CopyId, bytes: &[u8]) -> Toc {
     }
 }
 
-/// All steps that make a copy, as a holder takes them.
+/// Writes a copy with the same operations as a holder.
 fn put(disk: &MemDisk, id: CopyId, bytes: &[u8]) -> io::Result<()> {
     let mut writer = disk.create_copy(id, bytes.len() as u64)?;
     bytes.chunks(1000).try_for_each(|part| writer.append(part))?;
@@ -57,16 +57,16 @@ fn read(disk: &MemDisk, id: CopyId) -> Vec<u8> {
     MemDisk::read(disk, &disk.seg(id)).unwrap()
 }
 
-/// How a sequence of steps is cut off.
+/// How a sequence of operations is interrupted.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cut {
-    /// With the power.
+    /// The power fails.
     Crash,
-    /// The process is killed: what it wrote is there, durable or not.
+    /// The process is killed. Everything it wrote remains, durable or not.
     Kill,
 }
 
-/// The state after a cut at every step of `act`: `check` is told whether it had ended.
+/// Interrupts `act` at each of its operations in turn, and calls `check` with the disk and whether `act` completed.
 fn at_every_step(
     prepare: impl Fn(&MemDisk),
     act: impl Fn(&MemDisk) -> io::Result<()>,
@@ -92,20 +92,20 @@ fn at_every_step(
             return;
         }
     }
-    panic!("it has no end");
+    panic!("the operation did not complete within 1000 steps");
 }
 
 #[test]
-fn a_copy_is_whole_or_none_wherever_it_is_cut_off() {
+fn interrupted_write_leaves_a_complete_copy_or_none() {
     let (id, bytes) = (copy(1), bytes(1));
     let check = |disk: &MemDisk, done: bool| {
         let promised = disk.durable_digest(id);
         let found = scanned(disk).unwrap();
         assert_eq!(disk.copies().len(), found.len());
-        assert!(found.len() == 1 || !done, "what was published is lost");
-        assert!(promised.is_some() || !done, "what was published is not durable");
+        assert!(found.len() == 1 || !done, "a published copy was lost");
+        assert!(promised.is_some() || !done, "a published copy is not durable");
         assert!(promised.is_none() || found.len() == 1);
-        // What the scan reports is durable, even if it was not before.
+        // Every copy that the scan reports is durable afterwards, even if it was not before.
         assert_eq!(disk.durable_digest(id).is_some(), !found.is_empty());
         if !found.is_empty() {
             assert_eq!(read(disk, id), bytes);
@@ -113,7 +113,7 @@ fn a_copy_is_whole_or_none_wherever_it_is_cut_off() {
         assert!(put(disk, copy(2), b"it goes on").is_ok());
     };
     at_every_step(|_| {}, |disk| put(disk, id, &bytes), check);
-    // The owner's own way.
+    // The owner adopts its copy from the spool instead.
     let adopt = |disk: &MemDisk| {
         let source = disk.open_spool("f")?;
         disk.adopt("f", source.as_ref(), id, 0)?;
@@ -124,7 +124,7 @@ fn a_copy_is_whole_or_none_wherever_it_is_cut_off() {
 }
 
 #[test]
-fn a_receipt_that_is_renewed_stands_wherever_the_power_goes() {
+fn renewed_receipt_survives_a_power_failure_at_any_step() {
     let (id, bytes) = (copy(1), bytes(1));
     let later = Toc { until: LogTime(60), ..toc(id, &bytes) };
     at_every_step(
@@ -133,13 +133,13 @@ fn a_receipt_that_is_renewed_stands_wherever_the_power_goes() {
         |disk, done| {
             let found = scanned(disk).unwrap();
             assert_eq!(found.len(), 1);
-            assert!(!done || found[0].until == LogTime(60), "the new time");
+            assert!(!done || found[0].until == LogTime(60), "the renewed expiry must be stored");
         },
     );
 }
 
 #[test]
-fn a_copy_that_goes_never_comes_back_as_a_half() {
+fn interrupted_deletion_never_leaves_a_partial_copy() {
     let (id, bytes) = (copy(1), bytes(1));
     for aside in [false, true] {
         at_every_step(
@@ -150,7 +150,7 @@ fn a_copy_that_goes_never_comes_back_as_a_half() {
                 assert!(!done || found.is_empty());
                 let kept = disk.quarantined().unwrap().contains(&id);
                 assert!(if aside { found.is_empty() == kept } else { !kept });
-                // With what it was, for whoever looks at it.
+                // Quarantine keeps the block table beside the bytes, for later inspection.
                 assert_eq!(disk.system.state().files.list("quarantine").len(), if kept { 2 } else { 0 });
                 assert_eq!(disk.holds(id), !found.is_empty());
             },
@@ -159,7 +159,7 @@ fn a_copy_that_goes_never_comes_back_as_a_half() {
 }
 
 #[test]
-fn a_snapshot_is_the_old_or_the_new_one_wherever_the_power_goes() {
+fn power_failure_leaves_the_old_or_the_new_snapshot() {
     let write = |disk: &MemDisk, part: u8| disk.write_snapshot(&mut (0..3).map(|_| vec![part; 700_000]));
     at_every_step(
         |disk| write(disk, 1).unwrap(),
@@ -175,7 +175,7 @@ fn a_snapshot_is_the_old_or_the_new_one_wherever_the_power_goes() {
 }
 
 #[test]
-fn an_error_of_the_device_stops_one_step_and_changes_nothing() {
+fn device_error_fails_only_one_operation() {
     let mut ended = BTreeMap::new();
     for step in 1..20 {
         let disk = MemDisk::new("n1", CAPACITY);
@@ -203,14 +203,14 @@ fn without_power_nothing_can_be_read() {
     assert!(disk.unlink(copy(1)).is_err());
     assert!(disk.read_toc(copy(1)).is_err() && disk.open_copy(copy(1)).is_err() && scanned(&disk).is_err());
     assert!(opened.read_exact_at(&mut [0], 0).is_err() && opened.unchanged().is_err());
-    assert!(disk.holds(copy(1)), "the world still sees it");
+    assert!(disk.holds(copy(1)), "the simulation can still read the disk");
     disk.write_spool("f", b"an application outlives its machine").unwrap();
     disk.crash(&SplitMix::new(1));
     assert_eq!((disk.failed(), scanned(&disk).unwrap().len()), (None, 1));
 }
 
 #[test]
-fn adopting_and_exposing_give_one_file_another_name() {
+fn adopt_and_expose_create_hard_links() {
     let disk = MemDisk::new("n1", CAPACITY);
     let bytes = bytes(1);
     disk.write_spool("f", &bytes).unwrap();
@@ -222,10 +222,10 @@ fn adopting_and_exposing_give_one_file_another_name() {
     assert_eq!(read(&disk, copy(1)), bytes);
     let path = disk.expose(copy(1), "g").unwrap();
     disk.rot(copy(1), Part::Bytes, 7).unwrap();
-    assert_eq!(MemDisk::read(&disk, &path).unwrap(), read(&disk, copy(1)), "one file");
+    assert_eq!(MemDisk::read(&disk, &path).unwrap(), read(&disk, copy(1)), "both paths name the same file");
     assert!(free - disk.space().unwrap().free < 500, "a link takes no space");
 
-    // A file of another machine can only be copied.
+    // A file on another machine cannot be linked, so it is copied.
     let other = MemDisk::new("n2", CAPACITY);
     other.adopt("f", source.as_ref(), copy(2), 0).unwrap();
     other.publish(&toc(copy(2), &bytes)).unwrap();
@@ -233,7 +233,7 @@ fn adopting_and_exposing_give_one_file_another_name() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_works_again() {
+fn full_disk_refuses_writes_until_space_is_available() {
     let disk = MemDisk::new("n1", CAPACITY);
     put(&disk, copy(1), &bytes(1)).unwrap();
     let used = CAPACITY - disk.space().unwrap().free;
@@ -251,7 +251,7 @@ fn a_full_disk_refuses_and_works_again() {
 }
 
 #[test]
-fn rot_and_foreign_hands_are_durable() {
+fn corruption_and_manual_deletion_survive_a_crash() {
     let disk = MemDisk::new("n1", CAPACITY);
     for id in 1..=3 {
         put(&disk, copy(id), &bytes(1)).unwrap();
@@ -272,7 +272,7 @@ fn rot_and_foreign_hands_are_durable() {
 }
 
 #[test]
-fn a_new_disk_is_empty() {
+fn wiped_disk_is_empty() {
     let disk = MemDisk::new("n1", CAPACITY);
     put(&disk, copy(1), &bytes(1)).unwrap();
     disk.write_identity("node = 1\n").unwrap();

@@ -1,4 +1,4 @@
-//! A file, whatever its names.
+//! A file, independent of its names.
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,64 +8,65 @@ use crate::rng::SplitMix;
 /// The unit in which a write is torn, in bytes.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// A file. Stays as long as somebody has it open. Files only grow: nothing here writes to one twice.
+/// A handle to a file, which exists for as long as any handle does. Files are append-only.
 #[derive(Clone, Debug, Default)]
 pub struct File(Arc<Mutex<Contents>>);
 
-/// What is in a file.
+/// The contents and metadata of a file.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// As everybody reads it.
+    /// The bytes that readers see.
     bytes: Vec<u8>,
-    /// So many of them are durable.
+    /// Length of the durable prefix, in bytes.
     durable: usize,
-    /// An fsync failed: the kernel takes for written what is not, so no later one helps before the power goes.
+    /// Whether an fsync has failed. The kernel then marks the unwritten pages clean, so no later fsync makes them
+    /// durable.
     dropped: bool,
-    /// Space that was taken in advance, in bytes.
+    /// Preallocated space, in bytes.
     reserved: usize,
-    /// How many names it has.
+    /// Number of hard links.
     links: usize,
 }
 
-/// What a crash made of a file.
+/// The effect of a crash on a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It is as it was.
+    /// The file is unchanged.
     Whole,
-    /// All that was not fsynced is gone.
+    /// All unsynced bytes are lost.
     Lost,
-    /// Some of it is.
+    /// Some unsynced bytes are lost.
     Torn,
 }
 
 impl File {
-    /// An empty file with this much space of its own.
+    /// Creates an empty file with `bytes` of preallocated space.
     pub(super) fn reserving(bytes: usize) -> Self {
         Self(Arc::new(Mutex::new(Contents { reserved: bytes, ..Contents::default() })))
     }
 
-    /// The size, in bytes.
+    /// Returns the size, in bytes.
     pub fn len(&self) -> u64 {
         self.lock().bytes.len() as u64
     }
 
-    /// Whether nothing is in it.
+    /// Whether the file is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Shows the bytes, without copying them.
-    pub fn with<T>(&self, look: impl FnOnce(&[u8]) -> T) -> T {
-        look(&self.lock().bytes)
+    /// Passes the bytes to a closure without copying them.
+    pub fn with<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+        read(&self.lock().bytes)
     }
 
-    /// Whether a crash would leave all of it.
+    /// Whether all bytes would survive a crash.
     pub fn is_durable(&self) -> bool {
         let contents = self.lock();
         contents.durable == contents.bytes.len()
     }
 
-    /// Makes the bytes durable, unless that failed before.
+    /// Makes the bytes durable, unless an earlier fsync has failed.
     pub fn sync(&self) {
         let mut contents = self.lock();
         if !contents.dropped {
@@ -73,12 +74,12 @@ impl File {
         }
     }
 
-    /// An fsync fails.
+    /// Records a failed fsync.
     pub fn fail_sync(&self) {
         self.lock().dropped = true;
     }
 
-    /// Flips every bit of one byte where it lies: no fsync is needed for rot.
+    /// Inverts one byte in place. The corruption persists without an fsync.
     pub fn flip(&self, offset: usize) -> io::Result<()> {
         let mut contents = self.lock();
         let byte = contents.bytes.get_mut(offset).ok_or(ErrorKind::UnexpectedEof)?;
@@ -86,20 +87,19 @@ impl File {
         Ok(())
     }
 
-    /// The space that it takes while it has a name, in bytes.
+    /// Returns the space that the file occupies while it is linked, in bytes.
     pub(super) fn space(&self) -> u64 {
         let contents = self.lock();
         contents.bytes.len().max(contents.reserved) as u64
     }
 
-    /// How much more space it takes with so many more bytes.
+    /// Returns the additional space that appending `bytes` bytes would take.
     pub(super) fn growth(&self, bytes: usize) -> u64 {
         let contents = self.lock();
         let had = contents.bytes.len().max(contents.reserved);
         (contents.bytes.len() + bytes).saturating_sub(had) as u64
     }
 
-    /// Adds bytes at the end.
     pub(super) fn append(&self, bytes: &[u8]) {
         let mut contents = self.lock();
         if contents.bytes.is_empty() {
@@ -109,14 +109,14 @@ impl File {
         contents.bytes.extend_from_slice(bytes);
     }
 
-    /// One name more; tells whether it is the first.
+    /// Adds a link and returns whether it is the first.
     pub(super) fn named(&self) -> bool {
         let mut contents = self.lock();
         contents.links += 1;
         contents.links == 1
     }
 
-    /// One name fewer; tells whether it was the last.
+    /// Removes a link and returns whether it was the last.
     pub(super) fn unnamed(&self) -> bool {
         let mut contents = self.lock();
         contents.links = contents.links.saturating_sub(1);
@@ -127,7 +127,7 @@ impl File {
         self.lock().links > 0
     }
 
-    /// The power goes: what was not fsynced survives as a whole, not at all, or some sectors of it.
+    /// Simulates a power failure, which keeps all, none or some sectors of the unsynced bytes.
     pub(super) fn crash(&self, rng: &SplitMix) -> Fate {
         let mut contents = self.lock();
         contents.reserved = 0;
@@ -154,7 +154,7 @@ impl File {
 }
 
 impl Contents {
-    /// The file ends where it did, where it was to end, or at a sector between; sectors before that came or did not.
+    /// Truncates the unsynced bytes to a random number of sectors, and zeroes a random subset of those that remain.
     fn tear(&mut self, rng: &SplitMix) -> Fate {
         let (durable, whole) = (self.durable, self.bytes.len());
         let length = (durable + rng.index(1 + (whole - durable) / SECTOR_BYTES) * SECTOR_BYTES).min(whole);

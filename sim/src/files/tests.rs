@@ -1,4 +1,4 @@
-//! What a crash leaves.
+//! Tests of the state that a crash leaves.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ fn read(files: &Files, path: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_fsynced_survives() {
+fn synced_file_survives_a_crash() {
     for seed in 0..64 {
         let mut files = files();
         rename_into_place(&mut files, b"old");
@@ -34,7 +34,7 @@ fn what_was_fsynced_survives() {
 }
 
 #[test]
-fn what_was_not_may_be_lost_or_torn() {
+fn unsynced_file_may_be_lost_or_torn() {
     let mut losses = BTreeSet::new();
     let outcomes: BTreeSet<Option<usize>> = (0..256)
         .map(|seed| {
@@ -54,10 +54,10 @@ fn what_was_not_may_be_lost_or_torn() {
             left
         })
         .collect();
-    assert!(outcomes.contains(&None), "the name");
-    assert!(outcomes.contains(&Some(0)), "the bytes");
-    assert!(outcomes.contains(&Some(4 * SECTOR_BYTES)), "nothing");
-    assert!(outcomes.iter().any(|n| n.is_some_and(|n| n % (4 * SECTOR_BYTES) != 0)), "some sectors");
+    assert!(outcomes.contains(&None), "some crash loses the name");
+    assert!(outcomes.contains(&Some(0)), "some crash loses all bytes");
+    assert!(outcomes.contains(&Some(4 * SECTOR_BYTES)), "some crash loses nothing");
+    assert!(outcomes.iter().any(|n| n.is_some_and(|n| n % (4 * SECTOR_BYTES) != 0)), "some crash tears the file");
     assert_eq!(losses.len(), 3, "{losses:?}");
 }
 
@@ -74,12 +74,12 @@ fn bytes_that_were_fsynced_are_never_torn() {
         let found = read(&files, "a/file");
         assert!(found.iter().take(SECTOR_BYTES + 100).all(|byte| *byte == 1) && found.len() >= SECTOR_BYTES + 100);
         files.crash(&SplitMix::new(seed + 1));
-        assert_eq!(read(&files, "a/file"), found, "what a crash left is durable");
+        assert_eq!(read(&files, "a/file"), found, "bytes that survived a crash are durable");
     }
 }
 
 #[test]
-fn a_rename_to_a_synced_folder_leaves_no_ghost() {
+fn rename_into_a_synced_directory_also_removes_the_old_name() {
     let mut files = files();
     files.create("a/file", 0).unwrap();
     files.rename("a/file", "b/file").unwrap();
@@ -91,11 +91,11 @@ fn a_rename_to_a_synced_folder_leaves_no_ghost() {
 }
 
 #[test]
-fn two_names_are_one_file_and_take_its_space_once() {
+fn hard_links_share_one_file_and_its_space() {
     let mut files = files();
     let free = files.free();
     let file = files.create("a/one", 100).unwrap();
-    assert_eq!(files.free(), free - 100, "the space is taken at once");
+    assert_eq!(files.free(), free - 100, "the space is reserved immediately");
     files.append(&file, &[1; 60]).unwrap();
     files.link("a/two", &file).unwrap();
     assert_eq!(files.free(), free - 100);
@@ -113,31 +113,31 @@ fn two_names_are_one_file_and_take_its_space_once() {
     assert_eq!(files.append(&file, &[1]).unwrap_err().kind(), ErrorKind::StorageFull);
     files.sync_folder("a");
     files.crash(&SplitMix::new(1));
-    assert_eq!(files.free(), 7, "nothing was written to it");
+    assert_eq!(files.free(), 7, "the crash frees the unused reservation");
 }
 
 #[test]
-fn what_a_crash_would_leave_is_known_before() {
+fn after_crash_predicts_the_possible_files() {
     let mut files = files();
     let certain = |files: &Files| files.after_crash("a/file").len();
     let draft = files.create("a/draft", 0).unwrap();
     files.append(&draft, b"1").unwrap();
     files.rename("a/draft", "a/file").unwrap();
     files.sync_folder("a");
-    assert_eq!(certain(&files), 0, "the bytes");
+    assert_eq!(certain(&files), 0, "the bytes are not synced");
     draft.sync();
     assert_eq!(certain(&files), 1);
     rename_into_place(&mut files, b"22");
     assert_eq!(certain(&files), 2, "the old or the new one");
     files.remove("a/file");
-    assert_eq!(certain(&files), 0, "perhaps none");
+    assert_eq!(certain(&files), 0, "the removal may survive");
     files.sync_folder("a");
     rename_into_place(&mut files, b"333");
-    assert_eq!(certain(&files), 0, "the name");
+    assert_eq!(certain(&files), 0, "the name is not synced");
 }
 
 #[test]
-fn a_folder_lists_what_lies_in_it() {
+fn list_returns_only_the_files_directly_in_a_directory() {
     let mut files = files();
     for path in ["a/x", "a/y/z", "a.x", "b/x", "a/"] {
         files.create(path, 0).unwrap();
@@ -147,7 +147,7 @@ fn a_folder_lists_what_lies_in_it() {
 }
 
 #[test]
-fn old_changes_become_durable_by_themselves() {
+fn old_changes_become_durable_without_a_sync() {
     let mut files = files();
     for number in 0..PENDING_MAX + 3 {
         files.create(&format!("a/{number:04}"), 0).unwrap();

@@ -1,36 +1,38 @@
-//! A: an acknowledged version loads, bit for bit, while one holder or the global copy lives.
+//! A: an acknowledged version loads bit for bit, as long as one holder or its object in global storage survives.
 
 use cairn_client::api::Code;
 use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 
-/// A version that was acknowledged and that nobody took away, and what a load of it gave.
+/// An acknowledged version that has not been removed, and the result of loading it.
 #[derive(Clone, Debug)]
 pub struct Kept {
-    /// Of what.
+    /// The segment's name.
     pub name: Name,
-    /// Which.
+    /// The version number.
     pub version: Version,
-    /// What was acknowledged.
+    /// The acknowledged digest.
     pub digest: Digest,
-    /// Whether a node that runs has an intact copy that the cluster counts.
+    /// Whether a running node has an intact referenced copy.
     pub intact: bool,
-    /// What a load gave.
+    /// Digest of the loaded bytes, or the error code.
     pub loaded: Result<Digest, Code>,
 }
 
-/// What is wrong with loads after all faults have ended.
+/// Returns the violations among the loads that were made after all faults had ended.
 pub fn violations(kept: &[Kept]) -> Vec<String> {
     let mut wrong = Vec::new();
     for Kept { name, version, digest, intact, loaded } in kept {
         match loaded {
             Ok(read) if read == digest => {}
-            Ok(read) => wrong.push(format!("A: version {version} of {name} loads as {read}, not as {digest}")),
-            // Without an intact copy an error is all that can be said, but it must be the right one.
+            Ok(read) => {
+                wrong.push(format!("A: version {version} of {name} loads with digest {read} instead of {digest}"))
+            }
+            // Without an intact copy the load may fail, but only with one of these codes.
             Err(Code::Corrupt | Code::Unavailable | Code::NotFound) if !intact => {}
             Err(code) => {
-                wrong.push(format!("A: version {version} of {name} was acknowledged and does not load: {code}"))
+                wrong.push(format!("A: version {version} of {name} was acknowledged but does not load: {code}"))
             }
         }
     }
@@ -47,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_loads() {
+    fn acknowledged_version_must_load_while_a_copy_is_intact() {
         assert!(kept(true, Ok(b"right")).is_empty());
         assert!(kept(false, Err(Code::Corrupt)).is_empty());
         for wrong in [kept(true, Ok(b"wrong")), kept(true, Err(Code::Corrupt)), kept(true, Err(Code::NotFound))] {

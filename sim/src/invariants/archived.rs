@@ -1,4 +1,4 @@
-//! A and E, of the global tier: what the cluster counts on there lies there, with the bytes that it should have.
+//! A and E, for global storage: every referenced object exists and has the correct bytes.
 
 use bytes::Bytes;
 use cairn_store::archive::key::{Part, Stem};
@@ -9,9 +9,9 @@ use cairn_store::id::SegmentId;
 use cairn_store::meta::State;
 use cairn_store::segment::{CopyState, Segment, VersionRecord};
 
-/// The objects that a state counts on in these archives of its own, and that are not all there: the bytes, the table
-/// of their blocks, and what says that they are a version, once the state says so too. `read` tells what lies under a
-/// key. What somebody harmed where it lay is excused, until the cluster knows of it.
+/// Returns a violation for each missing or incorrect part of the durable objects in `archives`. The parts are the
+/// bytes, the block table and, once the object is published, the manifest. `read` returns the contents of a key. Keys
+/// that a fault has damaged are `excused`, because the cluster may not have noticed yet.
 pub fn violations<'a>(
     state: &State,
     archives: impl IntoIterator<Item = (SegmentId, &'a Archive)>,
@@ -19,42 +19,44 @@ pub fn violations<'a>(
     excused: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let mut wrong = Vec::new();
-    for filed in each(state, archives).filter(|filed| filed.object.state == CopyState::Durable) {
-        for part in filed.parts() {
-            let key = filed.stem.key(part).to_string();
+    for entry in each(state, archives).filter(|entry| entry.object.state == CopyState::Durable) {
+        for part in entry.parts() {
+            let key = entry.stem.key(part).to_string();
             if excused(&key) {
                 continue;
             }
-            match read(&key).map(|bytes| filed.is_right(&bytes, part)) {
+            match read(&key).map(|bytes| entry.is_right(&bytes, part)) {
                 Some(true) => {}
-                Some(false) => wrong.push(format!("A: {} is not what it should be", filed.told(part))),
-                None => wrong.push(format!("A: {} is not there", filed.told(part))),
+                Some(false) => wrong.push(format!("A: {} is corrupt", entry.describe(part))),
+                None => wrong.push(format!("A: {} is missing", entry.describe(part))),
             }
         }
     }
     wrong
 }
 
-/// The objects that a state takes for lost, though they lie there as they should, and nobody harmed them.
-pub fn accused<'a>(
+/// Returns a violation for each object that `state` records as lost although it is intact and no fault has touched
+/// it.
+pub fn falsely_lost<'a>(
     state: &State,
     archives: impl IntoIterator<Item = (SegmentId, &'a Archive)>,
     read: impl Fn(&str) -> Option<Bytes>,
-    harmed: impl Fn(&str) -> bool,
+    damaged: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let is_good = |filed: &Filed<'_>| {
-        filed.parts().all(|part| {
-            let key = filed.stem.key(part).to_string();
-            !harmed(&key) && read(&key).is_some_and(|bytes| filed.is_right(&bytes, part))
+    let is_good = |entry: &ArchivedVersion<'_>| {
+        entry.parts().all(|part| {
+            let key = entry.stem.key(part).to_string();
+            !damaged(&key) && read(&key).is_some_and(|bytes| entry.is_right(&bytes, part))
         })
     };
-    let lost = each(state, archives).filter(|filed| filed.object.state != CopyState::Durable);
-    let told = |filed: Filed<'_>| format!("E: {} is good, and is taken for lost", filed.told(Part::Bytes));
-    lost.filter(is_good).map(told).collect()
+    let lost = each(state, archives).filter(|entry| entry.object.state != CopyState::Durable);
+    let describe =
+        |entry: ArchivedVersion<'_>| format!("E: {} is intact, but is recorded as lost", entry.describe(Part::Bytes));
+    lost.filter(is_good).map(describe).collect()
 }
 
-/// A version's object, as a state knows it.
-struct Filed<'a> {
+/// A version's object, as the state records it.
+struct ArchivedVersion<'a> {
     segment: &'a Segment,
     record: &'a VersionRecord,
     object: Object,
@@ -64,7 +66,7 @@ struct Filed<'a> {
 fn each<'s, 'a>(
     state: &'s State,
     archives: impl IntoIterator<Item = (SegmentId, &'a Archive)>,
-) -> impl Iterator<Item = Filed<'s>> {
+) -> impl Iterator<Item = ArchivedVersion<'s>> {
     let mut all = Vec::new();
     for (id, archive) in archives {
         let Some(segment) = state.segments.get(&id) else { continue };
@@ -72,14 +74,14 @@ fn each<'s, 'a>(
             let Some(record) = segment.versions.get(version) else { continue };
             let (version, digest) = (*version, record.digest);
             let stem = Stem { cluster: object.cluster, segment: id, version, digest, object: object.id };
-            all.push(Filed { segment, record, object: *object, stem });
+            all.push(ArchivedVersion { segment, record, object: *object, stem });
         }
     }
     all.into_iter()
 }
 
-impl Filed<'_> {
-    /// What must lie there of it.
+impl ArchivedVersion<'_> {
+    /// Returns the parts of the object that must exist.
     fn parts(&self) -> impl Iterator<Item = Part> {
         let published = self.object.published;
         Part::ALL.into_iter().filter(move |part| published || *part != Part::Manifest)
@@ -90,20 +92,21 @@ impl Filed<'_> {
         match part {
             Part::Bytes => bytes.len() as u64 == record.size && Digest::of(bytes) == record.digest,
             Part::Table => BlockTable::checked(record.size, bytes, record.digest).is_ok(),
-            Part::Manifest => Manifest::decode(bytes).is_ok_and(|said| {
-                let same = (&said.name, said.size, said.epoch) == (&segment.name, record.size, record.epoch);
-                said.stem() == *stem && same
+            Part::Manifest => Manifest::decode(bytes).is_ok_and(|manifest| {
+                let same =
+                    (&manifest.name, manifest.size, manifest.epoch) == (&segment.name, record.size, record.epoch);
+                manifest.stem() == *stem && same
             }),
         }
     }
 
-    fn told(&self, part: Part) -> String {
+    fn describe(&self, part: Part) -> String {
         let part = match part {
             Part::Bytes => "the object",
-            Part::Table => "the table",
+            Part::Table => "the block table",
             Part::Manifest => "the manifest",
         };
-        format!("{part} of version {} of {} in the global tier", self.stem.version, self.segment.name)
+        format!("{part} of version {} of {} in global storage", self.stem.version, self.segment.name)
     }
 }
 
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_that_counts_must_be_there_and_right() {
+    fn missing_or_corrupt_part_of_a_referenced_object_is_a_violation() {
         let segment = segment();
         let record = segment.versions.get(&Version(1)).unwrap().clone();
         let (cluster, id) = (ClusterId(Uuid::from_u128(2)), CopyId(Uuid::from_u128(3)));
@@ -168,32 +171,39 @@ mod tests {
             parts.into_iter().map(|(part, bytes)| (stem.key(part).to_string(), Bytes::from(bytes))).collect();
         let mut state = State::default();
         state.segments.insert(segment.id, Arc::new(segment.clone()));
-        let filed = |published: bool, good: CopyState| {
+        let entry = |published: bool, good: CopyState| {
             let object = Object { id, tier: TierId(Uuid::from_u128(4)), cluster, published, state: good };
             Archive { objects: BTreeMap::from([(Version(1), object)]), ..Archive::default() }
         };
-        let judge = |there: &BTreeMap<String, Bytes>, published: bool, good: CopyState, excused: bool| {
-            let archive = filed(published, good);
+        let check = |there: &BTreeMap<String, Bytes>, published: bool, good: CopyState, excused: bool| {
+            let archive = entry(published, good);
             violations(&state, [(segment.id, &archive)], |key| there.get(key).cloned(), |_| excused).len()
         };
-        let acquit = |there: &BTreeMap<String, Bytes>, harmed: bool| {
-            let archive = filed(true, CopyState::Missing);
-            accused(&state, [(segment.id, &archive)], |key| there.get(key).cloned(), |_| harmed).len()
+        let count_falsely_lost = |there: &BTreeMap<String, Bytes>, damaged: bool| {
+            let archive = entry(true, CopyState::Missing);
+            falsely_lost(&state, [(segment.id, &archive)], |key| there.get(key).cloned(), |_| damaged).len()
         };
-        assert_eq!((acquit(&all, false), acquit(&all, true), acquit(&BTreeMap::new(), false)), (1, 0, 0));
-        assert_eq!(judge(&all, true, CopyState::Durable, false), 0);
+        assert_eq!(
+            (
+                count_falsely_lost(&all, false),
+                count_falsely_lost(&all, true),
+                count_falsely_lost(&BTreeMap::new(), false)
+            ),
+            (1, 0, 0)
+        );
+        assert_eq!(check(&all, true, CopyState::Durable, false), 0);
         for key in all.keys() {
             let mut less = all.clone();
             less.remove(key);
             let counts = usize::from(*key != stem.key(Part::Manifest).to_string());
-            assert_eq!(judge(&less, true, CopyState::Durable, false), 1, "{key}");
-            assert_eq!(judge(&less, false, CopyState::Durable, false), counts, "{key} before it is published");
+            assert_eq!(check(&less, true, CopyState::Durable, false), 1, "{key}");
+            assert_eq!(check(&less, false, CopyState::Durable, false), counts, "{key} before it is published");
             let mut other = all.clone();
             other.insert(key.clone(), Bytes::from_static(b"other"));
-            assert_eq!(judge(&other, true, CopyState::Durable, false), 1, "{key}");
-            assert_eq!(judge(&other, true, CopyState::Durable, true), 0);
-            assert_eq!(judge(&other, true, CopyState::Corrupt, false), 0, "nobody counts on it");
+            assert_eq!(check(&other, true, CopyState::Durable, false), 1, "{key}");
+            assert_eq!(check(&other, true, CopyState::Durable, true), 0);
+            assert_eq!(check(&other, true, CopyState::Corrupt, false), 0, "the object is recorded as corrupt");
         }
-        assert_eq!(judge(&BTreeMap::new(), true, CopyState::Durable, false), 3);
+        assert_eq!(check(&BTreeMap::new(), true, CopyState::Durable, false), 3);
     }
 }

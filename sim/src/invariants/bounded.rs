@@ -1,23 +1,23 @@
 //! H: bad or excessive input costs bounded memory, disk and descriptors, and gets a typed error.
 
-/// Something that was counted, and how much of it there may be.
+/// A measured quantity and its limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Bound<'a> {
-    /// Of whom.
+    /// The node that was measured.
     pub node: &'a str,
-    /// What.
+    /// Description of the quantity.
     pub what: &'a str,
-    /// How much there was.
+    /// The measured value.
     pub found: u64,
-    /// How much there may be.
+    /// The highest permitted value.
     pub most: u64,
 }
 
-/// What went beyond its bound.
+/// Returns a violation for each value that exceeds its limit.
 pub fn violations<'a>(bounds: impl IntoIterator<Item = Bound<'a>>) -> Vec<String> {
     let beyond = bounds.into_iter().filter(|bound| bound.found > bound.most);
     beyond
-        .map(|Bound { node, what, found, most }| format!("H: {node} has {found} {what}, of {most} at most"))
+        .map(|Bound { node, what, found, most }| format!("H: {node} has {found} {what}, but the limit is {most}"))
         .collect()
 }
 
@@ -26,9 +26,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_may_be_reached_and_not_passed() {
+    fn limit_may_be_reached_but_not_exceeded() {
         let bound = |found| Bound { node: "n1", what: "connections", found, most: 4 };
         assert!(violations([bound(0), bound(4)]).is_empty());
-        assert_eq!(violations([bound(5)]), ["H: n1 has 5 connections, of 4 at most"]);
+        assert_eq!(violations([bound(5)]), ["H: n1 has 5 connections, but the limit is 4"]);
     }
 }

@@ -7,9 +7,9 @@ use cairn_store::id::NodeId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Copy, Version, VersionRecord};
 
-/// Whether the copies with which a version was committed are what it promises. `on_disk` tells what a power cut at
-/// this moment would leave of a copy: its digest, or none. A copy that a fault took away after it was acknowledged is
-/// told as it was.
+/// Checks that a version was committed with the owner's copy and `needed` durable replicas. `on_disk` returns the
+/// digest of a copy that would survive a power failure at this moment, or `None`. For a copy that a fault destroyed
+/// after the acknowledgement, it returns the original digest.
 pub fn violations(
     name: &Name,
     version: Version,
@@ -17,12 +17,12 @@ pub fn violations(
     needed: u8,
     on_disk: impl Fn(&Copy) -> Option<Digest>,
 ) -> Vec<String> {
-    let (good, mut wrong) = look(name, version, record, on_disk);
+    let (good, mut wrong) = inspect(name, version, record, on_disk);
     let own = good.contains(&record.owner);
     let others = good.len() - usize::from(own);
     let needed = usize::from(needed);
     if others < needed {
-        wrong.push(format!("D: version {version} of {name} has {others} durable copies on others, of {needed}"));
+        wrong.push(format!("D: version {version} of {name} has {others} durable replicas, but needs {needed}"));
     }
     if !own {
         wrong.push(format!("D: version {version} of {name} was acknowledged without its owner's own copy"));
@@ -30,7 +30,8 @@ pub fn violations(
     wrong
 }
 
-/// The same of a version that was committed a while ago: repair may have moved its copies since, the owner's too.
+/// Like [`violations`], for a version that was committed earlier. Repair may have moved any of its copies since,
+/// including the owner's.
 pub fn violations_since(
     name: &Name,
     version: Version,
@@ -38,16 +39,16 @@ pub fn violations_since(
     needed: u8,
     on_disk: impl Fn(&Copy) -> Option<Digest>,
 ) -> Vec<String> {
-    let (good, mut wrong) = look(name, version, record, on_disk);
+    let (good, mut wrong) = inspect(name, version, record, on_disk);
     let needed = usize::from(needed) + 1;
     if good.len() < needed {
-        wrong.push(format!("D: version {version} of {name} has {} durable copies, of {needed}", good.len()));
+        wrong.push(format!("D: version {version} of {name} has {} durable copies, but needs {needed}", good.len()));
     }
     wrong
 }
 
-/// The nodes with good copies, and what is wrong with the others.
-fn look(
+/// Returns the nodes with intact durable copies, and a violation for each other copy.
+fn inspect(
     name: &Name,
     version: Version,
     record: &VersionRecord,
@@ -57,8 +58,8 @@ fn look(
     for copy in record.durable() {
         match on_disk(copy) {
             Some(digest) if digest == record.digest => drop(good.insert(copy.node)),
-            Some(_) => wrong.push(lacks(name, version, copy.node, "has other bytes")),
-            None => wrong.push(lacks(name, version, copy.node, "is not durable there")),
+            Some(_) => wrong.push(lacks(name, version, copy.node, "has the wrong bytes")),
+            None => wrong.push(lacks(name, version, copy.node, "is not durable")),
         }
     }
     (good, wrong)
@@ -77,7 +78,7 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn copies_count_where_they_are_durable() {
+    fn only_intact_durable_copies_count() {
         let copy = |node: u64| Copy {
             id: CopyId(Uuid::from_u128(node.into())),
             node: NodeId(node),
@@ -96,16 +97,16 @@ mod tests {
             ended: Vec::new(),
             pinned: false,
         };
-        let judge = |on_disk: &dyn Fn(u64) -> Option<Digest>| {
+        let check = |on_disk: &dyn Fn(u64) -> Option<Digest>| {
             violations(&"a".parse().unwrap(), Version(1), &record, 2, |copy| on_disk(copy.node.0)).len()
         };
-        assert_eq!(judge(&|_| Some(digest)), 0);
-        assert_eq!(judge(&|node| (node != 3).then_some(digest)), 2, "one copy is missing, so one is too few");
-        assert_eq!(judge(&|node| (node != 1).then_some(digest)), 2, "the owner's own");
-        assert_eq!(judge(&|node| Some(if node == 2 { Digest::of(b"wrong") } else { digest })), 2);
+        assert_eq!(check(&|_| Some(digest)), 0);
+        assert_eq!(check(&|node| (node != 3).then_some(digest)), 2, "a missing copy, and too few replicas");
+        assert_eq!(check(&|node| (node != 1).then_some(digest)), 2, "the owner's copy is missing");
+        assert_eq!(check(&|node| Some(if node == 2 { Digest::of(b"wrong") } else { digest })), 2);
         let moved = VersionRecord { copies: vec![copy(2), copy(3), copy(4)], ..record };
         let later =
             |needed| violations_since(&"a".parse().unwrap(), Version(1), &moved, needed, |_| Some(digest)).len();
-        assert_eq!((later(2), later(3)), (0, 1), "wherever they are");
+        assert_eq!((later(2), later(3)), (0, 1), "moved copies count");
     }
 }

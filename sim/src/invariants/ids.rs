@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_store::id::{Incarnation, NodeId};
 
-/// Everybody who ever was a member, as far as was seen.
+/// Every member that has been observed.
 #[derive(Clone, Debug, Default)]
 pub struct Ids {
     seen: BTreeMap<NodeId, Incarnation>,
@@ -12,17 +12,17 @@ pub struct Ids {
 }
 
 impl Ids {
-    /// A membership was seen.
+    /// Records a membership.
     pub fn see(&mut self, members: impl IntoIterator<Item = (NodeId, Incarnation)>) {
         for (node, incarnation) in members {
             let known = *self.seen.entry(node).or_insert(incarnation);
             if known != incarnation {
-                self.wrong.push(format!("I: node id {node} was {known}'s, and is {incarnation}'s"));
+                self.wrong.push(format!("I: node id {node} of incarnation {known} was reused by {incarnation}"));
             }
         }
     }
 
-    /// Ids that two lives had.
+    /// Returns a violation for each reuse of an id by another incarnation.
     pub fn violations(&self) -> &[String] {
         &self.wrong
     }
@@ -34,13 +34,13 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn an_id_has_one_life() {
-        let life = |number| Incarnation(Uuid::from_u128(number));
+    fn id_with_two_incarnations_is_a_violation() {
+        let incarnation = |number| Incarnation(Uuid::from_u128(number));
         let mut ids = Ids::default();
-        ids.see([(NodeId(1), life(1)), (NodeId(2), life(2))]);
-        ids.see([(NodeId(1), life(1)), (NodeId(3), life(3))]);
+        ids.see([(NodeId(1), incarnation(1)), (NodeId(2), incarnation(2))]);
+        ids.see([(NodeId(1), incarnation(1)), (NodeId(3), incarnation(3))]);
         assert!(ids.violations().is_empty());
-        ids.see([(NodeId(2), life(4))]);
+        ids.see([(NodeId(2), incarnation(4))]);
         assert_eq!(ids.violations().len(), 1);
     }
 }

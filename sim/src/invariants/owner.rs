@@ -1,5 +1,5 @@
-//! B: a name has never two acknowledged owners in one epoch, no commit with an old epoch is ever applied, and no two
-//! saves make the same version.
+//! B: a name never has two acknowledged owners in one epoch, no commit with an old epoch is ever applied, and no two
+//! saves create the same version.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Segment, Version};
 use imbl::ordmap::DiffItem;
 
-use crate::history::{Ask, Call, History, Told};
+use crate::history::{Ask, Call, History, Reply};
 
-/// What clients were told that cannot all be true.
+/// Returns the contradictions among the replies that clients received.
 pub fn violations(history: &History) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut owners: BTreeMap<(&Name, Epoch), &NodeName> = BTreeMap::new();
@@ -25,13 +25,13 @@ pub fn violations(history: &History) -> Vec<String> {
                 wrong.push(format!("B: {known} and {owner} both own {} in epoch {epoch}", call.name));
             }
         }
-        if let Told::Saved { segment, version, epoch, digest, .. } = call.answer() {
+        if let Reply::Saved { segment, version, epoch, digest, .. } = call.result() {
             let known = *commits.entry((*segment, *version)).or_insert((*epoch, *digest));
             if known != (*epoch, *digest) {
-                wrong.push(format!("B: two saves both made version {version} of {}", call.name));
+                wrong.push(format!("B: two saves both created version {version} of {}", call.name));
             }
         }
-        if let (Ask::Save { epoch: Some(wanted), .. }, Told::Saved { epoch, .. }) = (&call.ask, call.answer())
+        if let (Ask::Save { epoch: Some(wanted), .. }, Reply::Saved { epoch, .. }) = (&call.ask, call.result())
             && wanted != epoch
         {
             wrong.push(format!("B: a save of {} in epoch {wanted} was acknowledged in epoch {epoch}", call.name));
@@ -40,21 +40,23 @@ pub fn violations(history: &History) -> Vec<String> {
     let pairs = commits.iter().zip(commits.iter().skip(1));
     for (((one, earlier), (old, _)), ((other, later), (new, _))) in pairs {
         if one == other && new < old {
-            wrong.push(format!("B: version {later} has epoch {new}, and version {earlier} before it {old}"));
+            wrong.push(format!(
+                "B: version {later} has epoch {new}, but the earlier version {earlier} has epoch {old}"
+            ));
         }
     }
     wrong
 }
 
-/// Owners that end by this command, though it may not end them: a release does, and the leader's word while their node is
-/// being emptied and no lease is left.
+/// Returns a violation for each ownership that `command` ends without being allowed to. Only a release may end one,
+/// or the leader's `Disown` while the owner is draining and has no valid lease.
 pub fn deposed(before: &State, command: &Command, after: &State) -> Vec<String> {
     let may_end = |segment: &Segment| match command {
         Command::Release { segment: id, epoch, .. } => (*id, *epoch) == (segment.id, segment.epoch),
         Command::Disown { segment: id, node } => {
-            let emptied = before.members.get(node).is_some_and(|member| member.draining);
+            let drained = before.members.get(node).is_some_and(|member| member.draining);
             let leased = before.leases.get(id).is_some_and(|lease| lease.is_live(after.time));
-            (*id, Some(*node)) == (segment.id, segment.owner) && emptied && !leased
+            (*id, Some(*node)) == (segment.id, segment.owner) && drained && !leased
         }
         _ => false,
     };
@@ -63,17 +65,17 @@ pub fn deposed(before: &State, command: &Command, after: &State) -> Vec<String> 
         DiffItem::Add(..) | DiffItem::Remove(..) => None,
     });
     let ended = ended.filter(|(old, new)| old.owner.is_some() && new.owner.is_none() && !may_end(old));
-    ended.map(|(old, _)| format!("B: {} lost its owner, who had not given it up", old.name)).collect()
+    ended.map(|(old, _)| format!("B: {} lost its owner without a release", old.name)).collect()
 }
 
-/// Who owns it in which epoch, by the word of the cluster.
+/// Returns the epoch and owner that a reply acknowledges.
 fn acknowledged(call: &Call) -> Option<(Epoch, &NodeName)> {
-    match (&call.ask, call.answer()) {
-        (_, Told::Saved { epoch, owner: Some(owner), .. } | Told::Claimed { epoch, owner, .. }) => {
+    match (&call.ask, call.result()) {
+        (_, Reply::Saved { epoch, owner: Some(owner), .. } | Reply::Claimed { epoch, owner, .. }) => {
             Some((*epoch, owner))
         }
-        // A stale load may have mixed what it knew at different times.
-        (Ask::Load { stale: false, .. }, Told::Loaded { epoch, owner: Some(owner), .. }) => Some((*epoch, owner)),
+        // A stale load may combine information from different times.
+        (Ask::Load { stale: false, .. }, Reply::Loaded { epoch, owner: Some(owner), .. }) => Some((*epoch, owner)),
         _ => None,
     }
 }
@@ -87,7 +89,7 @@ mod tests {
 
     fn saved(node: &str, version: u64, epoch: u64) -> Call {
         let digest = Digest::of(node.as_bytes());
-        let told = Told::Saved {
+        let reply = Reply::Saved {
             segment: SegmentId(Uuid::nil()),
             version: Version(version),
             epoch: Epoch(epoch),
@@ -100,17 +102,17 @@ mod tests {
             name: "job/a".parse().unwrap(),
             ask: Ask::Claim,
             asked: Moment::default(),
-            told: Some((Moment::default(), told)),
+            reply: Some((Moment::default(), reply)),
         }
     }
 
     #[test]
-    fn one_owner_an_epoch_and_epochs_that_only_rise() {
-        let judge = |calls: Vec<Call>| violations(&History { calls, ..History::default() });
-        assert!(judge(vec![saved("n1", 1, 1), saved("n1", 2, 1), saved("n2", 3, 2)]).is_empty());
-        assert_eq!(judge(vec![saved("n1", 1, 1), saved("n2", 2, 1)]).len(), 1);
-        assert_eq!(judge(vec![saved("n1", 1, 2), saved("n2", 2, 1)]).len(), 1);
-        assert_eq!(judge(vec![saved("n1", 1, 1), saved("n2", 1, 2)]).len(), 1, "one version, of two");
+    fn two_owners_in_an_epoch_or_a_falling_epoch_are_violations() {
+        let check = |calls: Vec<Call>| violations(&History { calls, ..History::default() });
+        assert!(check(vec![saved("n1", 1, 1), saved("n1", 2, 1), saved("n2", 3, 2)]).is_empty());
+        assert_eq!(check(vec![saved("n1", 1, 1), saved("n2", 2, 1)]).len(), 1);
+        assert_eq!(check(vec![saved("n1", 1, 2), saved("n2", 2, 1)]).len(), 1);
+        assert_eq!(check(vec![saved("n1", 1, 1), saved("n2", 1, 2)]).len(), 1, "two saves, one version");
         let mut guarded = saved("n1", 1, 2);
         guarded.ask = Ask::Save {
             digest: Digest::of(b""),
@@ -120,6 +122,6 @@ mod tests {
             if_version: None,
             epoch: Some(Epoch(1)),
         };
-        assert_eq!(judge(vec![guarded]).len(), 1);
+        assert_eq!(check(vec![guarded]).len(), 1);
     }
 }

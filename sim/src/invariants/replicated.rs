@@ -1,4 +1,4 @@
-//! G: after faults end, every version has the copies that it wants, on nodes that are there, and nothing more.
+//! G: after faults end, every version has exactly its target number of copies on the surviving nodes.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,9 @@ use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::segment::{CopyState, VersionRecord};
 
-/// Versions with too few copies on the nodes `here`, or with too many, or that still list one that was lost. What no
-/// node here has cannot be made again, and none gets more copies than there are nodes with room for one.
+/// Returns a violation for each version that has too few or too many copies on the nodes in `here`, or still lists a
+/// lost copy. A version without a surviving copy cannot be repaired, and no version needs more copies than there are
+/// nodes with space for one.
 pub fn violations(state: &State, here: &BTreeSet<NodeId>) -> Vec<String> {
     let mut wrong = Vec::new();
     for segment in state.segments.values() {
@@ -19,8 +20,8 @@ pub fn violations(state: &State, here: &BTreeSet<NodeId>) -> Vec<String> {
                     wrong.push(format!("G: version {version} of {} {what}", segment.name));
                 }
             };
-            must(good == 0 || good >= least, format!("has {good} copies, and {least} could be"));
-            must(good <= most, format!("has {good} copies, and {most} are wanted"));
+            must(good == 0 || good >= least, format!("has {good} copies, but could have {least}"));
+            must(good <= most, format!("has {good} copies, but the target is {most}"));
             let lost = record.copies.iter().any(|copy| copy.state != CopyState::Durable);
             must(!lost || good < most, "still lists a copy that was lost".into());
         }
@@ -28,7 +29,7 @@ pub fn violations(state: &State, here: &BTreeSet<NodeId>) -> Vec<String> {
     wrong
 }
 
-/// How many nodes have a copy, or room for one.
+/// Returns the number of nodes that have a copy or space for one.
 fn able(state: &State, record: &VersionRecord, here: &BTreeSet<NodeId>) -> usize {
     let has = |node: NodeId| record.durable().any(|copy| copy.node == node);
     let room = |node: &NodeId| {

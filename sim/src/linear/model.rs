@@ -1,12 +1,12 @@
-//! Linearizability by search, from what clients were told alone: stateright's tester against a model of one name.
+//! Checks linearisability from the clients' history alone, with stateright's tester and a model of one name.
 //!
-//! The search is exponential, so names with more than [`CALLS_MAX`] calls or [`OPEN_MAX`] open ones are left out.
-//! What was refused changed nothing, and is left out too; what was never answered may have happened or not.
+//! The search is exponential, so it skips names with more than [`CALLS_MAX`] calls or [`OPEN_MAX`] calls without a
+//! reply. Refused calls had no effect and are ignored. A call without a reply may or may not have taken effect.
 //!
-//! The model knows what clients can know: of nodes their machines, because an address is another node's when disks
-//! were replaced; and which of them were ever emptied: what those own may lose its owner at any time. A name without
-//! a version is as good as none to it: a first save may have registered it, and a failed one may have ended that
-//! again, whereby epochs were used up.
+//! The model knows only what clients can know. It identifies nodes by machine, because an address passes to a new
+//! node when the disks are replaced. It knows which machines were ever drained: their segments may lose their owner
+//! at any time. It treats a name without a version as absent, because a first save may have registered the name and
+//! then failed, using up epochs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,29 +15,29 @@ use cairn_store::digest::Digest;
 use cairn_store::segment::{Epoch, Version};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-use crate::history::{Ask, Call, History, Moment, Told, machine_of};
+use crate::history::{Ask, Call, History, Moment, Reply, machine_of};
 
-/// The most calls about a name.
+/// Most calls per name that the search handles.
 pub const CALLS_MAX: usize = 40;
-/// The most calls without an answer.
+/// Most calls without a reply per name that the search handles.
 pub const OPEN_MAX: usize = 6;
 
-/// What a search over all names came to.
+/// The result of a search over all names.
 #[derive(Clone, Debug, Default)]
 pub struct Searched {
-    /// Names that were searched.
+    /// Number of names that were searched.
     pub names: usize,
-    /// Names with too many calls, too many open ones, or one that was asked again too late.
+    /// Number of names that were skipped: too many calls, too many without a reply, or a retry that came too late.
     pub left_out: usize,
-    /// Names whose answers no order explains.
+    /// One violation for each name whose history is not linearisable.
     pub wrong: Vec<String>,
 }
 
-/// Searches an order for the answers about each name.
+/// Searches for a linearisation of the calls about each name.
 pub fn search(history: &History) -> Searched {
     let mut searched = Searched::default();
-    let emptied = history.emptied.iter().map(|node| machine_of(node).to_owned());
-    let emptied: Arc<BTreeSet<String>> = Arc::new(emptied.collect());
+    let drained = history.drained.iter().map(|node| machine_of(node).to_owned());
+    let drained: Arc<BTreeSet<String>> = Arc::new(drained.collect());
     for (name, calls) in history.by_name() {
         let Some(calls) = modelled(&calls, history) else {
             searched.left_out += 1;
@@ -49,14 +49,14 @@ pub fn search(history: &History) -> Searched {
             continue;
         }
         searched.names += 1;
-        if !is_linearizable(&calls, &emptied) {
-            searched.wrong.push(format!("{name}: no order explains what clients were told: {calls:?}"));
+        if !is_linearizable(&calls, &drained) {
+            searched.wrong.push(format!("{name}: the history is not linearisable: {calls:?}"));
         }
     }
     searched
 }
 
-/// A call that the model knows.
+/// A call in the model's terms.
 #[derive(Clone, Debug)]
 struct Modelled {
     op: Op,
@@ -64,7 +64,7 @@ struct Modelled {
     end: Option<(Moment, Ret)>,
 }
 
-/// What a client asks.
+/// A request in the model's terms.
 #[derive(Clone, Debug)]
 enum Op {
     Save {
@@ -74,7 +74,8 @@ enum Op {
         epoch: Option<Epoch>,
     },
     Load,
-    /// Of a load that takes over the taking: what it loads is a load of its own, of what the node may have saved since.
+    /// The claim of a load with a claim. The read is a separate `Load`, because it may return a version that the node
+    /// has saved since.
     Take {
         node: String,
     },
@@ -87,7 +88,7 @@ enum Op {
     Remove,
 }
 
-/// What it is told.
+/// A reply in the model's terms.
 #[derive(Clone, Debug, PartialEq)]
 enum Ret {
     Saved {
@@ -109,21 +110,21 @@ enum Ret {
     },
     Done,
     Absent,
-    /// Of a call without an answer.
-    Whatever,
+    /// The result of a call without a reply.
+    Unknown,
 }
 
-/// One name. Without a version only the lowest epoch that may follow is known.
+/// The state of one name. While it has no version, only a lower bound of its epoch is known.
 #[derive(Clone, Debug)]
 struct Model {
     head: Version,
     digest: Option<Digest>,
     owner: Option<String>,
     epoch: Epoch,
-    /// Whether the epoch is just this one; else it is this one at least.
+    /// Whether `epoch` is exact. Otherwise it is a lower bound.
     exact: bool,
-    /// Machines that were ever emptied.
-    emptied: Arc<BTreeSet<String>>,
+    /// Machines that were ever drained.
+    drained: Arc<BTreeSet<String>>,
 }
 
 impl Default for Model {
@@ -134,25 +135,26 @@ impl Default for Model {
             owner: None,
             epoch: Epoch(1),
             exact: false,
-            emptied: Arc::default(),
+            drained: Arc::default(),
         }
     }
 }
 
 impl Model {
-    /// Nothing was registered yet. These machines are emptied at times.
-    fn new(emptied: Arc<BTreeSet<String>>) -> Self {
-        Self { emptied, ..Self::default() }
+    /// Returns the state of a name that has never been registered.
+    fn new(drained: Arc<BTreeSet<String>>) -> Self {
+        Self { drained, ..Self::default() }
     }
 
-    /// It was removed.
+    /// Returns the state after the name is removed.
     fn removed(&self) -> Self {
-        Self { epoch: self.epoch.next(), ..Self::new(self.emptied.clone()) }
+        Self { epoch: self.epoch.next(), ..Self::new(self.drained.clone()) }
     }
 
-    /// Whether this can be its owner. An owner that was emptied may have lost it; if it has, it has.
+    /// Whether `owner` can be the owner. A drained owner may have lost the name, which is recorded once it is
+    /// observed.
     fn is_owned_by(&mut self, owner: Option<&String>) -> bool {
-        if owner.is_none() && self.owner.as_ref().is_some_and(|owner| self.emptied.contains(owner)) {
+        if owner.is_none() && self.owner.as_ref().is_some_and(|owner| self.drained.contains(owner)) {
             self.owner = None;
         }
         self.owner.as_ref() == owner
@@ -162,7 +164,7 @@ impl Model {
         self.head == Version::NONE
     }
 
-    /// Whether the epoch can be this one. If so, it is.
+    /// Whether `epoch` can be the current epoch. If so, records it as exact.
     fn settle(&mut self, epoch: Epoch) -> bool {
         let can = if self.exact && !self.is_empty() { epoch == self.epoch } else { epoch >= self.epoch };
         if can {
@@ -177,10 +179,10 @@ impl Model {
         self.owner = Some(node.to_owned());
     }
 
-    /// Whether a claim can have led to this epoch. If so, it has.
+    /// Applies a claim and returns whether it can have resulted in `epoch`.
     fn claim(&mut self, node: &str, epoch: Epoch) -> bool {
         self.epoch = self.epoch.next();
-        // A name without a version was registered in an epoch of its own before.
+        // A name without a version has used at least one epoch for its registration.
         if self.is_empty() {
             self.exact = false;
         }
@@ -193,14 +195,14 @@ impl SequentialSpec for Model {
     type Op = Op;
     type Ret = Ret;
 
-    /// What a call without an answer does if it happens.
+    /// Applies a call without a reply, assuming that it took effect.
     fn invoke(&mut self, op: &Op) -> Ret {
         match op {
             Op::Save { node, digest, if_version, epoch } => {
                 let guarded = if_version.is_none_or(|version| version == self.head)
                     && epoch.is_none_or(|epoch| self.clone().settle(epoch));
                 if guarded && (self.is_empty() || self.owner.as_ref() == Some(node)) {
-                    // It may have been registered anew, and not only once.
+                    // The name may have been registered again, even several times.
                     self.exact &= !self.is_empty();
                     self.save(node, *digest);
                 }
@@ -217,7 +219,7 @@ impl SequentialSpec for Model {
             Op::Remove => *self = self.removed(),
             Op::Load => {}
         }
-        Ret::Whatever
+        Ret::Unknown
     }
 
     fn is_valid_step(&mut self, op: &Op, ret: &Ret) -> bool {
@@ -255,22 +257,22 @@ impl SequentialSpec for Model {
     }
 }
 
-/// The calls as the model knows them; none if one was asked again so late, or of another node, that it may have been
-/// another one.
+/// Converts the calls to the model's terms. Returns `None` if a retry came so late, or reached another node, that it
+/// may have been executed as a new request.
 fn modelled(calls: &[&Call], history: &History) -> Option<Vec<Modelled>> {
     let first_asked = history.first_asked();
     let mut known: Vec<Modelled> = Vec::new();
     let mut requests = Vec::new();
     for call in calls {
         let Some(op) = op_of(call) else { continue };
-        // Its disks were replaced while it was asked: the one before may have done the same.
-        if *call.answered_by() != call.node || history.doubled.contains(&call.request) {
+        // The machine's disks were replaced during the call, so the previous node may have executed it too.
+        if *call.replied_by() != call.node || history.doubled.contains(&call.request) {
             return None;
         }
-        let mut end = match call.answer() {
-            Told::Refused(_) => continue,
-            Told::Unknown => None,
-            told => match (&call.told, ret_of(told)) {
+        let mut end = match call.result() {
+            Reply::Refused(_) => continue,
+            Reply::Unknown => None,
+            reply => match (&call.reply, ret_of(reply)) {
                 (Some((at, _)), Some(ret)) => Some((*at, ret)),
                 _ => continue,
             },
@@ -281,25 +283,24 @@ fn modelled(calls: &[&Call], history: &History) -> Option<Vec<Modelled>> {
             load = std::mem::replace(&mut end, taken);
         }
         let begin = first_asked.get(&call.request).copied().unwrap_or(call.asked);
-        // A clock that leaps lets answers be forgotten while a call lasts: its own retries may have done it once more
-        // (1613).
-        if let Some((at, _)) = &call.told
+        // A clock jump can expire replies during a call, so the call's own retries may have executed it twice.
+        if let Some((at, _)) = &call.reply
             && !begin.is_remembered_at(*at)
             && !matches!(op, Op::Load)
         {
             return None;
         }
-        let place = requests.iter().position(|request| *request == Some(call.request));
-        // The same request asked again is the same call, while its answer is remembered.
-        if let Some(earlier) = place.and_then(|place| known.get(place)) {
-            let told = call.told.as_ref().map_or(call.asked, |(at, _)| *at);
-            if !earlier.begin.is_remembered_at(told) {
+        let index = requests.iter().position(|request| *request == Some(call.request));
+        // A retry is the same call for as long as the reply is remembered.
+        if let Some(earlier) = index.and_then(|index| known.get(index)) {
+            let ended = call.reply.as_ref().map_or(call.asked, |(at, _)| *at);
+            if !earlier.begin.is_remembered_at(ended) {
                 return None;
             }
         }
-        match place {
-            Some(place) => match known.get_mut(place) {
-                // What found nothing may find something when it is asked again.
+        match index {
+            Some(index) => match known.get_mut(index) {
+                // A request that found nothing may succeed when it is retried.
                 Some(earlier) if matches!(earlier.end, None | Some((_, Ret::Absent))) => {
                     earlier.end = end.or(earlier.end.take());
                 }
@@ -315,7 +316,7 @@ fn modelled(calls: &[&Call], history: &History) -> Option<Vec<Modelled>> {
             known.push(Modelled { op: Op::Load, begin, end: load });
         }
     }
-    // A read without an answer tells nothing.
+    // A read without a reply carries no information.
     known.retain(|call| call.end.is_some() || !matches!(call.op, Op::Load));
     Some(known)
 }
@@ -329,30 +330,30 @@ fn op_of(call: &Call) -> Option<Op> {
         Ask::Claim => Op::Claim { node },
         Ask::Release { epoch } => Op::Release { epoch },
         Ask::Remove { version: None } => Op::Remove,
-        // These leave the newest version and its owner as they are.
+        // These requests change neither the newest version nor the owner.
         Ask::Load { .. } | Ask::Remove { .. } | Ask::Pin { .. } | Ask::Unpin { .. } => return None,
     })
 }
 
-fn ret_of(told: &Told) -> Option<Ret> {
-    Some(match told {
-        Told::Saved { version, epoch, .. } => Ret::Saved { version: *version, epoch: *epoch },
-        Told::Loaded { version, epoch, digest, owner, .. } => Ret::Loaded {
+fn ret_of(reply: &Reply) -> Option<Ret> {
+    Some(match reply {
+        Reply::Saved { version, epoch, .. } => Ret::Saved { version: *version, epoch: *epoch },
+        Reply::Loaded { version, epoch, digest, owner, .. } => Ret::Loaded {
             version: *version,
             epoch: *epoch,
             digest: *digest,
             owner: owner.as_ref().map(|owner| machine_of(owner).to_owned()),
         },
-        Told::Claimed { epoch, head, .. } => Ret::Claimed { head: head.unwrap_or(Version::NONE), epoch: *epoch },
-        Told::Done => Ret::Done,
-        Told::Absent => Ret::Absent,
-        Told::Refused(_) | Told::Unknown => return None,
+        Reply::Claimed { epoch, head, .. } => Ret::Claimed { head: head.unwrap_or(Version::NONE), epoch: *epoch },
+        Reply::Done => Ret::Done,
+        Reply::Absent => Ret::Absent,
+        Reply::Refused(_) | Reply::Unknown => return None,
     })
 }
 
-fn is_linearizable(calls: &[Modelled], emptied: &Arc<BTreeSet<String>>) -> bool {
-    let mut tester = LinearizabilityTester::new(Model::new(emptied.clone()));
-    // The tester knows threads, which do one thing after another: each call goes to one that is free by then.
+fn is_linearizable(calls: &[Modelled], drained: &Arc<BTreeSet<String>>) -> bool {
+    let mut tester = LinearizabilityTester::new(Model::new(drained.clone()));
+    // The tester models sequential threads, so assign each call to a thread that is idle at its start.
     let mut busy: Vec<Option<Moment>> = Vec::new();
     let mut events = Vec::new();
     let mut order: Vec<&Modelled> = calls.iter().collect();
@@ -371,7 +372,7 @@ fn is_linearizable(calls: &[Modelled], emptied: &Arc<BTreeSet<String>>) -> bool 
             events.push((*at, 1, thread, call));
         }
     }
-    // At one moment what begins comes first: then both may have been at the same time.
+    // At equal times, order starts before ends, so that the calls count as concurrent.
     events.sort_by_key(|(at, ends, thread, _)| (*at, *ends, *thread));
     for (_, ends, thread, call) in events {
         let fed = match (ends, &call.end) {

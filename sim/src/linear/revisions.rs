@@ -1,9 +1,10 @@
-//! Every answer against the order of commits. A change must stand at a revision between the newest one that anybody had
-//! applied when it was asked for, and the newest when it was answered; a read must tell what was true somewhere there.
+//! Checks every reply against the commit order. A call spans the revisions from the newest one that any node had
+//! applied at the request to the newest one at the reply. A write must have been committed in that range, and a read
+//! must return a state from it.
 //!
-//! That is the whole of linearizability once the order is given: the order of revisions is an order of all effects, and
-//! the bounds are real time. It also finds what no history shows: a version that nobody saved, a name that nobody took
-//! away, a refused save that was committed after all.
+//! Given the commit order, this is all that linearisability requires: revisions order all effects, and the bounds are
+//! real time. The check also finds errors that no history shows: a version that no client saved, a name that no
+//! client removed, or a refused save that was committed anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +16,11 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
 
 use crate::chronicle::Chronicle;
-use crate::history::{Ask, Call, History, Moment, Told, machine_of};
+use crate::history::{Ask, Call, History, Moment, Reply, machine_of};
 
-/// A name after an entry.
+/// The state of a name after an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Standing {
+struct NameState {
     registered: bool,
     owner: Option<NodeName>,
     epoch: Epoch,
@@ -28,29 +29,29 @@ struct Standing {
     pinned: BTreeSet<Version>,
 }
 
-impl Standing {
-    /// Whether it has this version, with these bytes as far as they are known.
+impl NameState {
+    /// Whether `version` exists and its digest, if known, is `digest`.
     fn has(&self, version: Version, digest: &Digest) -> bool {
         self.versions.get(&version).is_some_and(|known| known.is_none_or(|known| known == *digest))
     }
 }
 
-/// All that became of a name: each standing holds from its revision on.
+/// The history of one name. Each state holds from its revision until the next one.
 struct Timeline<'a> {
     events: Vec<&'a Event>,
-    standings: Vec<(u64, Standing)>,
+    states: Vec<(u64, NameState)>,
 }
 
 impl<'a> Timeline<'a> {
     fn of(events: Vec<&'a Event>, chronicle: &Chronicle) -> Self {
-        let mut standings = vec![(0, Standing::default())];
-        let mut now = Standing::default();
+        let mut states = vec![(0, NameState::default())];
+        let mut now = NameState::default();
         for event in &events {
             now.owner = event.owner.and_then(|node| chronicle.name_of(node).cloned());
             now.epoch = event.epoch;
             match (event.change, event.version) {
                 (Change::Created, _) => {
-                    now = Standing { registered: true, owner: now.owner, epoch: now.epoch, ..Standing::default() };
+                    now = NameState { registered: true, owner: now.owner, epoch: now.epoch, ..NameState::default() };
                 }
                 (Change::Version, Some(version)) => {
                     let record = chronicle.version(&event.name, event.epoch, version);
@@ -63,74 +64,74 @@ impl<'a> Timeline<'a> {
                     now.versions.remove(&version);
                     now.pinned.remove(&version);
                 }
-                (Change::Removed, None) => now = Standing { epoch: now.epoch, ..Standing::default() },
+                (Change::Removed, None) => now = NameState { epoch: now.epoch, ..NameState::default() },
                 _ => {}
             }
-            // Several changes of one entry are one step: what lies between them never was.
-            standings.pop_if(|(revision, _)| *revision == event.revision);
-            standings.push((event.revision, now.clone()));
+            // The changes of one entry are atomic, so the states between them never existed.
+            states.pop_if(|(revision, _)| *revision == event.revision);
+            states.push((event.revision, now.clone()));
         }
-        Self { events, standings }
+        Self { events, states }
     }
 
-    /// What held before this revision.
-    fn before(&self, revision: u64) -> Option<&Standing> {
-        let count = self.standings.partition_point(|(at, _)| *at < revision);
-        self.standings.get(count.checked_sub(1)?).map(|(_, standing)| standing)
+    /// Returns the state just before `revision`.
+    fn before(&self, revision: u64) -> Option<&NameState> {
+        let count = self.states.partition_point(|(at, _)| *at < revision);
+        self.states.get(count.checked_sub(1)?).map(|(_, state)| state)
     }
 
-    /// What held at some moment of a call.
-    fn during(&self, from: Moment, to: Moment) -> impl Iterator<Item = &Standing> {
-        let begin = self.standings.partition_point(|(revision, _)| *revision <= from.revision).saturating_sub(1);
-        let later = self.standings.get(begin..).unwrap_or_default().iter();
-        later.take_while(move |(revision, _)| *revision <= to.revision).map(|(_, standing)| standing)
+    /// Returns every state that held at some moment of a call.
+    fn during(&self, from: Moment, to: Moment) -> impl Iterator<Item = &NameState> {
+        let begin = self.states.partition_point(|(revision, _)| *revision <= from.revision).saturating_sub(1);
+        let later = self.states.get(begin..).unwrap_or_default().iter();
+        later.take_while(move |(revision, _)| *revision <= to.revision).map(|(_, state)| state)
     }
 
-    /// The changes during a call.
+    /// Returns the changes that were committed during a call.
     fn changes(&self, from: Moment, to: Moment) -> impl Iterator<Item = &'a Event> {
         let within = move |event: &&&Event| event.revision > from.revision && event.revision <= to.revision;
         self.events.iter().filter(within).copied()
     }
 }
 
-/// What cannot have happened in the order in which the cluster committed.
+/// Returns the replies and changes that contradict the commit order.
 pub fn violations(history: &History, chronicle: &Chronicle) -> Vec<String> {
     let mut events: BTreeMap<&Name, Vec<&Event>> = BTreeMap::new();
     chronicle.events().for_each(|event| events.entry(&event.name).or_default().push(event));
     let (first_asked, committed) = (history.first_asked(), chronicle.committed());
-    let unasked = chronicle.emptied().filter(|node| !history.emptied.contains(*node));
-    let mut wrong: Vec<String> = unasked.map(|node| format!("nobody asked that {node} is emptied")).collect();
+    let unasked = chronicle.drained().filter(|node| !history.drained.contains(*node));
+    let mut wrong: Vec<String> = unasked.map(|node| format!("{node} was drained without a request")).collect();
     let calls = history.by_name();
     let names: BTreeSet<&Name> = calls.keys().chain(events.keys()).copied().collect();
     for name in names {
         let timeline = Timeline::of(events.remove(name).unwrap_or_default(), chronicle);
         let calls = calls.get(name).map(Vec::as_slice).unwrap_or_default();
         let first = |call: &Call| first_asked.get(&call.request).copied().unwrap_or(call.asked);
-        // Or may have been done, by who asked again when an earlier refusal was forgotten (11974).
+        // A request also counts as done if a retry may have succeeded after an earlier refusal was forgotten.
         let is_done = |call: &&&Call| {
-            let answer = call.answer();
+            let answer = call.result();
             answer.is_success() || (answer.may_have_happened() && call.is_late(first(call)))
         };
         let done: BTreeSet<_> = calls.iter().filter(is_done).map(|call| call.request).collect();
         for call in calls {
-            let Some((to, told)) = &call.told else { continue };
+            let Some((to, reply)) = &call.reply else { continue };
             let from = first(call);
-            let explained = match (&call.ask, told) {
-                // Unless it was told before and asked again, or so long ago, in log time, that nobody knows of it any
-                // more.
-                (Ask::Save { digest, .. }, Told::Refused(_) | Told::Absent)
+            let explained = match (&call.ask, reply) {
+                // A refused save must not be committed, unless another attempt succeeded, or so much log time has
+                // passed that the first attempt is forgotten.
+                (Ask::Save { digest, .. }, Reply::Refused(_) | Reply::Absent)
                     if committed.contains_key(digest)
                         && !done.contains(&call.request)
                         && from.is_remembered_at(*to) =>
                 {
                     Err("it was committed".into())
                 }
-                _ => explain(call, told, &timeline, from, *to, chronicle),
+                _ => explain(call, reply, &timeline, from, *to, chronicle),
             };
             if let Err(what) = explained {
                 let (revision, until) = (from.revision, to.revision);
                 wrong.push(format!(
-                    "{name}: {:?} of {} at {:?} gave {told:?}, but {what} (revisions {revision} to {until})",
+                    "{name}: {:?} on {} at {:?} returned {reply:?}, but {what} (revisions {revision} to {until})",
                     call.ask, call.node, call.asked.at,
                 ));
             }
@@ -142,7 +143,7 @@ pub fn violations(history: &History, chronicle: &Chronicle) -> Vec<String> {
 
 fn explain(
     call: &Call,
-    told: &Told,
+    reply: &Reply,
     timeline: &Timeline<'_>,
     from: Moment,
     to: Moment,
@@ -150,93 +151,96 @@ fn explain(
 ) -> Result<(), String> {
     let some = |found: bool, what: &str| if found { Ok(()) } else { Err(what.to_owned()) };
     let by = |event: &Event, node: &NodeName| event.owner.and_then(|owner| chronicle.name_of(owner)) == Some(node);
-    match (&call.ask, told) {
+    match (&call.ask, reply) {
         (
             Ask::Save { digest, if_version, epoch: wanted, .. },
-            Told::Saved { version, epoch, digest: said, owner, .. },
+            Reply::Saved { version, epoch, digest: reported, owner, .. },
         ) => {
-            // Of one that was removed since no name is told.
+            // The reply has no name for an owner that has been removed since.
             let same = owner.as_ref().is_none_or(|owner| machine_of(&call.node) == machine_of(owner));
-            some(digest == said && same, "that is another save")?;
-            some(if_version.is_none_or(|head| *version == head.next()), "another head was to stand before")?;
-            some(wanted.is_none_or(|wanted| *epoch == wanted), "another epoch was to stand")?;
+            some(digest == reported && same, "the reply belongs to another save")?;
+            some(if_version.is_none_or(|head| *version == head.next()), "the save required another head")?;
+            some(wanted.is_none_or(|wanted| *epoch == wanted), "the save required another epoch")?;
             let mut commits = timeline.changes(from, to).filter(|event| event.change == Change::Version);
             let by_owner = |event: &Event| owner.as_ref().is_none_or(|owner| by(event, owner));
             let this = |event: &Event| event.version == Some(*version) && event.epoch == *epoch && by_owner(event);
-            some(commits.any(this), "no such commit came in between")?;
+            some(commits.any(this), "no such commit occurred during the call")?;
             let record = chronicle.version(&call.name, *epoch, *version);
-            some(record.is_none_or(|record| record.digest == *digest), "that version has other bytes")
+            some(record.is_none_or(|record| record.digest == *digest), "that version has different bytes")
         }
         (
             Ask::Load { claim: true, .. },
-            Told::Loaded { version, epoch, digest, owner: Some(owner), claimed: true, .. },
+            Reply::Loaded { version, epoch, digest, owner: Some(owner), claimed: true, .. },
         ) => {
-            let known = |standing: &Standing| standing.has(*version, digest);
-            some(timeline.during(from, to).any(known), "that version has other bytes, or was not there")?;
+            let known = |state: &NameState| state.has(*version, digest);
+            some(timeline.during(from, to).any(known), "that version has different bytes or did not exist")?;
             let mut claims = timeline.changes(from, to).filter(|event| event.change == Change::Owner);
-            // Asked again, it gives what the new owner saved since.
+            // A retry returns the versions that the new owner has saved since.
             let this = |event: &Event| event.version <= Some(*version) && event.epoch == *epoch && by(event, owner);
-            some(claims.any(this), "no such claim came in between")
+            some(claims.any(this), "no such claim occurred during the call")
         }
-        (Ask::Load { stale: false, version: wanted, .. }, Told::Loaded { version, epoch, digest, owner, .. }) => {
-            let this = |standing: &Standing| {
-                let newest = wanted.is_some() || standing.head == *version;
-                let owned = standing.epoch == *epoch && standing.owner == *owner;
-                owned && newest && standing.has(*version, digest)
+        (Ask::Load { stale: false, version: wanted, .. }, Reply::Loaded { version, epoch, digest, owner, .. }) => {
+            let this = |state: &NameState| {
+                let newest = wanted.is_some() || state.head == *version;
+                let owned = state.epoch == *epoch && state.owner == *owner;
+                owned && newest && state.has(*version, digest)
             };
-            some(timeline.during(from, to).any(this), "that was never so in between")
+            some(timeline.during(from, to).any(this), "that state never held during the call")
         }
-        (Ask::Load { stale: true, .. }, Told::Loaded { version, digest, .. }) => {
-            let this = |(_, standing): &(u64, Standing)| standing.has(*version, digest);
-            some(timeline.standings.iter().any(this), "that never was")
+        (Ask::Load { stale: true, .. }, Reply::Loaded { version, digest, .. }) => {
+            let this = |(_, state): &(u64, NameState)| state.has(*version, digest);
+            some(timeline.states.iter().any(this), "that version never existed")
         }
-        (Ask::Load { stale: false, version, .. }, Told::Absent) => {
-            let absent = |standing: &Standing| match version {
-                Some(version) => !standing.versions.contains_key(version),
-                None => standing.versions.is_empty(),
+        (Ask::Load { stale: false, version, .. }, Reply::Absent) => {
+            let absent = |state: &NameState| match version {
+                Some(version) => !state.versions.contains_key(version),
+                None => state.versions.is_empty(),
             };
-            some(timeline.during(from, to).any(absent), "it was there all the time")
+            some(timeline.during(from, to).any(absent), "it existed throughout the call")
         }
-        (Ask::Claim, Told::Claimed { epoch, head, owner }) => {
+        (Ask::Claim, Reply::Claimed { epoch, head, owner }) => {
             let mut claims = timeline.changes(from, to).filter(|event| event.change == Change::Owner);
             let this = |event: &Event| event.version == *head && event.epoch == *epoch && by(event, owner);
-            some(claims.any(this), "no such claim came in between")
+            some(claims.any(this), "no such claim occurred during the call")
         }
-        (Ask::Release { epoch }, Told::Done) => {
+        (Ask::Release { epoch }, Reply::Done) => {
             let mut releases = timeline.changes(from, to).filter(|event| event.change == Change::Owner);
-            some(releases.any(|event| event.owner.is_none() && event.epoch == *epoch), "no release came in between")
+            some(
+                releases.any(|event| event.owner.is_none() && event.epoch == *epoch),
+                "no release occurred during the call",
+            )
         }
-        (Ask::Remove { version }, Told::Done) => {
+        (Ask::Remove { version }, Reply::Done) => {
             let mut removals = timeline.changes(from, to).filter(|event| event.change == Change::Removed);
-            some(removals.any(|event| event.version == *version), "nothing was removed in between")
+            some(removals.any(|event| event.version == *version), "no removal occurred during the call")
         }
-        (Ask::Pin { version }, Told::Done) => {
-            let pinned = |standing: &Standing| standing.pinned.contains(version);
-            some(timeline.during(from, to).any(pinned), "it was never pinned in between")
+        (Ask::Pin { version }, Reply::Done) => {
+            let pinned = |state: &NameState| state.pinned.contains(version);
+            some(timeline.during(from, to).any(pinned), "it was never pinned during the call")
         }
-        (Ask::Unpin { version }, Told::Done) => {
-            let free = |standing: &Standing| match version {
-                Some(version) => !standing.pinned.contains(version),
-                None => standing.pinned.is_empty(),
+        (Ask::Unpin { version }, Reply::Done) => {
+            let free = |state: &NameState| match version {
+                Some(version) => !state.pinned.contains(version),
+                None => state.pinned.is_empty(),
             };
-            some(timeline.during(from, to).any(free), "it was pinned all the time")
+            some(timeline.during(from, to).any(free), "it was pinned throughout the call")
         }
         (
             Ask::Pin { version } | Ask::Unpin { version: Some(version) } | Ask::Remove { version: Some(version) },
-            Told::Absent,
+            Reply::Absent,
         ) => {
-            let absent = |standing: &Standing| !standing.versions.contains_key(version);
-            some(timeline.during(from, to).any(absent), "it was there all the time")
+            let absent = |state: &NameState| !state.versions.contains_key(version);
+            some(timeline.during(from, to).any(absent), "it existed throughout the call")
         }
         (
             Ask::Claim | Ask::Release { .. } | Ask::Unpin { version: None } | Ask::Remove { version: None },
-            Told::Absent,
-        ) => some(timeline.during(from, to).any(|standing| !standing.registered), "it was there all the time"),
+            Reply::Absent,
+        ) => some(timeline.during(from, to).any(|state| !state.registered), "it existed throughout the call"),
         _ => Ok(()),
     }
 }
 
-/// Changes that nobody asked for.
+/// Returns a violation for each change that no client requested.
 fn unexplained(
     name: &Name,
     timeline: &Timeline<'_>,
@@ -248,9 +252,9 @@ fn unexplained(
     let mut wrong = Vec::new();
     let possible = |call: &&&Call, event: &Event| {
         let asked = first_asked.get(&call.request).copied().unwrap_or(call.asked);
-        // Of a node that was replaced meanwhile the answer says nothing: it is the next one's.
+        // If the node was replaced during the call, the reply came from its successor and proves nothing.
         let unknown = call.is_late(asked) || history.doubled.contains(&call.request);
-        (call.answer().may_have_happened() || unknown) && asked.revision < event.revision
+        (call.result().may_have_happened() || unknown) && asked.revision < event.revision
     };
     let mut takeovers = Takeovers::of(calls);
     for event in &timeline.events {
@@ -268,28 +272,28 @@ fn unexplained(
             (Change::Owner, _) => match owner {
                 Some(owner) => takeovers.explain(event, owner, |call| possible(&call, event)),
                 None => {
-                    let owner = before.and_then(|standing| standing.owner.as_ref());
-                    let emptied = |owner| chronicle.was_emptied(owner, event.revision, event.revision);
-                    asked.any(|call| call.ask == Ask::Release { epoch: event.epoch }) || owner.is_some_and(emptied)
+                    let owner = before.and_then(|state| state.owner.as_ref());
+                    let drained = |owner| chronicle.was_draining(owner, event.revision, event.revision);
+                    asked.any(|call| call.ask == Ask::Release { epoch: event.epoch }) || owner.is_some_and(drained)
                 }
             },
             (Change::Pinned, Some(version)) => asked.any(|call| call.ask == Ask::Pin { version }),
             (Change::Unpinned, Some(version)) => asked.any(|call| is_unpin(&call.ask, version)),
             (Change::Removed, Some(version)) => {
                 let unpinned = asked.clone().any(|call| is_unpin(&call.ask, version));
-                let pinned = before.is_some_and(|standing| standing.pinned.contains(&version));
+                let pinned = before.is_some_and(|state| state.pinned.contains(&version));
                 let by_hand = asked.clone().any(|call| call.ask == Ask::Remove { version: Some(version) });
                 by_hand || ((!pinned || unpinned) && asked.any(|call| is_outlived(call, version, before)))
             }
             (Change::Removed, None) => {
-                // A name without a version may go by itself: its first save failed, or never came back.
-                before.is_none_or(|standing| standing.versions.is_empty())
+                // A name without a version may be removed automatically if its first save failed or never finished.
+                before.is_none_or(|state| state.versions.is_empty())
                     || asked.any(|call| matches!(call.ask, Ask::Remove { version: None }))
             }
             _ => true,
         };
         if !explained {
-            wrong.push(format!("{name}: nobody asked for {event:?}"));
+            wrong.push(format!("{name}: no client requested {event:?}"));
         }
     }
     wrong
@@ -299,24 +303,24 @@ fn is_unpin(ask: &Ask, version: Version) -> bool {
     matches!(ask, Ask::Unpin { version: one } if one.is_none_or(|one| one == version))
 }
 
-/// Whether retention may take this version, by what the save of a newer one asked to keep.
-fn is_outlived(call: &Call, version: Version, before: Option<&Standing>) -> bool {
-    // The entry may be the commit of the next one.
-    let head = before.map_or(Version::NONE, |standing| standing.head).next();
-    let newer = match call.answer() {
-        Told::Saved { version: made, .. } => *made > version,
-        told => *told == Told::Unknown,
+/// Whether `call` is the save of a newer version whose `keep` allows retention to delete `version`.
+fn is_outlived(call: &Call, version: Version, before: Option<&NameState>) -> bool {
+    // The same entry may commit the next version.
+    let head = before.map_or(Version::NONE, |state| state.head).next();
+    let newer = match call.result() {
+        Reply::Saved { version: made, .. } => *made > version,
+        reply => *reply == Reply::Unknown,
     };
     matches!(call.ask, Ask::Save { keep, .. } if newer && version.0 + u64::from(keep) <= head.0)
 }
 
-/// Who may have taken over: one request takes over once, for one node, as long as its answer is remembered. At the
-/// address of a node whose disks were replaced it is another node that is asked again.
+/// Matches changes of owner to claims. While its reply is remembered, a request claims at most once per node. After a
+/// machine's disks are replaced, a retry to the same address reaches a different node.
 struct Takeovers<'a> {
-    told: BTreeMap<Epoch, &'a NodeName>,
+    acknowledged: BTreeMap<Epoch, &'a NodeName>,
     calls: Vec<&'a Call>,
     used: BTreeSet<(RequestId, NodeName)>,
-    /// Asked again so late that it may have been done again.
+    /// Requests that may have been executed again, because a retry came after the reply was forgotten.
     forgotten: BTreeSet<RequestId>,
 }
 
@@ -324,30 +328,30 @@ impl<'a> Takeovers<'a> {
     fn of(calls: &[&'a Call]) -> Self {
         let takes = |call: &&&Call| matches!(call.ask, Ask::Claim | Ask::Load { claim: true, .. });
         let calls: Vec<&Call> = calls.iter().filter(takes).copied().collect();
-        let told = calls.iter().filter_map(|call| match call.answer() {
-            Told::Claimed { epoch, owner, .. } => Some((call.request, *epoch, owner)),
-            Told::Loaded { epoch, owner: Some(owner), claimed: true, .. } => Some((call.request, *epoch, owner)),
+        let claims = calls.iter().filter_map(|call| match call.result() {
+            Reply::Claimed { epoch, owner, .. } => Some((call.request, *epoch, owner)),
+            Reply::Loaded { epoch, owner: Some(owner), claimed: true, .. } => Some((call.request, *epoch, owner)),
             _ => None,
         });
-        let told: Vec<_> = told.collect();
+        let claims: Vec<_> = claims.collect();
         let mut first: BTreeMap<RequestId, Moment> = BTreeMap::new();
         let mut forgotten = BTreeSet::new();
         for call in &calls {
             let since = *first.entry(call.request).or_insert(call.asked);
-            if !since.is_remembered_at(call.told.as_ref().map_or(call.asked, |(at, _)| *at)) {
+            if !since.is_remembered_at(call.reply.as_ref().map_or(call.asked, |(at, _)| *at)) {
                 forgotten.insert(call.request);
             }
         }
         Self {
             forgotten,
-            told: told.iter().map(|(_, epoch, owner)| (*epoch, *owner)).collect(),
-            used: told.iter().map(|(request, _, owner)| (*request, NodeName::clone(owner))).collect(),
+            acknowledged: claims.iter().map(|(_, epoch, owner)| (*epoch, *owner)).collect(),
+            used: claims.iter().map(|(request, _, owner)| (*request, NodeName::clone(owner))).collect(),
             calls,
         }
     }
 
     fn explain(&mut self, event: &Event, owner: &NodeName, possible: impl Fn(&&Call) -> bool) -> bool {
-        if self.told.get(&event.epoch).is_some_and(|told| *told == owner) {
+        if self.acknowledged.get(&event.epoch).is_some_and(|known| *known == owner) {
             return true;
         }
         let used = |call: &Call| self.used.contains(&(call.request, owner.clone()));

@@ -1,4 +1,4 @@
-//! What a log holds at one moment, and the records that change it.
+//! The contents of a log at one moment, and the records that change them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub(super) enum Record {
     Commit(LogId),
 }
 
-/// The sum of the records so far.
+/// The result of applying all records so far.
 #[derive(Clone, Default)]
 pub(super) struct Image {
     pub(super) entries: BTreeMap<u64, LogEntry>,

@@ -1,4 +1,4 @@
-//! Reads of the log beside its writer.
+//! Reads the log concurrently with its writer.
 
 use std::fmt;
 use std::io;
@@ -11,10 +11,10 @@ use openraft::{OptionalSend, RaftLogReader};
 
 use super::LogStore;
 
-/// The most entries in one bounded read: few, so that the simulation meets the bound.
+/// Most entries in one bounded read. Small, so that the simulation reaches the limit.
 const READ_MAX: usize = 64;
 
-/// A reader.
+/// A reader of the in-memory log.
 #[derive(Clone)]
 pub struct MemReader(LogStore);
 

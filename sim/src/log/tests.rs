@@ -1,4 +1,4 @@
-//! openraft's own suite, with the real state machine on a simulated disk; and what a crash leaves of a log.
+//! Runs openraft's test suite with the real state machine on a simulated disk, and tests the log across crashes.
 
 use std::sync::Arc;
 
@@ -49,18 +49,18 @@ fn entry(index: u64) -> LogEntry {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_keeps_what_was_called_durable_and_some_of_the_rest() {
+async fn crash_keeps_durable_records_and_a_prefix_of_the_rest() {
     let mut lengths = std::collections::BTreeSet::new();
     for seed in 0..32 {
         let store = LogStore::default();
         let mut log = MemLog::open(store.clone(), &env(), SplitMix::new(seed));
-        let (tell, durable) = Types::oneshot();
-        log.append([entry(0), entry(1)], IOFlushed::signal(tell)).await.unwrap();
+        let (sender, durable) = Types::oneshot();
+        log.append([entry(0), entry(1)], IOFlushed::signal(sender)).await.unwrap();
         durable.await.unwrap().unwrap();
         log.save_vote(&Vote::new(3, 1)).await.unwrap();
         log.append([entry(2), entry(3)], IOFlushed::Noop).await.unwrap();
         let read = log.get_log_reader().await.try_get_log_entries(0..9).await.unwrap().len();
-        assert_eq!(read, 4, "readable at once");
+        assert_eq!(read, 4, "entries are readable before they are durable");
 
         let loss = store.crash(&SplitMix::new(seed));
         let mut log = MemLog::open(store, &env(), SplitMix::new(seed));
@@ -74,7 +74,7 @@ async fn a_crash_keeps_what_was_called_durable_and_some_of_the_rest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_failed_flush_nothing_is_durable_before_a_restart_and_a_crash_leaves_no_gap() {
+async fn failed_flush_blocks_later_flushes_and_a_crash_leaves_no_gap() {
     let mut lengths = std::collections::BTreeSet::new();
     for seed in 0..32 {
         let store = LogStore::default();
@@ -82,14 +82,14 @@ async fn after_a_failed_flush_nothing_is_durable_before_a_restart_and_a_crash_le
         log.save_vote(&Vote::new(3, 1)).await.unwrap();
         store.fail_after(2);
         let mut append = async |index| {
-            let (tell, durable) = Types::oneshot();
-            log.append([entry(index)], IOFlushed::signal(tell)).await.unwrap();
+            let (sender, durable) = Types::oneshot();
+            log.append([entry(index)], IOFlushed::signal(sender)).await.unwrap();
             durable.await.unwrap().map_err(|e| e.raw_os_error())
         };
         assert_eq!(append(0).await, Ok(()));
         assert!(!store.failed());
         assert_eq!(append(1).await, Err(Some(EIO)));
-        assert_eq!(append(2).await, Err(Some(EIO)), "a log that may have a gap must not go on");
+        assert_eq!(append(2).await, Err(Some(EIO)), "a log that may have a gap must keep failing");
         assert!(store.failed() && log.save_vote(&Vote::new(4, 1)).await.is_err());
 
         let loss = store.crash(&SplitMix::new(seed));
@@ -98,7 +98,7 @@ async fn after_a_failed_flush_nothing_is_durable_before_a_restart_and_a_crash_le
         let read = log.get_log_reader().await.try_get_log_entries(0..9).await.unwrap();
         let indexes: Vec<u64> = read.iter().map(|entry| entry.log_id.index).collect();
         assert!((1..=3).contains(&read.len()) && indexes.iter().copied().eq(0..read.len() as u64), "{indexes:?}");
-        // The two entries and the vote, in that order.
+        // The crash keeps a prefix of the pending records: two entries, then the vote.
         let term = log.get_log_reader().await.read_vote().await.unwrap().map(|vote| vote.leader_id.term);
         assert!(term == Some(3) || (term == Some(4) && read.len() == 3));
         let vote = u32::from(term == Some(4));

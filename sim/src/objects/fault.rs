@@ -1,35 +1,35 @@
-//! What is wrong with the store.
+//! Faults of the object store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// One thing that is wrong with it.
+/// A fault of the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It is not reached: every call fails at once.
+    /// The store is unreachable: every call fails immediately.
     Down,
-    /// No call is answered until this is over. What was to be changed may be changed all the same.
+    /// No call gets a reply until the fault ends. Writes may still take effect.
     Silent,
-    /// Every call takes so much longer.
+    /// Every call is delayed by this duration.
     Slow(Duration),
-    /// One call of so many fails, as where too much is asked.
+    /// Every n-th call fails, as under throttling.
     Flaky(u32),
-    /// It lets nobody in.
+    /// Access is denied.
     Denied,
-    /// Of changes some are told to have failed, and are done: at once, or later.
+    /// Some writes report a failure but take effect, immediately or later.
     Lost,
-    /// Some uploads break off, in the middle or at their end: nothing of them can be seen.
+    /// Some uploads are interrupted, in the middle or at the end, and leave nothing visible.
     Broken,
-    /// Some of what arrives is not what was sent.
+    /// Some uploaded data is corrupted in transit.
     Garbled,
-    /// It is as if nothing had ever been there.
+    /// The bucket has disappeared: the store looks empty and refuses writes.
     Gone,
-    /// It takes nothing more. What lies there can be had, and removed.
+    /// The store is full. Existing objects can still be read and deleted.
     Full,
 }
 
 impl Fault {
-    /// One of each kind.
+    /// One fault of each kind.
     pub const ALL: [Self; 10] = [
         Self::Down,
         Self::Silent,
@@ -44,12 +44,12 @@ impl Fault {
     ];
 }
 
-/// What is wrong now, and for whom.
+/// The current faults, for all machines and per machine.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
     all: Option<Fault>,
     machines: BTreeMap<String, Fault>,
-    /// Calls that might have failed as one of many.
+    /// Number of calls made under [`Fault::Flaky`].
     calls: u32,
 }
 
@@ -61,12 +61,12 @@ impl Faults {
         }
     }
 
-    /// What is wrong for a machine.
+    /// Returns the current fault for `machine`.
     pub(super) fn of(&self, machine: &str) -> Option<Fault> {
         self.machines.get(machine).copied().or(self.all)
     }
 
-    /// What its next call meets.
+    /// Counts a call by `machine`, and returns the fault that affects it.
     pub(super) fn meet(&mut self, machine: &str) -> Option<Fault> {
         let fault = self.of(machine)?;
         if let Fault::Flaky(nth) = fault {

@@ -1,4 +1,4 @@
-//! The store, as one node has it: each call on its way, and what comes of it.
+//! A node's client of the object store. It applies latency and faults to each call.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,21 +11,20 @@ use cairn_node::env::{Listed, ObjectError, Objects, Upload};
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use tokio::time::sleep;
 
-use super::shelf::Write;
+use super::contents::Write;
 use super::upload::MemUpload;
 use super::{Fault, PAGE, Store, failed};
 use crate::rng::SplitMix;
 
-/// The longest that a call is on its way, in milliseconds.
-const WAY_MS_MAX: u64 = 6;
-/// How often a call that is not answered looks whether it is.
-const GLANCE: Duration = Duration::from_millis(20);
+/// Highest latency of a call, in milliseconds.
+const LATENCY_MS_MAX: u64 = 6;
+/// Interval at which a stalled call checks whether the store is responding again.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Uploads that were broken off, by their keys and sizes, with what of them is there. A node that starts anew knows
-/// nothing of them.
+/// The received bytes of interrupted uploads, by key and size. A restarted node does not know about them.
 pub(super) type Broken = Arc<Mutex<BTreeMap<(String, u64), Vec<u8>>>>;
 
-/// The store, as one node has it.
+/// A node's client of the object store.
 #[derive(Clone)]
 pub struct MemObjects {
     machine: Arc<str>,
@@ -38,15 +37,15 @@ impl MemObjects {
         Self { machine: machine.into(), store, broken: Arc::default() }
     }
 
-    /// A call arrives, or does not. Tells what is wrong with its further way, if something is.
+    /// Delivers a call to the store, or fails it. Returns any fault that the caller still has to apply.
     pub(super) async fn arrive(&self, what: &str, key: &str) -> Result<Option<Fault>, ObjectError> {
-        sleep(Duration::from_millis(self.rng().below(WAY_MS_MAX + 1))).await;
+        sleep(Duration::from_millis(self.rng().below(LATENCY_MS_MAX + 1))).await;
         let met = self.store.lock().faults.meet(&self.machine);
         tracing::trace!(target: "cairn_sim::objects", what, key, ?met, "a call");
         match met {
-            Some(Fault::Down) => Err(failed("the store is not reached")),
-            Some(Fault::Flaky(_)) => Err(failed("the store has too much to do (503)")),
-            Some(Fault::Denied) => Err(ObjectError::Denied("nobody is let in (403)".to_owned())),
+            Some(Fault::Down) => Err(failed("the store is unreachable")),
+            Some(Fault::Flaky(_)) => Err(failed("the store is overloaded (503)")),
+            Some(Fault::Denied) => Err(ObjectError::Denied("access denied (403)".to_owned())),
             Some(Fault::Slow(span)) => {
                 sleep(span).await;
                 Ok(None)
@@ -55,11 +54,11 @@ impl MemObjects {
         }
     }
 
-    /// A question arrives. False if it is as if nothing lay there.
+    /// Delivers a read. Returns false if the store must appear empty.
     async fn ask(&self, what: &str, key: &str) -> Result<bool, ObjectError> {
         match self.arrive(what, key).await? {
             Some(Fault::Silent) => {
-                self.until_heard().await;
+                self.until_responsive().await;
                 Ok(true)
             }
             Some(Fault::Gone) => Ok(false),
@@ -67,43 +66,45 @@ impl MemObjects {
         }
     }
 
-    /// A change arrives; tells what came of it.
+    /// Delivers a write and returns whether it was applied.
     pub(super) async fn write(&self, write: Write) -> Result<bool, ObjectError> {
         let put = matches!(write, Write::Put(..));
         match self.arrive(write.what(), write.key()).await? {
-            Some(Fault::Gone) => return Err(failed("the bucket is gone")),
+            Some(Fault::Gone) => return Err(failed("the bucket does not exist")),
             Some(Fault::Full) if matches!(write, Write::Put(..) | Write::Create(..)) => {
-                return Err(failed("there is no room (the quota is used up)"));
+                return Err(failed("the quota is exhausted"));
             }
             Some(Fault::Silent) => {
-                // It may have got there before the silence.
-                let done = if self.rng().below(2) == 0 { Some(self.store.carry_out(write.clone())) } else { None };
-                self.until_heard().await;
-                return Ok(done.unwrap_or_else(|| self.store.carry_out(write)));
+                // The write may have been applied before the store stopped responding.
+                let done = if self.rng().below(2) == 0 { Some(self.store.apply(write.clone())) } else { None };
+                self.until_responsive().await;
+                return Ok(done.unwrap_or_else(|| self.store.apply(write)));
             }
             Some(Fault::Lost) if self.rng().below(2) == 0 => {
-                self.store.carry_out_unheard(write);
-                return Err(failed("the connection ended before the answer came"));
+                self.store.apply_unacknowledged(write);
+                return Err(failed("the connection closed before the reply arrived"));
             }
-            Some(Fault::Broken) if put && self.rng().below(2) == 0 => return Err(failed("the upload broke off")),
+            Some(Fault::Broken) if put && self.rng().below(2) == 0 => {
+                return Err(failed("the upload was interrupted"));
+            }
             Some(Fault::Garbled) if self.rng().below(2) == 0 => return self.garble(write),
             _ => {}
         }
-        Ok(self.store.carry_out(write))
+        Ok(self.store.apply(write))
     }
 
     fn garble(&self, write: Write) -> Result<bool, ObjectError> {
         match write.altered(self.rng()) {
-            Some(_) if self.store.compares() => Err(failed("the checksum of what arrived is another one")),
-            Some(altered) => Ok(self.store.carry_out(altered)),
-            None => Ok(self.store.carry_out(write)),
+            Some(_) if self.store.compares() => Err(failed("checksum mismatch")),
+            Some(altered) => Ok(self.store.apply(altered)),
+            None => Ok(self.store.apply(write)),
         }
     }
 
-    /// Waits until calls are answered again.
-    pub(super) async fn until_heard(&self) {
+    /// Waits until the store responds again.
+    pub(super) async fn until_responsive(&self) {
         while self.is_silent() {
-            sleep(GLANCE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -132,8 +133,8 @@ impl Objects for MemObjects {
 
     async fn upload(&self, key: &str, size: u64) -> Result<Box<dyn Upload>, ObjectError> {
         match self.arrive("upload", key).await? {
-            Some(Fault::Silent) => self.until_heard().await,
-            Some(Fault::Gone) => return Err(failed("the bucket is gone")),
+            Some(Fault::Silent) => self.until_responsive().await,
+            Some(Fault::Gone) => return Err(failed("the bucket does not exist")),
             _ => {}
         }
         Ok(Box::new(MemUpload::begin(self.clone(), key, size)))

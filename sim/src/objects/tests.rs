@@ -1,4 +1,4 @@
-//! What is there, what is seen of it, and each fault.
+//! Tests of the object store's contents, their visibility, and each fault.
 
 use cairn_node::env::Objects as _;
 use futures::TryStreamExt as _;
@@ -14,10 +14,10 @@ fn store(seed: u64) -> Store {
     store
 }
 
-/// The first seed whose store goes on with uploads that were broken off, or does not.
+/// Returns the store of the first seed that does, or does not, resume interrupted uploads.
 fn that_resumes(resumes: bool) -> Store {
     let found = (0..100).map(store).find(|store| store.0.resumes == resumes);
-    found.expect("half of them do")
+    found.expect("half of all seeds match")
 }
 
 async fn put(objects: &MemObjects, key: &str, bytes: &[u8]) -> Result<(), ObjectError> {
@@ -38,14 +38,17 @@ async fn listed(objects: &MemObjects, folder: &str) -> Vec<Listed> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_put_is_there_whole_and_for_all() {
+async fn uploaded_object_is_complete_and_visible_to_all_nodes() {
     let store = store(1);
     let (one, other) = (store.open("n1"), store.open("n2"));
     let bytes = SplitMix::new(1).bytes(2_500_000);
     put(&one, KEY, &bytes).await.unwrap();
     assert_eq!(other.size(KEY).await, Ok(bytes.len() as u64));
     assert_eq!(other.read(KEY, 10..2_000_000).await.unwrap(), bytes[10..2_000_000]);
-    assert!(matches!(other.read(KEY, 10..2_500_001).await, Err(ObjectError::Failed(_))), "it has no more");
+    assert!(
+        matches!(other.read(KEY, 10..2_500_001).await, Err(ObjectError::Failed(_))),
+        "the range exceeds the object"
+    );
     assert_eq!(other.create(KEY, Bytes::new()).await, Ok(false));
     assert_eq!(other.size("a/objects/c").await, Err(ObjectError::Missing));
     put(&one, "a/objects/empty", b"").await.unwrap();
@@ -57,7 +60,7 @@ async fn what_is_put_is_there_whole_and_for_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_have_all_of_one_folder_and_nothing_else() {
+async fn list_returns_exactly_the_objects_of_one_directory() {
     let objects = store(2).open("n1");
     for number in 0..PAGE * 2 {
         assert_eq!(objects.create(&format!("a/objects/{number:02}"), Bytes::from_static(b"x")).await, Ok(true));
@@ -72,14 +75,14 @@ async fn lists_have_all_of_one_folder_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_that_breaks_off_cannot_be_seen_and_may_go_on() {
+async fn interrupted_upload_is_invisible_and_may_be_resumed() {
     for resumes in [true, false] {
         let objects = that_resumes(resumes).open("n1");
         let bytes = SplitMix::new(3).bytes(2_500_000);
         let mut upload = objects.upload(KEY, bytes.len() as u64).await.unwrap();
         let part = upload.part_bytes();
         upload.part(Bytes::copy_from_slice(&bytes[..part])).await.unwrap();
-        assert!(upload.part(Bytes::copy_from_slice(&bytes[..part - 1])).await.is_err(), "it is too short");
+        assert!(upload.part(Bytes::copy_from_slice(&bytes[..part - 1])).await.is_err(), "the part is too short");
         drop(upload);
         assert_eq!(objects.size(KEY).await, Err(ObjectError::Missing));
         let other = objects.upload(KEY, 7).await.unwrap().offset();
@@ -88,12 +91,12 @@ async fn an_upload_that_breaks_off_cannot_be_seen_and_may_go_on() {
         put(&objects, KEY, &bytes).await.unwrap();
         assert_eq!(objects.read(KEY, 0..bytes.len() as u64).await.unwrap(), bytes);
         let unfinished = objects.upload(KEY, 5).await.unwrap();
-        assert!(unfinished.finish().await.is_err(), "it is not whole");
+        assert!(unfinished.finish().await.is_err(), "the upload is incomplete");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_wrong_is_wrong_for_whom_it_is_until_it_is_mended() {
+async fn fault_affects_its_machines_until_it_is_cleared() {
     let store = store(4);
     let (one, other) = (store.open("n1"), store.open("n2"));
     put(&one, KEY, b"bytes").await.unwrap();
@@ -102,14 +105,14 @@ async fn what_is_wrong_is_wrong_for_whom_it_is_until_it_is_mended() {
     assert_eq!(other.size(KEY).await, Ok(5));
     store.fail(None, Fault::Denied);
     assert!(matches!(other.delete(KEY).await, Err(ObjectError::Denied(_))));
-    assert!(matches!(one.size(KEY).await, Err(ObjectError::Failed(_))), "its own comes first");
-    store.mend();
+    assert!(matches!(one.size(KEY).await, Err(ObjectError::Failed(_))), "a machine's own fault takes precedence");
+    store.clear_faults();
     store.fail(None, Fault::Gone);
     assert_eq!(one.size(KEY).await, Err(ObjectError::Missing));
     assert_eq!(listed(&one, "a/objects").await, []);
     assert!(matches!(one.create("a/b", Bytes::new()).await, Err(ObjectError::Failed(_))));
     assert!(put(&one, KEY, b"other").await.is_err());
-    store.mend();
+    store.clear_faults();
     assert_eq!(one.read(KEY, 0..5).await.unwrap(), b"bytes"[..]);
     store.fail(None, Fault::Flaky(3));
     let mut failures = 0;
@@ -120,7 +123,7 @@ async fn what_is_wrong_is_wrong_for_whom_it_is_until_it_is_mended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_store_does_what_it_was_asked_and_says_nothing() {
+async fn silent_store_may_apply_writes_without_replying() {
     let store = store(5);
     let objects = store.open("n1");
     store.fail(None, Fault::Silent);
@@ -128,35 +131,36 @@ async fn a_silent_store_does_what_it_was_asked_and_says_nothing() {
     for number in 0..40 {
         let key = format!("a/{number}");
         let asked = objects.create(&key, Bytes::new());
-        assert!(tokio::time::timeout(Duration::from_secs(60), asked).await.is_err(), "it answered");
+        assert!(tokio::time::timeout(Duration::from_secs(60), asked).await.is_err(), "the store replied");
         done += usize::from(store.bytes(&key).is_some());
     }
     assert!(done > 5 && done < 35, "{done} of 40 were done");
-    let hears = async {
+    let recovers = async {
         sleep(Duration::from_secs(5)).await;
-        store.mend();
+        store.clear_faults();
     };
-    let (answered, ()) = tokio::join!(objects.create("a/last", Bytes::new()), hears);
-    assert_eq!(answered, Ok(true), "it answers in the end, and tells what it did");
+    let (answered, ()) = tokio::join!(objects.create("a/last", Bytes::new()), recovers);
+    assert_eq!(answered, Ok(true), "the store eventually replies with the result");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_is_lost_says_nothing_about_what_was_done() {
+async fn write_with_a_lost_reply_may_have_been_applied() {
     let store = store(6);
     let objects = store.open("n1");
     store.fail(None, Fault::Lost);
-    let (mut told, mut done) = (0, 0);
+    let mut failures = 0;
+    let mut done = 0;
     for number in 0..60 {
         let key = format!("a/{number}");
         let failed = put(&objects, &key, b"x").await.is_err();
-        told += usize::from(failed);
+        failures += usize::from(failed);
         done += usize::from(failed && store.bytes(&key).is_some());
     }
-    assert!(told > 10 && done > 5, "{told} failures, and {done} of those were none");
+    assert!(failures > 10 && done > 5, "{failures} writes failed, and {done} of them were applied");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_garbled_on_its_way_is_refused_by_who_compares() {
+async fn corrupted_upload_is_refused_only_if_the_store_verifies_checksums() {
     for compares in [true, false] {
         let store = store(7);
         store.set_compares(compares);
@@ -175,13 +179,13 @@ async fn what_is_garbled_on_its_way_is_refused_by_who_compares() {
 }
 
 #[test]
-fn what_is_late_comes_in_its_order() {
+fn delayed_writes_are_applied_in_order_of_arrival() {
     let mut shelf = Shelf::default();
     let put = |text: &'static [u8]| Write::Put(KEY.to_owned(), Bytes::from_static(text));
     let seconds = Duration::from_secs;
-    shelf.carry_out_at(seconds(3), put(b"third"));
-    shelf.carry_out_at(seconds(1), put(b"first"));
-    shelf.carry_out_at(seconds(2), Write::Delete(KEY.to_owned()));
+    shelf.apply_at(seconds(3), put(b"third"));
+    shelf.apply_at(seconds(1), put(b"first"));
+    shelf.apply_at(seconds(2), Write::Delete(KEY.to_owned()));
     let mut seen = Vec::new();
     for at in 0..=3 {
         shelf.catch_up(seconds(at));
@@ -191,16 +195,16 @@ fn what_is_late_comes_in_its_order() {
 }
 
 #[test]
-fn what_is_done_by_hand_is_known_until_it_is_put_there_again() {
+fn damaged_object_is_flagged_until_it_is_rewritten() {
     let store = store(8);
-    store.carry_out(Write::Put(KEY.to_owned(), Bytes::from_static(b"bytes")));
+    store.apply(Write::Put(KEY.to_owned(), Bytes::from_static(b"bytes")));
     store.flip(KEY, 1).unwrap();
-    assert!(store.is_harmed(KEY) && store.bytes(KEY).unwrap() != b"bytes"[..]);
+    assert!(store.is_damaged(KEY) && store.bytes(KEY).unwrap() != b"bytes"[..]);
     store.cut(KEY, 2).unwrap();
     assert_eq!(store.bytes(KEY).unwrap().len(), 2);
-    assert!(store.cut(KEY, 2).is_err() && store.flip(KEY, 2).is_err(), "it has no more");
+    assert!(store.cut(KEY, 2).is_err() && store.flip(KEY, 2).is_err(), "the object is too short");
     store.remove(KEY).unwrap();
-    assert!(store.remove(KEY).is_err() && store.is_harmed(KEY) && store.take_removed().is_empty());
-    store.carry_out(Write::Put(KEY.to_owned(), Bytes::from_static(b"bytes")));
-    assert!(!store.is_harmed(KEY));
+    assert!(store.remove(KEY).is_err() && store.is_damaged(KEY) && store.take_removed().is_empty());
+    store.apply(Write::Put(KEY.to_owned(), Bytes::from_static(b"bytes")));
+    assert!(!store.is_damaged(KEY));
 }

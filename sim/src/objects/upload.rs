@@ -1,4 +1,4 @@
-//! An object on its way: nothing of it can be seen before its end.
+//! An upload in progress. The object is invisible until the upload finishes.
 
 use std::sync::{MutexGuard, PoisonError};
 
@@ -7,31 +7,31 @@ use bytes::Bytes;
 use cairn_node::env::{ObjectError, Upload};
 use cairn_store::digest::BLOCK_BYTES;
 
-use super::shelf::Write;
+use super::contents::Write;
 use super::{Fault, MemObjects, failed};
 
-/// How much is sent at once: less than a real store takes, so that small objects have several parts.
+/// Size of one part, in bytes. Smaller than in a real store, so that small objects have several parts.
 const PART: usize = BLOCK_BYTES;
 
-/// An object on its way.
+/// An upload in progress.
 pub(super) struct MemUpload {
     objects: MemObjects,
     key: String,
     size: u64,
-    /// What has arrived of it.
+    /// The bytes received so far.
     bytes: Vec<u8>,
-    /// Whether a later one may go on with it.
+    /// Whether a later upload may resume this one.
     open: bool,
 }
 
 impl MemUpload {
-    /// Begins it, or goes on with one that was broken off.
+    /// Starts an upload, or resumes an interrupted one.
     pub(super) fn begin(objects: MemObjects, key: &str, size: u64) -> Self {
         let bytes = lock(&objects).remove(&(key.to_owned(), size)).unwrap_or_default();
         Self { objects, key: key.to_owned(), size, bytes, open: true }
     }
 
-    /// How many bytes the next part must have.
+    /// Returns the required size of the next part, in bytes.
     fn due(&self) -> usize {
         usize::try_from(self.size.saturating_sub(self.offset())).unwrap_or(usize::MAX).min(PART)
     }
@@ -55,12 +55,14 @@ impl Upload for MemUpload {
 
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
         if bytes.len() != self.due() {
-            return Err(failed("a part has another length than it must have"));
+            return Err(failed("the part has the wrong length"));
         }
         match self.objects.arrive("part", &self.key).await? {
-            Some(Fault::Silent) => self.objects.until_heard().await,
-            Some(Fault::Gone) => return Err(failed("the bucket is gone")),
-            Some(Fault::Broken) if self.objects.rng().below(2) == 0 => return Err(failed("the upload broke off")),
+            Some(Fault::Silent) => self.objects.until_responsive().await,
+            Some(Fault::Gone) => return Err(failed("the bucket does not exist")),
+            Some(Fault::Broken) if self.objects.rng().below(2) == 0 => {
+                return Err(failed("the upload was interrupted"));
+            }
             _ => {}
         }
         self.bytes.extend_from_slice(&bytes);
@@ -69,9 +71,9 @@ impl Upload for MemUpload {
 
     async fn finish(mut self: Box<Self>) -> Result<(), ObjectError> {
         if self.offset() != self.size {
-            return Err(failed("the object is not whole"));
+            return Err(failed("the upload is incomplete"));
         }
-        // Whatever comes of it: there is nothing to go on with.
+        // The upload can no longer be resumed, even if this write fails.
         self.open = false;
         let bytes = Bytes::from(std::mem::take(&mut self.bytes));
         self.objects.write(Write::Put(self.key.clone(), bytes)).await.map(drop)

@@ -1,7 +1,8 @@
 //! Three failover agents keep one application running while machines, processes, links, clocks and disks fail.
 //!
-//! The faults are drawn from the seed, and overlap. The application fails by itself too. In the end everything heals: then
-//! the application must run again from a whole state, and its last state must be saved when its agents are asked to end.
+//! The faults are drawn from the seed and overlap. The application also fails on its own. After all faults have
+//! ended, the application must run again from a complete state, and its last state must be saved when the agents are
+//! asked to exit.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,71 +13,70 @@ use cairn_client::agent::{Order, Settings};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use crate::agent::{Habits, Ledger, Manner, Site, Terms};
+use crate::agent::{Behaviour, Ledger, Options, Site, WriteMode};
 use crate::cluster::Cluster;
 use crate::invariants::alone;
 use crate::rng::SplitMix;
 use crate::world::Action;
 
-/// Faults that strike one after the other.
+/// Number of consecutive faults in one sequence.
 const FAULTS: usize = 9;
-/// How many of such sequences there are at a time.
+/// Number of concurrent fault sequences.
 const SEQUENCES: usize = 2;
-/// Longest pause before a fault, in milliseconds.
-const PAUSE_MS_MAX: u64 = 8_000;
+/// Longest delay before a fault, in milliseconds.
+const DELAY_MS_MAX: u64 = 8_000;
 /// Longest duration of a fault, in milliseconds.
 const FAULT_MS_MAX: u64 = 9_000;
-/// Longest leap of a clock, in milliseconds.
-const LEAP_MS_MAX: u64 = 10_000;
-/// How long a command must run to count as running again.
+/// Largest clock jump, in milliseconds.
+const JUMP_MS_MAX: u64 = 10_000;
+/// How long a command must run to count as recovered.
 const STEADY: Duration = Duration::from_secs(10);
-/// Longest time until it does, after all faults.
+/// Time limit for that recovery after all faults have ended.
 const RECOVERY_MAX: Duration = Duration::from_secs(120);
-/// Longest time until all agents have ended.
+/// Time limit for all agents to exit.
 const END_MAX: Duration = Duration::from_secs(60);
-/// Time between two looks at the commands.
-const GLANCE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let ledger = Rc::new(Ledger::new(&cluster, "app/state".parse()?));
     let rng = &cluster.rng;
-    let manners = [None, Some(Manner::Renames), Some(Manner::InPlace), Some(Manner::KeepsOpen)];
-    let habits = Rc::new(Habits { manner: rng.one_of(manners), synced: rng.below(4) > 0, calm: Cell::new(false) });
-    let terms = terms(rng);
+    let modes = [None, Some(WriteMode::Renames), Some(WriteMode::InPlace), Some(WriteMode::KeepsOpen)];
+    let behaviour = Rc::new(Behaviour { mode: rng.one_of(modes), synced: rng.below(4) > 0, calm: Cell::new(false) });
+    let options = options(rng);
     let mut sites = Vec::new();
     for name in cluster.executors_without(&[]) {
-        // Two agents at least wait for their turn. The third one may refuse to run beside another node's lease.
+        // At least two agents are standbys. The third may refuse to run while another node holds the lease.
         let standby = sites.len() < 2 || rng.below(3) > 0;
-        let settings = Settings { standby, ..terms.settings.clone() };
-        sites.push(Site::new(&cluster, &name, Terms { settings, ..terms.clone() }, &habits, &ledger)?);
+        let settings = Settings { standby, ..options.settings.clone() };
+        sites.push(Site::new(&cluster, &name, Options { settings, ..options.clone() }, &behaviour, &ledger)?);
     }
     // The state that an agent finds at its path becomes the first version.
     if let Some(site) = sites.get(rng.index(sites.len())) {
         site.put_first_state()?;
     }
     sites.iter().for_each(|site| site.install());
-    let story = async {
-        until("saves its first state", RECOVERY_MAX, || ledger.had_whole()).await?;
+    let script = async {
+        until("saved its first state", RECOVERY_MAX, || ledger.had_whole()).await?;
         let sequences = (0..SEQUENCES).map(|number| {
             let rng = SplitMix::of(rng.below(u64::MAX), "faults", number as u64);
-            strike(&cluster, &sites, rng)
+            inject_faults(&cluster, &sites, rng)
         });
         futures::future::join_all(sequences).await;
-        calm(&cluster, &habits).await;
-        until("runs well after all faults", RECOVERY_MAX, || sites.iter().any(|site| site.steady() >= STEADY))
+        calm(&cluster, &behaviour).await;
+        until("ran steadily after all faults", RECOVERY_MAX, || sites.iter().any(|site| site.steady() >= STEADY))
             .await?;
         sites.iter().for_each(|site| site.end());
-        until("ends", END_MAX, || sites.iter().all(|site| site.has_ended())).await?;
+        until("exited", END_MAX, || sites.iter().all(|site| site.has_ended())).await?;
         ledger.check_end(&sites)
     };
     tokio::select! {
         biased;
         wrong = watch(&ledger, &sites) => wrong,
-        told = story => told,
+        result = script => result,
     }
 }
 
-fn terms(rng: &SplitMix) -> Terms {
+fn options(rng: &SplitMix) -> Options {
     let seconds = |most: u64| Duration::from_millis(1_000 + rng.below(most * 1_000));
     let settings = Settings {
         state: "/srv/state".into(),
@@ -87,11 +87,11 @@ fn terms(rng: &SplitMix) -> Terms {
         health_every: (rng.below(2) == 0).then_some(Duration::from_secs(2)),
         ..Settings::default()
     };
-    // If only one version is kept, a save whose answer was lost may take the place of the last whole one.
-    Terms { settings, lease: seconds(5), replicas: 1, keep: rng.one_of([2, 2, 3]) }
+    // Keep at least two versions. Otherwise a save whose reply was lost could displace the last complete version.
+    Options { settings, lease: seconds(5), replicas: 1, keep: rng.one_of([2, 2, 3]) }
 }
 
-/// Judges all the time.
+/// Checks the invariants continuously.
 async fn watch(ledger: &Ledger, sites: &[Rc<Site>]) -> anyhow::Result<()> {
     loop {
         ledger.check()?;
@@ -99,22 +99,22 @@ async fn watch(ledger: &Ledger, sites: &[Rc<Site>]) -> anyhow::Result<()> {
         if let Some(wrong) = alone::violations(ledger.name(), &commands).first() {
             bail!("{wrong}");
         }
-        sleep(GLANCE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn until(what: &str, limit: Duration, is_so: impl Fn() -> bool) -> anyhow::Result<()> {
-    let give_up = Instant::now() + limit;
-    while !is_so() {
-        ensure!(Instant::now() < give_up, "J: no command {what} within {limit:?}");
-        sleep(GLANCE).await;
+async fn until(what: &str, limit: Duration, condition: impl Fn() -> bool) -> anyhow::Result<()> {
+    let deadline = Instant::now() + limit;
+    while !condition() {
+        ensure!(Instant::now() < deadline, "J: no command {what} within {limit:?}");
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Ends all faults.
-async fn calm(cluster: &Cluster, habits: &Habits) {
-    habits.calm.set(true);
+async fn calm(cluster: &Cluster, behaviour: &Behaviour) {
+    behaviour.calm.set(true);
     cluster.heal().await;
     for machine in cluster.machines() {
         machine.disk.set_capacity(cluster.spec.disk_bytes);
@@ -127,31 +127,31 @@ async fn calm(cluster: &Cluster, habits: &Habits) {
 /// A fault of a machine with an agent.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// Its power goes.
+    /// The machine loses power.
     Crash,
-    /// Its node is killed.
+    /// The node is killed.
     KillNode,
-    /// It reaches no other machine.
+    /// The machine is cut off from all others.
     CutOff,
-    /// It sleeps.
+    /// The machine sleeps.
     Sleep,
-    /// Its clock leaps.
-    Leap,
-    /// Its wall clock is set.
+    /// The monotonic clock jumps forward.
+    ClockJump,
+    /// The wall clock is changed.
     SetClock,
-    /// Its disk is full.
+    /// The disk is full.
     FullDisk,
-    /// Its agent is killed.
+    /// The agent is killed.
     KillAgent,
-    /// Its agent is stopped, and resumed after the duration of the fault.
+    /// The agent is suspended for the duration of the fault.
     StopAgent,
-    /// Its agent is asked to end.
+    /// The agent is asked to exit.
     EndAgent,
 }
 
-async fn strike(cluster: &Cluster, sites: &[Rc<Site>], rng: SplitMix) {
+async fn inject_faults(cluster: &Cluster, sites: &[Rc<Site>], rng: SplitMix) {
     for _ in 0..FAULTS {
-        sleep(Duration::from_millis(rng.below(PAUSE_MS_MAX))).await;
+        sleep(Duration::from_millis(rng.below(DELAY_MS_MAX))).await;
         let owner = sites.iter().find(|site| site.command().is_some()).filter(|_| rng.below(2) == 0);
         let Some(site) = owner.or_else(|| sites.get(rng.index(sites.len()))) else { return };
         let fault = rng.one_of([
@@ -161,7 +161,7 @@ async fn strike(cluster: &Cluster, sites: &[Rc<Site>], rng: SplitMix) {
             Fault::CutOff,
             Fault::CutOff,
             Fault::Sleep,
-            Fault::Leap,
+            Fault::ClockJump,
             Fault::SetClock,
             Fault::FullDisk,
             Fault::KillAgent,
@@ -170,12 +170,12 @@ async fn strike(cluster: &Cluster, sites: &[Rc<Site>], rng: SplitMix) {
             Fault::EndAgent,
         ]);
         let span = Duration::from_millis(rng.below(FAULT_MS_MAX));
-        tracing::info!(machine = site.machine.name, ?fault, ?span, "a fault strikes");
-        strike_one(cluster, site, fault, span, &rng).await;
+        tracing::info!(machine = site.machine.name, ?fault, ?span, "injecting a fault");
+        inject(cluster, site, fault, span, &rng).await;
     }
 }
 
-async fn strike_one(cluster: &Cluster, site: &Site, fault: Fault, span: Duration, rng: &SplitMix) {
+async fn inject(cluster: &Cluster, site: &Site, fault: Fault, span: Duration, rng: &SplitMix) {
     let (machine, names) = (&site.machine, vec![site.machine.name.clone()]);
     match fault {
         Fault::Crash => {
@@ -198,10 +198,10 @@ async fn strike_one(cluster: &Cluster, site: &Site, fault: Fault, span: Duration
             cluster.act(Action::Heal(names, others)).await;
         }
         Fault::Sleep => site.sleep_for(span).await,
-        // The leader's clock does not leap: log time follows it, and the other machines have not slept.
-        Fault::Leap if machine.leads().is_none() => site.leap(Duration::from_millis(rng.below(LEAP_MS_MAX))),
-        Fault::Leap => {}
-        Fault::SetClock => machine.skew.set_wall(i64::try_from(rng.below(LEAP_MS_MAX)).unwrap_or(0) * 1_000),
+        // The leader's clock must not jump: log time would follow it, although the other machines have not slept.
+        Fault::ClockJump if machine.leads().is_none() => site.jump(Duration::from_millis(rng.below(JUMP_MS_MAX))),
+        Fault::ClockJump => {}
+        Fault::SetClock => machine.skew.set_wall(i64::try_from(rng.below(JUMP_MS_MAX)).unwrap_or(0) * 1_000),
         Fault::FullDisk => {
             let used = cluster.spec.disk_bytes - machine.disk.with_files(|files| files.free());
             machine.disk.set_capacity(used + rng.one_of([0, cluster.spec.limits.reserve]));

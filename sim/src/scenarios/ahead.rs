@@ -1,5 +1,5 @@
-//! Saves that wait for no other node come faster than their copies get through: none is let go of before it, or a
-//! newer one, has got to another node.
+//! Locally acknowledged saves arrive faster than they can be replicated. No version is deleted before it, or a newer
+//! version, has reached another node.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 
-/// Shorter than a transfer may stand still.
+/// How long the links are held. Shorter than the idle time-out of a transfer.
 const HELD: Duration = Duration::from_secs(8);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let zone_of = |machine: &str| anyhow::Ok(cluster.machine(machine)?.profile()?.zone);
     let (zone, others) = (zone_of(&leader)?, cluster.executors_without(&[&leader]));
-    // Copies go to the other zone, and nothing else does: the leader is in the owner's.
+    // The leader is in the owner's zone, so only copies go to the other zone.
     let (beside, away): (Vec<&String>, Vec<&String>) =
         others.iter().partition(|machine| zone_of(machine).is_ok_and(|its| its == zone));
     let owner = beside.first().context("the leader is alone in its zone")?;
@@ -31,15 +31,15 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     };
     save().await?;
     save().await?;
-    // Two are kept, and both are on their way: a third would push the first one out.
+    // Two versions are kept and both are still being replicated, so a third would displace the first.
     let mut third = std::pin::pin!(save());
-    ensure!(timeout(HELD, third.as_mut()).await.is_err(), "it did not wait");
+    ensure!(timeout(HELD, third.as_mut()).await.is_err(), "the third save did not wait for replication");
     cluster.heal().await;
-    ensure!(third.await?.version.0 == 3, "another one came between");
+    ensure!(third.await?.version.0 == 3, "the third save did not create version 3");
 
-    // Two copies are wanted now, and one of the targets is far behind: an older version that has both is not all that
-    // stays.
-    let late = away.first().context("nobody is away")?;
+    // Now request two replicas while one target lags far behind. Retention must keep more than just the older version
+    // that has both replicas.
+    let late = away.first().context("the other zone has no machine")?;
     let both = SaveRequest { replicas: 2, ..draft.clone() };
     cluster.save_with(owner, &SaveRequest { ack: Ack::All, ..both.clone() }, b"whole").await??;
     cluster.hold(owner, late).await;
@@ -49,7 +49,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         let segment = cluster.show(owner, "job/state").await?;
         let elsewhere = segment.versions.iter().filter(|version| version.holders.len() > 1);
         let newest = elsewhere.map(|version| version.version.0).max();
-        ensure!(newest.is_some_and(|newest| newest + 2 >= saved.version.0), "copies are left behind: {segment:?}");
+        ensure!(newest.is_some_and(|newest| newest + 2 >= saved.version.0), "replication lags behind: {segment:?}");
     }
     cluster.heal().await;
     Ok(())

@@ -1,4 +1,5 @@
-//! A node is away until the log has no place for it any more: a snapshot brings it back, and a restart keeps it.
+//! A node is down until the log entries that it needs are purged. It catches up from a snapshot, which survives a
+//! restart.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 
-/// More than a snapshot and the entries behind it together.
+/// More saves than the snapshot interval and the retained entries together.
 const SAVES: usize = 60;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
@@ -27,20 +28,20 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     }
     cluster.start(&[away]).await;
     sleep(Duration::from_millis(cluster.rng.below(1_500))).await;
-    // Sometimes in the middle of the snapshot.
+    // Sometimes crash while the snapshot is being installed.
     if cluster.rng.below(2) == 0 {
         cluster.crash(&[away]).await;
         cluster.start(&[away]).await;
     }
     let (_, got) = cluster.load(away, "job/state", false).await?;
-    ensure!(got == last, "the node that was away sees something else");
+    ensure!(got == last, "the node that was down loaded the wrong bytes");
     cluster.ready().await?;
-    // All of them start from snapshots.
+    // Restart all nodes from their snapshots.
     let all: Vec<&str> = nodes.iter().map(String::as_str).collect();
     cluster.crash(&all).await;
     cluster.start(&all).await;
     cluster.ready().await?;
     let (_, got) = cluster.load(saver, "job/state", false).await?;
-    ensure!(got == last, "a restart from snapshots sees something else");
+    ensure!(got == last, "a load after the restart from snapshots returned the wrong bytes");
     Ok(())
 }

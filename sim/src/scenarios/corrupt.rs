@@ -1,4 +1,5 @@
-//! A copy rots. Its bytes are never served: a load goes on with another copy, or fails, and the cluster learns of it.
+//! A copy is corrupted. Its bytes are never served: a load continues with another copy or fails, and the cluster
+//! records the corruption.
 
 use anyhow::{Context as _, ensure};
 use cairn_client::api::{Code, SaveRequest};
@@ -10,8 +11,8 @@ use tokio::time::{Duration, Instant, sleep};
 use crate::cluster::Cluster;
 use crate::disk::Part;
 
-/// How long the cluster may take to learn of it.
-const NEWS_MAX: Duration = Duration::from_secs(20);
+/// Time limit for the cluster to record the corruption.
+const DETECTION_MAX: Duration = Duration::from_secs(20);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     another_source_delivers(&cluster).await?;
@@ -22,7 +23,7 @@ async fn another_source_delivers(cluster: &Cluster) -> anyhow::Result<()> {
     let rotten = Rotten::make(cluster, "job/two-sources").await?;
     let (_, got) = cluster.load(&rotten.loader, rotten.name, false).await?;
     ensure!(got == rotten.bytes, "wrong bytes");
-    // The bad node finds it at the latest when it loads the copy itself.
+    // The node with the corrupt copy notices at the latest when it loads the version itself.
     let (loaded, got) = cluster.load(&rotten.bad, rotten.name, false).await?;
     ensure!(got == rotten.bytes && loaded.copy != rotten.copy, "{loaded:?}");
     Ok(())
@@ -35,25 +36,25 @@ async fn no_other_source_is_there(cluster: &Cluster) -> anyhow::Result<()> {
         cluster.try_load(&rotten.loader, rotten.name, false).await?.err().context("wrong bytes were served")?;
     ensure!(matches!(error.code, Code::Corrupt | Code::Unavailable), "{error:?}");
 
-    let deadline = Instant::now() + NEWS_MAX;
+    let deadline = Instant::now() + DETECTION_MAX;
     while rotten.state(cluster).await? != Some(CopyState::Corrupt) {
-        ensure!(Instant::now() < deadline, "show does not say that the copy is corrupt");
+        ensure!(Instant::now() < deadline, "show does not report the copy as corrupt");
         sleep(Duration::from_millis(100)).await;
     }
     cluster.start(&[&rotten.good]).await;
     cluster.ready().await?;
     let (_, got) = cluster.load(&rotten.loader, rotten.name, false).await?;
-    ensure!(got == rotten.bytes, "the good copy came back with wrong bytes");
+    ensure!(got == rotten.bytes, "the load from the intact copy returned the wrong bytes");
     Ok(())
 }
 
-/// A segment with two copies, of which one is bad.
+/// A segment with two copies, one of which is corrupt.
 struct Rotten {
     name: &'static str,
     bytes: Vec<u8>,
     bad: String,
     good: String,
-    /// Without a copy.
+    /// A node without a copy.
     loader: String,
     copy: CopyId,
 }
@@ -77,11 +78,11 @@ impl Rotten {
             })
             .await?;
         machine.disk.rot(copy, Part::Bytes, cluster.rng.index(bytes.len()))?;
-        machine.harm(copy);
+        machine.damage(copy);
         Ok(Self { name, bytes, bad, good, loader, copy })
     }
 
-    /// What the cluster says of the bad copy.
+    /// Returns the recorded state of the corrupt copy.
     async fn state(&self, cluster: &Cluster) -> anyhow::Result<Option<CopyState>> {
         let detail = cluster.show(&self.loader, self.name).await?;
         let holders = &detail.versions.last().context("no version")?.holders;

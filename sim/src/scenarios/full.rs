@@ -1,14 +1,14 @@
-//! A disk fills up while repairs go on: it takes no more copies, others do, and the node goes on with what it has.
+//! A disk fills up during a repair. New copies go to other nodes, and the node keeps running with the copies it has.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use tokio::time::sleep;
 
-use super::copies::{save_some, whole_without};
+use super::copies::{save_some, until_replicated_without};
 use crate::cluster::Cluster;
 
-/// What is left on the disk above the reserve: no copy of any size fits, and the log does.
+/// Free space above the reserve, in bytes: enough for the log, but not for a copy.
 const LEFT: u64 = 4 << 10;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
@@ -23,16 +23,16 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let space = machine.disk.space()?;
     machine.disk.set_capacity(space.total - space.free + cluster.spec.limits.reserve + LEFT);
     let held = machine.disk.copies();
-    whole_without(&cluster, &names, &[lost]).await?;
-    ensure!(machine.is_on(), "{full} ended because its disk was full");
-    // Those that had begun before have taken their room.
+    until_replicated_without(&cluster, &names, &[lost]).await?;
+    ensure!(machine.is_on(), "{full} stopped because its disk was full");
+    // Transfers that had already started have reserved their space.
     let begun = cluster.spec.limits.repair_transfers;
     let more = machine.disk.copies().difference(&held).count();
-    ensure!(more <= begun, "{full} took {more} copies though its disk is full");
+    ensure!(more <= begun, "{full} accepted {more} copies although its disk is full");
 
-    // Somebody makes room.
+    // Free some space.
     machine.disk.set_capacity(cluster.spec.disk_bytes);
     cluster.start(&[lost]).await;
     cluster.ready().await?;
-    whole_without(&cluster, &names, &[]).await
+    until_replicated_without(&cluster, &names, &[]).await
 }

@@ -1,5 +1,5 @@
-//! The first save of a name lasts for hours. Its registration does not expire, and receipts that ran out meanwhile are
-//! renewed before the commit.
+//! The first save of a name takes hours. Its registration does not expire, and receipts that expire in the meantime
+//! are renewed before the commit.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 
-/// Longer than a receipt counts, and than a name stays without a version.
+/// Duration of the save. Longer than a receipt is valid, and than a name may exist without a version.
 const LASTS: Duration = Duration::from_secs(2 * 3600);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
@@ -22,17 +22,17 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     held?;
     let saved = saved?.context("the save")?;
     let ended = cluster.machine("n1")?.view().context("n1 is off")?.state.time;
-    ensure!(ended > LogTime::default().after(LASTS), "log time stood still: {ended}");
+    ensure!(ended > LogTime::default().after(LASTS), "log time did not advance: {ended}");
     ensure!(saved.version.0 == 1 && saved.replicas.len() == 3, "{saved:?}");
     let (_, got) = cluster.load("n3", "job/state", true).await?;
-    ensure!(got == bytes, "other bytes were loaded");
+    ensure!(got == bytes, "the load returned the wrong bytes");
     Ok(())
 }
 
-/// Holds the way from the owner to one target back, from the moment when the name is taken.
+/// Holds the link from the owner to one target, starting when the name is registered.
 async fn hold(cluster: &Cluster) -> anyhow::Result<()> {
     let owner = cluster.machine("n1")?;
-    // Looked at in every step of the world: the bytes are not long on their way.
+    // Poll in every simulation step, because the transfer is short.
     while owner.view().context("n1 is off")?.state.names.is_empty() {
         sleep(Duration::from_millis(1)).await;
     }

@@ -1,4 +1,4 @@
-//! The leader dies in the middle of a save. Its client asks again with the same request: one version comes of it.
+//! The leader crashes during a save. The client retries with the same request id, and exactly one version results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
-    // Who owns which name, and its newest version.
+    // The owner and the newest version of each name.
     let mut owned: BTreeMap<&str, (String, u64)> = BTreeMap::new();
     for round in 0..4 {
         let leader = cluster.leader().await?;
         let follower = cluster.executors_without(&[&leader]).first().context("no follower")?.clone();
-        // At first the one is saved on the leader, the other on a follower; later by whoever owns it.
+        // One name is first saved on the leader and the other on a follower. Later saves go to the owner.
         let (name, node) = if round % 2 == 0 { ("job/a", leader.clone()) } else { ("job/b", follower) };
         let (node, version) = owned.entry(name).or_insert((node, 0));
         *version += 1;
@@ -32,9 +32,14 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         let first = first?;
         cluster.ready().await?;
         let again = cluster.save_with(node, &request, &bytes).await??;
-        ensure!(again.version.0 == *version, "round {round}: {again:?} though {version} is due");
+        ensure!(again.version.0 == *version, "round {round}: expected version {version}, got {again:?}");
         if let Ok(first) = first {
-            ensure!(first.version == again.version, "one request made {} and {}", first.version, again.version);
+            ensure!(
+                first.version == again.version,
+                "one request created versions {} and {}",
+                first.version,
+                again.version
+            );
         }
         let detail = cluster.show(node, name).await?;
         ensure!(detail.summary.head == Some(again.version), "{detail:?}");

@@ -1,5 +1,5 @@
-//! Members are emptied and removed, the leader too, and a dead one by force. Their folders never come back; their
-//! machines do, as other nodes.
+//! Members are drained and removed, including the leader and a dead node. Their data directories can never rejoin,
+//! but their machines can, as new nodes.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         owners.push((name.parse()?, node.clone()));
     }
 
-    // One that does not lead: emptied first, so nothing is thin when it goes.
+    // Remove a follower. It is drained first, so no version is under-replicated when it leaves.
     let leader = cluster.leader().await?;
     let gone = cluster.executors_without(&[&leader]).first().context("no other node")?.clone();
     let (asked, node) = (cluster.client(&leader)?, node_of(&cluster, &gone)?);
@@ -35,13 +35,13 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         ensure!(!detail.summary.under_replicated, "{name} has too few copies");
         let refused = cluster.try_load(&gone, name.as_str(), true).await?;
         let code = refused.err().map(|error| error.code);
-        ensure!(code == Some(Code::Conflict), "a node that is emptied took {name} over: {code:?}");
+        ensure!(code == Some(Code::Conflict), "a draining node was not refused its claim of {name}: {code:?}");
         cluster.load(&leader, name.as_str(), true).await?;
     }
     remove(&cluster, &leader, &gone).await?;
     come_back(&cluster, &gone).await?;
 
-    // The leader, with all that it has.
+    // Remove the leader without draining it first.
     let leader = cluster.leader().await?;
     let other = cluster.executors_without(&[&leader]).first().context("no other node")?.clone();
     remove(&cluster, &other, &leader).await?;
@@ -49,7 +49,8 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     cluster.save(&other, "job/after", &bytes).await?;
     come_back(&cluster, &leader).await?;
 
-    // Two at once, of five voters, and nobody inherits: each goes on with its vote until the others have taken it away.
+    // Remove two of the five voters concurrently, with no node to replace them. Each keeps voting until the others
+    // have removed it from the voters.
     let leader = cluster.leader().await?;
     let pair: Vec<String> = cluster.executors_without(&[&leader]).into_iter().take(2).collect();
     let (one, two) = (pair.first().context("no node")?, pair.get(1).context("no other node")?);
@@ -66,20 +67,23 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     }
     cluster.ready().await?;
 
-    // A dead one. What only it had is lost, and is said to be.
+    // Remove a dead node. Any version that only it held would be reported as lost.
     let leader = cluster.leader().await?;
     let dead = cluster.executors_without(&[&leader]).first().context("no other node")?.clone();
     let (asked, node) = (cluster.client(&leader)?, node_of(&cluster, &dead)?);
     cluster.crash(&[&dead]).await;
     cluster
-        .until("a node that is marked down", || {
+        .until("the node to be marked down", || {
             let state = cluster.machine(&leader).ok()?.view()?.state;
             state.node_named(&node).is_some_and(|member| !member.up).then_some(())
         })
         .await?;
-    let foretold = asked.check_remove_node(&node, false).await?;
-    ensure!(foretold.lost == 0 && foretold.refusal.is_none(), "three copies of all: {foretold:?}");
-    asked.remove_node(foretold.id, false).await?;
+    let preview = asked.check_remove_node(&node, false).await?;
+    ensure!(
+        preview.lost == 0 && preview.refusal.is_none(),
+        "no version should be lost, as each has three copies: {preview:?}"
+    );
+    asked.remove_node(preview.id, false).await?;
     cluster.start(&[&dead]).await;
     until_off(&cluster, &dead).await?;
     come_back(&cluster, &dead).await
@@ -91,32 +95,36 @@ fn node_of(cluster: &Cluster, machine: &str) -> anyhow::Result<NodeName> {
 
 async fn until_drained(cluster: &Cluster, client: &Client, node: &NodeName) -> anyhow::Result<()> {
     let machine = cluster.machine_of(node)?.clone();
-    cluster.until("an emptied disk", || machine.disk.copies().is_empty().then_some(())).await?;
+    cluster.until("the drained node's disk to be empty", || machine.disk.copies().is_empty().then_some(())).await?;
     let drained = client.drained(node, false).await?;
-    ensure!(drained.is_done() && drained.blocks.is_empty(), "its disk is empty, and {drained:?}");
+    ensure!(
+        drained.is_done() && drained.blocks.is_empty(),
+        "the disk is empty, but the drain is not done: {drained:?}"
+    );
     Ok(())
 }
 
-/// Removes a machine's node, and waits until it has ended by itself.
+/// Removes a machine's node and waits until it has stopped on its own.
 pub(super) async fn remove(cluster: &Cluster, at: &str, machine: &str) -> anyhow::Result<()> {
     let (asked, node) = (cluster.client(at)?, node_of(cluster, machine)?);
-    let foretold = asked.check_remove_node(&node, false).await?;
-    ensure!(foretold.refusal.is_none(), "{foretold:?}");
-    asked.remove_node(foretold.id, false).await?;
+    let preview = asked.check_remove_node(&node, false).await?;
+    ensure!(preview.refusal.is_none(), "{preview:?}");
+    asked.remove_node(preview.id, false).await?;
     until_off(cluster, machine).await?;
-    let view = cluster.machine(at)?.view().context("it does not run")?;
+    let view = cluster.machine(at)?.view().context("the node is not running")?;
     let counted: BTreeSet<u64> = view.membership.membership().nodes().map(|(id, _)| *id).collect();
-    ensure!(!counted.contains(&foretold.id.0), "Raft counts on {node} still");
-    ensure!(view.membership.voter_ids().count() % 2 == 1, "an even number of voters");
+    ensure!(!counted.contains(&preview.id.0), "{node} is still in the Raft membership");
+    ensure!(view.membership.voter_ids().count() % 2 == 1, "the number of voters is even");
     Ok(())
 }
 
 pub(super) async fn until_off(cluster: &Cluster, machine: &str) -> anyhow::Result<()> {
     let machine = cluster.machine(machine)?.clone();
-    cluster.until("the end of a node that was removed", || (!machine.is_on()).then_some(())).await
+    cluster.until("the removed node to stop", || (!machine.is_on()).then_some(())).await
 }
 
-/// The folder of a removed node is refused; with an empty one its machine is another node.
+/// Checks that the data directory of a removed node is refused, then wipes the machine and lets it join as a new
+/// node.
 pub(super) async fn come_back(cluster: &Cluster, machine: &str) -> anyhow::Result<()> {
     cluster.start(&[machine]).await;
     until_off(cluster, machine).await?;

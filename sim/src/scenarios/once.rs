@@ -1,5 +1,5 @@
-//! A load that took over is asked again, after its node's restart and after another node took over: it does not do so
-//! once more, though the version that it looks for goes while it is fetched.
+//! A load with a claim is retried after its node has restarted and another node has taken over. It does not claim a
+//! second time, even though the version that it looked up is deleted during the fetch.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 
-/// After so long the load has looked up the version, and asks in vain for its bytes.
+/// Time after which the load has looked up the version and is waiting for its bytes.
 const UNDERWAY: Duration = Duration::from_millis(200);
-/// After so long a copy that nothing refers to is gone.
+/// Time after which an unreferenced copy has been deleted.
 const COLLECTED: Duration = Duration::from_secs(5);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let others = cluster.executors_without(&[&leader]);
-    let [owner, heir, ..] = others.as_slice() else { bail!("too few nodes") };
-    // Its owner has the only copy, and the newest version alone is kept.
+    let [owner, successor, ..] = others.as_slice() else { bail!("too few nodes") };
+    // The owner has the only copy, and only the newest version is kept.
     let draft = SaveRequest { replicas: 0, keep: 1, ..cluster.save_request("job/state")? };
     let save = async |bytes: &[u8]| {
         let request = SaveRequest { request: cluster.new_request(), ..draft.clone() };
@@ -26,15 +26,15 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     };
     save(&cluster.rng.bytes(10_000)).await?;
     let request = LoadRequest { claim: true, ..cluster.load_request("job/state")? };
-    let (first, _) = cluster.load_with(heir, &request).await??;
+    let (first, _) = cluster.load_with(successor, &request).await??;
     let (second, _) = cluster.load(owner, "job/state", true).await?;
     ensure!(first.claimed && second.epoch > first.epoch, "{first:?}, {second:?}");
     save(&cluster.rng.bytes(10_000)).await?;
 
-    cluster.crash(&[heir]).await;
-    cluster.start(&[heir]).await;
+    cluster.crash(&[successor]).await;
+    cluster.start(&[successor]).await;
     cluster.ready().await?;
-    cluster.hold(owner, heir).await;
+    cluster.hold(owner, successor).await;
     let newer = async {
         sleep(UNDERWAY).await;
         let saved = save(&cluster.rng.bytes(10_000)).await;
@@ -42,9 +42,9 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         cluster.heal().await;
         saved
     };
-    let (again, saved) = tokio::join!(cluster.load_with(heir, &request), newer);
+    let (again, saved) = tokio::join!(cluster.load_with(successor, &request), newer);
     let saved = saved?;
-    let error = again?.err().context("it took over once more")?;
+    let error = again?.err().context("the retried load claimed the name again")?;
     ensure!(error.code == Code::Conflict && error.outcome == Outcome::Unknown, "{error:?}");
     let now = cluster.show(&leader, "job/state").await?;
     ensure!(now.summary.epoch == saved.epoch, "{now:?}");

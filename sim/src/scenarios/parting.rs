@@ -1,6 +1,6 @@
-//! A voter is removed, and before the others have taken its vote away their power goes. It waits for a while, ends,
-//! and is not marked: its vote may be wanted. When all are back it is told that it has none, and then it never starts
-//! again.
+//! A voter is removed, and the other nodes lose power before they have dropped it from the voters. It waits for a
+//! while and stops, but does not mark itself as removed, because its vote may still be needed. Once all nodes are
+//! back, it learns that it no longer votes, and never starts again.
 
 use std::time::Duration;
 
@@ -10,35 +10,36 @@ use tokio::time::sleep;
 use super::members::{come_back, until_off};
 use crate::cluster::Cluster;
 
-/// How long whoever asks for the removal waits: nobody answers soon.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Time-out of the removal request. Short, because no reply will arrive soon.
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let gone = cluster.executors_without(&[&leader]).first().context("no other node")?.clone();
     let others: Vec<&str> = cluster.machines().iter().map(|m| m.name.as_str()).filter(|name| *name != gone).collect();
     let machine = cluster.machine(&gone)?.clone();
-    let (life, node) = (machine.incarnation(), machine.node_name()?);
-    let asked = cluster.client_for(&leader, PATIENCE)?;
-    let foretold = asked.check_remove_node(&node, false).await?;
-    ensure!(foretold.refusal.is_none() && foretold.voters == 1, "{foretold:?}");
+    let incarnation = machine.incarnation();
+    let node = machine.node_name()?;
+    let asked = cluster.client_for(&leader, TIMEOUT)?;
+    let preview = asked.check_remove_node(&node, false).await?;
+    ensure!(preview.refusal.is_none() && preview.voters == 1, "{preview:?}");
 
-    // Looked at in every step of the world: the vote goes soon after.
+    // Poll in every simulation step, because the vote is removed soon afterwards.
     let knows = async {
-        while !machine.view().is_some_and(|view| view.state.removed.contains_key(&foretold.id)) {
+        while !machine.view().is_some_and(|view| view.state.removed.contains_key(&preview.id)) {
             sleep(Duration::from_millis(1)).await;
         }
         cluster.crash(&others).await;
     };
-    let (_, ()) = tokio::join!(asked.remove_node(foretold.id, false), knows);
-    let votes = machine.view().is_some_and(|view| view.membership.voter_ids().any(|id| id == foretold.id.0));
-    ensure!(votes, "its vote was taken away before the others lost their power");
+    let (_, ()) = tokio::join!(asked.remove_node(preview.id, false), knows);
+    let votes = machine.view().is_some_and(|view| view.membership.voter_ids().any(|id| id == preview.id.0));
+    ensure!(votes, "the node lost its vote before the others lost power");
     until_off(&cluster, &gone).await?;
-    ensure!(!machine.disk.was_removed(life)?, "a node was marked whose vote is wanted");
+    ensure!(!machine.disk.was_removed(incarnation)?, "the node is marked as removed while its vote is still needed");
 
     cluster.start(&others).await;
     cluster.start(&[&gone]).await;
     until_off(&cluster, &gone).await?;
-    ensure!(machine.disk.was_removed(life)?, "a node that was told of its removal is not marked");
+    ensure!(machine.disk.was_removed(incarnation)?, "the node learnt of its removal, but is not marked as removed");
     come_back(&cluster, &gone).await
 }

@@ -1,4 +1,5 @@
-//! The leader is cut off. The majority goes on; the minority promises nothing; afterwards all is one again.
+//! The leader is cut off. The majority makes progress, the minority acknowledges nothing, and both converge
+//! afterwards.
 
 use std::time::Duration;
 
@@ -31,6 +32,6 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     cluster.heal().await;
     sleep(Duration::from_millis(cluster.rng.below(3_000))).await;
     let (_, got) = cluster.load(&leader, "job/state", false).await?;
-    ensure!(got == after, "the old leader does not see what happened without it");
+    ensure!(got == after, "the old leader does not see the majority's save");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The power of all machines goes at one moment. What was acknowledged is there afterwards.
+//! All machines lose power simultaneously. Every acknowledged version survives.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         let bytes = cluster.rng.bytes(1_500_000);
         cluster.save("n1", "job/state", &bytes).await?;
         if cluster.rng.below(2) == 0 {
-            // In the very moment of the acknowledgement.
+            // Crash immediately after the acknowledgement.
             cluster.crash(&ALL).await;
         } else {
             cut_into_a_save(&cluster, round).await;
@@ -23,12 +23,12 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         cluster.start(&ALL).await;
         cluster.ready().await?;
         let (_, got) = cluster.load("n3", "job/state", false).await?;
-        ensure!(got == bytes, "what was acknowledged in round {round} is lost");
+        ensure!(got == bytes, "the version acknowledged in round {round} was lost");
     }
     Ok(())
 }
 
-/// Another save is somewhere on its way. Whatever comes of it, what was promised holds.
+/// Cuts the power at a random point during another save. Acknowledged versions must survive whatever its outcome.
 async fn cut_into_a_save(cluster: &Cluster, round: u64) {
     let request = cluster.save_request(&format!("job/half-{round}"));
     let bytes = cluster.rng.bytes(700_000);
@@ -39,7 +39,7 @@ async fn cut_into_a_save(cluster: &Cluster, round: u64) {
     };
     tokio::select! {
         biased;
-        // It was acknowledged before: the cut comes all the same.
+        // The save finished first. Cut the power anyway.
         _ = saving => cluster.crash(&ALL).await,
         () = cut => {}
     }

@@ -1,5 +1,5 @@
-//! All machines are lost with their disks. A new cluster begins with what the global tier tells: its manifests, or
-//! the newest backup of the metadata; and all that was archived loads as it was.
+//! All machines and their disks are lost. A new cluster is restored from global storage, using either the manifests
+//! or the newest metadata backup. Every archived version loads unchanged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,35 +17,35 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Ack, CopyState, Epoch, Version};
 use tokio::time::sleep;
 
-use super::tier::{check_archived, newest, until_published, until_reached, until_whole};
+use super::tier::{check_archived, newest, until_published, until_reached, until_replicated};
 use crate::cluster::Cluster;
 use crate::net::SimNet;
 use crate::world::{Action, Oracle};
 
-/// What is saved: under which name, how many versions, how it gets into the tier, and how many bytes at most.
-const NAMES: [(&str, u64, Filed, usize); 6] = [
-    ("job/always", 3, Filed::By(Policy::Always), 150_000),
-    ("job/second", 4, Filed::By(Policy::Every(2)), 50_000),
-    ("job/newest", 3, Filed::By(Policy::Background), 50_000),
-    ("job/empty", 1, Filed::By(Policy::Always), 0),
-    ("job/safe", 1, Filed::BySave, 50_000),
-    (NEVER, 1, Filed::By(Policy::Never), 10_000),
+/// The segments to save: name, number of versions, how they are archived, and maximum size in bytes.
+const NAMES: [(&str, u64, Archiving, usize); 6] = [
+    ("job/always", 3, Archiving::By(Policy::Always), 150_000),
+    ("job/second", 4, Archiving::By(Policy::Every(2)), 50_000),
+    ("job/newest", 3, Archiving::By(Policy::Background), 50_000),
+    ("job/empty", 1, Archiving::By(Policy::Always), 0),
+    ("job/safe", 1, Archiving::BySave, 50_000),
+    (NEVER, 1, Archiving::By(Policy::Never), 10_000),
 ];
-/// What is lost.
+/// The name that is never archived, and is therefore lost.
 const NEVER: &str = "job/never";
-/// How many versions each keeps: all.
+/// Number of versions to keep: enough for all of them.
 const KEEP: u32 = 8;
-/// Who founds the new cluster.
+/// The machine that creates the new cluster.
 const FIRST: &str = "n1";
-/// How long connecting may take, and the quorum of one.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Time-out for connecting, and for the single node to reach its quorum.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a version gets into the tier.
+/// How a version is archived.
 #[derive(Clone, Copy, Debug)]
-enum Filed {
-    /// By itself.
+enum Archiving {
+    /// In the background, according to a policy.
     By(Policy),
-    /// By a save that waits for it, and never otherwise.
+    /// Only by a save that waits for global storage.
     BySave,
 }
 
@@ -55,7 +55,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     until_reached(&cluster).await?;
     let saved = save_all(&cluster).await?;
     let known = until_published(&cluster).await?;
-    let former = known.cluster.context("it was founded")?;
+    let former = known.cluster.context("the state has no cluster id")?;
     let due = archived(&known, &saved);
     for (name, version) in due.keys() {
         check_archived(&cluster, name, *version)?;
@@ -70,33 +70,38 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let named = Some(former).filter(|_| cluster.rng.below(2) == 0);
     let of = if whole { BackupOf::Stored(named) } else { BackupOf::Manifests(named) };
     let backup = fetch(&cluster, of).await.with_context(|| format!("{of:?}"))?;
-    // One that another followed may have got there at the last moment.
+    // A superseded version may have been archived at the last moment, so there may be more than expected.
     let found = archived(&backup.state, &saved);
-    ensure!(due.keys().all(|key| found.contains_key(key)), "of {:?} only {:?} are known", due.keys(), found.keys());
+    ensure!(
+        due.keys().all(|key| found.contains_key(key)),
+        "expected versions {:?}, but the backup has only {:?}",
+        due.keys(),
+        found.keys()
+    );
     begin(&cluster, &backup).await?;
 
     check_recovery(&cluster, &backup, &found).await?;
     check_loads(&cluster, &found).await?;
     check_never(&cluster, whole).await?;
     cluster.client(FIRST)?.resume().await?;
-    go_on(&cluster, &found).await?;
+    check_new_cluster(&cluster, &found).await?;
     for (key, bytes) in &left {
         let same = cluster.objects.bytes(key).is_some_and(|now| now == *bytes);
-        ensure!(same, "E: {key} is the former cluster's, and is not as it was");
+        ensure!(same, "E: {key} belongs to the former cluster, but was changed or deleted");
     }
     Ok(())
 }
 
 async fn save_all(cluster: &Cluster) -> anyhow::Result<Versions> {
     let (executors, mut saved) = (cluster.executors_without(&[]), Versions::new());
-    for (place, (name, versions, filed, most)) in NAMES.into_iter().enumerate() {
+    for (place, (name, versions, archiving, most)) in NAMES.into_iter().enumerate() {
         let saver = executors.get(place % executors.len().max(1)).context("no executor")?;
         for _ in 0..versions {
             let bytes = cluster.rng.bytes(most / 2 + cluster.rng.index(most / 2 + 1));
             let request = SaveRequest { replicas: 1, keep: KEEP, ..cluster.save_request(name)? };
-            let request = match filed {
-                Filed::By(policy) => SaveRequest { archive: Some(policy), ..request },
-                Filed::BySave => SaveRequest { ack: Ack::Global, archive: Some(Policy::Never), ..request },
+            let request = match archiving {
+                Archiving::By(policy) => SaveRequest { archive: Some(policy), ..request },
+                Archiving::BySave => SaveRequest { ack: Ack::Global, archive: Some(Policy::Never), ..request },
             };
             let done = cluster.save_with(saver, &request, &bytes).await??;
             saved.insert((done.name, done.version), bytes);
@@ -105,7 +110,7 @@ async fn save_all(cluster: &Cluster) -> anyhow::Result<Versions> {
     Ok(saved)
 }
 
-/// What of it the state says that it is in the tier.
+/// Returns the saved versions that `state` records as archived.
 fn archived(state: &State, saved: &Versions) -> Versions {
     let is_there = |(name, version): &(Name, Version)| is_archived(state, name, *version);
     saved.iter().filter(|&(key, _)| is_there(key)).map(|(key, bytes)| (key.clone(), bytes.clone())).collect()
@@ -116,16 +121,16 @@ fn is_archived(state: &State, name: &Name, version: Version) -> bool {
     object.is_some_and(|object| object.published && object.state == CopyState::Durable)
 }
 
-/// Waits until the tier has a backup that is as new as this.
+/// Waits until global storage has a backup at `revision` or later.
 async fn until_backed_up(cluster: &Cluster, of: ClusterId, revision: u64) -> anyhow::Result<()> {
     let new = |key: &String| match key.parse() {
         Ok(Key::Backup(cluster, at)) => cluster == of && at >= revision,
         _ => false,
     };
-    cluster.until("a backup in the global tier", || cluster.objects.keys().iter().any(new).then_some(())).await
+    cluster.until("a backup in global storage", || cluster.objects.keys().iter().any(new).then_some(())).await
 }
 
-/// Everything is lost but the tier. Tells what of the cluster lies there.
+/// Destroys everything except global storage, and starts a new cluster. Returns the former cluster's objects.
 async fn lose_all(cluster: &Cluster, former: ClusterId) -> anyhow::Result<BTreeMap<String, Bytes>> {
     let all: Vec<String> = cluster.machines().iter().map(|machine| machine.name.clone()).collect();
     cluster.act(Action::Crash(all.clone())).await;
@@ -143,22 +148,22 @@ async fn lose_all(cluster: &Cluster, former: ClusterId) -> anyhow::Result<BTreeM
     let now = newest(cluster)?;
     ensure!(
         now.cluster.is_some_and(|cluster| cluster != former) && now.segments.is_empty(),
-        "it is not a new cluster"
+        "the cluster is not new and empty"
     );
     Ok(left)
 }
 
-/// What the first node of the new cluster finds in the tier, over its data plane.
+/// Fetches a backup from global storage through the data plane of the new cluster's first node.
 async fn fetch(cluster: &Cluster, of: BackupOf) -> anyhow::Result<Backup> {
     let (net, address) = (SimNet::default(), cluster.machine(FIRST)?.data());
-    let mut stream = dial(&net, &address, PATIENCE).await?;
-    wire::send(&mut stream, &AskBackup { wait: PATIENCE, of }).await?;
+    let mut stream = dial(&net, &address, TIMEOUT).await?;
+    wire::send(&mut stream, &AskBackup { wait: TIMEOUT, of }).await?;
     let BackupAnswer(answer) = wire::receive(&mut stream).await?;
     answer.map_err(|refusal| anyhow!("refused: {refusal}"))?;
     let mut records = Vec::new();
     loop {
         let (kind, piece) = wire::receive_bytes(&mut stream).await?;
-        ensure!(kind == Kind::BackupPiece as u16, "a frame of kind {kind}");
+        ensure!(kind == Kind::BackupPiece as u16, "unexpected frame kind {kind}");
         if piece.is_empty() {
             break;
         }
@@ -167,8 +172,7 @@ async fn fetch(cluster: &Cluster, of: BackupOf) -> anyhow::Result<Backup> {
     Ok(Backup::read(&mut records.as_slice())?)
 }
 
-/// The new cluster begins with it, however often the power of its first node goes meanwhile; then the other machines
-/// join.
+/// Restores the backup while the first node loses power at a random time. Then the other machines join.
 async fn begin(cluster: &Cluster, backup: &Backup) -> anyhow::Result<()> {
     let client = cluster.client(FIRST)?;
     let restore = async { Ok::<_, anyhow::Error>(client.restore(backup, |_| {}).await?) };
@@ -186,16 +190,19 @@ async fn begin(cluster: &Cluster, backup: &Backup) -> anyhow::Result<()> {
     until_reached(cluster).await
 }
 
-/// The cluster knows what it has, and from where.
+/// Checks the phase of the recovery and the number of versions that it reports as missing.
 async fn check_recovery(cluster: &Cluster, backup: &Backup, found: &Versions) -> anyhow::Result<()> {
-    let told = cluster.client(FIRST)?.recovery().await?.context("it began with a backup")?;
+    let status = cluster.client(FIRST)?.recovery().await?.context("the cluster reports no recovery")?;
     let known: usize = backup.state.segments.values().map(|segment| segment.versions.len()).sum();
     let lost = u64::try_from(known - found.len())?;
-    ensure!(told.phase == Phase::Adopting && told.missing == lost, "{lost} are lost, and: {told:?}");
+    ensure!(
+        status.phase == Phase::Adopting && status.missing == lost,
+        "expected {lost} missing versions while adopting, got {status:?}"
+    );
     Ok(())
 }
 
-/// Each of them loads, on whatever node.
+/// Checks that each version loads on a random executor.
 async fn check_loads(cluster: &Cluster, found: &Versions) -> anyhow::Result<()> {
     for ((name, version), bytes) in found {
         let executors = cluster.executors_without(&[]);
@@ -203,43 +210,43 @@ async fn check_loads(cluster: &Cluster, found: &Versions) -> anyhow::Result<()> 
         let request = LoadRequest { version: Some(*version), ..cluster.load_request(name.as_str())? };
         let loaded = cluster.load_with(node, &request).await?;
         let (loaded, got) = loaded.with_context(|| format!("version {version} of {name} on {node}"))?;
-        ensure!(got == *bytes, "A: version {version} of {name} has other bytes");
-        ensure!(loaded.sources.iter().all(|source| source.node.is_none()), "nobody had it: {loaded:?}");
+        ensure!(got == *bytes, "A: version {version} of {name} has the wrong bytes");
+        ensure!(
+            loaded.sources.iter().all(|source| source.node.is_none()),
+            "the source is not global storage: {loaded:?}"
+        );
     }
     Ok(())
 }
 
-/// What was never archived is lost, and nothing is served in its place.
+/// Checks that the name that was never archived is lost, and that no other bytes are served for it.
 async fn check_never(cluster: &Cluster, listed: bool) -> anyhow::Result<()> {
-    let error = cluster.try_load(FIRST, NEVER, false).await?.err().context("what was lost was loaded")?;
+    let error = cluster.try_load(FIRST, NEVER, false).await?.err().context("a lost version was loaded")?;
     let code = if listed { Code::Unavailable } else { Code::NotFound };
     ensure!(error.code == code, "{error:?}");
     let name: Name = NEVER.parse()?;
     if listed {
         cluster.client(FIRST)?.remove(cluster.new_request(), &name, None).await?;
     }
-    cluster.give_up(&name, None);
+    cluster.forget(&name, None);
     Ok(())
 }
 
-/// The new cluster works: its own versions, and those of the former one, get there in its own name, and all have
-/// their copies.
-async fn go_on(cluster: &Cluster, found: &Versions) -> anyhow::Result<()> {
+/// Checks that the new cluster works: new and restored versions are archived under its own id and are fully
+/// replicated.
+async fn check_new_cluster(cluster: &Cluster, found: &Versions) -> anyhow::Result<()> {
     let executors = cluster.executors_without(&[]);
-    let heir = executors.get(cluster.rng.index(executors.len())).context("no executor")?;
-    let (loaded, _) = cluster.load(heir, "job/always", true).await?;
+    let successor = executors.get(cluster.rng.index(executors.len())).context("no executor")?;
+    let (loaded, _) = cluster.load(successor, "job/always", true).await?;
     ensure!(loaded.claimed && loaded.epoch > Epoch(1 << 32), "{loaded:?}");
     let request = SaveRequest { replicas: 1, keep: KEEP, ..cluster.save_request("job/always")? };
-    let saved = cluster.save_with(heir, &request, &cluster.rng.bytes(5_000)).await??;
+    let saved = cluster.save_with(successor, &request, &cluster.rng.bytes(5_000)).await??;
     ensure!(saved.version == loaded.version.next(), "{saved:?}");
-    until_whole(cluster).await?;
+    until_replicated(cluster).await?;
     let state = until_published(cluster).await?;
     check_archived(cluster, &saved.name, saved.version)?;
     for (name, version) in found.keys() {
-        ensure!(
-            is_archived(&state, name, *version),
-            "version {version} of {name} is not in the global tier any more"
-        );
+        ensure!(is_archived(&state, name, *version), "version {version} of {name} is no longer in global storage");
         check_archived(cluster, name, *version)?;
     }
     Ok(())

@@ -1,6 +1,5 @@
-//! Versions lie in the global tier, and no node has a good copy of them any more: they are had from there, bit for
-//! bit, on nodes that reach it and on others. What was altered there is never served; where a good copy is left, it
-//! gets there anew.
+//! Versions are archived, and then all their copies are lost. They load bit for bit from global storage, on nodes
+//! with and without access to it. A corrupt object is never served, and is uploaded again if an intact copy remains.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,68 +16,69 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{CopyState, Version, VersionRecord};
 use tokio::time::{Instant, sleep};
 
-use super::tier::{check_archived, newest, stem_of, until_published, until_reached, until_whole};
+use super::tier::{check_archived, newest, stem_of, until_published, until_reached, until_replicated};
 use crate::cluster::Cluster;
 use crate::disk::Part;
 use crate::objects::Fault;
 use crate::world::{Action, Machine};
 
-/// Who saves: those that run applications and reach the tier.
+/// The machines that save: the executors with access to global storage.
 const SAVERS: [&str; 2] = ["n1", "n2"];
-/// How long it may take until others have the votes of nodes that are gone.
-const HEIRS_MAX: Duration = Duration::from_secs(30);
-/// How often that is looked at.
-const GLANCE: Duration = Duration::from_millis(500);
+/// Time limit for other nodes to replace lost voters.
+const VOTER_REPLACEMENT_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     until_reached(&cluster).await?;
     let some = 1 + cluster.rng.index(150_000);
-    let bad = cluster.rng.one_of([Harm::Deleted, Harm::Rotten]);
-    for (name, size, harm) in
-        [("job/empty", 0, Harm::Deleted), ("job/large", 2 * BLOCK_BYTES + 17, bad), ("job/small", some, Harm::Off)]
-    {
-        without_copies(&cluster, name, size, harm).await.with_context(|| format!("{name}, {harm:?}"))?;
+    let bad = cluster.rng.one_of([Damage::Deleted, Damage::Rotten]);
+    for (name, size, damage) in [
+        ("job/empty", 0, Damage::Deleted),
+        ("job/large", 2 * BLOCK_BYTES + 17, bad),
+        ("job/small", some, Damage::Off),
+    ] {
+        without_copies(&cluster, name, size, damage).await.with_context(|| format!("{name}, {damage:?}"))?;
     }
-    let mut left = vec![Wrong::Flipped, Wrong::Cut, Wrong::Table, Wrong::Gone];
+    let mut left = vec![ObjectDamage::Flipped, ObjectDamage::Cut, ObjectDamage::Table, ObjectDamage::Gone];
     for number in 0..2 {
         let wrong = left.remove(cluster.rng.index(left.len()));
         let name = format!("job/altered-{number}");
         altered(&cluster, &name, wrong).await.with_context(|| format!("{wrong:?}"))?;
     }
     noticed(&cluster).await?;
-    full(&cluster).await.context("nothing more fits into the tier")?;
+    full(&cluster).await.context("while global storage is full")?;
     nothing_is_left(&cluster).await?;
     if cluster.rng.below(2) == 0 {
-        lost_for_good(&cluster).await?;
+        lose_holders(&cluster).await?;
     }
     Ok(())
 }
 
 /// How the copies of a version are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Harm {
-    /// Somebody deletes them.
+enum Damage {
+    /// They are deleted by hand.
     Deleted,
-    /// They rot.
+    /// They are corrupted.
     Rotten,
     /// Their nodes are off.
     Off,
 }
 
-/// What is wrong with an object.
+/// How an object is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wrong {
-    /// One of its bytes is another one.
+enum ObjectDamage {
+    /// One byte is flipped.
     Flipped,
-    /// It is shorter.
+    /// The object is truncated.
     Cut,
-    /// The table of its blocks has another byte.
+    /// One byte of the block table is flipped.
     Table,
-    /// It is not there.
+    /// The object is deleted.
     Gone,
 }
 
-/// A version that lies in the tier, and on two machines.
+/// A version that is archived and has copies on two machines.
 struct Kept {
     name: Name,
     bytes: Vec<u8>,
@@ -98,10 +98,10 @@ impl Kept {
         check_archived(cluster, &name, version)?;
         let mut copies = Vec::new();
         for copy in record(&state, &name, version)?.durable() {
-            let member = state.members.get(&copy.node).context("a copy on a stranger")?;
+            let member = state.members.get(&copy.node).context("a copy is on a node that is not a member")?;
             copies.push((cluster.machine_of(&member.profile.name)?.clone(), copy.id));
         }
-        ensure!(copies.len() == 2, "{} copies", copies.len());
+        ensure!(copies.len() == 2, "expected 2 copies, found {}", copies.len());
         let stem = stem_of(&state, &name, version)?;
         Ok(Self { name, bytes, version, stem, copies })
     }
@@ -110,28 +110,28 @@ impl Kept {
         self.copies.iter().map(|(machine, _)| machine.name.as_str()).collect()
     }
 
-    /// A machine without a copy that runs applications, and has the tier or not; else any of them.
+    /// Picks an executor without a copy, preferring one whose access to global storage matches `tiered`.
     fn loader(&self, cluster: &Cluster, tiered: bool) -> anyhow::Result<String> {
         let others = cluster.executors_without(&self.holders());
         let fits = |name: &&String| cluster.machine(name).is_ok_and(|machine| machine.has_tier() == tiered);
         let fitting: Vec<&String> = others.iter().filter(fits).collect();
         let drawn = fitting.get(cluster.rng.index(fitting.len())).copied();
-        drawn.or_else(|| others.first()).cloned().context("everybody has a copy")
+        drawn.or_else(|| others.first()).cloned().context("every executor has a copy")
     }
 
-    /// Its copies are lost.
-    async fn lose(&self, cluster: &Cluster, harm: Harm) -> anyhow::Result<()> {
-        // The same place of each: else one could have what the other lacks.
+    /// Makes all copies unavailable.
+    async fn lose(&self, cluster: &Cluster, damage: Damage) -> anyhow::Result<()> {
+        // Corrupt the same offset in each copy. Otherwise a load could combine their intact blocks.
         let place = cluster.rng.index(self.bytes.len());
         for (machine, copy) in &self.copies {
-            match harm {
-                Harm::Deleted => machine.disk.delete(*copy)?,
-                Harm::Rotten => machine.disk.rot(*copy, Part::Bytes, place)?,
-                Harm::Off => continue,
+            match damage {
+                Damage::Deleted => machine.disk.delete(*copy)?,
+                Damage::Rotten => machine.disk.rot(*copy, Part::Bytes, place)?,
+                Damage::Off => continue,
             }
-            machine.harm(*copy);
+            machine.damage(*copy);
         }
-        if harm == Harm::Off {
+        if damage == Damage::Off {
             let nodes = self.nodes()?;
             cluster.crash(&self.holders()).await;
             until_down(cluster, &nodes).await?;
@@ -143,8 +143,8 @@ impl Kept {
         self.copies.iter().map(|(machine, _)| machine.node_name()).collect()
     }
 
-    /// The bytes came from the tier: to the node that loaded them, or to one that gave them to it; that one is a
-    /// holder now.
+    /// Checks that the bytes came from global storage, directly or through a relaying node, and that the node that
+    /// downloaded them is now a holder.
     fn check_source(&self, cluster: &Cluster, loader: &str, loaded: &Loaded) -> anyhow::Result<()> {
         let (state, sources) = (newest(cluster)?, &loaded.sources);
         let holds = |node: &NodeName| {
@@ -156,92 +156,95 @@ impl Kept {
             })
         };
         if cluster.machine(loader)?.has_tier() {
-            ensure!(sources.iter().any(|source| source.node.is_none()), "it came from elsewhere: {sources:?}");
-            ensure!(holds(&loaded.node), "{} is no holder of what it had from the global tier", loaded.node);
+            ensure!(
+                sources.iter().any(|source| source.node.is_none()),
+                "the source is not global storage: {sources:?}"
+            );
+            ensure!(holds(&loaded.node), "{} is not a holder of the version that it downloaded", loaded.node);
             return Ok(());
         }
-        // Also one that had lost its copy: what it gave is another one.
+        // The relay may be a node that had lost its copy. It then served a new one.
         let gave = |node: &NodeName| {
             let tiered = cluster.machine_of(node).is_ok_and(|machine| machine.has_tier());
             tiered && holds(node)
         };
         let given = sources.iter().filter_map(|source| source.node.as_ref()).any(gave);
-        ensure!(given, "nobody who reaches the tier has it and gave it: {sources:?}");
+        ensure!(given, "no source is a holder with global storage: {sources:?}");
         Ok(())
     }
 
-    /// Waits until nobody counts on its former copies.
+    /// Waits until none of the original copies is recorded as durable.
     async fn until_lost(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let counts = |state: &State| {
             let mut durable = record(state, &self.name, self.version).ok()?.durable();
             Some(durable.any(|copy| self.copies.iter().any(|(_, lost)| *lost == copy.id)))
         };
-        let look = || (counts(&newest(cluster).ok()?) == Some(false)).then_some(());
-        cluster.until("the end of all bad copies", look).await
+        let condition = || (counts(&newest(cluster).ok()?) == Some(false)).then_some(());
+        cluster.until("all damaged copies to be detected", condition).await
     }
 
-    /// Waits until nobody counts on its object any more, which was harmed.
+    /// Waits until the damaged object is no longer recorded as durable.
     async fn until_found_bad(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let counts = |state: &State| {
             let object = state.object_of(self.stem.segment, self.version);
             object.is_some_and(|object| object.id == self.stem.object && object.state == CopyState::Durable)
         };
-        let look = || (!counts(&newest(cluster).ok()?)).then_some(());
-        cluster.until("word that an object is bad", look).await
+        let condition = || (!counts(&newest(cluster).ok()?)).then_some(());
+        cluster.until("the damaged object to be detected", condition).await
     }
 
-    /// It gets there anew, as another object.
-    async fn until_there_anew(&self, cluster: &Cluster) -> anyhow::Result<()> {
+    /// Waits until the version is archived again, as a new object.
+    async fn until_reuploaded(&self, cluster: &Cluster) -> anyhow::Result<()> {
         self.until_found_bad(cluster).await?;
         let state = until_published(cluster).await?;
         let stem = stem_of(&state, &self.name, self.version)?;
-        ensure!(stem.object != self.stem.object, "an object that was bad counts again");
+        ensure!(stem.object != self.stem.object, "the damaged object is referenced again");
         check_archived(cluster, &self.name, self.version)
     }
 
-    /// Something happens to its object where it lies.
-    fn harm_object(&self, cluster: &Cluster, wrong: Wrong) -> anyhow::Result<()> {
+    /// Damages the stored object.
+    fn damage_object(&self, cluster: &Cluster, wrong: ObjectDamage) -> anyhow::Result<()> {
         let (bytes, table) =
             (self.stem.key(ObjectPart::Bytes).to_string(), self.stem.key(ObjectPart::Table).to_string());
         match wrong {
-            Wrong::Flipped => cluster.objects.flip(&bytes, cluster.rng.index(self.bytes.len())),
-            Wrong::Cut => cluster.objects.cut(&bytes, cluster.rng.index(self.bytes.len())),
-            Wrong::Table => cluster.objects.flip(&table, cluster.rng.index(32)),
-            Wrong::Gone => cluster.objects.remove(&bytes),
+            ObjectDamage::Flipped => cluster.objects.flip(&bytes, cluster.rng.index(self.bytes.len())),
+            ObjectDamage::Cut => cluster.objects.cut(&bytes, cluster.rng.index(self.bytes.len())),
+            ObjectDamage::Table => cluster.objects.flip(&table, cluster.rng.index(32)),
+            ObjectDamage::Gone => cluster.objects.remove(&bytes),
         }
     }
 }
 
 fn record<'a>(state: &'a State, name: &Name, version: Version) -> anyhow::Result<&'a VersionRecord> {
-    let segment = state.by_name(name).with_context(|| format!("{name} is gone"))?;
+    let segment = state.by_name(name).with_context(|| format!("{name} does not exist"))?;
     let record = segment.versions.get(&version).with_context(|| format!("{name} has no version {version}"))?;
     Ok(&**record)
 }
 
-/// Waits until the leader does not hear these nodes.
+/// Waits until the leader has marked these nodes down.
 async fn until_down(cluster: &Cluster, nodes: &[NodeName]) -> anyhow::Result<()> {
     let down = |state: &State| nodes.iter().all(|node| state.node_named(node).is_some_and(|member| !member.up));
-    cluster.until("nodes that are marked down", || down(&newest(cluster).ok()?).then_some(())).await
+    cluster.until("the nodes to be marked down", || down(&newest(cluster).ok()?).then_some(())).await
 }
 
-async fn without_copies(cluster: &Cluster, name: &str, size: usize, harm: Harm) -> anyhow::Result<()> {
+async fn without_copies(cluster: &Cluster, name: &str, size: usize, damage: Damage) -> anyhow::Result<()> {
     let kept = Kept::make(cluster, name, size).await?;
     let loader = kept.loader(cluster, cluster.rng.below(2) == 0)?;
-    kept.lose(cluster, harm).await?;
+    kept.lose(cluster, damage).await?;
     let (loaded, got) = cluster.load(&loader, name, false).await?;
     ensure!(got == kept.bytes && loaded.version == kept.version, "{loaded:?}");
     kept.check_source(cluster, &loader, &loaded)?;
-    if harm == Harm::Off {
+    if damage == Damage::Off {
         cluster.start(&kept.holders()).await;
         cluster.ready().await?;
         until_reached(cluster).await?;
     } else {
         kept.until_lost(cluster).await?;
     }
-    until_whole(cluster).await
+    until_replicated(cluster).await
 }
 
-/// Nothing can be put there any more, and every node has found that out: what lies there is had all the same.
+/// Checks that archived versions still load after every node has noticed that global storage is full.
 async fn full(cluster: &Cluster) -> anyhow::Result<()> {
     let kept = Kept::make(cluster, "job/full", 1 + cluster.rng.index(100_000)).await?;
     let loader = kept.loader(cluster, cluster.rng.below(2) == 0)?;
@@ -249,53 +252,54 @@ async fn full(cluster: &Cluster) -> anyhow::Result<()> {
     let request = SaveRequest { archive: Some(Policy::Always), ..cluster.save_request("job/waits")? };
     cluster.save_with(cluster.rng.one_of(SAVERS), &request, &cluster.rng.bytes(1000)).await??;
     let known = || newest(cluster).ok()?.tiers.values().all(|reach| reach.tier().is_none()).then_some(());
-    cluster.until("word that nothing can be put into the global tier", known).await?;
-    kept.lose(cluster, Harm::Deleted).await?;
+    cluster.until("all nodes to report that global storage is not writable", known).await?;
+    kept.lose(cluster, Damage::Deleted).await?;
     let (loaded, got) = cluster.load(&loader, kept.name.as_str(), false).await?;
     ensure!(got == kept.bytes && loaded.version == kept.version, "{loaded:?}");
     kept.check_source(cluster, &loader, &loaded)?;
-    cluster.objects.mend();
+    cluster.objects.clear_faults();
     until_reached(cluster).await?;
     kept.until_lost(cluster).await?;
-    until_whole(cluster).await
+    until_replicated(cluster).await
 }
 
-/// An object is altered while nodes still have good copies.
-async fn altered(cluster: &Cluster, name: &str, wrong: Wrong) -> anyhow::Result<()> {
+/// Damages an object while nodes still have intact copies.
+async fn altered(cluster: &Cluster, name: &str, wrong: ObjectDamage) -> anyhow::Result<()> {
     let size = 1 + cluster.rng.index(100_000);
     let kept = Kept::make(cluster, name, size).await?;
-    kept.harm_object(cluster, wrong)?;
+    kept.damage_object(cluster, wrong)?;
     let request = LoadRequest { from_tier: true, ..cluster.load_request(name)? };
     match cluster.load_with(cluster.rng.one_of(SAVERS), &request).await? {
         Err(error) => ensure!(error.code == Code::Corrupt, "{error:?}"),
-        // Whoever tidies may have noticed before, and it lies there anew.
+        // The sweep may have noticed the damage first, and the version was uploaded again.
         Ok((_, got)) => {
             let now = stem_of(&newest(cluster)?, &kept.name, kept.version)?;
-            let anew = now.object != kept.stem.object && matches!(wrong, Wrong::Cut | Wrong::Gone);
-            ensure!(anew && got == kept.bytes, "what was altered was served");
+            let reuploaded =
+                now.object != kept.stem.object && matches!(wrong, ObjectDamage::Cut | ObjectDamage::Gone);
+            ensure!(reuploaded && got == kept.bytes, "a damaged object was served");
         }
     }
-    kept.until_there_anew(cluster).await
+    kept.until_reuploaded(cluster).await
 }
 
-/// An object is cut short, or is gone, and nobody asks for it.
+/// Checks that a truncated or deleted object is replaced even if it is never loaded.
 async fn noticed(cluster: &Cluster) -> anyhow::Result<()> {
     let kept = Kept::make(cluster, "job/unnoticed", 1 + cluster.rng.index(10_000)).await?;
-    kept.harm_object(cluster, cluster.rng.one_of([Wrong::Cut, Wrong::Gone]))?;
-    kept.until_there_anew(cluster).await.context("nobody asked for it")
+    kept.damage_object(cluster, cluster.rng.one_of([ObjectDamage::Cut, ObjectDamage::Gone]))?;
+    kept.until_reuploaded(cluster).await.context("without a load")
 }
 
-/// Neither a copy nor the object is good. Nothing is served, and all of it is known.
+/// Damages all copies and the object. Checks that nothing is served and that all the damage is recorded.
 async fn nothing_is_left(cluster: &Cluster) -> anyhow::Result<()> {
     let kept = Kept::make(cluster, "job/nothing", 1 + cluster.rng.index(10_000)).await?;
-    kept.lose(cluster, Harm::Deleted).await?;
-    kept.harm_object(cluster, cluster.rng.one_of([Wrong::Flipped, Wrong::Table]))?;
+    kept.lose(cluster, Damage::Deleted).await?;
+    kept.damage_object(cluster, cluster.rng.one_of([ObjectDamage::Flipped, ObjectDamage::Table]))?;
     for _ in 0..2 {
         let loader = kept.loader(cluster, cluster.rng.below(2) == 0)?;
         let (direct, loaded) =
             (cluster.machine(&loader)?.has_tier(), cluster.try_load(&loader, kept.name.as_str(), false).await?);
-        let Err(error) = loaded else { bail!("{loader} loaded what nobody has") };
-        // Who relays may be busy with a repair that comes to nothing.
+        let Err(error) = loaded else { bail!("{loader} loaded a version without an intact source") };
+        // The relaying node may be busy with a repair that will fail.
         let busy = !direct && error.code == Code::Unavailable;
         ensure!(error.code == Code::Corrupt || busy, "{error:?}");
     }
@@ -303,12 +307,12 @@ async fn nothing_is_left(cluster: &Cluster) -> anyhow::Result<()> {
     kept.until_found_bad(cluster).await?;
     let leader = cluster.leader().await?;
     cluster.client(&leader)?.remove(cluster.new_request(), &kept.name, None).await?;
-    cluster.give_up(&kept.name, None);
+    cluster.forget(&kept.name, None);
     Ok(())
 }
 
-/// The machines that hold a version are lost with their disks, and come back as others.
-async fn lost_for_good(cluster: &Cluster) -> anyhow::Result<()> {
+/// Destroys the disks of all holders of a version. Their machines rejoin as new nodes.
+async fn lose_holders(cluster: &Cluster) -> anyhow::Result<()> {
     let kept = Kept::make(cluster, "job/lost", 1 + cluster.rng.index(100_000)).await?;
     let (machines, former) = (kept.holders(), kept.nodes()?);
     let loader = kept.loader(cluster, cluster.rng.below(2) == 0)?;
@@ -321,20 +325,20 @@ async fn lost_for_good(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(got == kept.bytes && loaded.version == kept.version, "{loaded:?}");
 
     cluster.start(&machines).await;
-    until_whole(cluster).await.context("after two machines were lost for good")?;
+    until_replicated(cluster).await.context("after two machines were lost permanently")?;
     let leader = cluster.leader().await?;
     let asked = cluster.client(&leader)?;
     for node in &former {
-        let give_up = Instant::now() + HEIRS_MAX;
-        let mut foretold = asked.check_remove_node(node, false).await?;
-        while foretold.refusal.is_some() && Instant::now() < give_up {
-            sleep(GLANCE).await;
-            foretold = asked.check_remove_node(node, false).await?;
+        let deadline = Instant::now() + VOTER_REPLACEMENT_MAX;
+        let mut preview = asked.check_remove_node(node, false).await?;
+        while preview.refusal.is_some() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            preview = asked.check_remove_node(node, false).await?;
         }
-        ensure!(foretold.refusal.is_none() && foretold.lost == 0, "{foretold:?}");
-        asked.remove_node(foretold.id, false).await?;
+        ensure!(preview.refusal.is_none() && preview.lost == 0, "{preview:?}");
+        asked.remove_node(preview.id, false).await?;
     }
     cluster.ready().await?;
     until_reached(cluster).await?;
-    until_whole(cluster).await
+    until_replicated(cluster).await
 }

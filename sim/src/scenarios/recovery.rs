@@ -1,5 +1,6 @@
-//! Most voters are lost for good. A new cluster begins with what one node knew, and finds the copies in the folders
-//! of those that are left, whatever ends in the middle; in the end all is whole again.
+//! A majority of the voters is lost permanently. A new cluster is restored from one node's state and adopts the
+//! copies in the surviving data directories, despite crashes along the way. In the end, every version is fully
+//! replicated.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,12 +18,11 @@ use crate::cluster::Cluster;
 use crate::disk::Part;
 use crate::world::{Action, Machine, Oracle};
 
-/// How many segments there are: each of two versions.
+/// Number of segments. Each has two versions.
 const SEGMENTS: usize = 10;
-/// How long it may take until all copies are found.
+/// Time limit for adopting all copies.
 const FOUND_MAX: Duration = Duration::from_secs(60);
-/// How often that is looked at.
-const GLANCE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let nodes = cluster.executors_without(&[]);
@@ -31,7 +31,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         let name: Name = format!("job/{number}").parse()?;
         let saver = nodes.get(number % nodes.len()).context("no node")?;
         for _ in 0..2 {
-            // Copies on four of six machines: on one at least of any three.
+            // With copies on four of six machines, any three machines have at least one.
             let request = SaveRequest { replicas: 3, ..cluster.save_request(name.as_str())? };
             let bytes = cluster.rng.bytes(1 + cluster.rng.index(200_000));
             cluster.save_with(saver, &request, &bytes).await??;
@@ -48,7 +48,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         })
         .await?;
 
-    // Three of five voters are lost with their disks; the power of all goes at once.
+    // All machines lose power simultaneously, and three of the five voters lose their disks.
     let all: Vec<String> = cluster.machines().iter().map(|machine| machine.name.clone()).collect();
     let mut left = all.clone();
     let mut lost = Vec::new();
@@ -69,8 +69,8 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
 
     let rotten = rot_one(&cluster, &state, &left)?;
 
-    // The first one founds the new cluster, and is told what was known, however often its power goes meanwhile.
-    let first = left.first().context("nobody is left")?.clone();
+    // The first survivor creates the new cluster and restores the old state, losing power at a random time.
+    let first = left.first().context("no machine survived")?.clone();
     cluster.start(&[&first]).await;
     cluster.leader().await?;
     let backup = Backup { taken: Default::default(), state: state.clone() };
@@ -84,7 +84,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     };
     tokio::try_join!(restore, outage)?;
 
-    // The others bring their copies along; one of them ends in the middle, and goes on.
+    // The other survivors join with their copies. One of them crashes midway and resumes.
     let others: Vec<&str> = left.iter().skip(1).map(String::as_str).collect();
     cluster.start(&others).await;
     let unlucky = *others.get(cluster.rng.index(others.len())).context("no other node is left")?;
@@ -95,16 +95,16 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let before = copies();
     let found = until_found(&cluster, &first, left.len()).await?;
     ensure!(found.phase == Phase::Adopting && found.missing == 0, "{found:?}");
-    ensure!(copies() == before, "a copy was deleted while the cluster recovers");
+    ensure!(copies() == before, "a copy was deleted during the recovery");
     for node in &found.nodes {
-        let said = node.said.as_ref().context("a node says nothing")?;
+        let said = node.said.as_ref().context("a node did not report its adoption")?;
         let bad = u64::from(node.node == rotten);
-        ensure!(said.left == bad, "{} left what is good, or took what is not: {said:?}", node.node);
+        ensure!(said.left == bad, "{} skipped an intact copy or adopted a corrupt one: {said:?}", node.node);
     }
 
-    // What was acknowledged loads as it was, and whoever takes over is above all that there were.
+    // Every acknowledged version loads unchanged, and new epochs are higher than all earlier ones.
     for (number, name) in names.iter().enumerate() {
-        let was = state.by_name(name).context("it was known")?.epoch;
+        let was = state.by_name(name).context("the name is missing from the old state")?.epoch;
         let detail = cluster.show(&first, name.as_str()).await?;
         ensure!(detail.summary.owner.is_none() && detail.summary.epoch > was, "{name}: {:?}", detail.summary);
         let node = executor(&cluster, &left, number)?;
@@ -115,7 +115,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let request = SaveRequest { replicas: 1, ..cluster.save_request("job/after")? };
     cluster.save_with(&node, &request, &cluster.rng.bytes(5_000)).await??;
 
-    // The end: empty machines join, and all has its copies again.
+    // End the recovery. The wiped machines join, and every version is re-replicated.
     cluster.client(&first)?.resume().await?;
     let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
     cluster.start(&lost).await;
@@ -126,10 +126,10 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
             |segment: &Segment| segment.versions.values().any(|record| state.missing_copies(segment, record) > 0);
         (!state.segments.values().any(|segment| lacks(segment))).then_some(())
     };
-    cluster.until("all copies", whole).await
+    cluster.until("full replication", whole).await
 }
 
-/// One copy rots on these machines, of a version of which another one is left. Tells whose it was.
+/// Corrupts one copy on the machines in `left`, of a version that has a second copy there. Returns the copy's node.
 fn rot_one(cluster: &Cluster, state: &State, left: &[String]) -> anyhow::Result<NodeName> {
     let records = state.segments.values().flat_map(|segment| segment.versions.values());
     let machine = |node: NodeId| {
@@ -147,23 +147,23 @@ fn rot_one(cluster: &Cluster, state: &State, left: &[String]) -> anyhow::Result<
     bail!("no version has two copies on {left:?}")
 }
 
-/// One of these machines that runs applications.
+/// Returns one of the executors among `machines`.
 fn executor(cluster: &Cluster, machines: &[String], number: usize) -> anyhow::Result<String> {
     let runs = |machine: &&Rc<Machine>| machine.role == Role::Executor && machines.contains(&machine.name);
     let executors: Vec<_> = cluster.machines().iter().filter(runs).collect();
     Ok(executors.get(number % executors.len().max(1)).context("no executor is left")?.name.clone())
 }
 
-/// Waits until so many members have looked at all that they brought along.
+/// Waits until `members` nodes have examined all the copies that they brought from the former cluster.
 async fn until_found(cluster: &Cluster, at: &str, members: usize) -> anyhow::Result<Recovery> {
     let deadline = Instant::now() + FOUND_MAX;
     loop {
-        let told = cluster.client(at)?.recovery().await?.context("it began with a backup")?;
+        let status = cluster.client(at)?.recovery().await?.context("the cluster reports no recovery")?;
         let done = |node: &Adoption| node.said.as_ref().is_some_and(|said| said.waiting == 0);
-        if told.nodes.len() == members && told.nodes.iter().all(done) && told.missing == 0 {
-            return Ok(told);
+        if status.nodes.len() == members && status.nodes.iter().all(done) && status.missing == 0 {
+            return Ok(status);
         }
-        ensure!(Instant::now() < deadline, "not all copies were found: {told:?}");
-        sleep(GLANCE).await;
+        ensure!(Instant::now() < deadline, "not all copies were found: {status:?}");
+        sleep(POLL_INTERVAL).await;
     }
 }

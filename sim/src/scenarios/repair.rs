@@ -1,5 +1,4 @@
-//! Nodes are lost, come back, and are emptied; every version has its copies again each time, and in the end nothing
-//! more.
+//! Nodes are lost, return, and are drained. Every version is re-replicated each time, and no surplus copy remains.
 
 use std::time::Duration;
 
@@ -7,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use cairn_store::node::NodeName;
 use tokio::time::sleep;
 
-use super::copies::{holders, save_some, whole_without};
+use super::copies::{holders, save_some, until_replicated_without};
 use crate::cluster::Cluster;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
@@ -16,7 +15,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let others = cluster.executors_without(&[&view]);
     let (first, second) = (others.first().context("no node")?, others.get(1).context("no other node")?);
 
-    // A node that comes back in time costs nothing.
+    // A node that returns in time triggers no repair.
     let before = holders(&cluster, &view, &names)?;
     cluster.crash(&[first]).await;
     sleep(cluster.spec.limits.repair_after / 4).await;
@@ -24,24 +23,24 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     cluster.ready().await?;
     ensure!(holders(&cluster, &view, &names)? == before, "a short absence moved copies");
 
-    // One is lost; and in the middle of its repair, another one.
+    // Lose one node, and a second one during the repair.
     cluster.crash(&[first]).await;
     sleep(cluster.spec.limits.repair_after + Duration::from_millis(cluster.rng.below(8_000))).await;
     cluster.crash(&[second]).await;
-    whole_without(&cluster, &names, &[first, second]).await?;
+    until_replicated_without(&cluster, &names, &[first, second]).await?;
 
-    // They come back with what they had: that is too much now.
+    // Both return with their old copies, which are now surplus.
     cluster.start(&[first, second]).await;
     cluster.ready().await?;
-    whole_without(&cluster, &names, &[]).await?;
+    until_replicated_without(&cluster, &names, &[]).await?;
 
-    // One is emptied.
-    let emptied: NodeName = first.parse()?;
+    // Drain one node.
+    let drained: NodeName = first.parse()?;
     let leader = cluster.leader().await?;
-    cluster.client(&leader)?.drain(&emptied, true).await?;
-    whole_without(&cluster, &names, &[first]).await?;
+    cluster.client(&leader)?.drain(&drained, true).await?;
+    until_replicated_without(&cluster, &names, &[first]).await?;
     let machine = cluster.machine(first)?;
-    cluster.until("an emptied disk", || machine.disk.copies().is_empty().then_some(())).await?;
-    cluster.client(&leader)?.drain(&emptied, false).await?;
+    cluster.until("the drained node's disk to be empty", || machine.disk.copies().is_empty().then_some(())).await?;
+    cluster.client(&leader)?.drain(&drained, false).await?;
     Ok(())
 }

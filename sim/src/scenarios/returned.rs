@@ -1,11 +1,11 @@
-//! A holder comes back, in time, with some of its copies damaged and some gone; and later with an empty disk, as
-//! another node. What it lacks is found and made again.
+//! A holder returns before a repair starts, with some copies corrupt and some missing. Later it returns with an empty
+//! disk, as a new node. Each time, the lost copies are detected and re-replicated.
 
 use anyhow::{Context as _, ensure};
 use cairn_store::id::CopyId;
 use cairn_store::node::NodeName;
 
-use super::copies::{save_some, whole_without};
+use super::copies::{save_some, until_replicated_without};
 use crate::cluster::Cluster;
 use crate::disk::Part;
 use crate::world::Action;
@@ -17,7 +17,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let machine = cluster.machine(&holder)?.clone();
     cluster.crash(&[&holder]).await;
     let copies: Vec<CopyId> = machine.disk.copies().into_iter().collect();
-    ensure!(copies.len() > 3, "it holds {} copies only", copies.len());
+    ensure!(copies.len() > 3, "the holder has only {} copies", copies.len());
     for (number, copy) in copies.iter().enumerate() {
         match number % 4 {
             0 => machine.disk.rot(*copy, Part::Bytes, 0)?,
@@ -25,36 +25,36 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
             2 => machine.disk.delete(*copy)?,
             _ => continue,
         }
-        machine.harm(*copy);
+        machine.damage(*copy);
     }
     cluster.start(&[&holder]).await;
     cluster.ready().await?;
-    // Until every bad copy was found, all seems to be there.
-    let harmed: Vec<CopyId> = copies.iter().copied().filter(|copy| machine.is_harmed(*copy)).collect();
+    // Replication looks complete until the damaged copies are detected, so wait for that first.
+    let damaged: Vec<CopyId> = copies.iter().copied().filter(|copy| machine.is_damaged(*copy)).collect();
     let is_listed = |copy: &CopyId| {
         let state = cluster.machine(&leader).ok().and_then(|leader| leader.view()).map(|view| view.state);
         let records =
             state.iter().flat_map(|state| state.segments.values()).flat_map(|segment| segment.versions.values());
         records.flat_map(|record| record.durable()).any(|listed| listed.id == *copy)
     };
-    cluster.until("the end of all bad copies", || (!harmed.iter().any(is_listed)).then_some(())).await?;
-    whole_without(&cluster, &names, &[]).await?;
+    cluster.until("all damaged copies to be detected", || (!damaged.iter().any(is_listed)).then_some(())).await?;
+    until_replicated_without(&cluster, &names, &[]).await?;
 
-    // The same machine with an empty disk is another node; the former one is removed, dead as it is.
+    // With an empty disk, the machine is a new node. Remove the former node while it is down.
     let gone: NodeName = machine.node_name()?;
     cluster.crash(&[&holder]).await;
     cluster.act(Action::Wipe(holder.clone())).await;
     cluster.start(&[&holder]).await;
     let asked = cluster.client(&leader)?;
     cluster
-        .until("a node that is marked down", || {
+        .until("the node to be marked down", || {
             let state = cluster.machine(&leader).ok()?.view()?.state;
             state.node_named(&gone).is_some_and(|member| !member.up).then_some(())
         })
         .await?;
-    let foretold = asked.check_remove_node(&gone, false).await?;
-    ensure!(foretold.refusal.is_none() && foretold.lost == 0, "{foretold:?}");
-    asked.remove_node(foretold.id, false).await?;
+    let preview = asked.check_remove_node(&gone, false).await?;
+    ensure!(preview.refusal.is_none() && preview.lost == 0, "{preview:?}");
+    asked.remove_node(preview.id, false).await?;
     cluster.ready().await?;
-    whole_without(&cluster, &names, &[]).await
+    until_replicated_without(&cluster, &names, &[]).await
 }

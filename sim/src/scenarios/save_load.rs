@@ -18,7 +18,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let newer = cluster.rng.bytes(9_000);
     let saved = cluster.save("n1", "job/size-1", &newer).await?;
     ensure!(saved.version.0 == 2, "{saved:?}");
-    // An agent asks one node to have another one load.
+    // Ask one node to load on another, as an agent does.
     let request = LoadRequest { on: Some("n3".parse()?), ..cluster.load_request("job/size-1")? };
     let (loaded, got) = cluster.load_with("n2", &request).await??;
     ensure!(got == newer && loaded.node.as_str() == "n3", "{loaded:?}");

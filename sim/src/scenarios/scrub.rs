@@ -1,4 +1,4 @@
-//! A copy rots, and nobody asks for it. It is found all the same, and made again from a good one.
+//! A copy is corrupted and never loaded. The scrub finds it, and it is replaced from an intact copy.
 
 use anyhow::{Context as _, ensure};
 use cairn_store::digest::BLOCK_BYTES;
@@ -10,7 +10,7 @@ use crate::disk::Part;
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let bytes = cluster.rng.bytes(2 * BLOCK_BYTES + 100);
     let saved = cluster.save("n1", "job/state", &bytes).await?;
-    // Others that are good, before it and behind it.
+    // Add intact copies that the scrub visits before and after it.
     for number in 0..5 {
         cluster.save("n2", &format!("job/{number}"), &cluster.rng.bytes(1000)).await?;
     }
@@ -25,10 +25,10 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let holder = machines.iter().find(|machine| machine.disk.copies().contains(&rotten.id)).context("no holder")?;
     let part = if cluster.rng.below(2) == 0 { Part::Bytes } else { Part::Table };
     holder.disk.rot(rotten.id, part, cluster.rng.index(100))?;
-    holder.harm(rotten.id);
+    holder.damage(rotten.id);
 
     cluster
-        .until("a good copy in place of the rotten one", || {
+        .until("the corrupt copy to be replaced", || {
             let now = copies()?;
             let good = now.len() == before.len() && now.iter().all(|copy| copy.state == CopyState::Durable);
             (good && now.iter().all(|copy| copy.id != rotten.id)).then_some(())

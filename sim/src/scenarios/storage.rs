@@ -1,4 +1,4 @@
-//! Storage-only nodes hold copies, and neither load nor own.
+//! Storage-only nodes hold copies, but cannot load, save or claim.
 
 use anyhow::{Context as _, ensure};
 use cairn_client::api::{ClaimRequest, Code};
@@ -29,7 +29,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let refused = asked.await.err().context("a storage node claimed")?;
     ensure!(refused.code == Code::Conflict, "{refused:?}");
 
-    // The owner's disk goes with it; n2 takes over from what the storage nodes hold too.
+    // The owner and its disk become unavailable. n2 takes over the version, which the storage nodes hold too.
     cluster.crash(&["n1"]).await;
     let (loaded, got) = cluster.load("n2", "job/state", true).await?;
     ensure!(got == bytes && loaded.claimed, "{loaded:?}");

@@ -1,5 +1,5 @@
-//! A lost holder comes back when its copies were made again, and each version has one too many. Meanwhile one of
-//! those that are to stay has rotted, and nobody has looked yet: no good one may go in its stead (R8).
+//! A lost holder returns after its copies were re-replicated, so each version has a surplus copy. Meanwhile one of
+//! the other copies has been corrupted without being noticed. No intact copy may be released in its place (R8).
 
 use std::rc::Rc;
 
@@ -8,7 +8,7 @@ use cairn_store::id::CopyId;
 use cairn_store::name::Name;
 use cairn_store::segment::VersionRecord;
 
-use super::copies::{WANTED, save_some, whole_without};
+use super::copies::{WANTED, save_some, until_replicated_without};
 use crate::cluster::Cluster;
 use crate::disk::Part;
 use crate::world::Machine;
@@ -18,9 +18,9 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let lost = cluster.executors_without(&[&leader]).first().context("no other node")?.clone();
     cluster.crash(&[&lost]).await;
-    whole_without(&cluster, &names, &[&lost]).await?;
+    until_replicated_without(&cluster, &names, &[&lost]).await?;
 
-    let mut doubtful = Vec::new();
+    let mut corrupted = Vec::new();
     for name in &names {
         let record = newest(&cluster, &leader, name)?;
         let copies = record.durable().map(|copy| holder(&cluster, copy.id).map(|machine| (machine, copy.id)));
@@ -31,13 +31,13 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         let living: Vec<_> = copies.into_iter().filter(|(machine, _)| machine.is_on()).collect();
         let (machine, copy) = *living.get(cluster.rng.index(living.len())).context("no copy")?;
         machine.disk.rot(copy, Part::Bytes, 0)?;
-        machine.harm(copy);
-        doubtful.push(name);
+        machine.damage(copy);
+        corrupted.push(name);
     }
-    ensure!(doubtful.len() > 2, "only {} versions are to have a copy too many", doubtful.len());
+    ensure!(corrupted.len() > 2, "only {} versions will have a surplus copy", corrupted.len());
 
     cluster.start(&[&lost]).await;
-    for name in doubtful {
+    for name in corrupted {
         let mut least = usize::MAX;
         let whole = || {
             let record = newest(&cluster, &leader, name).ok()?;
@@ -50,21 +50,21 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
             least = least.min(good);
             (listed.len() == WANTED && (good == WANTED || least < WANTED)).then_some(())
         };
-        cluster.until("the end of a copy that is not needed", whole).await?;
-        ensure!(least >= WANTED, "R8: {name} had {least} good copies, and another one went for a rotten one");
+        cluster.until("the surplus copy to be released", whole).await?;
+        ensure!(least >= WANTED, "R8: {name} fell to {least} intact copies, because a corrupt one was kept");
     }
     Ok(())
 }
 
-/// The newest version, as this node knows it.
+/// Returns the newest version, according to `node`.
 fn newest(cluster: &Cluster, node: &str, name: &Name) -> anyhow::Result<VersionRecord> {
-    let state = cluster.machine(node)?.view().context("the node does not run")?.state;
-    let segment = state.by_name(name).with_context(|| format!("{name} is gone"))?;
+    let state = cluster.machine(node)?.view().context("the node is not running")?.state;
+    let segment = state.by_name(name).with_context(|| format!("{name} does not exist"))?;
     segment.versions.get(&segment.head).map(|record| VersionRecord::clone(record)).context("no version")
 }
 
-/// The machine on whose disk this copy lies.
+/// Returns the machine whose disk holds `copy`.
 fn holder(cluster: &Cluster, copy: CopyId) -> anyhow::Result<&Rc<Machine>> {
     let mut machines = cluster.machines().iter();
-    machines.find(|machine| machine.disk.copies().contains(&copy)).context("nobody holds it")
+    machines.find(|machine| machine.disk.copies().contains(&copy)).context("no machine holds the copy")
 }

@@ -1,12 +1,12 @@
-//! Thirty nodes: five of them vote, in as many zones; some are lost at once, voters and the leader among them, and
-//! replaced; some are removed.
+//! Thirty nodes with five voters in five zones. Several nodes, including the leader and another voter, are lost
+//! simultaneously and replaced. Others are removed.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
 use cairn_store::id::NodeId;
 
-use super::copies::{save_some, whole_without};
+use super::copies::{save_some, until_replicated_without};
 use super::members::{come_back, remove, until_off};
 use crate::cluster::Cluster;
 
@@ -18,19 +18,19 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     until_voting(&cluster, &[]).await?;
     let names = save_some(&cluster).await?;
 
-    // A minority of the voters with the leader, and one that only follows.
+    // Lose a minority of the voters, including the leader, and one learner.
     let leader = cluster.leader().await?;
     let others: Vec<String> = voters(&cluster, &leader)?.into_iter().filter(|name| *name != leader).collect();
     let other = others.get(cluster.rng.index(others.len())).context("no other voter")?;
     let learner = learner(&cluster, &leader)?;
     let lost = [&leader, other, &learner];
     cluster.crash(&lost.map(String::as_str)).await;
-    whole_without(&cluster, &names, &lost).await?;
+    until_replicated_without(&cluster, &names, &lost).await?;
     until_voting(&cluster, &lost).await?;
     cluster.start(&lost.map(String::as_str)).await;
     cluster.ready().await?;
 
-    // Three go for good, one after the other; their machines come back as other nodes.
+    // Remove three nodes in turn. Their machines rejoin as new nodes.
     for _ in 0..3 {
         let leader = cluster.leader().await?;
         let gone = cluster.executors_without(&[&leader]);
@@ -39,27 +39,26 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         come_back(&cluster, gone).await?;
     }
     until_voting(&cluster, &[]).await?;
-    remove_unheard(&cluster).await?;
-    whole_without(&cluster, &names, &[]).await
+    remove_isolated(&cluster).await?;
+    until_replicated_without(&cluster, &names, &[]).await
 }
 
-/// One that only follows is removed while nobody hears it, so nobody tells it, and nobody speaks with it any more: it
-/// asks.
-async fn remove_unheard(cluster: &Cluster) -> anyhow::Result<()> {
+/// Removes a learner while it is cut off. No node notifies or contacts it afterwards, so it has to ask.
+async fn remove_isolated(cluster: &Cluster) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let gone = learner(cluster, &leader)?;
     let (asked, node) = (cluster.client(&leader)?, cluster.machine(&gone)?.node_name()?);
     cluster.isolate(&[&gone]).await;
-    let foretold = asked.check_remove_node(&node, false).await?;
-    ensure!(foretold.refusal.is_none(), "{foretold:?}");
-    asked.remove_node(foretold.id, false).await?;
-    ensure!(cluster.machine(&gone)?.is_on(), "{gone} knew of its removal, and nobody had told it");
+    let preview = asked.check_remove_node(&node, false).await?;
+    ensure!(preview.refusal.is_none(), "{preview:?}");
+    asked.remove_node(preview.id, false).await?;
+    ensure!(cluster.machine(&gone)?.is_on(), "{gone} stopped although it could not know of its removal");
     cluster.heal().await;
     until_off(cluster, &gone).await?;
     come_back(cluster, &gone).await
 }
 
-/// A machine whose node does not vote, as this one knows.
+/// Picks a machine whose node does not vote, according to `at`.
 fn learner(cluster: &Cluster, at: &str) -> anyhow::Result<String> {
     let voters = voters(cluster, at)?;
     let names = cluster.machines().iter().map(|machine| &machine.name);
@@ -67,17 +66,17 @@ fn learner(cluster: &Cluster, at: &str) -> anyhow::Result<String> {
     learners.get(cluster.rng.index(learners.len())).map(|name| (*name).clone()).context("no learner")
 }
 
-/// The machines whose nodes vote, as this one knows.
+/// Returns the machines whose nodes vote, according to `at`.
 fn voters(cluster: &Cluster, at: &str) -> anyhow::Result<Vec<String>> {
-    let view = cluster.machine(at)?.view().context("it does not run")?;
+    let view = cluster.machine(at)?.view().context("the node is not running")?;
     let voter = |id: u64| {
-        let member = view.state.members.get(&NodeId(id)).context("a voter is no member")?;
+        let member = view.state.members.get(&NodeId(id)).context("a voter is not a member")?;
         Ok(cluster.machine_of(&member.profile.name)?.name.clone())
     };
     view.membership.voter_ids().map(voter).collect()
 }
 
-/// Waits until as many vote as should, each in a zone of its own, and none of these.
+/// Waits until there are [`VOTERS`] voters, each in its own zone and none in `without`.
 async fn until_voting(cluster: &Cluster, without: &[&String]) -> anyhow::Result<()> {
     let zone = |name: &String| cluster.machine(name).ok()?.profile().ok().map(|profile| profile.zone);
     let leading = || cluster.machines().iter().filter_map(|m| Some((m.leads()?, &m.name))).max();

@@ -1,4 +1,5 @@
-//! What stories look at in the global tier: who reaches it, what has got there, and what should not be there any more.
+//! Helpers for scenarios with global storage: which nodes reach it, which versions are archived, and which objects
+//! are orphaned.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,31 +16,30 @@ use crate::cluster::Cluster;
 use crate::invariants::archived;
 use crate::world::Machine;
 
-/// How long all may take to get there once nothing is wrong: what failed is tried again after half a minute.
+/// Time limit for archiving all versions after the faults have ended. A failed upload is retried after 30 seconds.
 const PUBLISHED_MAX: Duration = Duration::from_secs(90);
-/// How long what nobody refers to may stay there, once nobody can any more.
+/// Time limit for deleting orphaned objects once they can no longer be referenced.
 const TIDY_MAX: Duration = Duration::from_secs(90);
-/// How often clocks leap meanwhile: not before there was time for a pass.
-const LEAP_EVERY: Duration = Duration::from_secs(8);
-/// How long every version may take to have its copies.
-const WHOLE_MAX: Duration = Duration::from_secs(120);
-/// How often that is looked at.
-const GLANCE: Duration = Duration::from_millis(100);
+/// Interval between clock jumps while orphaned objects remain. Long enough for one sweep.
+const JUMP_EVERY: Duration = Duration::from_secs(8);
+/// Time limit for every version to be fully replicated.
+const REPLICATED_MAX: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The newest state that any node has applied.
+/// Returns the newest state that any node has applied.
 pub(super) fn newest(cluster: &Cluster) -> anyhow::Result<State> {
     let states = cluster.machines().iter().filter_map(|machine| Some(machine.view()?.state));
-    states.max_by_key(|state| state.revision).context("no node runs")
+    states.max_by_key(|state| state.revision).context("no node is running")
 }
 
-/// Waits until the cluster knows of all who have the tier that they reach it, and of the others that they have none.
+/// Waits until the cluster records that every machine with global storage reaches it, and that the others have none.
 pub(super) async fn until_reached(cluster: &Cluster) -> anyhow::Result<()> {
     let says = |state: &State, machine: &Rc<Machine>| {
         let node = state.node_named(&machine.node_name().ok()?)?.id;
         Some(state.tiers.get(&node).map(|reach| reach.tier().is_some()))
     };
     cluster
-        .until("the global tier on all machines that have it", || {
+        .until("all configured machines to reach global storage", || {
             let state = newest(cluster).ok()?;
             let due = |machine: &Rc<Machine>| machine.has_tier().then_some(true);
             let mut on = cluster.machines().iter().filter(|machine| machine.is_on());
@@ -48,7 +48,7 @@ pub(super) async fn until_reached(cluster: &Cluster) -> anyhow::Result<()> {
         .await
 }
 
-/// The versions that are to lie there, as the cluster's own, and do not.
+/// Returns the versions that should be archived under this cluster's id, but are not.
 pub(super) fn unpublished(cluster: &Cluster, state: &State) -> Vec<String> {
     let mut wanting = Vec::new();
     for segment in state.segments.values() {
@@ -69,68 +69,65 @@ pub(super) fn unpublished(cluster: &Cluster, state: &State) -> Vec<String> {
     wanting
 }
 
-/// Waits until all lies there that is to; tells the state that says so.
+/// Waits until every version that should be archived is, and returns the state that records it.
 pub(super) async fn until_published(cluster: &Cluster) -> anyhow::Result<State> {
-    let give_up = Instant::now() + PUBLISHED_MAX;
+    let deadline = Instant::now() + PUBLISHED_MAX;
     loop {
         let state = newest(cluster)?;
         match unpublished(cluster, &state).as_slice() {
             [] => return Ok(state),
-            [first, ..] if Instant::now() >= give_up => bail!("G: it is not in the global tier: {first}"),
-            [..] => sleep(GLANCE).await,
+            [first, ..] if Instant::now() >= deadline => bail!("G: not archived: {first}"),
+            [..] => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// Where a version's object lies.
+/// Returns the key stem of a version's object.
 pub(super) fn stem_of(state: &State, name: &Name, version: Version) -> anyhow::Result<Stem> {
-    let segment = state.by_name(name).with_context(|| format!("{name} is gone"))?;
+    let segment = state.by_name(name).with_context(|| format!("{name} does not exist"))?;
     let record = segment.versions.get(&version).with_context(|| format!("{name} has no version {version}"))?;
     let object = state.object_of(segment.id, version);
-    let object = object.with_context(|| format!("version {version} of {name} is not in the global tier"))?;
+    let object = object.with_context(|| format!("version {version} of {name} is not in global storage"))?;
     let (cluster, segment, digest) = (object.cluster, segment.id, record.digest);
     Ok(Stem { cluster, segment, version, digest, object: object.id })
 }
 
-/// Where the objects of a segment lie.
+/// Returns the key stems of a segment's objects.
 pub(super) fn stems_of(state: &State, name: &Name) -> anyhow::Result<Vec<Stem>> {
-    let segment = state.by_name(name).with_context(|| format!("{name} is gone"))?;
-    let archive = state.archive(segment.id).with_context(|| format!("{name} has nothing in the global tier"))?;
+    let segment = state.by_name(name).with_context(|| format!("{name} does not exist"))?;
+    let archive = state.archive(segment.id).with_context(|| format!("{name} has nothing in global storage"))?;
     archive.objects.keys().map(|version| stem_of(state, name, *version)).collect()
 }
 
-/// How much of an object lies there: parts of three.
+/// Returns how many of an object's three parts exist.
 pub(super) fn parts_of(cluster: &Cluster, stem: &Stem) -> usize {
     Part::ALL.into_iter().filter(|part| cluster.objects.bytes(&stem.key(*part).to_string()).is_some()).count()
 }
 
-/// A version lies there and the cluster says so, bit for bit.
+/// Checks that a version is recorded as archived and that its object is intact.
 pub(super) fn check_archived(cluster: &Cluster, name: &Name, version: Version) -> anyhow::Result<()> {
     let state = newest(cluster)?;
-    let segment = state.by_name(name).with_context(|| format!("{name} is gone"))?.id;
+    let segment = state.by_name(name).with_context(|| format!("{name} does not exist"))?.id;
     let object = state.object_of(segment, version);
     let said = object.is_some_and(|object| object.published && object.state == CopyState::Durable);
-    ensure!(said, "the cluster does not say that version {version} of {name} is in the global tier: {object:?}");
+    ensure!(said, "version {version} of {name} is not recorded as archived: {object:?}");
     let archive = state.archive(segment).map(|archive| (segment, archive));
     let wrong = archived::violations(&state, archive, |key| cluster.objects.bytes(key), |_| false);
     ensure!(wrong.is_empty(), "{wrong:?}");
     Ok(())
 }
 
-/// Nobody has altered anything there: so the cluster must not take anything for lost.
+/// Checks that no object is recorded as lost. Only valid if no fault has damaged an object.
 pub(super) fn check_nothing_lost(state: &State) -> anyhow::Result<()> {
     for (id, archive) in &state.archives {
         let lost = archive.objects.iter().find(|(_, object)| object.state != CopyState::Durable);
-        ensure!(
-            lost.is_none(),
-            "E: of segment {id} the cluster takes for lost what lies in the global tier: {lost:?}"
-        );
+        ensure!(lost.is_none(), "E: an intact object of segment {id} is recorded as lost: {lost:?}");
     }
     Ok(())
 }
 
-/// What lies there in the cluster's own name, and is not referred to; and backups beyond those that are kept.
-fn strays(cluster: &Cluster, state: &State) -> Vec<String> {
+/// Returns the unreferenced keys under this cluster's id, and an entry if there are more backups than the limit.
+fn orphans(cluster: &Cluster, state: &State) -> Vec<String> {
     let (mut wrong, mut backups) = (Vec::new(), 0);
     for key in cluster.objects.keys() {
         match key.parse() {
@@ -152,34 +149,34 @@ fn strays(cluster: &Cluster, state: &State) -> Vec<String> {
     wrong
 }
 
-/// Lets hours go by, until nothing lies there that nobody refers to.
+/// Skips hours at a time until no orphaned object remains.
 pub(super) async fn until_tidy(cluster: &Cluster) -> anyhow::Result<()> {
-    let give_up = Instant::now() + TIDY_MAX;
-    let mut next = Instant::now() + LEAP_EVERY;
+    let deadline = Instant::now() + TIDY_MAX;
+    let mut next = Instant::now() + JUMP_EVERY;
     loop {
-        let wrong = strays(cluster, &newest(cluster)?);
+        let wrong = orphans(cluster, &newest(cluster)?);
         match wrong.first() {
             None => return Ok(()),
-            Some(first) if Instant::now() >= give_up => {
-                bail!("E: {first} is still in the global tier ({} in all)", wrong.len())
+            Some(first) if Instant::now() >= deadline => {
+                bail!("E: {first} is still in global storage ({} in total)", wrong.len())
             }
-            Some(_) => sleep(GLANCE).await,
+            Some(_) => sleep(POLL_INTERVAL).await,
         }
         if Instant::now() >= next {
-            leap(cluster, COMMIT_WINDOW * 3);
-            next = Instant::now() + LEAP_EVERY;
+            jump(cluster, COMMIT_WINDOW * 3);
+            next = Instant::now() + JUMP_EVERY;
         }
     }
 }
 
-/// So much time goes by at once, for all.
-pub(super) fn leap(cluster: &Cluster, span: Duration) {
-    cluster.machines().iter().for_each(|machine| machine.skew.leap(span));
+/// Makes the clocks of all machines jump forward by `span`.
+pub(super) fn jump(cluster: &Cluster, span: Duration) {
+    cluster.machines().iter().for_each(|machine| machine.skew.jump(span));
 }
 
-/// Waits until every version that has a good copy somewhere has all its copies, on nodes that are there.
-pub(super) async fn until_whole(cluster: &Cluster) -> anyhow::Result<()> {
-    let give_up = Instant::now() + WHOLE_MAX;
+/// Waits until every version with an intact source has all its copies on nodes that remain in the cluster.
+pub(super) async fn until_replicated(cluster: &Cluster) -> anyhow::Result<()> {
+    let deadline = Instant::now() + REPLICATED_MAX;
     loop {
         let state = newest(cluster)?;
         let mut thin = None;
@@ -193,7 +190,7 @@ pub(super) async fn until_whole(cluster: &Cluster) -> anyhow::Result<()> {
             }
         }
         let Some(thin) = thin else { return Ok(()) };
-        ensure!(Instant::now() < give_up, "G: {thin}");
-        sleep(GLANCE).await;
+        ensure!(Instant::now() < deadline, "G: {thin}");
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,5 +1,5 @@
-//! A cluster of 0.1.0 is upgraded node by node. Some nodes go back, the end is requested too early, and a node with the
-//! older program joins at the moment at which the end is granted.
+//! A 0.1.0 cluster is upgraded node by node. Some nodes are rolled back, the upgrade is finished prematurely, and a
+//! node with the old program joins just as the upgrade finishes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 
-/// Latest start of the node that joins, after the end was asked for, in milliseconds.
+/// Longest delay between the request to finish the upgrade and the start of the joining node, in milliseconds.
 const JOIN_MS_MAX: u64 = 150;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
@@ -28,7 +28,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
             let code = asked.as_ref().err().map(|error| error.code);
             ensure!(
                 code == Some(Code::Conflict),
-                "R18: {old:?} have older programs, and the upgrade ended: {asked:?}"
+                "R18: finishing the upgrade was not refused while {old:?} run the old program: {asked:?}"
             );
         }
     }
@@ -43,8 +43,8 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let machine = cluster.machine(&late)?.clone();
     let settled =
         || (!machine.is_on() || machine.view().is_some_and(|view| view.state.cluster.is_some())).then_some(());
-    cluster.until("a node that joined, or was refused", settled).await?;
-    tracing::info!(?ended, joined = machine.is_on(), "the end was asked for while a node joined");
+    cluster.until("the node to join or be refused", settled).await?;
+    tracing::info!(?ended, joined = machine.is_on(), "requested the end of the upgrade while a node was joining");
 
     cluster.crash(&[&late]).await;
     machine.install_program(Level::NEWEST);
@@ -60,7 +60,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         .await
 }
 
-/// Starts a node again with another program. Its save must load at the end.
+/// Restarts a node with another program and saves on it. The version must still load at the end of the scenario.
 async fn change(cluster: &Cluster, name: &str, supports: Level) -> anyhow::Result<()> {
     cluster.crash(&[name]).await;
     cluster.machine(name)?.install_program(supports);

@@ -1,4 +1,4 @@
-//! What a machine does when it is switched on: what `cairnd init`, `cairnd join` and `cairnd start` do.
+//! A machine's start-up: the equivalent of `cairnd init`, `cairnd join` and `cairnd start`.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use crate::objects::Store;
 use crate::rng::SplitMix;
 use crate::spawn::SimSpawn;
 
-/// How long one request to join is tried.
-const JOIN_PATIENCE: Duration = Duration::from_secs(10);
-/// How many requests it makes: more than any fault lasts.
+/// Time-out of one join request.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Most join attempts. Together they outlast any fault.
 const JOINS_MAX: u32 = 60;
 
-/// Runs the node until the power goes. `seeds` are who may let it in. A node that stops by itself is noted; what
-/// follows is the world's to decide.
+/// Runs the node until the machine loses power. `seeds` are the addresses through which it can join. If the node
+/// stops on its own, this only records the reason, and the world decides what happens next.
 pub(super) async fn boot(
     machine: Rc<Machine>,
     spec: Rc<Spec>,
@@ -39,7 +39,7 @@ pub(super) async fn boot(
 ) -> anyhow::Result<()> {
     if machine.is_on() {
         let ended = run(&machine, &spec, seed, &seeds, &objects).await;
-        machine.note_stop(&ended.err().unwrap_or_else(|| anyhow!("it was told to")));
+        machine.note_stop(&ended.err().unwrap_or_else(|| anyhow!("shutdown was requested")));
     }
     std::future::pending().await
 }
@@ -59,7 +59,7 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
     if machine.disk.was_removed(identity.incarnation)? {
         return Err(Fault::Removed.into());
     }
-    tracing::info!(boot, node = %identity.node, "a machine starts its node");
+    tracing::info!(boot, node = %identity.node, "starting the node");
     let env = Env {
         clock: Arc::new(SimClock::new(machine.skew.clone())),
         rng: Arc::new(SplitMix::of(seed, name, boot)),
@@ -80,22 +80,22 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
         raft: spec.raft,
         supports: machine.supports(),
     };
-    let node = Node::start(settings, identity, env, log).await.with_context(|| format!("{name} does not start"))?;
+    let node = Node::start(settings, identity, env, log).await.with_context(|| format!("{name} failed to start"))?;
     let (core, mut inbox) = (node.core.clone(), machine.keep_node(node.core.clone()));
     tokio::task::spawn_local(async move {
-        while let Some(errand) = inbox.recv().await {
-            tokio::task::spawn_local(errand(core.clone()));
+        while let Some(task) = inbox.recv().await {
+            tokio::task::spawn_local(task(core.clone()));
         }
     });
     Ok(node.run().await?)
 }
 
-/// The cluster does not take a node with this program.
+/// The cluster refused the node because its program is too old.
 #[derive(Debug, thiserror::Error)]
 #[error("too old to join: {0}")]
 pub(super) struct TooOld(Error);
 
-/// Joins as the machine's program does: 0.1.0 has another request.
+/// Sends the join request that the machine's program would send. 0.1.0 uses a different one.
 async fn join(client: &Client, machine: &Machine) -> Result<Joined, Error> {
     let profile = machine.profile().map_err(|error| Error::new(Code::Invalid, error.to_string()))?;
     let incarnation = machine.incarnation();
@@ -117,7 +117,7 @@ async fn first_identity(machine: &Machine, seeds: &[String]) -> anyhow::Result<I
         return Ok(Identity { cluster, node: NodeId(1), incarnation, founder: true });
     }
     let others = seeds.iter().filter(|seed| **seed != machine.rpc()).cloned().collect();
-    let client = Client::with_connect(Arc::new(SimNet::default()), others, JOIN_PATIENCE);
+    let client = Client::with_connect(Arc::new(SimNet::default()), others, JOIN_TIMEOUT);
     for _ in 0..JOINS_MAX {
         match join(&client, machine).await {
             Ok(joined) => {
@@ -128,5 +128,5 @@ async fn first_identity(machine: &Machine, seeds: &[String]) -> anyhow::Result<I
             Err(e) => return Err(e).with_context(|| format!("{} cannot join", machine.name)),
         }
     }
-    bail!("G: {} is not let in, asked {JOINS_MAX} times", machine.name)
+    bail!("G: {} could not join in {JOINS_MAX} attempts", machine.name)
 }

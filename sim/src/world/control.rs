@@ -1,59 +1,59 @@
-//! What a scenario asks of the world. turmoil takes such things only between two steps.
+//! Actions that a scenario requests from the world. turmoil accepts them only between two steps.
 
 use std::cell::RefCell;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// A thing that happens to machines.
+/// An action on machines or on the links between two groups of hosts.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// The power goes. Whatever was not fsynced may be lost.
+    /// Cuts the power. Unsynced writes may be lost.
     Crash(Vec<String>),
-    /// The power comes again.
+    /// Restores the power.
     Start(Vec<String>),
-    /// The processes of the nodes are killed. The machines and their applications continue to run.
+    /// Kills the nodes' processes. The machines and their applications keep running.
     Kill(Vec<String>),
-    /// The disks of a machine that is off are replaced by empty ones.
+    /// Replaces the disks of a machine that is off with empty ones.
     Wipe(String),
-    /// The node of a machine that is off, and whose disks are empty, founds a cluster when it starts.
+    /// Makes a machine that is off and has empty disks create a cluster at its next start.
     Found(String),
-    /// The node of a machine that is off is laid aside, but for its copies: the machine goes on as another node, of
-    /// the cluster that it founds, or of one that it joins.
+    /// Discards the node of a machine that is off, but keeps its copies. The machine restarts as a new node, which
+    /// creates or joins a cluster.
     LayAside {
-        /// Which machine.
+        /// Name of the machine.
         name: String,
-        /// Whether it founds a cluster.
+        /// Whether the new node creates a cluster.
         founds: bool,
     },
-    /// Messages between these and those are lost, either way: connections break for good.
+    /// Drops messages between the groups in both directions. Connections break permanently.
     Partition(Vec<String>, Vec<String>),
-    /// Messages from these to those are lost; those back go through.
+    /// Drops messages from the first group to the second, but not in the other direction.
     Deafen(Vec<String>, Vec<String>),
-    /// Messages between these and those are held back, as TCP does while a cable is out.
+    /// Holds back messages between the groups, as TCP does while a cable is unplugged.
     Hold(Vec<String>, Vec<String>),
-    /// Messages between these and those may take so long.
+    /// Sets the highest latency between the groups.
     Slow(Vec<String>, Vec<String>, Duration),
-    /// Of the messages between these and those, this part is lost, with all that is on its way then.
+    /// Drops this fraction of the messages between the groups. Each loss also drops the messages in flight.
     Lossy(Vec<String>, Vec<String>, f64),
-    /// Messages go again, those held back too, all of them and in the usual time.
+    /// Restores lossless delivery at the usual latency, and releases held messages.
     Heal(Vec<String>, Vec<String>),
 }
 
-/// Actions that wait for the end of the step.
+/// Queue of actions that are waiting for the end of the current step.
 #[derive(Debug, Default)]
 pub struct Control(RefCell<Vec<(Action, oneshot::Sender<()>)>>);
 
 impl Control {
-    /// Asks, and waits until it happened.
+    /// Queues `action` and waits until it has been applied.
     pub async fn ask(&self, action: Action) {
-        let (tell, done) = oneshot::channel();
-        self.0.borrow_mut().push((action, tell));
-        // Without an answer the world has ended, and so has this.
+        let (sender, done) = oneshot::channel();
+        self.0.borrow_mut().push((action, sender));
+        // A closed channel means that the run has ended.
         let _ = done.await;
     }
 
-    /// What was asked.
+    /// Takes the queued actions.
     pub(super) fn take(&self) -> Vec<(Action, oneshot::Sender<()>)> {
         self.0.take()
     }

@@ -1,5 +1,5 @@
-//! The states to which the committed log leads, entry by entry. A node shows its own only after several entries at a
-//! time.
+//! Replays the committed log to obtain the state after every entry. A node publishes its own state only after a batch
+//! of entries.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
@@ -9,57 +9,57 @@ use cairn_store::meta::apply::Position;
 use cairn_store::meta::{Event, State, Watched, event};
 use openraft::EntryPayload;
 
-/// So many states are kept: nodes are rarely further apart. They share all that did not change.
-const PLACES_KEPT: usize = 512;
+/// Number of states kept. Nodes are rarely further apart, and the states share their unchanged data.
+const STATES_KEPT: usize = 512;
 
-/// Where the log has led so far.
+/// The most recent states of the replayed log.
 #[derive(Debug, Default)]
 pub(super) struct Course {
-    places: BTreeMap<u64, Place>,
+    steps: BTreeMap<u64, Step>,
 }
 
-/// Where one entry led.
+/// The result of one entry.
 #[derive(Clone, Debug, Default)]
-struct Place {
+struct Step {
     state: State,
-    /// What watchers are to be told of it.
+    /// The events that watchers must receive for the entry.
     events: Vec<Event>,
 }
 
 impl Course {
-    /// The revision up to which it is known.
+    /// Returns the last revision that was replayed.
     pub(super) fn newest(&self) -> u64 {
-        self.places.last_key_value().map_or(0, |(revision, _)| *revision)
+        self.steps.last_key_value().map_or(0, |(revision, _)| *revision)
     }
 
-    /// The state at a revision; none if that is long ago, or yet to come.
+    /// Returns the state at `revision`, or `None` if it is no longer kept or not yet replayed.
     pub(super) fn at(&self, revision: u64) -> Option<&State> {
-        self.places.get(&revision).map(|place| &place.state)
+        self.steps.get(&revision).map(|step| &step.state)
     }
 
-    /// What changed after one revision and up to another; none if some of that is not kept any more.
+    /// Returns the events after revision `after` and up to `upto`, or `None` if some are no longer kept.
     pub(super) fn changes(&self, after: u64, upto: u64) -> Option<impl Iterator<Item = &Event>> {
-        let begun = after == 0 || self.places.contains_key(&after);
-        begun.then(|| self.places.range((Excluded(after), Included(upto))).flat_map(|(_, place)| &place.events))
+        let begun = after == 0 || self.steps.contains_key(&after);
+        begun.then(|| self.steps.range((Excluded(after), Included(upto))).flat_map(|(_, step)| &step.events))
     }
 
-    /// Applies the next entry. Tells the state before it, and the one after it.
+    /// Applies the next entry, and returns the states before and after it.
     pub(super) fn follow(&mut self, entry: &LogEntry) -> (State, State) {
-        let before = self.places.last_key_value().map(|(_, place)| place.state.clone()).unwrap_or_default();
+        let before = self.steps.last_key_value().map(|(_, step)| step.state.clone()).unwrap_or_default();
         let mut after = before.clone();
         let at = Position { term: entry.log_id.committed_leader_id().term, index: entry.log_id.index };
         let mut events = Vec::new();
         match &entry.payload {
             EntryPayload::Normal(app) => {
-                // What it was refused for, its client is told.
+                // A rejection concerns only the client.
                 let _ = after.apply(at, &app.0);
                 events = event::between(&Watched::of(&before), &after, app.0.at);
             }
             EntryPayload::Membership(_) | EntryPayload::Blank => after.skip(at),
         }
-        self.places.insert(after.revision, Place { state: after.clone(), events });
-        if self.places.len() > PLACES_KEPT {
-            self.places.pop_first();
+        self.steps.insert(after.revision, Step { state: after.clone(), events });
+        if self.steps.len() > STATES_KEPT {
+            self.steps.pop_first();
         }
         (before, after)
     }

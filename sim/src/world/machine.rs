@@ -1,4 +1,4 @@
-//! A machine: its disks stay when the power goes, its node does not.
+//! A simulated machine. Its disks survive a power failure, but its node does not.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -29,71 +29,71 @@ use crate::log::LogStore;
 use crate::net::Recorder;
 use crate::rng::SplitMix;
 
-/// Where a node's service listens.
+/// Port of a node's RPC service.
 const RPC_PORT: u16 = 7420;
-/// Where its data plane listens.
+/// Port of a node's data plane.
 const DATA_PORT: u16 = 7421;
 
-/// The machine that founds the first cluster.
+/// The machine that creates the first cluster.
 const FOUNDER: &str = "n1";
 
-/// The end of the name of a host that runs applications.
+/// Suffix of the name of a host that runs applications.
 pub(super) const APPLICATIONS: &str = "-applications";
 
-/// Errands that wait for a machine.
-const ERRANDS_MAX: usize = 64;
+/// Most tasks that can be queued for a machine.
+const TASKS_MAX: usize = 64;
 
-/// One machine.
+/// A simulated machine.
 pub struct Machine {
-    /// Its host name; that of its first node too.
+    /// Host name, which is also the name of the machine's first node.
     pub name: String,
-    /// What its node may be asked to do.
+    /// Role of the machine's node.
     pub role: Role,
     /// Local storage.
     pub disk: MemDisk,
-    /// The log's own device.
+    /// The separate device that holds the Raft log.
     pub log: LogStore,
-    /// What is wrong with its clocks.
+    /// Errors of the machine's clocks.
     pub skew: Skew,
-    /// What it sent.
+    /// Recorded outgoing traffic.
     pub sent: Recorder,
     seed: u64,
     zone: String,
     capacity: u64,
-    /// How often its disks were replaced by empty ones, or its node was laid aside.
-    life: Cell<u32>,
-    /// Whether the node of this life founds a cluster.
+    /// Number of times that the disks were wiped or the node was set aside.
+    generation: Cell<u32>,
+    /// Whether the current incarnation creates a cluster.
     founds: Cell<bool>,
-    /// Whether its node has a global tier.
+    /// Whether the node is configured with global storage.
     tier: Cell<bool>,
-    /// The highest level that its program supports.
+    /// The highest level that the installed program supports.
     supports: Cell<Level>,
     boots: Cell<u64>,
     on: Cell<bool>,
     lost: Cell<bool>,
     stopped: RefCell<Option<Result<String, String>>>,
-    parting: RefCell<Option<View>>,
-    /// When a fault touched a copy last.
-    harmed: RefCell<BTreeMap<CopyId, Duration>>,
+    final_view: RefCell<Option<View>>,
+    /// When a fault last damaged each copy.
+    damaged: RefCell<BTreeMap<CopyId, Duration>>,
     losses: Cell<Loss>,
-    /// How often its disks had failed, or run full, when the power went.
+    /// Number of disk and log failures before the last crash, including full disks.
     failures: Cell<u32>,
     node: RefCell<Option<Running>>,
     applications: watch::Sender<Option<Applications>>,
 }
 
-/// A node that runs.
+/// A running node.
 struct Running {
     core: Arc<Core>,
-    errands: mpsc::Sender<Errand>,
+    tasks: mpsc::Sender<Task>,
 }
 
-/// The applications of a machine, started at each of its boots. They run on a host of their own, so they continue while
-/// the machine's node is down.
+/// The applications of a machine, started at each boot. They run on a separate host, so they keep running while the
+/// machine's node is down.
 pub type Applications = Rc<dyn Fn() -> LocalBoxFuture<'static, ()>>;
 
-/// Something to be done on a machine, with its own clocks.
-pub(super) type Errand = Box<dyn FnOnce(Arc<Core>) -> LocalBoxFuture<'static, ()>>;
+/// A task to run on a machine's host, and therefore with its clocks.
+pub(super) type Task = Box<dyn FnOnce(Arc<Core>) -> LocalBoxFuture<'static, ()>>;
 
 impl fmt::Debug for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -113,7 +113,7 @@ impl Machine {
             seed,
             zone,
             capacity: spec.disk_bytes,
-            life: Cell::new(0),
+            generation: Cell::new(0),
             founds: Cell::new(name == FOUNDER),
             tier: Cell::new(false),
             supports: Cell::new(spec.supports),
@@ -121,8 +121,8 @@ impl Machine {
             on: Cell::new(true),
             lost: Cell::new(false),
             stopped: RefCell::default(),
-            parting: RefCell::default(),
-            harmed: RefCell::default(),
+            final_view: RefCell::default(),
+            damaged: RefCell::default(),
             losses: Cell::default(),
             failures: Cell::default(),
             node: RefCell::default(),
@@ -130,17 +130,17 @@ impl Machine {
         }
     }
 
-    /// `HOST:PORT` of its service.
+    /// Returns the `HOST:PORT` of the RPC service.
     pub fn rpc(&self) -> String {
         format!("{}:{RPC_PORT}", self.name)
     }
 
-    /// `HOST:PORT` of its data plane.
+    /// Returns the `HOST:PORT` of the data plane.
     pub fn data(&self) -> String {
         format!("{}:{DATA_PORT}", self.name)
     }
 
-    /// The host on which its applications run.
+    /// Returns the name of the host that runs the applications.
     pub(super) fn applications_host(&self) -> String {
         format!("{}{APPLICATIONS}", self.name)
     }
@@ -150,7 +150,7 @@ impl Machine {
         self.applications.send_replace(Some(applications));
     }
 
-    /// Runs the applications, once there are any.
+    /// Waits until applications are installed, and runs them.
     pub(super) async fn run_applications(&self) {
         let mut installed = self.applications.subscribe();
         let applications = installed.wait_for(Option::is_some).await.ok().and_then(|found| found.clone());
@@ -159,14 +159,14 @@ impl Machine {
         }
     }
 
-    /// The name of its node. A node that lost its folder is another one, with another name.
+    /// Returns the name of the current node. Replacing the data directory creates a new node with a new name.
     pub fn node_name(&self) -> anyhow::Result<NodeName> {
-        let life = self.life.get();
-        let name = if life == 0 { self.name.clone() } else { format!("{}-{life}", self.name) };
+        let generation = self.generation.get();
+        let name = if generation == 0 { self.name.clone() } else { format!("{}-{generation}", self.name) };
         Ok(name.parse()?)
     }
 
-    /// What its node says of itself.
+    /// Returns the profile that the node registers.
     pub fn profile(&self) -> anyhow::Result<Profile> {
         Ok(Profile {
             name: self.node_name()?,
@@ -179,95 +179,96 @@ impl Machine {
         })
     }
 
-    /// The life of its folder.
+    /// Returns the incarnation of the data directory.
     pub fn incarnation(&self) -> Incarnation {
-        Incarnation(random_uuid(&SplitMix::of(self.seed, &self.name, u64::MAX - u64::from(self.life.get()))))
+        Incarnation(random_uuid(&SplitMix::of(self.seed, &self.name, u64::MAX - u64::from(self.generation.get()))))
     }
 
-    /// The cluster that its node founds; none if it joins one.
+    /// Returns the id of the cluster that the node creates, or `None` if it joins one.
     pub(super) fn founded(&self) -> Option<ClusterId> {
-        let cluster = || ClusterId(random_uuid(&SplitMix::of(self.seed, "cluster", u64::from(self.life.get()))));
+        let cluster =
+            || ClusterId(random_uuid(&SplitMix::of(self.seed, "cluster", u64::from(self.generation.get()))));
         self.founds.get().then(cluster)
     }
 
-    /// Whether its node has a global tier.
+    /// Whether the node is configured with global storage.
     pub fn has_tier(&self) -> bool {
         self.tier.get()
     }
 
-    /// From its next start on its node has one, or has none.
+    /// Enables or disables global storage, starting with the node's next start.
     pub fn set_tier(&self, has: bool) {
         self.tier.set(has);
     }
 
-    /// The highest level that its program supports.
+    /// Returns the highest level that the installed program supports.
     pub fn supports(&self) -> Level {
         self.supports.get()
     }
 
-    /// Installs another program, which supports levels up to this one. It must be off.
+    /// Installs a program that supports levels up to `supports`. The machine must be off.
     pub fn install_program(&self, supports: Level) {
         self.supports.set(supports);
     }
 
-    /// Whether it has power.
+    /// Whether the machine has power.
     pub fn is_on(&self) -> bool {
         self.on.get()
     }
 
-    /// Whether it will never come back.
+    /// Whether the machine is lost permanently.
     pub fn is_lost(&self) -> bool {
         self.lost.get()
     }
 
-    /// It will never come back.
+    /// Marks the machine as lost permanently.
     pub fn lose(&self) {
         self.lost.set(true);
     }
 
-    /// Has something done on this machine, by its node, and waits for the result; none if the node ends before. Whoever
-    /// called one of its functions from elsewhere would hand it the clocks of another machine.
-    pub async fn send<T: 'static, F>(&self, errand: impl FnOnce(Arc<Core>) -> F + 'static) -> Option<T>
+    /// Runs a task on this machine's node and returns its result, or `None` if the node stops first. Calling the node
+    /// directly from another host would give it that host's clocks.
+    pub async fn send<T: 'static, F>(&self, task: impl FnOnce(Arc<Core>) -> F + 'static) -> Option<T>
     where
         F: Future<Output = T> + 'static,
     {
-        let (tell, told) = oneshot::channel();
-        let errand: Errand = Box::new(move |core| {
+        let (sender, receiver) = oneshot::channel();
+        let task: Task = Box::new(move |core| {
             Box::pin(async move {
-                // Nobody may be waiting any more.
-                let _ = tell.send(errand(core).await);
+                // The caller may have stopped waiting.
+                let _ = sender.send(task(core).await);
             })
         });
-        let errands = self.node.borrow().as_ref()?.errands.clone();
-        errands.send(errand).await.ok()?;
-        told.await.ok()
+        let tasks = self.node.borrow().as_ref()?.tasks.clone();
+        tasks.send(task).await.ok()?;
+        receiver.await.ok()
     }
 
-    /// What its node has applied; none while no node runs.
+    /// Returns the node's applied state, or `None` if no node is running.
     pub fn view(&self) -> Option<View> {
         self.node.borrow().as_ref().map(|node| node.core.now())
     }
 
-    /// The revision that its node has applied; none while no node runs.
+    /// Returns the node's applied revision, or `None` if no node is running.
     pub fn revision(&self) -> Option<u64> {
         self.node.borrow().as_ref().map(|node| node.core.view.borrow().state.revision)
     }
 
-    /// The name of the node that it takes for the leader.
+    /// Returns the name of the leader that the node follows.
     pub fn leader(&self) -> Option<String> {
         let node = self.node.borrow();
         let core = &node.as_ref()?.core;
         core.leader().map(|leader| core.name_of(leader))
     }
 
-    /// The term in which its own node leads.
+    /// Returns the current term if the node is the leader.
     pub fn leads(&self) -> Option<u64> {
         self.node.borrow().as_ref()?.core.leading()
     }
 
-    /// Whether its node runs, and knows no member since it joined: it has neither log nor snapshot. Who leads may have
-    /// asked for its vote, or have begun to send what it had no room for.
-    pub fn knows_nobody(&self) -> bool {
+    /// Whether the node is running but has learnt of no member since it joined, because it has neither a log nor a
+    /// snapshot. The leader may still have requested its vote, or started to send data for which it had no space.
+    pub fn knows_no_member(&self) -> bool {
         let node = self.node.borrow();
         node.as_ref().is_some_and(|node| {
             let metrics = node.core.raft_metrics.borrow_watched();
@@ -275,63 +276,63 @@ impl Machine {
         })
     }
 
-    /// Its node's vote, as it keeps it; none while no node runs, or before it has read it.
+    /// Returns the node's vote, or `None` if no node is running or it has not read its vote yet.
     pub fn vote(&self) -> Option<Vote> {
         let vote = self.node.borrow().as_ref()?.core.raft_metrics.borrow_watched().vote;
         (vote.leader_id.term > 0).then_some(vote)
     }
 
-    /// How often it was switched on.
+    /// Returns the number of boots.
     pub fn boots(&self) -> u64 {
         self.boots.get()
     }
 
-    /// Whether the power went in the middle of a write.
+    /// Whether the power failed in the middle of a write.
     pub fn is_dead(&self) -> bool {
         self.disk.failed() == Some(Failure::PowerOff)
     }
 
-    /// Its disk and its log take so many times as long as usual.
+    /// Makes the disk and the log take `factor` times as long as usual.
     pub fn slow_disk(&self, factor: u32) {
         self.disk.slow(factor);
         self.log.slow(factor);
     }
 
-    /// How often its disk or its log failed, or ran full.
+    /// Returns how often the disk or the log has failed or run full.
     pub fn failures(&self) -> u32 {
         let now = [self.disk.failed().is_some(), self.log.failed(), self.disk.ran_full()];
         self.failures.get() + now.map(u32::from).iter().sum::<u32>()
     }
 
-    /// What its crashes lost and tore.
+    /// Returns the total of the writes that crashes have lost and torn.
     pub fn losses(&self) -> Loss {
         self.losses.get()
     }
 
-    /// A fault took a copy away, or may have: nothing is asked of it any more.
-    pub fn harm(&self, copy: CopyId) {
-        self.harmed.borrow_mut().insert(copy, turmoil::sim_elapsed().unwrap_or_default());
+    /// Records that a fault may have damaged or deleted a copy, which exempts it from the checks.
+    pub fn damage(&self, copy: CopyId) {
+        self.damaged.borrow_mut().insert(copy, turmoil::sim_elapsed().unwrap_or_default());
     }
 
-    /// Whether a fault took this copy away, or may have.
-    pub fn is_harmed(&self, copy: CopyId) -> bool {
-        self.harmed.borrow().contains_key(&copy)
+    /// Whether a fault may have damaged or deleted the copy.
+    pub fn is_damaged(&self, copy: CopyId) -> bool {
+        self.damaged.borrow().contains_key(&copy)
     }
 
-    /// Whether one touched it since this moment of the world.
-    pub fn is_harmed_since(&self, copy: CopyId, since: Duration) -> bool {
-        self.harmed.borrow().get(&copy).is_some_and(|at| *at >= since)
+    /// Whether a fault has touched the copy at or after the simulated time `since`.
+    pub fn is_damaged_since(&self, copy: CopyId, since: Duration) -> bool {
+        self.damaged.borrow().get(&copy).is_some_and(|at| *at >= since)
     }
 
-    /// The number of this boot.
+    /// Counts a boot and returns its number, starting at 0.
     pub(super) fn next_boot(&self) -> u64 {
         self.boots.replace(self.boots.get() + 1)
     }
 
-    /// A node runs. Errands for it come through the channel.
-    pub(super) fn keep_node(&self, core: Arc<Core>) -> mpsc::Receiver<Errand> {
-        let (errands, inbox) = mpsc::channel(ERRANDS_MAX);
-        self.node.replace(Some(Running { core, errands }));
+    /// Registers the running node, and returns the channel on which its tasks arrive.
+    pub(super) fn keep_node(&self, core: Arc<Core>) -> mpsc::Receiver<Task> {
+        let (tasks, inbox) = mpsc::channel(TASKS_MAX);
+        self.node.replace(Some(Running { core, tasks }));
         inbox
     }
 
@@ -339,11 +340,11 @@ impl Machine {
         self.node.take();
     }
 
-    /// Its node stopped by itself.
+    /// Records that the node has stopped on its own.
     pub(super) fn note_stop(&self, error: &anyhow::Error) {
         let why = format!("{error:#}");
-        tracing::info!(%why, "a node stopped");
-        self.parting.replace(self.view());
+        tracing::info!(%why, "node stopped");
+        self.final_view.replace(self.view());
         self.forget_node();
         let full = self.disk.ran_full() && why.contains(&ErrorKind::StorageFull.to_string());
         let removed = matches!(error.downcast_ref(), Some(Fault::Removed | Fault::StillVotes));
@@ -351,13 +352,13 @@ impl Machine {
         self.stopped.replace(Some(if excused { Ok(why) } else { Err(why) }));
     }
 
-    /// What its node had applied when it stopped by itself. It may have answered by it in the very step in which it
-    /// stopped.
-    pub(super) fn take_parting(&self) -> Option<View> {
-        self.parting.take()
+    /// Takes the state that the node had applied when it stopped on its own. It may have sent replies based on that
+    /// state in the step in which it stopped.
+    pub(super) fn take_final_view(&self) -> Option<View> {
+        self.final_view.take()
     }
 
-    /// Why its node stopped by itself, since this was asked last; an error if nothing excused it.
+    /// Takes the reason why the node stopped on its own since the last call. Fails if the stop was unexpected.
     pub(super) fn take_stop(&self) -> anyhow::Result<Option<String>> {
         let stopped = self.stopped.take().transpose();
         stopped.map_err(|why| anyhow::anyhow!("{} stopped: {why}", self.name))
@@ -371,7 +372,7 @@ impl Machine {
         self.on.set(false);
     }
 
-    /// The power goes.
+    /// Cuts the power.
     pub(super) fn crash(&self, power: &SplitMix) {
         self.on.set(false);
         self.failures.set(self.failures());
@@ -381,29 +382,29 @@ impl Machine {
         }
     }
 
-    /// Its node goes, and leaves its copies behind. It must be off.
+    /// Discards the node but keeps its copies. The machine must be off.
     pub(super) fn lay_aside(&self, founds: bool) {
-        self.life.set(self.life.get() + 1);
+        self.generation.set(self.generation.get() + 1);
         self.founds.set(founds);
         self.disk.lay_aside();
         self.log.wipe();
     }
 
-    /// Its node founds a cluster when it starts. It must be off, and its disks empty.
+    /// Makes the node create a cluster at its next start. The machine must be off, with empty disks.
     pub(super) fn found(&self) {
         self.founds.set(true);
     }
 
-    /// Its disks are replaced by empty ones. It must be off.
+    /// Replaces the disks with empty ones. The machine must be off.
     pub(super) fn wipe(&self) {
-        self.life.set(self.life.get() + 1);
+        self.generation.set(self.generation.get() + 1);
         self.founds.set(false);
         self.disk.wipe();
         self.log.wipe();
     }
 }
 
-/// An id that no other part of the world makes.
+/// Draws a UUID that no other part of the simulation generates.
 pub(super) fn random_uuid(rng: &SplitMix) -> Uuid {
     uuid::Builder::from_random_bytes(rng.bytes(16).try_into().unwrap_or_default()).into_uuid()
 }

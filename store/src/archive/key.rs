@@ -1,15 +1,15 @@
-//! Where in the tier something lies: keys, all below one cluster's, and parsed as strictly as they are written.
+//! Keys in global storage. Each cluster has its own prefix, and the parser accepts only the spelling that is written.
 //!
 //! ```text
-//! cairn.json                                                   which tier it is
+//! cairn.json                                                   the id of this storage
 //! <cluster>/objects/<segment>/<version>-<digest>-<object>      the plain bytes of a version
-//! <cluster>/tables/<segment>/<version>-<digest>-<object>       the chaining values of their blocks
-//! <cluster>/manifests/<segment>/<version>-<digest>-<object>    says that it is a version, and of what
+//! <cluster>/tables/<segment>/<version>-<digest>-<object>       their block table
+//! <cluster>/manifests/<segment>/<version>-<digest>-<object>    the description of the committed version
 //! <cluster>/backups/<revision>                                 the cluster's metadata at that revision
-//! <cluster>/probes/<node>                                      for a moment: whether a node can write there
+//! <cluster>/probes/<node>                                      a short-lived test of a node's write access
 //! ```
 //!
-//! Versions and revisions have twenty digits, so that keys sort as they do.
+//! Versions and revisions are padded to twenty digits, so that keys sort in numeric order.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,25 +18,25 @@ use crate::digest::Digest;
 use crate::id::{ClusterId, CopyId, SegmentId};
 use crate::segment::Version;
 
-/// What says which tier it is.
+/// Key of the marker that identifies the storage.
 pub const MARK: &str = "cairn.json";
 
-/// The longest key, in bytes: S3 takes 1,024, a prefix included.
+/// Maximum length of a key, in bytes. S3 allows 1,024, including any prefix.
 pub const KEY_BYTES_MAX: usize = 512;
 
-/// What an object of a version is.
+/// One of the three parts that are stored for a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// The bytes.
+    /// The version's bytes.
     Bytes,
-    /// Their block table.
+    /// The block table.
     Table,
-    /// What the tier says of the version.
+    /// The manifest, which describes the version.
     Manifest,
 }
 
 impl Part {
-    /// Each of them, in the order in which they go: nothing says that bytes are there which are not.
+    /// All parts, in order of deletion. The manifest comes first, so that it never describes missing bytes.
     pub const ALL: [Self; 3] = [Self::Manifest, Self::Bytes, Self::Table];
 
     fn folder(self) -> &'static str {
@@ -52,50 +52,50 @@ impl Part {
     }
 }
 
-/// An object of a version.
+/// The fields that the keys of an object's parts have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stem {
-    /// Who put it there.
+    /// The cluster that uploaded the object.
     pub cluster: ClusterId,
     /// The segment.
     pub segment: SegmentId,
     /// The version.
     pub version: Version,
-    /// Of the bytes.
+    /// Digest of the version's bytes.
     pub digest: Digest,
-    /// This attempt at it.
+    /// Id of the object, unique to one upload attempt.
     pub object: CopyId,
 }
 
 impl Stem {
-    /// The key of one of its parts.
+    /// Returns the key of `part`.
     pub fn key(&self, part: Part) -> Key {
         Key::Object(*self, part)
     }
 }
 
-/// A key.
+/// A key in global storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
-    /// [`MARK`].
+    /// The marker, [`MARK`].
     Mark,
-    /// Of a version.
+    /// One part of a version's object.
     Object(Stem, Part),
     /// A backup of the metadata at a revision.
     Backup(ClusterId, u64),
 }
 
-/// The folder in which a cluster has all versions' parts of one kind.
+/// Returns the directory that holds this part of all of a cluster's versions.
 pub fn folder(cluster: ClusterId, part: Part) -> String {
     format!("{cluster}/{}", part.folder())
 }
 
-/// The folder in which a cluster's nodes try whether they can write.
+/// Returns the directory in which a cluster's nodes test their write access.
 pub fn probes(cluster: ClusterId) -> String {
     format!("{cluster}/probes")
 }
 
-/// The folder in which a cluster has its backups.
+/// Returns the directory that holds a cluster's backups.
 pub fn backups(cluster: ClusterId) -> String {
     format!("{cluster}/backups")
 }
@@ -114,9 +114,9 @@ impl fmt::Display for Key {
     }
 }
 
-/// No key of ours.
+/// The text is not a valid [`Key`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a key of this program")]
+#[error("not a Cairn key")]
 pub struct KeyError;
 
 impl FromStr for Key {
@@ -124,7 +124,7 @@ impl FromStr for Key {
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
         let key = parse(text).ok_or(KeyError)?;
-        // Ids and numbers can be written in several ways; a key in only one.
+        // Ids and numbers have several spellings, but a key has only one.
         if text.len() <= KEY_BYTES_MAX && key.to_string() == text { Ok(key) } else { Err(KeyError) }
     }
 }
@@ -178,7 +178,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn keys_are_read_as_they_were_written(key in key()) {
+        fn keys_round_trip_and_other_spellings_are_rejected(key in key()) {
             let text = key.to_string();
             prop_assert!(text.len() <= KEY_BYTES_MAX);
             prop_assert_eq!(text.parse(), Ok(key));
@@ -187,7 +187,7 @@ mod tests {
         }
 
         #[test]
-        fn versions_sort_as_their_keys(stem in key(), a: u64, b: u64) {
+        fn keys_sort_by_version(stem in key(), a: u64, b: u64) {
             if let Key::Object(stem, part) = stem {
                 let of = |version| Stem { version: Version(version), ..stem }.key(part).to_string();
                 prop_assert_eq!(of(a).cmp(&of(b)), a.cmp(&b));
@@ -195,13 +195,13 @@ mod tests {
         }
 
         #[test]
-        fn what_is_no_key_is_refused(text in "[a-f0-9/-]{0,200}") {
+        fn random_text_is_rejected(text in "[a-f0-9/-]{0,200}") {
             prop_assert_eq!(text.parse::<Key>(), Err(KeyError));
         }
     }
 
     #[test]
-    fn a_key_is_as_documented() {
+    fn key_has_the_documented_layout() {
         let uuid = |number| Uuid::from_u128(number);
         let (cluster, segment) = (ClusterId(uuid(1)), SegmentId(uuid(2)));
         let (version, digest, object) = (Version(7), Digest::of(b""), CopyId(uuid(3)));

@@ -1,6 +1,6 @@
-//! What the tier itself says of a version: enough to have it back when every node is gone.
+//! The manifest of a version in global storage. It holds enough to restore the version after all nodes are lost.
 //!
-//! Two lines of JSON, for people and for programs: what is said, and the BLAKE3 of that line. Written once, never
+//! A manifest is two lines of JSON: the description, and the BLAKE3 hash of that line. It is written once and never
 //! changed.
 
 use std::collections::BTreeMap;
@@ -15,61 +15,62 @@ use crate::name::Name;
 use crate::segment::{Epoch, Kind, Segment, Version, VersionRecord};
 use crate::time::WallTime;
 
-/// The largest manifest, in bytes: one with as many labels as a segment may have takes a third of it.
+/// Maximum size of a manifest, in bytes. A manifest with the maximum number of labels needs a third of it.
 pub const MANIFEST_BYTES_MAX: usize = 64 << 10;
 
-/// The format that is written, and the newest that is read.
+/// The format that this build writes, and the newest that it reads.
 pub const FORMAT: u16 = 1;
 
-/// A version, as it was committed. What may change later (pins, holders, who owns it now) is not in it.
+/// A version as it was committed, without anything that can change later (pins, holders, the current owner).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// The cluster that put it there.
+    /// The cluster that uploaded the version.
     pub cluster: ClusterId,
     /// The segment.
     pub segment: SegmentId,
-    /// Its name.
+    /// The segment's name.
     pub name: Name,
-    /// What the bytes are.
+    /// Whether the bytes are a file or a directory tree.
     pub kind: Kind,
     /// The version.
     pub version: Version,
-    /// In which epoch it was committed.
+    /// The epoch in which the version was committed.
     pub epoch: Epoch,
-    /// The segment's epoch when this was written: what follows begins above it, and above its generation (R12).
+    /// The segment's epoch when the manifest was written. A restored cluster starts above it, in the next generation
+    /// (R12).
     pub segment_epoch: Epoch,
-    /// By which node of that cluster.
+    /// The node of that cluster that committed the version.
     pub owner: NodeId,
-    /// By which request.
+    /// The request that committed the version.
     pub request: RequestId,
-    /// When, in milliseconds since 1970.
+    /// Time of the commit, in milliseconds since 1970.
     pub created_ms: u64,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
     /// BLAKE3 of the bytes.
     #[serde(with = "hex")]
     pub digest: Digest,
-    /// The object that holds them.
+    /// The object that holds the bytes.
     pub object: CopyId,
-    /// Copies on other nodes that are wanted.
+    /// Requested number of copies on other nodes.
     pub replicas: u8,
-    /// Versions that the segment keeps.
+    /// Number of versions that the segment keeps.
     pub keep: u32,
-    /// Which versions of it go into the tier; none: as nodes are told.
+    /// The segment's archive policy. `None` means the default from the nodes' configuration.
     pub archive: Option<Policy>,
-    /// Free words of the user.
+    /// User-defined labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// Why bytes are no manifest.
+/// Reason why a manifest cannot be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// They end early, go on too long, or do not match their checksum.
+    /// The manifest is truncated, too long or malformed, or does not match its checksum.
     #[error("the manifest is damaged: {0}")]
     Damaged(String),
-    /// A newer program wrote it.
-    #[error("the manifest has format {0}, and this program reads up to {FORMAT}: a newer one wrote it")]
+    /// A newer release wrote the manifest.
+    #[error("the manifest has format {0}, but this build reads up to {FORMAT}: a newer release wrote it")]
     Newer(u16),
 }
 
@@ -93,7 +94,7 @@ struct Check {
 }
 
 impl Manifest {
-    /// Of a version of a segment, whose bytes are this object.
+    /// Builds the manifest of a version whose bytes are stored under `stem`.
     pub fn of(
         segment: &Segment,
         version: Version,
@@ -122,13 +123,13 @@ impl Manifest {
         }
     }
 
-    /// Where the object lies.
+    /// Returns the stem of the object's keys.
     pub fn stem(&self) -> Stem {
         let Self { cluster, segment, version, digest, object, .. } = *self;
         Stem { cluster, segment, version, digest, object }
     }
 
-    /// The version, without holders.
+    /// Returns the version's record, without copies.
     pub fn record(&self) -> VersionRecord {
         VersionRecord {
             size: self.size,
@@ -144,41 +145,41 @@ impl Manifest {
         }
     }
 
-    /// As it is written.
+    /// Encodes the manifest.
     ///
     /// # Errors
-    /// It is larger than any may be.
+    /// The result would exceed [`MANIFEST_BYTES_MAX`].
     pub fn encode(&self) -> Result<Vec<u8>, ManifestError> {
-        let said = serde_json::to_string(&Said { format: FORMAT, manifest: self }).map_err(damaged)?;
-        let check = serde_json::to_string(&Check { blake3: Digest::of(said.as_bytes()) }).map_err(damaged)?;
-        let text = format!("{said}\n{check}\n");
+        let body = serde_json::to_string(&Said { format: FORMAT, manifest: self }).map_err(damaged)?;
+        let check = serde_json::to_string(&Check { blake3: Digest::of(body.as_bytes()) }).map_err(damaged)?;
+        let text = format!("{body}\n{check}\n");
         if text.len() > MANIFEST_BYTES_MAX { Err(damaged("it is too long")) } else { Ok(text.into_bytes()) }
     }
 
-    /// Reads one.
+    /// Decodes a manifest and verifies its checksum.
     ///
     /// # Errors
-    /// As [`ManifestError`] says.
+    /// See [`ManifestError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
         if bytes.len() > MANIFEST_BYTES_MAX {
             return Err(damaged("it is too long"));
         }
         let text = std::str::from_utf8(bytes).map_err(damaged)?;
-        let (said, check) = text.split_once('\n').ok_or_else(|| damaged("it has no second line"))?;
-        let check = check.strip_suffix('\n').ok_or_else(|| damaged("it ends early"))?;
+        let (body, check) = text.split_once('\n').ok_or_else(|| damaged("it has no second line"))?;
+        let check = check.strip_suffix('\n').ok_or_else(|| damaged("it is truncated"))?;
         let Check { blake3 } = serde_json::from_str(check).map_err(damaged)?;
-        if blake3 != Digest::of(said.as_bytes()) {
+        if blake3 != Digest::of(body.as_bytes()) {
             return Err(damaged("its checksum does not match"));
         }
-        let mut said: serde_json::Value = serde_json::from_str(said).map_err(damaged)?;
-        let Format { format } = Format::deserialize(&said).map_err(damaged)?;
+        let mut body: serde_json::Value = serde_json::from_str(body).map_err(damaged)?;
+        let Format { format } = Format::deserialize(&body).map_err(damaged)?;
         if format > FORMAT {
             return Err(ManifestError::Newer(format));
         }
-        if let Some(fields) = said.as_object_mut() {
+        if let Some(fields) = body.as_object_mut() {
             fields.remove("format");
         }
-        serde_json::from_value(said).map_err(damaged)
+        serde_json::from_value(body).map_err(damaged)
     }
 }
 
@@ -186,7 +187,7 @@ fn damaged(why: impl ToString) -> ManifestError {
     ManifestError::Damaged(why.to_string())
 }
 
-/// Digests as people write them.
+/// Serialises digests as hex strings.
 mod hex {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -232,9 +233,9 @@ mod tests {
         }
     }
 
-    /// `UPDATE_FIXTURE=1` writes it again: only for what a release has never written.
+    /// `UPDATE_FIXTURE=1` rewrites the fixture. Use it only for a format that has not been released.
     #[test]
-    fn the_manifest_of_format_1_is_written_and_read() {
+    fn format_1_matches_its_fixture() {
         let written = manifest().encode().unwrap();
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/manifest-v1.json");
         if std::env::var_os("UPDATE_FIXTURE").is_some() {
@@ -242,11 +243,11 @@ mod tests {
         }
         let kept = std::fs::read(&path).unwrap();
         assert_eq!(Manifest::decode(&kept).unwrap(), manifest());
-        assert!(kept == written, "the same manifest is written as other bytes");
+        assert!(kept == written, "the encoding of the manifest has changed");
     }
 
     #[test]
-    fn what_is_damaged_is_refused() {
+    fn damaged_or_newer_manifest_is_rejected() {
         let good = manifest().encode().unwrap();
         for place in 0..good.len() {
             assert!(Manifest::decode(&good[..place]).is_err(), "cut at {place}");
@@ -256,8 +257,8 @@ mod tests {
         }
         assert!(Manifest::decode(&[&good[..], b" "].concat()).is_err());
         assert!(Manifest::decode(&vec![b'{'; MANIFEST_BYTES_MAX + 1]).is_err());
-        let said = r#"{"format":2,"what":"ever"}"#;
-        let newer = format!("{said}\n{{\"blake3\":\"{}\"}}\n", Digest::of(said.as_bytes()));
+        let body = r#"{"format":2,"what":"ever"}"#;
+        let newer = format!("{body}\n{{\"blake3\":\"{}\"}}\n", Digest::of(body.as_bytes()));
         assert!(matches!(Manifest::decode(newer.as_bytes()), Err(ManifestError::Newer(2))));
     }
 

@@ -1,4 +1,4 @@
-//! Large files past the page cache: the bytes go to the disk while they come, not all at once at the fsync.
+//! Direct IO for large files: bytes go to the disk as they arrive, instead of all at the final fsync.
 //!
 //! Measured on a virtual disk with ext4: 1 GiB through the page cache and fdatasync took 4.7 s, with `O_DIRECT` and
 //! 1 MiB writes 0.9 s. File systems without `O_DIRECT` (tmpfs before Linux 6.5) get ordinary writes.
@@ -11,23 +11,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::OFlags;
 
-/// Files smaller than this go through the page cache: their fsync costs little, and they are read again soon.
+/// Minimum size for direct IO, in bytes. Smaller files use the page cache: their fsync is cheap and they are soon
+/// read again.
 pub const DIRECT_BYTES_MIN: u64 = 4 << 20;
 
-/// One write, in bytes.
+/// Size of one direct write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
-/// Memory, offset and length of a direct write are multiples of this; no disk asks for more.
+/// Alignment of the buffer, offset and length of a direct write. No disk requires more.
 const ALIGN_BYTES: usize = 4096;
 
-/// Of this process: the path is chosen here, out of everybody's sight, and a test must know that it was taken.
+/// Bytes that this process has written with direct IO. Tests have no other way to see that it was used.
 static WRITTEN_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// How many bytes this process wrote past the page cache.
+/// Returns the number of bytes that this process has written with direct IO.
 pub fn direct_bytes() -> u64 {
     WRITTEN_BYTES.load(Ordering::Relaxed)
 }
 
-/// A new file that is written once, from its start to its end.
+/// A new file that is written once, sequentially.
 #[derive(Debug)]
 pub struct SequentialFile {
     file: File,
@@ -37,7 +38,7 @@ pub struct SequentialFile {
 #[derive(Debug)]
 struct Direct {
     file: File,
-    /// One write and room to align it.
+    /// Space for one write, plus padding for alignment.
     buffer: Vec<u8>,
     start: usize,
     filled: usize,
@@ -45,19 +46,19 @@ struct Direct {
 }
 
 impl SequentialFile {
-    /// Takes an empty file that `size` bytes will be written to.
+    /// Wraps an empty file to which `size` bytes will be written.
     pub fn new(file: File, size: u64) -> Self {
         let direct = if size >= DIRECT_BYTES_MIN { Direct::open(&file) } else { None };
         Self { file, direct }
     }
 
-    /// Whether it is written past the page cache.
+    /// Returns whether the file is written with direct IO.
     #[cfg(test)]
     pub(super) fn is_direct(&self) -> bool {
         self.direct.is_some()
     }
 
-    /// Adds bytes at the end.
+    /// Appends `bytes`.
     pub fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         let Some(direct) = &mut self.direct else { return self.file.write_all(bytes) };
         while !bytes.is_empty() {
@@ -76,10 +77,10 @@ impl SequentialFile {
         Ok(())
     }
 
-    /// Writes what is left and gives the file back. Nothing is durable before an fsync of it.
+    /// Writes the buffered bytes and returns the file. Nothing is durable until the caller fsyncs it.
     pub fn finish(self) -> io::Result<File> {
         if let Some(direct) = self.direct {
-            // The tail has any length; the page cache takes it.
+            // The tail may have an unaligned length, so it goes through the page cache.
             self.file.write_all_at(direct.pending(), direct.at)?;
         }
         Ok(self.file)
@@ -87,7 +88,7 @@ impl SequentialFile {
 }
 
 impl Direct {
-    /// A second descriptor of the file; none where the file system cannot.
+    /// Opens a second descriptor with `O_DIRECT`. Returns `None` if the file system does not support that.
     fn open(file: &File) -> Option<Self> {
         let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_appended_is_read_whatever_the_lengths() {
+    fn appends_of_any_length_are_read_back() {
         let folder = tempfile::tempdir().unwrap();
         for (size, piece) in [(0, 1), (5, 5), (4 << 20, 1 << 20), ((4 << 20) + 1, 70_001), ((9 << 20) - 1, 3 << 20)] {
             let bytes: Vec<u8> = (0..size).map(|i: usize| (i / 3 + i % 253) as u8).collect();

@@ -1,7 +1,8 @@
-//! Where everything lies under a node's folder, and what the folder says of itself.
+//! The layout of a data directory, its lock and its identity file.
 //!
-//! Besides the files that the module's root lists there are `lock` (held by the running daemon) and the folders `log/`
-//! and `catalogue/`, which belong to others and are made here because one place makes and fsyncs all folders.
+//! Besides the files listed in the parent module, there are `lock` (held by the running daemon) and the directories
+//! `log/` and `catalogue/`. Other components own those two. They are created here so that all directories are created
+//! and fsynced in one place.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -20,50 +21,52 @@ use crate::crash::of_file;
 use crate::crash_point;
 use crate::id::{CopyId, Incarnation};
 
-/// The file of the spool that holds the node's incarnation as text, without a line end.
+/// Name of the spool file that holds the node's incarnation as text, without a newline.
 ///
-/// A client on the same machine compares it with what the node says, and so knows that this spool is the node's.
+/// A local client compares it with the incarnation that the node reports, to confirm that the spool belongs to that
+/// node.
 pub const SPOOL_MARK: &str = ".node";
 
-/// What a file of plain bytes ends in.
+/// Extension of the file with a copy's bytes.
 pub(super) const SEG: &str = "seg";
-/// What a published `.toc` ends in.
+/// Extension of a published block table.
 pub(super) const TOC: &str = "toc";
-/// What a `.toc` being written ends in.
+/// Extension of a block table that is being written.
 pub(super) const DRAFT: &str = "toc.tmp";
 
-/// What former clusters' nodes left here.
+/// Name of the directory that holds the state of former clusters.
 pub const FORMER: &str = "former";
 
 const FOLDERS: [&str; 6] = ["catalogue", "log", "quarantine", "segments", "snapshots", "spool"];
 
-/// One node's folder: on the real file system, unless it is told another.
+/// A node's data directory. It uses the real file system unless it was created with [`Disk::over`].
 #[derive(Debug)]
 pub struct Disk {
     dir: PathBuf,
     pub(super) files: Arc<dyn FileSystem>,
-    /// Numbers the drafts of `.toc` files: two at once of one copy must not share a file.
+    /// Counter for the names of `.toc` drafts, so that concurrent drafts for one copy do not share a file.
     drafts: AtomicU64,
 }
 
 impl Disk {
-    /// Makes the folders, durably, and marks the spool with `mark`. What exists already is kept.
+    /// Creates the directories durably and writes `mark` into the spool. Existing contents are kept.
     pub fn create(dir: &Path, mark: Incarnation) -> io::Result<Self> {
         let disk = Self::new(dir);
         disk.make_root(dir)?;
         disk.folders().try_for_each(|folder| make_folder(&folder))?;
-        // Made first and synced afterwards: the first fsync commits the work of all.
+        // Create all before syncing any, so that the first fsync commits them together.
         disk.folders().try_for_each(|folder| disk.sync_folder(&folder))?;
         disk.sync_folder(dir)?;
-        // The spool is open to applications: what stands in place of the mark is replaced without being opened.
+        // Applications can write to the spool, so anything under the marker's name is replaced without being opened.
         let path = disk.spool().join(SPOOL_MARK);
         let text = mark.to_string();
         disk.replace(&path, &path.with_extension("tmp"), |file| file.append(text.as_bytes()))?;
         Ok(disk)
     }
 
-    /// Opens a folder that [`Disk::create`] made; `NotFound` if any part of it is missing, `InvalidInput` if
-    /// something else stands in place of a file, `CrossesDevices` if the folders of copies are on two file systems.
+    /// Opens a data directory that [`Disk::create`] made. Fails with `NotFound` if a part is missing, `InvalidInput`
+    /// if a file is not a regular file, and `CrossesDevices` if `segments/` and `quarantine/` are on different file
+    /// systems.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let disk = Self::new(dir);
         for folder in disk.folders() {
@@ -73,8 +76,7 @@ impl Disk {
                     return Err(at(&folder)(error));
                 }
                 _ => {
-                    let text =
-                        format!("{}: not a node's folder, or half made: this part is missing", folder.display());
+                    let text = format!("{} is missing: this is not a complete data directory", folder.display());
                     return Err(io::Error::new(ErrorKind::NotFound, text));
                 }
             }
@@ -84,43 +86,43 @@ impl Disk {
         Ok(disk)
     }
 
-    /// A folder that is taken as it is, for a check that tells what is wrong with it.
+    /// Opens a data directory without validating it, for a check that reports its problems.
     pub fn unchecked(dir: &Path) -> Self {
         Self::new(dir)
     }
 
-    /// A node's folder on another file system, which has all folders already.
+    /// Opens a data directory on another file system, where all directories must already exist.
     pub fn over(files: Arc<dyn FileSystem>, dir: &Path) -> Self {
         Self { dir: dir.to_path_buf(), files, drafts: AtomicU64::new(0) }
     }
 
-    /// The node's folder.
+    /// Returns the path of the data directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The folder in which applications write.
+    /// Returns the path of the spool, where applications write.
     pub fn spool(&self) -> PathBuf {
         self.dir.join("spool")
     }
 
-    /// Keeps others out of the folder while the returned file is held; `WouldBlock` if a daemon is in it,
-    /// `ResourceBusy` if others only read.
+    /// Locks the data directory exclusively until the returned file is dropped. Fails with `WouldBlock` if a daemon
+    /// holds the lock, and with `ResourceBusy` if readers do.
     pub fn lock(&self) -> io::Result<File> {
         let path = self.lock_file();
         let file = plain::open_or_create(&path)?;
-        match held(&file, &path, FlockOperation::NonBlockingLockExclusive) {
+        match take_lock(&file, &path, FlockOperation::NonBlockingLockExclusive) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                held(&file, &path, FlockOperation::NonBlockingLockShared)?;
-                let text = format!("{}: somebody looks through this folder", path.display());
+                take_lock(&file, &path, FlockOperation::NonBlockingLockShared)?;
+                let text = format!("{}: another process is reading this data directory", path.display());
                 Err(io::Error::new(ErrorKind::ResourceBusy, text))
             }
             locked => locked.map(|()| file),
         }
     }
 
-    /// The same for whoever changes nothing, beside others who do not. Where nothing can be written a missing lock is
-    /// not made, and nobody can run: none then.
+    /// Takes a shared lock for read-only access. Returns `None` on a read-only file system without a lock file, where
+    /// no daemon can run.
     pub fn lock_to_read(&self) -> io::Result<Option<File>> {
         let path = self.lock_file();
         let opened = match plain::open_or_create(&path) {
@@ -128,7 +130,7 @@ impl Disk {
             opened => opened,
         };
         match opened {
-            Ok(file) => held(&file, &path, FlockOperation::NonBlockingLockShared).map(|()| Some(file)),
+            Ok(file) => take_lock(&file, &path, FlockOperation::NonBlockingLockShared).map(|()| Some(file)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -138,7 +140,7 @@ impl Disk {
         self.dir.join("lock")
     }
 
-    /// The text of `node.toml`, if the node has an identity.
+    /// Returns the text of `node.toml`, or `None` if the node has no identity.
     pub fn read_identity(&self) -> io::Result<Option<String>> {
         let path = self.identity();
         match self.read_text(&path) {
@@ -147,21 +149,21 @@ impl Disk {
         }
     }
 
-    /// Writes `node.toml`, durably. An identity is for ever: `AlreadyExists` if there is another one.
+    /// Writes `node.toml` durably. An identity is permanent: fails with `AlreadyExists` if a different one exists.
     pub fn write_identity(&self, text: &str) -> io::Result<()> {
         let path = self.identity();
         match self.read_identity()? {
             None => self.replace(&path, &path.with_extension("tmp"), |file| file.append(text.as_bytes())),
-            // The attempt that wrote it may have ended before the folder was durable.
+            // The attempt that wrote the file may have crashed before it synced the directory.
             Some(old) if old == text => self.sync_folder(&self.dir),
             Some(_) => {
-                let text = format!("{}: the folder has another identity already", path.display());
+                let text = format!("{}: the data directory already has a different identity", path.display());
                 Err(io::Error::new(ErrorKind::AlreadyExists, text))
             }
         }
     }
 
-    /// Replaces the text of `node.toml` by the same identity in another version of the file. Durable on return.
+    /// Durably replaces `node.toml` with the same identity in another version of the file format.
     pub fn rewrite_identity(&self, text: &str) -> io::Result<()> {
         if self.read_identity()?.as_deref() == Some(text) {
             return Ok(());
@@ -170,12 +172,12 @@ impl Disk {
         self.replace(&path, &path.with_extension("tmp"), |file| file.append(text.as_bytes()))
     }
 
-    /// The text of a small file of the folder.
+    /// Reads a small text file in the data directory.
     pub(super) fn read_text(&self, path: &Path) -> io::Result<String> {
         self.files.read(path, plain::TEXT_BYTES_MAX + 1).and_then(plain::text).map_err(at(path))
     }
 
-    /// Whether there is anything under a name, be it lost.
+    /// Returns whether `path` exists. An unreadable entry counts as existing.
     pub(super) fn exists(&self, path: &Path) -> io::Result<bool> {
         match self.files.exists(path) {
             Err(error) if is_unreadable(&error) => Ok(true),
@@ -183,13 +185,13 @@ impl Disk {
         }
     }
 
-    /// Whether the disk cannot tell any more what a name stands for. Nothing moves or removes it until the file system
-    /// is repaired, and it is in nobody's way.
+    /// Returns whether the entry for `path` is unreadable. Such an entry cannot be moved or removed until the file
+    /// system is repaired, and it does no harm.
     pub(super) fn is_lost(&self, path: &Path) -> bool {
         self.files.size(path).is_err_and(|error| is_unreadable(&error))
     }
 
-    /// Removes a file; tells whether it did.
+    /// Removes a file and returns whether it was removed.
     pub(super) fn remove(&self, path: &Path) -> io::Result<bool> {
         match self.files.remove(path) {
             Ok(()) => Ok(true),
@@ -199,12 +201,12 @@ impl Disk {
         }
     }
 
-    /// Makes the names in a folder durable.
+    /// Makes the entries of a directory durable.
     pub(super) fn sync_folder(&self, path: &Path) -> io::Result<()> {
         self.files.sync_folder(path).map_err(at(path))
     }
 
-    /// Puts a file in place of `path`, whole and durable or not at all. The draft lies in the same folder.
+    /// Replaces `path` atomically and durably. `draft` must be in the same directory.
     pub(super) fn replace(
         &self,
         path: &Path,
@@ -220,7 +222,7 @@ impl Disk {
         });
         crash_point!(&of_file(path, "synced"));
         if let Err(error) = filled.and_then(|()| self.files.rename(draft, path)) {
-            // On a full disk the draft must not keep its space; if it stays, the next start removes it.
+            // Free the draft's space, as the disk may be full. If this fails, the next start removes the draft.
             let _ = self.remove(draft);
             return Err(at(path)(error));
         }
@@ -230,7 +232,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the node's folder and what is missing above it, durably.
+    /// Durably creates the data directory and any missing parents.
     fn make_root(&self, dir: &Path) -> io::Result<()> {
         let above = parent(dir);
         match fs::create_dir(dir) {
@@ -240,8 +242,8 @@ impl Disk {
                 make_folder(dir)?;
                 self.sync_folder(above)
             }
-            // An earlier attempt may have ended before the fsync. A folder made for us by others may lie in one that we
-            // cannot read.
+            // An earlier attempt may have crashed before the fsync. If someone else created the directory, its parent
+            // may be unreadable to this process.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => match self.sync_folder(above) {
                 Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(error),
                 _ => Ok(()),
@@ -262,12 +264,12 @@ impl Disk {
         FOLDERS.iter().map(|name| self.dir.join(name)).chain(self.shards())
     }
 
-    /// The folders of copies.
+    /// Returns the 256 directories that hold copies.
     pub(super) fn shards(&self) -> impl Iterator<Item = PathBuf> {
         (0..=u8::MAX).map(|number| self.numbered_shard(number))
     }
 
-    /// The folder of one copy: by the id's last byte, because the first ones are the time.
+    /// Returns the directory of a copy. It is chosen by the id's last byte, because the first bytes are a timestamp.
     pub(super) fn shard(&self, copy: CopyId) -> PathBuf {
         let [.., last] = *copy.0.as_bytes();
         self.numbered_shard(last)
@@ -277,28 +279,28 @@ impl Disk {
         self.dir.join("segments").join(format!("{number:02x}"))
     }
 
-    /// Where the bytes of a copy lie.
+    /// Returns the path of a copy's bytes.
     pub fn seg(&self, copy: CopyId) -> PathBuf {
         self.shard(copy).join(format!("{copy}.{SEG}"))
     }
 
-    /// Where the `.toc` of a copy lies.
+    /// Returns the path of a copy's `.toc`.
     pub fn toc(&self, copy: CopyId) -> PathBuf {
         self.shard(copy).join(format!("{copy}.{TOC}"))
     }
 
-    /// A new name for a `.toc` being written.
+    /// Returns a new path for a draft of a copy's `.toc`.
     pub(super) fn draft(&self, copy: CopyId) -> PathBuf {
         let number = self.drafts.fetch_add(1, Ordering::Relaxed);
         self.shard(copy).join(format!("{copy}.{number}.{DRAFT}"))
     }
 
-    /// Where copies that failed verification lie.
+    /// Returns the directory for copies that failed verification.
     pub fn quarantine_folder(&self) -> PathBuf {
         self.dir.join("quarantine")
     }
 
-    /// Where a part of a copy lies in quarantine.
+    /// Returns the path in quarantine of a copy's file with the extension `part`.
     pub(super) fn in_quarantine(&self, copy: CopyId, part: &str) -> PathBuf {
         self.quarantine_folder().join(format!("{copy}.{part}"))
     }
@@ -307,28 +309,30 @@ impl Disk {
         self.dir.join("snapshots")
     }
 
-    /// Where the snapshot of the replicated state lies.
+    /// Returns the path of the snapshot of the replicated state.
     pub fn snapshot(&self) -> PathBuf {
         self.snapshots().join("state")
     }
 
-    /// Where it is as yet while it is written.
+    /// Returns the path of a snapshot that is being written.
     pub(super) fn snapshot_draft(&self) -> PathBuf {
         self.snapshot().with_extension("tmp")
     }
 
-    /// Removes a snapshot that was not finished, whose room the log may need to open. Only before anything writes.
+    /// Removes an unfinished snapshot, because the log may need its space to open. Call it only before any writes.
     pub fn drop_snapshot_draft(&self) -> io::Result<bool> {
         self.remove(&self.snapshot_draft())
     }
 
-    /// Whether the node of a former cluster was laid aside here: then copies may lie here that no state knows of.
+    /// Returns whether the state of a former cluster was set aside here. If so, there may be copies that no state
+    /// knows.
     pub fn has_former(&self) -> io::Result<bool> {
         self.exists(&self.dir.join(FORMER))
     }
 }
 
-/// Adds the path to an error. A used-up quota counts as a full disk, a lack of descriptors as a busy one.
+/// Adds the path to an error. Maps an exceeded quota to `StorageFull` and a shortage of descriptors to
+/// `ResourceBusy`.
 pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| {
         let no_descriptor = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
@@ -342,11 +346,11 @@ pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
 }
 
 /// Takes a lock that is held as long as the file is open.
-fn held(file: &File, path: &Path, how: FlockOperation) -> io::Result<()> {
+fn take_lock(file: &File, path: &Path, how: FlockOperation) -> io::Result<()> {
     match rustix::fs::flock(file, how) {
         Ok(()) => Ok(()),
         Err(Errno::WOULDBLOCK) => {
-            let text = format!("{}: another daemon runs in this folder", path.display());
+            let text = format!("{}: another daemon is running in this data directory", path.display());
             Err(io::Error::new(ErrorKind::WouldBlock, text))
         }
         Err(error) => Err(at(path)(error.into())),

@@ -1,4 +1,4 @@
-//! Regular files, and nothing else: what stands in place of one must not make a node wait, or lead it elsewhere.
+//! Access to regular files only. A FIFO, socket or link in place of a file must not block or redirect the node.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -9,18 +9,18 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::layout::at;
-use super::marks::{LOG_MARK, REMOVED_MARK};
+use super::markers::{LOG_MARK, REMOVED_MARK};
 use super::real::RealFileSystem;
 use super::system::FileSystem;
 
-/// Files that lie in a node's folder, besides the folders.
+/// Files at the top level of a data directory.
 const FILES: [&str; 5] = ["joining", "lock", LOG_MARK, "node.toml", REMOVED_MARK];
-/// Folders whose owners open whatever they find under their names.
+/// Directories whose owners open the files in them without checking their type.
 const FOLDERS: [&str; 3] = ["catalogue", "log", "snapshots"];
-/// The longest text, in bytes.
+/// Maximum size of a text file, in bytes.
 pub(super) const TEXT_BYTES_MAX: u64 = 1 << 20;
 
-/// Whether everything in a node's folder that is opened by name is a file or a folder. Opens nothing.
+/// Checks that every path the node opens by name is a regular file or a directory, without opening the files.
 pub(super) fn check(dir: &Path) -> io::Result<()> {
     let mut paths: Vec<PathBuf> = FILES.iter().map(|name| dir.join(name)).collect();
     for folder in FOLDERS.iter().map(|name| dir.join(name)) {
@@ -39,7 +39,7 @@ pub(super) fn check(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A copy that turned bad is moved into quarantine by its name, and no name leads to another file system.
+/// Checks that both directories are on one file system, because a corrupt copy is quarantined by a rename.
 pub(super) fn check_together(segments: &Path, quarantine: &Path) -> io::Result<()> {
     if fs::metadata(segments)?.dev() == fs::metadata(quarantine)?.dev() {
         return Ok(());
@@ -48,12 +48,12 @@ pub(super) fn check_together(segments: &Path, quarantine: &Path) -> io::Result<(
     Err(io::Error::new(ErrorKind::CrossesDevices, text))
 }
 
-/// The text of a small file; `InvalidInput` if it is anything else than a regular file.
+/// Reads a small text file. Fails with `InvalidInput` if it is not a regular file.
 pub fn read_text(path: &Path) -> io::Result<String> {
     RealFileSystem.read(path, TEXT_BYTES_MAX + 1).and_then(text).map_err(at(path))
 }
 
-/// The bytes of a small file as text.
+/// Converts the bytes of a small file to text.
 pub(super) fn text(bytes: Vec<u8>) -> io::Result<String> {
     if bytes.len() as u64 > TEXT_BYTES_MAX {
         return Err(io::Error::new(ErrorKind::InvalidData, format!("longer than {TEXT_BYTES_MAX} bytes")));
@@ -61,22 +61,22 @@ pub(super) fn text(bytes: Vec<u8>) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|error| io::Error::new(ErrorKind::InvalidData, error.utf8_error()))
 }
 
-/// Opens a file for writing; what it holds stays.
+/// Opens or creates a file for writing, without truncating it.
 pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
     open(path, OFlags::WRONLY | OFlags::CREATE)
 }
 
-/// Opens a regular file: no link is followed, and nothing makes us wait.
+/// Opens a regular file without following a symbolic link and without blocking.
 pub(super) fn open(path: &Path, how: OFlags) -> io::Result<File> {
     try_open(path, how).map_err(at(path))
 }
 
-/// The same; the error does not name the path.
+/// Like [`open`], but does not add the path to the error.
 pub(super) fn try_open(path: &Path, how: OFlags) -> io::Result<File> {
     let flags = how | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let file = match rustix::fs::open(path, flags, Mode::from_raw_mode(0o666)) {
         Ok(file) => File::from(file),
-        // What O_NOFOLLOW says of a link, and opening says of a socket, or of a FIFO that nobody reads.
+        // `ELOOP`: a link under `O_NOFOLLOW`. `ENXIO`: a socket, or a FIFO without a reader.
         Err(Errno::LOOP | Errno::NXIO) => return Err(irregular()),
         Err(error) => return Err(error.into()),
     };

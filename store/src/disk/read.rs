@@ -1,4 +1,4 @@
-//! Opening and reading: spool files, copies, their `.toc`, the snapshot; and the space left.
+//! Reading spool files, copies, block tables, the snapshot and the free space.
 
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
@@ -11,21 +11,21 @@ use super::{ReadAt, Space, Toc};
 use crate::id::CopyId;
 use crate::record;
 
-/// The longest name of a spool file, in bytes.
+/// Maximum length of a spool file's name, in bytes.
 const SPOOL_NAME_BYTES_MAX: usize = 255;
-/// The longest `.toc`, in bytes.
+/// Maximum size of a `.toc`, in bytes.
 const TOC_BYTES_MAX: u64 = (record::HEADER_BYTES + record::BODY_BYTES_MAX) as u64;
 
 impl Disk {
-    /// Opens a regular file of the spool by its plain name; anything else (a path, a link, a FIFO) is `InvalidInput`.
-    /// Applications write there: nothing may make us wait or lead us elsewhere.
+    /// Opens a regular file in the spool by its plain name. A path, a link or a FIFO is `InvalidInput`: applications
+    /// write to the spool, and must not be able to block or redirect the node.
     ///
     /// The file is locked, so that [`Disk::tidy_spool`] leaves it alone while it is open, even if its client is dead.
     pub fn open_spool(&self, file: &str) -> io::Result<Box<dyn ReadAt>> {
         check_plain(file)?;
         let opened = self.open_regular(&self.spool().join(file))?;
         if let Some(file) = opened.file() {
-            // Not all file systems have locks, and an application may hold another one.
+            // The file system may not support locks, or an application may hold a conflicting one.
             let _ = file.try_lock_shared();
         }
         Ok(opened)
@@ -36,15 +36,15 @@ impl Disk {
         self.open_regular(&self.seg(copy))
     }
 
-    /// What a copy is. `NotFound` if it does not exist, `InvalidData` if the `.toc` is damaged, `Unsupported` if it is
-    /// whole but of another version.
+    /// Reads a copy's `.toc`. Fails with `NotFound` if it does not exist, `InvalidData` if it is damaged, and
+    /// `Unsupported` if it is intact but has another format version.
     pub fn read_toc(&self, copy: CopyId) -> io::Result<Toc> {
         let path = self.toc(copy);
         let read = self.files.read(&path, TOC_BYTES_MAX + 1).map_err(lost);
         read.and_then(|bytes| Toc::decode(&bytes, copy)).map_err(at(&path))
     }
 
-    /// The newest durable snapshot.
+    /// Opens the newest durable snapshot, if there is one.
     pub fn read_snapshot(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
         let path = self.snapshot();
         match self.files.stream(&path) {
@@ -53,25 +53,26 @@ impl Disk {
         }
     }
 
-    /// The size of the newest durable snapshot, in bytes; 0 if there is none.
+    /// Returns the size of the newest durable snapshot in bytes, or 0 if there is none.
     pub fn snapshot_bytes(&self) -> io::Result<u64> {
         self.size_of(&self.snapshot())
     }
 
-    /// The space left.
+    /// Returns the total and the free space.
     pub fn space(&self) -> io::Result<Space> {
-        // Its size first: if it takes its place meanwhile, too much counts as free for once, and not too little.
+        // Read the draft's size first. If it is renamed in between, the free space is overestimated once rather than
+        // underestimated.
         let draft = self.size_of(&self.snapshot_draft())?;
         let space = self.files.space(self.dir()).map_err(at(self.dir()))?;
         Ok(Space { free: space.free.saturating_add(draft), ..space })
     }
 
-    /// Opens a regular file, and nothing else. `InvalidData` if the disk cannot read what tells of it.
+    /// Opens a regular file. Fails with `InvalidData` if the disk cannot read the file's metadata.
     fn open_regular(&self, path: &Path) -> io::Result<Box<dyn ReadAt>> {
         self.files.open(path).map_err(lost).map_err(at(path))
     }
 
-    /// A file's size; 0 if there is none.
+    /// Returns a file's size, or 0 if it does not exist.
     fn size_of(&self, path: &Path) -> io::Result<u64> {
         match self.files.size(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
@@ -80,35 +81,35 @@ impl Disk {
     }
 }
 
-/// Refuses whatever is not the plain name of an application's file: paths, hidden tricks, and the spool's own mark.
+/// Checks that `file` is a plain file name: no path, no special characters, and not the spool's marker.
 pub(super) fn check_plain(file: &str) -> io::Result<()> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     let reserved = matches!(file, "" | "." | ".." | SPOOL_MARK);
     if reserved || file.len() > SPOOL_NAME_BYTES_MAX || !file.bytes().all(allowed) {
         let text = format!(
-            "{file:?} cannot name a file of the spool: 1 to {SPOOL_NAME_BYTES_MAX} letters, digits, '.', '_', '-'"
+            "invalid spool file name {file:?}: use 1 to {SPOOL_NAME_BYTES_MAX} letters, digits, '.', '_', '-'"
         );
         return Err(io::Error::new(ErrorKind::InvalidInput, text));
     }
     Ok(())
 }
 
-/// Whether a disk cannot read its own bytes any more, or a file system found its own tables damaged.
+/// Returns whether the error means unreadable media or damaged file system metadata.
 pub fn is_unreadable(error: &io::Error) -> bool {
     let errnos = [Errno::IO, Errno::UCLEAN, Errno::BADMSG].map(Errno::raw_os_error);
     error.raw_os_error().is_some_and(|code| errnos.contains(&code))
 }
 
-/// What the disk cannot read any more is as lost as what it reads wrongly.
+/// Maps an unreadable file to `InvalidData`, so that it is handled like a corrupt one.
 fn lost(error: io::Error) -> io::Error {
     if is_unreadable(&error) { io::Error::new(ErrorKind::InvalidData, error) } else { error }
 }
 
-/// Has the next reads of an opened file come from its disk. Its bytes may lie in memory since they were written or
-/// read, and would be good there whatever became of them on the disk.
+/// Evicts an open file from the page cache, so that the next reads come from the disk. Cached bytes would hide
+/// corruption on the disk.
 pub fn forget_cached(source: &dyn ReadAt) {
     if let Some(file) = source.file() {
-        // A file system that keeps nothing in memory, or keeps it there, may refuse.
+        // A file system without a cache, or one that lives in memory, may refuse.
         let _ = fadvise(file, 0, None, Advice::DontNeed);
     }
 }

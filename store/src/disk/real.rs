@@ -1,4 +1,4 @@
-//! The kernel's file system.
+//! The [`FileSystem`] that the kernel provides.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, BufReader, ErrorKind, Read, Write};
@@ -14,17 +14,17 @@ use super::system::{FileSystem, Names, NewFile};
 use super::{ReadAt, Space, plain};
 use crate::digest::{BLOCK_BYTES, block_count, block_len};
 
-/// The unit in which `stat` counts blocks, in bytes, whatever the file system's own is.
+/// The unit in which `stat` counts blocks, in bytes. It is independent of the file system's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
-/// Copies are immutable, and an application may get a link to one.
+/// Mode of a copy. Copies are immutable, and an application may get a hard link to one.
 const READ_ONLY: u32 = 0o444;
-/// While one is being made.
+/// Mode of a copy while it is being created.
 const WRITABLE: u32 = 0o600;
-/// With fewer inodes left a file system takes no copies: each needs two, ext4 has one for each 16 KiB, and the log cannot go
-/// on without new files.
+/// Minimum number of free inodes for accepting copies. Each copy needs two, ext4 has one per 16 KiB, and the log
+/// cannot continue without new files.
 const INODES_MIN: u64 = 1000;
 
-/// The file system that the node's folder is on.
+/// The real file system of the data directory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RealFileSystem;
 
@@ -69,7 +69,7 @@ impl FileSystem for RealFileSystem {
         if let Some(file) = source.file()
             && link(file, path)?
         {
-            // Another user's file stays as it is: then only a copy can be ours alone.
+            // Another user's file cannot be made read-only. In that case, remove the link and copy the bytes.
             if file.set_permissions(Permissions::from_mode(READ_ONLY)).is_ok() {
                 return Ok(None);
             }
@@ -102,7 +102,7 @@ impl FileSystem for RealFileSystem {
     fn space(&self, folder: &Path) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(folder)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-        Ok(Space { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail), nameless: is_nameless(&stat) })
+        Ok(Space { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail), low_on_inodes: is_low_on_inodes(&stat) })
     }
 }
 
@@ -116,14 +116,14 @@ impl NewFile for SequentialFile {
     }
 }
 
-/// A regular file, opened once. The name may go; the bytes stay as long as this is held.
+/// An open regular file. Its bytes stay readable while this is held, even if the file is unlinked.
 #[derive(Debug)]
 struct OpenFile {
     file: File,
     seen: Stamp,
 }
 
-/// What tells that a file was written to. Not the ctime: a new hard link changes it too.
+/// Metadata that reveals a write to a file. The ctime is left out, because a new hard link changes it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
     size: u64,
@@ -156,8 +156,8 @@ impl ReadAt for OpenFile {
     }
 }
 
-/// Whether a file system can hardly name new files. Some count none.
-fn is_nameless(stat: &StatVfs) -> bool {
+/// Returns whether a file system is almost out of inodes. Some file systems do not count them.
+fn is_low_on_inodes(stat: &StatVfs) -> bool {
     stat.f_files > 0 && stat.f_favail < INODES_MIN
 }
 
@@ -165,7 +165,8 @@ fn create_sequential(path: &Path, size: u64) -> io::Result<SequentialFile> {
     let file = create_new(path, WRITABLE)?;
     or_remove(path, reserve(&file, size))?;
     let new = SequentialFile::new(file, size);
-    // Only now: it was opened once more for writing, which the kernel grants by the mode to whoever is not root.
+    // This must come last: `SequentialFile` reopens the file for writing, and only root may do that to a read-only
+    // file.
     or_remove(path, fs::set_permissions(path, Permissions::from_mode(READ_ONLY)))?;
     Ok(new)
 }
@@ -174,14 +175,14 @@ fn create_new(path: &Path, mode: u32) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(mode).open(path)
 }
 
-/// Removes what was begun if it failed: a full disk must not stay full of halves.
+/// Removes `path` if `done` is an error, so that partial files do not keep a full disk full.
 fn or_remove(path: &Path, done: io::Result<()>) -> io::Result<()> {
     done.inspect_err(|_| {
         let _ = fs::remove_file(path);
     })
 }
 
-/// Takes the space at once, so that a full disk shows before the first byte travels. Not all file systems can.
+/// Preallocates the space where that is supported, so that a full disk is detected before the transfer starts.
 fn reserve(file: &File, size: u64) -> io::Result<()> {
     if size > 0 {
         allocate(file, size)?;
@@ -189,9 +190,9 @@ fn reserve(file: &File, size: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Tells whether the file system can reserve space.
+/// Preallocates `bytes`. Returns `false` if the file system does not support that.
 fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
-    // Asked first, because ext4 takes all that is left before it fails: for a moment the disk would be full for all.
+    // Check first: ext4 takes all remaining space before it fails, which would briefly fill the disk for all writers.
     check_room(file, bytes.saturating_sub(file.metadata()?.blocks().saturating_mul(STAT_BLOCK_BYTES)))?;
     match retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes)) {
         Ok(()) => Ok(true),
@@ -202,19 +203,19 @@ fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
 
 fn check_room(file: &File, bytes: u64) -> io::Result<()> {
     let stat = rustix::fs::fstatvfs(file)?;
-    // Some file systems count nothing.
+    // Some file systems do not count blocks.
     if stat.f_blocks > 0 && bytes > stat.f_bavail.saturating_mul(stat.f_frsize) {
         return Err(ErrorKind::StorageFull.into());
     }
     Ok(())
 }
 
-/// Links the opened inode, whatever its old name stands for by now. `false` if this cannot be linked.
+/// Links the open inode, even if its old name now refers to another file. Returns `false` if it cannot be linked.
 fn link(file: &File, path: &Path) -> io::Result<bool> {
     let opened = format!("/proc/self/fd/{}", file.as_raw_fd());
     match rustix::fs::linkat(CWD, opened, CWD, path, AtFlags::SYMLINK_FOLLOW) {
         Ok(()) => Ok(true),
-        // Another file system; another's file; the most links; no name left, or no /proc; no links at all.
+        // Another file system; another user's file; too many links; an unlinked file or no /proc; no link support.
         Err(Errno::XDEV | Errno::PERM | Errno::ACCESS | Errno::MLINK | Errno::NOENT | Errno::OPNOTSUPP) => Ok(false),
         Err(error) => Err(error.into()),
     }
@@ -223,11 +224,11 @@ fn link(file: &File, path: &Path) -> io::Result<bool> {
 fn duplicate(source: &dyn ReadAt, new: &File, spare: u64) -> io::Result<()> {
     match source.file().map(|file| rustix::fs::ioctl_ficlone(new, file)) {
         Some(Ok(())) if new.metadata()?.len() == source.size() => return Ok(()),
-        // OpenZFS 2.2 can clone a part, and say that it is all (openzfs/zfs#15728).
+        // OpenZFS 2.2 can clone only a part and still report success (openzfs/zfs#15728).
         Some(Ok(())) => new.set_len(0)?,
-        // Faults of the disk.
+        // Disk faults.
         Some(Err(error @ (Errno::IO | Errno::NOSPC | Errno::DQUOT))) => return Err(error.into()),
-        // It cannot clone, now or at all: OpenZFS wants to be asked again while the source is not written yet.
+        // Cloning is unsupported or not possible now: OpenZFS asks for a retry while the source is not yet on disk.
         Some(Err(_)) | None => {}
     }
     copy_bytes(source, new, spare)
@@ -248,11 +249,11 @@ fn copy_bytes(source: &dyn ReadAt, mut new: &File, spare: u64) -> io::Result<()>
     Ok(())
 }
 
-/// It is the file that is to blame, whoever's it is, and not the disk that is written to.
+/// Maps a read error to `InvalidData`, so that it is blamed on the source file and not on the target disk.
 fn unread(error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof => error,
-        _ => io::Error::new(ErrorKind::InvalidData, format!("it cannot be read: {error}")),
+        _ => io::Error::new(ErrorKind::InvalidData, format!("cannot read the source: {error}")),
     }
 }
 
@@ -268,22 +269,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_inodes_are_left_to_the_log() {
+    fn last_inodes_are_reserved_for_the_log() {
         let mut stat = rustix::fs::statvfs(".").unwrap();
-        for (all, left, nameless) in [(0, 0, false), (1 << 20, INODES_MIN, false), (1 << 20, INODES_MIN - 1, true)] {
+        for (all, left, low_on_inodes) in
+            [(0, 0, false), (1 << 20, INODES_MIN, false), (1 << 20, INODES_MIN - 1, true)]
+        {
             (stat.f_files, stat.f_favail) = (all, left);
-            assert_eq!(is_nameless(&stat), nameless, "{left} of {all}");
+            assert_eq!(is_low_on_inodes(&stat), low_on_inodes, "{left} of {all}");
         }
     }
 
     #[test]
-    fn large_files_pass_the_page_cache_for_every_user() {
+    fn large_files_use_direct_io_for_every_user() {
         let folder = tempfile::tempdir().unwrap();
         fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).unwrap();
         let is_direct = |path: PathBuf| create_sequential(&path, DIRECT_BYTES_MIN).unwrap().is_direct();
         let (mine, theirs) = (folder.path().join("mine"), folder.path().join("theirs"));
         let here = is_direct(mine);
-        // Root may open anything; a thread can give that up for itself.
+        // Root can open any file, so this thread drops its privileges.
         let nobody = Uid::from_raw(65_534);
         let there = thread::spawn(move || {
             if geteuid().is_root() {

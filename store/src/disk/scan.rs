@@ -1,6 +1,7 @@
-//! What lies here: the start-up scan, and the way into quarantine.
+//! The start-up scan of stored copies, and the quarantine.
 //!
-//! The scan looks at everything before it changes anything: a folder that a newer daemon wrote is left untouched.
+//! The scan inspects everything before it changes anything, so a data directory that a newer daemon wrote is left
+//! untouched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -10,27 +11,27 @@ use super::Toc;
 use super::layout::{DRAFT, Disk, SEG, TOC, at};
 use crate::id::CopyId;
 
-/// So many damaged tables are put into quarantine whatever else is there.
+/// Up to this many damaged block tables are quarantined, regardless of the number of intact ones.
 const DAMAGED_MAX: usize = 16;
 
-/// What lies in the folders of copies, as a start finds it. [`Disk::scan`] acts on it, an offline check only tells it.
+/// A finding in the directories of copies. [`Disk::scan`] acts on it, and an offline check only reports it.
 #[derive(Debug)]
 pub enum Found {
-    /// A copy: both files are there, and the `.toc` can be trusted. Its bytes were not looked at.
+    /// A copy with both files and a valid `.toc`. Its bytes were not verified.
     Copy(Toc),
-    /// A copy whose `.toc` is damaged. A start puts it into quarantine, unless most of them are.
+    /// A copy with a damaged `.toc`. A start quarantines it, unless most copies are damaged.
     Damaged(CopyId, io::Error),
-    /// A copy whose `.toc` cannot be read at all, or is of a version that this build does not know. No start goes on.
+    /// A copy whose `.toc` is unreadable or has an unknown format version. The start fails.
     Unreadable(CopyId, io::Error),
-    /// A folder of copies that cannot be read, or not to its end. No start goes on.
+    /// A directory of copies that cannot be listed completely. The start fails.
     Unlisted(PathBuf, io::Error),
-    /// Bytes whose `.toc` is in quarantine already. A start finishes what was begun.
-    OnItsWay(CopyId),
-    /// Bytes without a `.toc`, or the draft of one: a copy that was begun. A start removes it.
+    /// A `.seg` whose `.toc` is already in quarantine. A start completes the move.
+    HalfQuarantined(CopyId),
+    /// An unfinished copy: a `.seg` without a `.toc`, or the draft of a `.toc`. A start removes it.
     Half(PathBuf),
-    /// A `.toc` without bytes, which nothing here leaves behind. A start removes it.
+    /// A `.toc` without a `.seg`, which the node itself never leaves behind. A start removes it.
     Hollow(PathBuf),
-    /// Not a name that we gave. It is left alone.
+    /// A file that the node did not create. It is left alone.
     Stranger(PathBuf),
 }
 
@@ -42,35 +43,37 @@ struct Parts {
 }
 
 impl Disk {
-    /// Tells what lies in the folders of copies, one folder after the other, and changes nothing. A folder that is
-    /// missing is left out. Nothing else may write here meanwhile: what is being written looks like a half.
-    pub fn survey(&self, tell: &mut dyn FnMut(Found) -> io::Result<()>) -> io::Result<()> {
+    /// Reports the contents of each directory of copies without changing anything. Missing directories are skipped.
+    /// There must be no concurrent writer, because a copy that is being written is reported as unfinished.
+    pub fn survey(&self, report: &mut dyn FnMut(Found) -> io::Result<()>) -> io::Result<()> {
         self.shards().try_for_each(|shard| {
-            let mut tell = |found| match found {
+            let mut report = |found| match found {
                 Found::Unlisted(_, error) if error.kind() == ErrorKind::NotFound => Ok(()),
-                found => tell(found),
+                found => report(found),
             };
-            self.look(&shard, &mut tell).map(drop)
+            self.survey_shard(&shard, &mut report).map(drop)
         })
     }
 
-    /// Tells every copy that exists. Then removes halves, and moves copies whose `.toc` is damaged into quarantine; if
-    /// most are, that is an error, and nothing is moved. What was told holds once it returns. Only for the start,
-    /// before anything writes: what is being written looks like a half.
-    pub fn scan(&self, tell: &mut dyn FnMut(Toc)) -> io::Result<()> {
-        let (mut damaged, mut on_their_way, mut halves, mut folders) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    /// Reports every copy, then removes unfinished files and quarantines copies with a damaged `.toc`. If most are
+    /// damaged, it fails and moves nothing. The reported copies are durable once it returns. Call it only at
+    /// start-up, before any writes, because a copy that is being written counts as unfinished.
+    pub fn scan(&self, report: &mut dyn FnMut(Toc)) -> io::Result<()> {
+        let mut damaged = Vec::new();
+        let mut half_moved = Vec::new();
+        let mut unfinished = Vec::new();
+        let mut folders = Vec::new();
         let mut whole = 0;
         for shard in self.shards() {
-            let used = self.look(&shard, &mut |found| {
+            let used = self.survey_shard(&shard, &mut |found| {
                 match found {
                     Found::Copy(toc) => {
                         whole += 1;
-                        tell(toc);
+                        report(toc);
                     }
                     Found::Damaged(copy, _) => damaged.push(copy),
-                    Found::OnItsWay(copy) => on_their_way.push(copy),
-                    Found::Half(path) | Found::Hollow(path) => halves.push(path),
+                    Found::HalfQuarantined(copy) => half_moved.push(copy),
+                    Found::Half(path) | Found::Hollow(path) => unfinished.push(path),
                     Found::Unreadable(_, error) | Found::Unlisted(_, error) => return Err(error),
                     Found::Stranger(_) => {}
                 }
@@ -80,27 +83,27 @@ impl Disk {
         }
         if damaged.len() > DAMAGED_MAX.max(whole) {
             let text = format!(
-                "{} copies have tables that cannot be read, and {whole} have good ones: that is rather the disk's fault than theirs. \
-                 Look at it before the next start; if they are lost indeed, move their .toc files into {}",
+                "{} copies have tables that cannot be read, and {whole} have intact ones, which suggests a faulty disk. \
+                 Check the disk before the next start. If the copies are really lost, move their .toc files into {}",
                 damaged.len(),
                 self.quarantine_folder().display()
             );
             return Err(io::Error::other(text));
         }
-        for copy in damaged.into_iter().chain(on_their_way) {
+        for copy in damaged.into_iter().chain(half_moved) {
             self.quarantine(copy)?;
         }
-        for half in halves {
-            self.remove(&half)?;
+        for path in unfinished {
+            self.remove(&path)?;
         }
-        // A daemon that was killed may have renamed a `.toc`, or the snapshot, and not synced its folder: what others
-        // are told of, and what the log is purged to, is durable.
+        // A killed daemon may have renamed a `.toc` or the snapshot without syncing the directory. Both must be
+        // durable before copies are reported to other nodes and before the log is purged.
         folders.push(self.snapshots());
         folders.iter().try_for_each(|folder| self.sync_folder(folder))
     }
 
-    /// Moves a copy out of the way, to be looked at. The `.toc` goes first; if the way is broken off then, the next
-    /// scan finishes it. Without bytes there is nothing to be looked at: a `.toc` alone is a half, and removed.
+    /// Moves a copy into quarantine for inspection. The `.toc` moves first, and the next scan completes an
+    /// interrupted move. A `.toc` without a `.seg` is removed instead, as there is nothing to inspect.
     pub fn quarantine(&self, copy: CopyId) -> io::Result<()> {
         let seg = self.seg(copy);
         if !self.exists(&seg)? {
@@ -112,7 +115,7 @@ impl Disk {
                     self.sync_folder(&self.quarantine_folder())?;
                     self.sync_folder(&self.shard(copy))?;
                 }
-                // Unless it is the quarantine that is missing.
+                // `NotFound` is harmless only if the source is missing, and not the quarantine directory.
                 Err(error) if error.kind() == ErrorKind::NotFound && !self.exists(&from)? => {}
                 Err(_) if self.is_lost(&from) => {}
                 Err(error) => return Err(at(&from)(error)),
@@ -121,7 +124,7 @@ impl Disk {
         Ok(())
     }
 
-    /// The copies in quarantine, whole or in part.
+    /// Returns the copies that have at least one file in quarantine.
     pub fn quarantined(&self) -> io::Result<BTreeSet<CopyId>> {
         let folder = self.quarantine_folder();
         let mut found = BTreeSet::new();
@@ -137,21 +140,21 @@ impl Disk {
         [SEG, TOC].iter().try_for_each(|part| self.remove(&self.in_quarantine(copy, part)).map(drop))
     }
 
-    /// Looks at one folder of copies; tells whether anything is in it.
-    fn look(&self, shard: &Path, tell: &mut dyn FnMut(Found) -> io::Result<()>) -> io::Result<bool> {
+    /// Reports the contents of one directory of copies. Returns whether it has any entries.
+    fn survey_shard(&self, shard: &Path, report: &mut dyn FnMut(Found) -> io::Result<()>) -> io::Result<bool> {
         let mut parts = BTreeMap::<CopyId, Parts>::new();
         let mut used = false;
         let unlisted = |error| Found::Unlisted(shard.to_path_buf(), at(shard)(error));
         let names = match self.files.list(shard) {
             Ok(names) => names,
-            Err(error) => return tell(unlisted(error)).map(|()| used),
+            Err(error) => return report(unlisted(error)).map(|()| used),
         };
         for name in names {
             used = true;
             let name = match name {
                 Ok(name) => name,
                 Err(error) => {
-                    tell(unlisted(error))?;
+                    report(unlisted(error))?;
                     break;
                 }
             };
@@ -159,17 +162,17 @@ impl Disk {
             match ours {
                 Some((copy, SEG)) => parts.entry(copy).or_default().seg = true,
                 Some((copy, TOC)) => parts.entry(copy).or_default().toc = true,
-                Some((_, part)) if is_draft(part) => tell(Found::Half(shard.join(&name)))?,
-                _ => tell(Found::Stranger(shard.join(&name)))?,
+                Some((_, part)) if is_draft(part) => report(Found::Half(shard.join(&name)))?,
+                _ => report(Found::Stranger(shard.join(&name)))?,
             }
         }
         for (copy, parts) in parts {
-            tell(self.judge(copy, parts))?;
+            report(self.classify(copy, parts))?;
         }
         Ok(used)
     }
 
-    fn judge(&self, copy: CopyId, parts: Parts) -> Found {
+    fn classify(&self, copy: CopyId, parts: Parts) -> Found {
         if parts.toc {
             return match self.read_toc(copy) {
                 Ok(toc) if parts.seg => Found::Copy(toc),
@@ -178,10 +181,10 @@ impl Disk {
                 Err(error) => Found::Unreadable(copy, error),
             };
         }
-        // Bytes whose `.toc` is in quarantine were on their way there.
-        let held = self.in_quarantine(copy, TOC);
-        match self.exists(&held) {
-            Ok(true) => Found::OnItsWay(copy),
+        // If the `.toc` is in quarantine, the move of the `.seg` was interrupted.
+        let quarantined_toc = self.in_quarantine(copy, TOC);
+        match self.exists(&quarantined_toc) {
+            Ok(true) => Found::HalfQuarantined(copy),
             Ok(false) => Found::Half(self.seg(copy)),
             Err(error) => Found::Unreadable(copy, error),
         }
@@ -193,10 +196,10 @@ fn is_draft(part: &str) -> bool {
     part.split_once('.').is_some_and(|(number, rest)| rest == DRAFT && number.parse::<u64>().is_ok())
 }
 
-/// The copy that a file belongs to, and which part of it the file is.
+/// Splits a file name into the copy's id and the extension.
 fn parse(name: &str) -> Option<(CopyId, &str)> {
     let (id, part) = name.split_once('.')?;
     let copy = id.parse::<CopyId>().ok()?;
-    // One spelling only: other spellings are not names that we gave.
+    // The node writes only one spelling of an id, so a file with another spelling is not its own.
     (copy.to_string() == id).then_some((copy, part))
 }

@@ -6,7 +6,7 @@
 //! | `cairn-<32 hex>.status` | the status of a failover agent | never |
 //! | `stale-<uuid>` | a stale load, by the node | until its client has received the reply |
 //!
-//! A lock ends with the process that holds it, so a file without one is left behind. Files with other names belong to
+//! A lock ends with the process that holds it, so an unlocked file is abandoned. Files with other names belong to
 //! applications and are never removed.
 
 use std::fs::{self, Metadata, TryLockError};
@@ -22,7 +22,8 @@ use super::layout::{Disk, at};
 use super::plain;
 use crate::time::WallTime;
 
-/// Minimum age of a file that its client locks at once. A client that could not lock its file is safe while it writes.
+/// Minimum age for removing a file that its client locks on creation. A client that could not lock its file is safe
+/// while it keeps writing.
 const LOCKED_WITHIN: Duration = Duration::from_secs(2);
 /// Minimum age of other files.
 const LEFT_AFTER: Duration = Duration::from_secs(3600);
@@ -32,10 +33,11 @@ const LEFT_WITHOUT_LOCKS: Duration = Duration::from_secs(24 * 3600);
 impl Disk {
     /// Removes the files that dead clients left in the spool. Returns their number.
     ///
-    /// All of them are copies or second names: a file that is to be moved keeps its own name until it is saved.
+    /// All of them are copies or hard links: a file that is saved with `--move` keeps its own name until the save is
+    /// done.
     ///
     /// # Errors
-    /// The spool cannot be listed. Or a file cannot be removed; then the others are removed all the same.
+    /// The spool cannot be listed, or a file cannot be removed. In the second case the other files are still removed.
     pub fn tidy_spool(&self, now: WallTime) -> io::Result<usize> {
         let spool = self.spool();
         let (mut removed, mut failed) = (0, None);
@@ -47,7 +49,8 @@ impl Disk {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 found => found.map_err(at(&path))?,
             };
-            // A second name is younger than the bytes, and bytes that are still written are younger than the name.
+            // Use the later time: a hard link is newer than its bytes, and a file still being written is newer than
+            // its name.
             let age = now.0.saturating_sub(modified(&found).max(file.created.unwrap_or(0)));
             if found.is_file() && file.is_left(&path, Duration::from_millis(age)) {
                 match self.remove(&path) {
@@ -63,7 +66,7 @@ impl Disk {
 /// A client's file, as its name describes it.
 #[derive(Debug, PartialEq, Eq)]
 struct ClientFile {
-    /// In milliseconds since 1970. `None` if the id in the name has no time.
+    /// Creation time in milliseconds since 1970. `None` if the id in the name has no timestamp.
     created: Option<u64>,
     /// Whether its client locks it as soon as it exists.
     locked_at_once: bool,
@@ -87,7 +90,7 @@ impl ClientFile {
 
     /// Returns whether a dead client left the file. `age` is the time since the last write.
     fn is_left(&self, path: &Path, age: Duration) -> bool {
-        // The lock of a younger file is not tried: its client would find the file locked, and continue without a lock.
+        // Do not try the lock of a newer file: its client could find the file locked and continue without a lock.
         if age <= if self.locked_at_once { LOCKED_WITHIN } else { LEFT_AFTER } {
             return false;
         }

@@ -1,7 +1,7 @@
-//! The file system beneath a node's folder: the steps out of which everything else here is made.
+//! The file system operations on which [`Disk`](super::Disk) is built.
 //!
-//! The order of the steps is the disk's, and the same over any of these: the simulation runs it over a file system that
-//! forgets what was not fsynced. An error is the system's own; the disk adds the path.
+//! `Disk` runs them in the same order on every implementation, including the simulated one that loses everything that
+//! was not fsynced. Implementations return the system's error unchanged, and `Disk` adds the path.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -10,62 +10,63 @@ use std::path::Path;
 
 use super::{ReadAt, Space};
 
-/// The names in a folder, in any order.
+/// The names in a directory, in any order.
 pub type Names = Box<dyn Iterator<Item = io::Result<OsString>>>;
 
 /// A file system.
 pub trait FileSystem: fmt::Debug + Send + Sync {
-    /// Whether there is anything under a name.
+    /// Returns whether `path` exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// How long the file under a name is, in bytes, without opening it; `NotFound` if there is none.
+    /// Returns a file's size in bytes without opening it. Fails with `NotFound` if it does not exist.
     fn size(&self, path: &Path) -> io::Result<u64>;
 
-    /// What lies in a folder.
+    /// Lists a directory.
     fn list(&self, folder: &Path) -> io::Result<Names>;
 
-    /// Opens a regular file; `InvalidInput` for anything else.
+    /// Opens a regular file. Fails with `InvalidInput` for any other file type.
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadAt>>;
 
-    /// The first `bytes_max` bytes of a regular file; `InvalidInput` for anything else.
+    /// Reads the first `bytes_max` bytes of a regular file. Fails with `InvalidInput` for any other file type.
     fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>>;
 
-    /// Reads a file of any length, from its start to its end.
+    /// Opens a file of any size for sequential reading.
     fn stream(&self, path: &Path) -> io::Result<Box<dyn io::Read + Send>>;
 
-    /// Makes a file that `size` bytes will be written to, exclusively, read-only under its name, and takes the space at
-    /// once where that is possible. If it fails nothing is left.
+    /// Exclusively creates a read-only file to which `size` bytes will be written, and preallocates the space if
+    /// possible. Leaves nothing behind on failure.
     fn create(&self, path: &Path, size: u64) -> io::Result<Box<dyn NewFile>>;
 
-    /// Makes a small file of any size, exclusively, which is to be renamed.
+    /// Exclusively creates a small file of unknown size, which will be renamed.
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
 
-    /// Gives the bytes of `source` another name, exclusively: as a hard link, else a clone, else a copy. Read-only,
-    /// under either name. Returns the new file unless it is a link; if it fails nothing is left. `StorageFull` if a
-    /// copy would leave fewer than `spare` bytes free.
+    /// Exclusively creates `path` with the bytes of `source`: as a hard link if possible, else as a clone, else as a
+    /// copy. The file is read-only, and a link makes the source read-only too. Returns the new file, or `None` for a
+    /// link. Fails with `StorageFull` if a copy would leave fewer than `spare` bytes free. Leaves nothing behind on
+    /// failure.
     fn share(&self, source: &dyn ReadAt, path: &Path, spare: u64) -> io::Result<Option<Box<dyn NewFile>>>;
 
-    /// Makes the bytes of an opened file durable.
+    /// Makes the bytes of an open file durable.
     fn sync(&self, opened: &dyn ReadAt) -> io::Result<()>;
 
-    /// Gives a file another name, in place of what had it.
+    /// Renames a file, replacing any file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Takes a name away; `NotFound` if there is none.
+    /// Unlinks a file. Fails with `NotFound` if it does not exist.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a folder durable.
+    /// Makes the entries of a directory durable.
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
 
-    /// The space left.
+    /// Returns the total and the free space.
     fn space(&self, folder: &Path) -> io::Result<Space>;
 }
 
-/// A file being written, from its start to its end.
+/// A file that is being written sequentially.
 pub trait NewFile: Send {
-    /// Adds bytes at the end.
+    /// Appends `bytes`.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes the bytes durable; its name is not.
+    /// Makes the bytes durable, but not the directory entry.
     fn sync(self: Box<Self>) -> io::Result<()>;
 }

@@ -1,4 +1,4 @@
-//! The real disk, on the file system of the temporary folder.
+//! Tests of `Disk` on the real file system, in a temporary directory.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
@@ -73,7 +73,7 @@ fn toc_path(disk: &Disk, id: CopyId) -> PathBuf {
     disk.seg(id).with_extension("toc")
 }
 
-/// Every file under a folder with its bytes, by path.
+/// Returns every file under `dir` with its contents, sorted by path.
 fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -89,23 +89,23 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 fn kind_of<T>(result: io::Result<T>) -> ErrorKind {
-    result.err().expect("it is refused").kind()
+    result.err().expect("the operation fails").kind()
 }
 
 #[test]
-fn quarantine_lies_where_the_segments_do() {
+fn open_fails_if_quarantine_is_on_another_file_system() {
     let (dir, _) = disk();
     Disk::open(dir.path()).unwrap();
     let quarantine = dir.path().join("quarantine");
     fs::remove_dir(&quarantine).unwrap();
-    // Never the same file system.
+    // `/proc` is always a different file system.
     symlink("/proc", &quarantine).unwrap();
     let error = Disk::open(dir.path()).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::CrossesDevices, "{error}");
 }
 
 #[test]
-fn a_copy_goes_round() {
+fn copy_is_written_read_republished_and_unlinked() {
     let (dir, disk) = disk();
     let bytes: Vec<u8> = (0..BLOCK_BYTES + 77).map(|i| (i % 251) as u8).collect();
     let whole = put(&disk, copy(0xab), &bytes);
@@ -130,16 +130,16 @@ fn a_copy_goes_round() {
     assert_eq!(scanned(&disk).unwrap().len(), 1);
 }
 
-/// A file system that cannot tell any more what some of its names stand for.
+/// A file system on which some directory entries are unreadable.
 #[derive(Debug)]
 struct Damaged {
     files: real::RealFileSystem,
-    /// What such a name ends in.
+    /// Suffix of the unreadable names.
     lost: &'static str,
 }
 
 impl Damaged {
-    fn look<'a>(&self, path: &'a Path) -> io::Result<&'a Path> {
+    fn check<'a>(&self, path: &'a Path) -> io::Result<&'a Path> {
         let is_lost = path.to_str().unwrap().ends_with(self.lost) && path.exists();
         if is_lost { Err(Errno::UCLEAN.into()) } else { Ok(path) }
     }
@@ -147,11 +147,11 @@ impl Damaged {
 
 impl FileSystem for Damaged {
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.files.exists(self.look(path)?)
+        self.files.exists(self.check(path)?)
     }
 
     fn size(&self, path: &Path) -> io::Result<u64> {
-        self.files.size(self.look(path)?)
+        self.files.size(self.check(path)?)
     }
 
     fn list(&self, folder: &Path) -> io::Result<Names> {
@@ -159,15 +159,15 @@ impl FileSystem for Damaged {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadAt>> {
-        self.files.open(self.look(path)?)
+        self.files.open(self.check(path)?)
     }
 
     fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-        self.files.read(self.look(path)?, bytes_max)
+        self.files.read(self.check(path)?, bytes_max)
     }
 
     fn stream(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
-        self.files.stream(self.look(path)?)
+        self.files.stream(self.check(path)?)
     }
 
     fn create(&self, path: &Path, size: u64) -> io::Result<Box<dyn NewFile>> {
@@ -187,11 +187,11 @@ impl FileSystem for Damaged {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.files.rename(self.look(from)?, to)
+        self.files.rename(self.check(from)?, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.files.remove(self.look(path)?)
+        self.files.remove(self.check(path)?)
     }
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
@@ -204,7 +204,7 @@ impl FileSystem for Damaged {
 }
 
 #[test]
-fn a_lost_file_is_corrupt_and_in_nobodys_way() {
+fn unreadable_file_counts_as_corrupt_and_blocks_nothing() {
     for lost in [".seg", ".toc"] {
         let (dir, healthy) = disk();
         put(&healthy, copy(1), b"one");
@@ -213,7 +213,7 @@ fn a_lost_file_is_corrupt_and_in_nobodys_way() {
         assert_eq!(kind_of(read), ErrorKind::InvalidData, "{lost}");
         disk.quarantine(copy(1)).unwrap();
         assert!(disk.quarantined().unwrap().contains(&copy(1)));
-        // What cannot be moved stays, and no start stumbles over it.
+        // A file that cannot be moved stays in place and does not fail the start-up scan.
         assert!(healthy.seg(copy(1)).with_extension(&lost[1..]).exists());
         assert_eq!(scanned(&disk).unwrap(), []);
         disk.forget(copy(1)).unwrap();
@@ -226,7 +226,7 @@ fn a_lost_file_is_corrupt_and_in_nobodys_way() {
 }
 
 #[test]
-fn what_is_doubted_is_read_from_the_disk() {
+fn forget_cached_evicts_a_copy_from_the_page_cache() {
     let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
     let disk = Disk::create(folder.path(), MARK).unwrap();
     put(&disk, copy(1), &[7; 4096]);
@@ -239,14 +239,14 @@ fn what_is_doubted_is_read_from_the_disk() {
     };
     match is_cached() {
         Ok(1) => {}
-        told => return eprintln!("skipped: this file system does not tell what lies in memory: {told:?}"),
+        result => return eprintln!("skipped: this file system does not report cached pages: {result:?}"),
     }
     forget_cached(&*opened);
     assert_eq!(is_cached(), Err(Errno::AGAIN));
 }
 
 #[test]
-fn an_id_is_used_once() {
+fn copy_id_cannot_be_reused() {
     let (_dir, disk) = disk();
     let half = disk.create_copy(copy(1), 5).unwrap();
     assert_eq!(kind_of(disk.create_copy(copy(1), 5)), ErrorKind::AlreadyExists);
@@ -265,7 +265,7 @@ fn an_id_is_used_once() {
 }
 
 #[test]
-fn a_writer_takes_exactly_what_was_announced() {
+fn writer_accepts_exactly_the_announced_size() {
     let (_dir, disk) = disk();
     let mut writer = disk.create_copy(copy(1), 3).unwrap();
     assert_eq!(kind_of(writer.append(b"four")), ErrorKind::InvalidInput);
@@ -275,7 +275,7 @@ fn a_writer_takes_exactly_what_was_announced() {
 }
 
 #[test]
-fn what_does_not_fit_leaves_nothing() {
+fn copy_larger_than_the_disk_fails_and_leaves_no_file() {
     let (_dir, disk) = disk();
     let size = disk.space().unwrap().total * 2;
     assert_eq!(kind_of(disk.create_copy(copy(1), size)), ErrorKind::StorageFull);
@@ -283,7 +283,7 @@ fn what_does_not_fit_leaves_nothing() {
 }
 
 #[test]
-fn early_writing_loses_nothing() {
+fn large_copy_is_read_back_intact() {
     let (_dir, disk) = disk();
     let block: Vec<u8> = (0..BLOCK_BYTES).map(|i| (i % 253) as u8).collect();
     let mut writer = disk.create_copy(copy(1), 70 * BLOCK_BYTES as u64).unwrap();
@@ -298,7 +298,7 @@ fn early_writing_loses_nothing() {
 }
 
 #[test]
-fn the_spool_takes_plain_regular_files_only() {
+fn spool_accepts_only_regular_files_with_plain_names() {
     let (dir, disk) = disk();
     let spool = disk.spool();
     fs::write(dir.path().join("secret"), "x").unwrap();
@@ -319,14 +319,14 @@ fn the_spool_takes_plain_regular_files_only() {
 }
 
 #[test]
-fn an_open_file_knows_that_it_changed() {
+fn open_file_detects_a_modification() {
     let (_dir, disk) = disk();
     let path = disk.spool().join("f");
     fs::write(&path, "before").unwrap();
     let opened = disk.open_spool("f").unwrap();
     fs::hard_link(&path, disk.spool().join("g")).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-    assert!(opened.unchanged().unwrap(), "neither links nor modes are changes of the bytes");
+    assert!(opened.unchanged().unwrap(), "a new link or mode is not a modification");
 
     let moved = opened.file().unwrap().metadata().unwrap().modified().unwrap() + std::time::Duration::from_nanos(1);
     File::options().write(true).open(&path).unwrap().set_modified(moved).unwrap();
@@ -343,7 +343,7 @@ fn adopting_links_the_opened_inode() {
     let path = disk.spool().join("f");
     fs::write(&path, "opened").unwrap();
     let source = disk.open_spool("f").unwrap();
-    // The name stands for another file by now; what was opened counts.
+    // The name now refers to another file, but the open file must be adopted.
     fs::rename(&path, disk.spool().join("g")).unwrap();
     fs::write(&path, "other").unwrap();
     disk.adopt("f", &*source, copy(1), 0).unwrap();
@@ -356,12 +356,12 @@ fn adopting_links_the_opened_inode() {
 }
 
 #[test]
-fn what_cannot_be_linked_is_copied() {
+fn adopting_copies_a_file_that_cannot_be_linked() {
     let (_dir, disk) = disk();
     let bytes: Vec<u8> = (0..2 * BLOCK_BYTES + 5).map(|i| (i % 241) as u8).collect();
     fs::write(disk.spool().join("f"), &bytes).unwrap();
     let source = disk.open_spool("f").unwrap();
-    // An inode without a name cannot be linked any more.
+    // An unlinked inode cannot be linked again.
     fs::remove_file(disk.spool().join("f")).unwrap();
     disk.adopt("f", &*source, copy(1), 0).unwrap();
     assert_eq!(fs::read(disk.seg(copy(1))).unwrap(), bytes);
@@ -383,7 +383,7 @@ fn a_copy_is_exposed_read_only_and_exclusively() {
 }
 
 #[test]
-fn a_scan_removes_halves_and_nothing_else() {
+fn scan_removes_only_unfinished_files() {
     let (dir, disk) = disk();
     let good = put(&disk, copy(0x01), b"good");
     drop(disk.create_copy(copy(0x02), 9).unwrap());
@@ -392,18 +392,18 @@ fn a_scan_removes_halves_and_nothing_else() {
     let shard = disk.seg(copy(0x01)).parent().unwrap().to_owned();
     let draft = shard.join(format!("{}.7.toc.tmp", copy(0x01)));
     fs::write(&draft, "cut o").unwrap();
-    let strangers = [
+    let foreign = [
         shard.join("README"),
         shard.join(format!("{}.bak", copy(0x01))),
         shard.join(format!("{}.seg", copy(0x02))),
         shard.join(format!("{}.seg", copy(0x11).to_string().to_uppercase())),
     ];
-    strangers.iter().for_each(|path| fs::write(path, "not ours").unwrap());
+    foreign.iter().for_each(|path| fs::write(path, "not ours").unwrap());
 
     let good = [good];
     assert_eq!(scanned(&disk).unwrap(), good);
     assert!(!draft.exists() && !disk.seg(copy(0x02)).exists() && !toc_path(&disk, copy(0x03)).exists());
-    strangers[..3].iter().for_each(|path| assert!(path.exists(), "{path:?}"));
+    foreign[..3].iter().for_each(|path| assert!(path.exists(), "{path:?}"));
     let before = files(dir.path());
     assert_eq!(scanned(&disk).unwrap(), good);
     assert_eq!(files(dir.path()), before);
@@ -437,7 +437,7 @@ fn a_damaged_toc_goes_into_quarantine_with_its_bytes() {
 }
 
 #[test]
-fn when_most_tables_are_bad_it_is_the_disk_that_is_looked_at_first() {
+fn scan_fails_without_changes_if_most_tables_are_damaged() {
     let (dir, disk) = disk();
     for id in 1..=17 {
         put(&disk, copy(id), b"bytes");
@@ -449,11 +449,11 @@ fn when_most_tables_are_bad_it_is_the_disk_that_is_looked_at_first() {
     assert_eq!(files(dir.path()), before, "nothing is touched");
     fs::write(toc_path(&disk, copy(17)), "").unwrap();
     disk.quarantine(copy(17)).unwrap();
-    assert_eq!(scanned(&disk).unwrap().len(), 1, "so few may be bad");
+    assert_eq!(scanned(&disk).unwrap().len(), 1, "16 damaged tables are tolerated");
 }
 
 #[test]
-fn a_toc_without_bytes_is_not_kept() {
+fn quarantine_removes_a_toc_without_bytes() {
     let (_dir, disk) = disk();
     put(&disk, copy(1), b"deleted under our feet");
     fs::remove_file(disk.seg(copy(1))).unwrap();
@@ -463,7 +463,7 @@ fn a_toc_without_bytes_is_not_kept() {
 }
 
 #[test]
-fn a_scan_finishes_a_quarantine_that_was_broken_off() {
+fn scan_completes_an_interrupted_quarantine() {
     let (dir, disk) = disk();
     put(&disk, copy(1), b"bad bytes");
     let quarantine = dir.path().join("quarantine");
@@ -497,7 +497,7 @@ fn a_toc_of_an_unknown_version_stops_the_scan_before_anything_is_touched() {
 }
 
 #[test]
-fn a_snapshot_is_replaced_whole() {
+fn snapshot_is_replaced_atomically() {
     let (dir, disk) = disk();
     let read = || {
         let mut bytes = Vec::new();
@@ -516,20 +516,20 @@ fn a_snapshot_is_replaced_whole() {
     assert_eq!(old, b"one two", "a reader keeps the snapshot that it opened");
     assert!(!dir.path().join("snapshots/state.tmp").exists());
     fs::write(dir.path().join("snapshots/state.tmp"), "half").unwrap();
-    assert_eq!(disk.snapshot_bytes().unwrap(), 5, "and not what is left of another one");
+    assert_eq!(disk.snapshot_bytes().unwrap(), 5, "the draft is not counted");
     assert!(disk.drop_snapshot_draft().unwrap());
     assert_eq!(read(), b"three");
 }
 
 #[test]
-fn only_the_life_that_was_removed_is_marked() {
+fn removal_marker_applies_only_to_its_incarnation() {
     let (dir, disk) = disk();
     assert!(!disk.was_removed(MARK).unwrap());
     disk.mark_removed(MARK).unwrap();
     assert_eq!(fs::read_to_string(dir.path().join("removed")).unwrap(), format!("{}\n", MARK.0));
     assert!(disk.was_removed(MARK).unwrap());
-    assert!(!disk.was_removed(Incarnation(Uuid::from_u128(1))).unwrap(), "another life, in the same folder");
-    for damaged in [&b""[..], b"no life", b"\xff\xfe"] {
+    assert!(!disk.was_removed(Incarnation(Uuid::from_u128(1))).unwrap(), "another incarnation in the same directory");
+    for damaged in [&b""[..], b"not an id", b"\xff\xfe"] {
         fs::write(dir.path().join("removed"), damaged).unwrap();
         assert!(!disk.was_removed(MARK).unwrap(), "{damaged:?}");
     }
@@ -538,13 +538,13 @@ fn only_the_life_that_was_removed_is_marked() {
 }
 
 #[test]
-fn folders_and_marks_are_made_again_without_harm() {
+fn create_is_repeatable_and_does_not_follow_links() {
     let dir = tempfile::tempdir().unwrap();
     let deep = dir.path().join("a/b");
     assert_eq!(kind_of(Disk::open(&deep)), ErrorKind::NotFound);
     let disk = Disk::create(&deep, MARK).unwrap();
     let kept = put(&disk, copy(1), b"kept");
-    // An application may have put a trap in place of the mark.
+    // An application may have replaced the marker with a symbolic link.
     let mark = disk.spool().join(SPOOL_MARK);
     fs::write(dir.path().join("victim"), "untouched").unwrap();
     for trap in [&mark, &mark.with_extension("tmp")] {
@@ -574,7 +574,7 @@ fn an_identity_is_written_once() {
 }
 
 #[test]
-fn one_daemon_a_folder() {
+fn lock_admits_one_daemon_or_many_readers() {
     let (dir, disk) = disk();
     let held = disk.lock().unwrap();
     let error = Disk::open(dir.path()).unwrap().lock().unwrap_err();
@@ -589,16 +589,16 @@ fn one_daemon_a_folder() {
 }
 
 #[test]
-fn the_format_of_a_record_stands() {
+fn record_format_is_stable() {
     let kind = record::Kind { tag: *b"TEST", version: 3 };
     let golden = b"TEST\x03\x00\x07\x00\x00\x00\xd5\xd8\xbb\x5f\x07\x05cairn";
     assert_eq!(record::encode(kind, &(7u64, "cairn")).unwrap(), golden);
     assert_eq!(record::decode(kind, golden), Ok(((7u64, "cairn".to_owned()), &[][..])));
 }
 
-/// The fixture was made by the first release. A change of the format gets a new version and a fixture of its own.
+/// The first release wrote the fixture. A format change needs a new version and a new fixture.
 #[test]
-fn the_format_of_a_toc_stands() {
+fn toc_format_is_stable() {
     let golden = include_bytes!("../../fixtures/toc-v1.bin");
     let bytes: Vec<u8> = (0..BLOCK_BYTES + 1).map(|i| (i % 251) as u8).collect();
     let toc = toc(copy(0x42), &bytes);
@@ -606,17 +606,17 @@ fn the_format_of_a_toc_stands() {
     assert_eq!(record::decode(TOC_KIND, golden), Ok((toc, &[][..])));
 }
 
-/// Milliseconds since 1970, at which the clients of the next tests begin.
+/// Start time of the clients in the following tests, in milliseconds since 1970.
 const BEGUN: u64 = 1_700_000_000_000;
 const SECOND: u64 = 1000;
 const HOUR: u64 = 3600 * SECOND;
 
-/// The id that a client draws at a time.
+/// Returns an id as a client would generate it at time `at`.
 fn id_at(at: u64) -> Uuid {
     uuid::Builder::from_unix_timestamp_millis(at, &[7; 10]).into_uuid()
 }
 
-/// A file of the spool that was last written to at a time.
+/// Creates a spool file with the modification time `written`.
 fn spool_file(disk: &Disk, name: &str, written: u64) -> PathBuf {
     let path = disk.spool().join(name);
     fs::write(&path, name).unwrap();
@@ -626,27 +626,27 @@ fn spool_file(disk: &Disk, name: &str, written: u64) -> PathBuf {
 }
 
 #[test]
-fn files_of_dead_clients_go_at_once_and_files_in_use_stay() {
+fn files_of_dead_clients_are_removed_and_files_in_use_stay() {
     let (_dir, disk) = disk();
     let file =
         |at: u64, end: &str, written: u64| spool_file(&disk, &format!("cairn-{}.{end}", id_at(at).simple()), written);
     let tidy = |after: u64| disk.tidy_spool(WallTime(BEGUN + after)).unwrap();
     let dead = [file(BEGUN, "part", BEGUN + 1), file(BEGUN + 1, "status", BEGUN)];
-    // A file that was to be moved has older bytes, and its own name elsewhere.
+    // A file saved with `--move` has an older modification time and a second link elsewhere.
     let moved = file(BEGUN + 2, "part", BEGUN - HOUR);
     let elsewhere = disk.dir().join("elsewhere");
     fs::hard_link(&moved, &elsewhere).unwrap();
-    // A client holds a lock on one file, and a save of the node reads another one.
+    // A client holds a lock on one file, and the node reads another one for a save.
     let used = file(BEGUN + 3, "part", BEGUN);
     let client = File::open(&used).unwrap();
     client.lock_shared().unwrap();
     let read = file(BEGUN + 4, "part", BEGUN);
     let save = disk.open_spool(read.file_name().unwrap().to_str().unwrap()).unwrap();
-    // One client has not locked its file yet, and one could not and writes.
+    // One client has not locked its file yet. Another could not lock its file and is still writing.
     let young = file(BEGUN + 2 * SECOND, "part", BEGUN);
     let written = file(BEGUN + 5, "part", BEGUN + 2 * SECOND);
 
-    assert_eq!(tidy(2 * SECOND), 0, "no client is older than the time that it has to lock its file");
+    assert_eq!(tidy(2 * SECOND), 0, "all clients still have time to lock their files");
     assert_eq!(disk.tidy_spool(WallTime(0)).unwrap(), 0, "a clock that went back");
     assert_eq!(tidy(3 * SECOND), 3);
     assert!(dead.iter().chain([&moved]).all(|path| !path.exists()) && elsewhere.exists());
@@ -662,9 +662,9 @@ fn files_of_dead_clients_go_at_once_and_files_in_use_stay() {
 fn files_that_may_be_in_use_without_a_lock_stay_for_an_hour() {
     let (_dir, disk) = disk();
     let stale = |at: u64| format!("stale-{}", id_at(at));
-    // The node makes a link for a stale load, to bytes that are older than it.
+    // For a stale load, the node creates a link to bytes that are older than the link.
     let link = spool_file(&disk, &stale(BEGUN), BEGUN - 2 * HOUR);
-    // No client of ours draws an id without a time.
+    // Cairn's clients never generate an id without a timestamp.
     let random = spool_file(&disk, "cairn-00000000000000000000000000000abc.part", BEGUN);
     let late = spool_file(&disk, &stale(BEGUN + HOUR), BEGUN);
     assert_eq!(disk.tidy_spool(WallTime(BEGUN + HOUR)).unwrap(), 0);

@@ -1,4 +1,4 @@
-//! The `.toc` of a copy: what its bytes are.
+//! The `.toc` file of a copy: its description and block table.
 
 use std::io::{self, ErrorKind};
 
@@ -11,37 +11,37 @@ use crate::record::{self, RecordError};
 use crate::segment::{Epoch, Version};
 use crate::time::LogTime;
 
-/// The record in a `.toc` file.
+/// The kind of the record in a `.toc` file.
 pub const TOC_KIND: record::Kind = record::Kind { tag: *b"CTOC", version: 1 };
 
-/// What a copy is, beside its bytes.
+/// The description and block table of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Toc {
-    /// The cluster it belongs to. A copy of another cluster is never collected.
+    /// The cluster that the copy belongs to. A copy of another cluster is never collected.
     pub cluster: ClusterId,
-    /// The node that wrote it.
+    /// The node that wrote the copy.
     pub node: NodeId,
-    /// This copy.
+    /// The copy's id.
     pub copy: CopyId,
     /// The segment.
     pub segment: SegmentId,
-    /// The segment's name, so that files alone can tell what they are.
+    /// The segment's name, so that a copy can be identified from its files alone.
     pub name: Name,
-    /// The version that these bytes are, or were to become.
+    /// The version that the bytes were saved for. It may never have been committed.
     pub version: Version,
-    /// The ownership under which they were saved.
+    /// The epoch in which the bytes were saved.
     pub epoch: Epoch,
     /// The digest of the bytes.
     pub digest: Digest,
-    /// The checksum of each block; holds the size.
+    /// The checksum of each block, and the size.
     pub table: BlockTable,
-    /// Until when an unreferenced copy may still become referenced.
+    /// Log time until which an unreferenced copy can still become referenced.
     pub until: LogTime,
 }
 
 impl Toc {
-    /// What the bytes of the file of `copy` say: `InvalidData` if it is damaged, `Unsupported` if it is whole but of
-    /// another version.
+    /// Decodes the `.toc` of `copy`. Fails with `InvalidData` if it is damaged, and with `Unsupported` if it is
+    /// intact but has another format version.
     pub fn decode(bytes: &[u8], copy: CopyId) -> io::Result<Self> {
         let damaged = |text: &str| io::Error::new(ErrorKind::InvalidData, text);
         let (toc, rest) = record::decode::<Self>(TOC_KIND, bytes).map_err(|error| {
@@ -54,17 +54,17 @@ impl Toc {
         if toc.copy != copy {
             return Err(damaged("it describes another copy"));
         }
-        // The decoder takes any table; nothing may use one that does not lead to the digest.
+        // Deserialising accepts any table, so verify it against the digest before it is used.
         BlockTable::checked(toc.table.size(), toc.table.as_bytes(), toc.digest)
             .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
         Ok(toc)
     }
 }
 
-/// Whether the record is as it was written, though we cannot read it.
+/// Returns whether a record that failed to decode is nevertheless intact.
 ///
-/// A flipped bit in the version must not pass for a newer format, so the checksum decides; it is the same in every
-/// version. Reading the body as nothing fails only after the checksum held.
+/// A flipped bit in the version must not be mistaken for a newer format, so the checksum decides: all versions
+/// compute it in the same way. Decoding the body as `()` returns `RecordError::Body` only if the checksum matched.
 fn is_whole(error: &RecordError, bytes: &[u8]) -> bool {
     match error {
         RecordError::Body(_) => true,

@@ -1,4 +1,4 @@
-//! Writing, in the one order that makes a copy exist, and removing in the reverse order.
+//! Creating a copy in crash-safe order, and removing it in the reverse order.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -13,10 +13,11 @@ use crate::crash_point;
 use crate::id::CopyId;
 use crate::record;
 
-/// The buffer before a snapshot, in bytes.
+/// Size of the write buffer for a snapshot, in bytes.
 const SNAPSHOT_BUFFER_BYTES: usize = 1 << 20;
-/// So many bytes of a file may have left the memory before they are copied: if its disk had failed to take them, it
-/// gives others, and only an fsync tells. Most of them are written by then.
+/// Size in bytes from which a source file may have been evicted from the page cache before it is copied. If its
+/// write-back failed, reads return wrong bytes, and only an fsync reports that. Most of such a file is on disk by
+/// then.
 const MAY_BE_EVICTED: u64 = 1 << 30;
 
 /// A copy being written.
@@ -28,7 +29,8 @@ pub struct SegmentWriter {
 }
 
 impl Disk {
-    /// Begins a new copy of `size` bytes. `AlreadyExists` if the id was used here; `StorageFull` if it will not fit.
+    /// Starts a new copy of `size` bytes. Fails with `AlreadyExists` if the id was already used here, and with
+    /// `StorageFull` if the copy does not fit.
     pub fn create_copy(&self, copy: CopyId, size: u64) -> io::Result<SegmentWriter> {
         self.check_unused(copy)?;
         let path = self.seg(copy);
@@ -37,12 +39,12 @@ impl Disk {
         Ok(SegmentWriter { path, file, size, written: 0 })
     }
 
-    /// Makes the spool file the bytes of `copy` without copying them where the file system can; the spool keeps its
-    /// name for the file, which is read-only from then on. Durable on return. `StorageFull` if it has to be copied and
-    /// fewer than `spare` bytes would stay free.
+    /// Durably turns a spool file into the bytes of `copy`, without copying if the file system allows. The file keeps
+    /// its name in the spool and becomes read-only. Fails with `StorageFull` if it must be copied and fewer than
+    /// `spare` bytes would stay free.
     ///
-    /// Where hard links work, `.seg` and the spool file are one inode: whoever keeps the file open for writing can
-    /// still change it. That is found, because every read of a copy is verified.
+    /// With a hard link, the `.seg` and the spool file share an inode, so a process that keeps the file open for
+    /// writing can still change it. Such a change is detected, because every read of a copy is verified.
     pub fn adopt(&self, file: &str, source: &dyn ReadAt, copy: CopyId, spare: u64) -> io::Result<()> {
         check_plain(file)?;
         self.check_unused(copy)?;
@@ -63,7 +65,7 @@ impl Disk {
         }
     }
 
-    /// Gives `copy` a name in the spool, for an application, without copying where the file system can.
+    /// Makes `copy` available to an application as `file` in the spool, without copying if the file system allows.
     pub fn expose(&self, copy: CopyId, file: &str) -> io::Result<PathBuf> {
         check_plain(file)?;
         let path = self.spool().join(file);
@@ -72,8 +74,8 @@ impl Disk {
         Ok(path)
     }
 
-    /// Makes the copy exist. Durable on return. Two at once of one copy are safe, but which one stays is open: a caller
-    /// that raises `until` takes turns.
+    /// Durably writes the `.toc`, which makes the copy exist. Concurrent calls for one copy are safe, but either may
+    /// win, so callers that raise `until` must serialise their calls.
     pub fn publish(&self, toc: &Toc) -> io::Result<()> {
         let seg = self.seg(toc.copy);
         if !self.exists(&seg)? || self.is_lost(&seg) {
@@ -83,7 +85,7 @@ impl Disk {
         self.replace(&self.toc(toc.copy), &self.draft(toc.copy), |file| file.append(&bytes))
     }
 
-    /// Removes a copy: the `.toc` first, durably, so that no half is ever taken for a copy.
+    /// Removes a copy. The `.toc` is removed first, durably, so that a leftover is never mistaken for a copy.
     pub fn unlink(&self, copy: CopyId) -> io::Result<()> {
         if self.remove(&self.toc(copy))? {
             crash_point!("retire.toc-removed");
@@ -93,17 +95,17 @@ impl Disk {
         self.remove(&self.seg(copy)).map(drop)
     }
 
-    /// Removes what [`Disk::create_copy`] or [`Disk::adopt`] left of a copy that was not published.
+    /// Removes an unpublished copy that [`Disk::create_copy`] or [`Disk::adopt`] started.
     pub fn discard(&self, copy: CopyId) -> io::Result<()> {
         let toc = self.toc(copy);
         if self.exists(&toc)? {
-            let text = format!("{}: the copy is published, it cannot be discarded", toc.display());
+            let text = format!("{}: cannot discard a published copy", toc.display());
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
         self.remove(&self.seg(copy)).map(drop)
     }
 
-    /// Replaces the snapshot by `records`, atomically and durably.
+    /// Replaces the snapshot with `records`, atomically and durably.
     pub fn write_snapshot(&self, records: &mut dyn Iterator<Item = Vec<u8>>) -> io::Result<()> {
         self.replace(&self.snapshot(), &self.snapshot_draft(), |file| {
             let mut buffer = Vec::with_capacity(SNAPSHOT_BUFFER_BYTES);
@@ -118,11 +120,11 @@ impl Disk {
         })
     }
 
-    /// A copy id is used once: not while its copy exists, and not after it went into quarantine.
+    /// Checks that no existing or quarantined copy has this id.
     fn check_unused(&self, copy: CopyId) -> io::Result<()> {
         for path in [self.toc(copy), self.in_quarantine(copy, TOC), self.in_quarantine(copy, SEG)] {
             if self.files.exists(&path).map_err(at(&path))? {
-                let text = format!("{}: this copy id was used already", path.display());
+                let text = format!("{}: this copy id has already been used", path.display());
                 return Err(io::Error::new(ErrorKind::AlreadyExists, text));
             }
         }
@@ -131,7 +133,7 @@ impl Disk {
 }
 
 impl SegmentWriter {
-    /// Adds bytes at the end.
+    /// Appends `bytes`.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.written.saturating_add(bytes.len() as u64);
         if end > self.size {
@@ -144,9 +146,9 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Makes the bytes durable. A copy that is dropped before is a half, for [`Disk::discard`].
+    /// Makes the bytes durable. A writer that is dropped earlier leaves an unfinished copy for [`Disk::discard`].
     pub fn sync(self) -> io::Result<()> {
-        // The space is reserved, so what was never written would read as zeros.
+        // The space is preallocated, so unwritten bytes would read as zeros.
         if self.written != self.size {
             let text = format!("{}: {} of {} bytes were written", self.path.display(), self.written, self.size);
             return Err(io::Error::new(ErrorKind::UnexpectedEof, text));

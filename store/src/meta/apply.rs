@@ -1,4 +1,4 @@
-//! Applying an entry: one function a command. Each checks everything first and changes the state last.
+//! Applies log entries, with one function per command. Each does all its checks before it changes the state.
 
 mod archive;
 mod copy;
@@ -16,20 +16,20 @@ use crate::meta::command::{Command, Entry, Rejection, Reply};
 use crate::meta::state::State;
 use crate::time::WallTime;
 
-/// Where an entry stands in the log.
+/// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// The term of the leader that appended it.
+    /// The term of the leader that appended the entry.
     pub term: u64,
-    /// Its index.
+    /// The log index.
     pub index: u64,
 }
 
 impl State {
-    /// Applies one committed entry. Deterministic; never fails otherwise than by its reply.
+    /// Applies one committed entry. It is deterministic, and reports failure only through the reply.
     pub fn apply(&mut self, at: Position, entry: &Entry) -> Reply {
         self.revision = at.index;
-        // A stamp counts only in the term in which it was made: a deposed leader's clock must not rule (R4).
+        // A stamp is valid only in its own term, so that a former leader's clock cannot advance log time (R4).
         if entry.stamp.term == at.term {
             self.time = self.time.max(entry.stamp.clock);
         }
@@ -43,7 +43,7 @@ impl State {
         }
     }
 
-    /// An entry of Raft's own went by: a blank, or a membership.
+    /// Advances the revision past one of Raft's own entries: a blank or a membership change.
     pub fn skip(&mut self, at: Position) {
         self.revision = at.index;
     }

@@ -1,7 +1,8 @@
-//! A state as a file, from which another cluster can begin (R12): a head, then the records of a snapshot.
+//! Backups: a state as a file, from which a new cluster can be restored (R12). The file is a header record followed
+//! by the records of a snapshot.
 //!
-//! It holds names, versions and digests, and no bytes of any copy: those lie in the nodes' segment files. Who begins
-//! with it takes the segments over, and nothing that was true of the nodes of that cluster.
+//! A backup holds names, versions and digests. The bytes of copies stay in the nodes' segment files. A restore takes
+//! over the segments, but nothing about the nodes of the source cluster.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -18,41 +19,41 @@ use crate::record::{self, RecordError};
 use crate::segment::{Epoch, Segment};
 use crate::time::WallTime;
 
-/// The first record of a backup.
+/// The kind of a backup's first record.
 pub const BACKUP_KIND: record::Kind = record::Kind { tag: *b"BACK", version: 1 };
 
-/// The most bytes of segments that one [`Command::Readmit`] carries, unless a single segment has more.
+/// Maximum bytes of segments in one [`Command::Readmit`]. A single larger segment is sent on its own.
 pub const READMIT_BYTES: usize = 48 << 10;
 
-/// One step with which a cluster takes over what another one knew.
+/// One step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreStep {
     /// [`Command::Restore`].
     Begin {
-        /// What is taken over.
+        /// The state that is being restored.
         source: Source,
-        /// That cluster's own ancestors.
+        /// The ancestors of the source cluster.
         ancestors: Vec<ClusterId>,
-        /// Above every epoch that was given there.
+        /// An epoch above all that the source cluster issued.
         floor: Epoch,
     },
     /// [`Command::Readmit`].
     Segments {
-        /// What is taken over.
+        /// The state that is being restored.
         source: Source,
-        /// Some of its segments.
+        /// A batch of its segments.
         segments: Vec<Segment>,
     },
     /// [`Command::Restored`].
     End {
-        /// What is taken over.
+        /// The state that is being restored.
         source: Source,
     },
     /// [`Command::Refile`].
     Archives {
-        /// What is taken over.
+        /// The state that is being restored.
         source: Source,
-        /// What some of its segments have in the global tier.
+        /// A batch of its segments' archives.
         archives: Vec<(SegmentId, Archive)>,
     },
 }
@@ -68,12 +69,12 @@ impl From<RestoreStep> for Command {
     }
 }
 
-/// What one cluster knew at one moment.
+/// A cluster's metadata at one point in time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backup {
-    /// When it was made, for people.
+    /// Time of the backup, for display only.
     pub taken: WallTime,
-    /// What was known.
+    /// The metadata.
     pub state: State,
 }
 
@@ -82,23 +83,23 @@ struct Head {
     taken: WallTime,
 }
 
-/// Why bytes are not a backup.
+/// Reason why a backup cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// They could not be read.
+    /// Reading failed.
     #[error("the backup cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// Another file.
-    #[error("this is no backup of a cluster's metadata")]
+    /// The file is not a backup.
+    #[error("this is not a backup of a cluster's metadata")]
     Stranger,
-    /// A newer program made it.
-    #[error("the backup has version {0}, and this program reads up to {known}: a newer one made it", known = BACKUP_KIND.version)]
+    /// A newer release wrote the backup.
+    #[error("the backup has version {0}, but this build reads up to {known}: a newer release wrote it", known = BACKUP_KIND.version)]
     Newer(u16),
-    /// Its bytes are not as they were written.
+    /// The backup is corrupt or truncated.
     #[error("the backup is damaged: {0}")]
     Damaged(String),
-    /// The cluster did not exist yet.
-    #[error("the backup is of a node that never was in a cluster")]
+    /// The backup was taken before the cluster was created.
+    #[error("the backup comes from a node that was never in a cluster")]
     NotFounded,
 }
 
@@ -123,10 +124,10 @@ impl From<SnapshotError> for BackupError {
 }
 
 impl Backup {
-    /// The backup as encoded records.
+    /// Returns the backup as encoded records.
     pub fn records(&self) -> impl Iterator<Item = Result<Vec<u8>, RecordError>> + Send + use<> {
         let head = record::encode(BACKUP_KIND, &Head { taken: self.taken });
-        // Every program reads it so. The level says nothing of the cluster that begins with it.
+        // Every release can read the first level, and the source's level is irrelevant to the restored cluster.
         let state = State { level: Level::FIRST, ..self.state.clone() };
         std::iter::once(head).chain(state.records())
     }
@@ -134,26 +135,26 @@ impl Backup {
     /// Reads a whole backup, to the end of `source`.
     ///
     /// # Errors
-    /// As [`BackupError`] says; a backup that was cut off is damaged.
+    /// See [`BackupError`]. A truncated backup counts as damaged.
     pub fn read(source: &mut dyn Read) -> Result<Self, BackupError> {
         let mut bytes = vec![0; record::HEADER_BYTES];
-        source.read_exact(&mut bytes).map_err(stranger)?;
+        source.read_exact(&mut bytes).map_err(header_error)?;
         let header = bytes.first_chunk().ok_or(BackupError::Stranger)?;
         let length = record::body_len(BACKUP_KIND, header)?;
         bytes.resize(record::HEADER_BYTES + length, 0);
-        source.read_exact(bytes.get_mut(record::HEADER_BYTES..).unwrap_or_default()).map_err(stranger)?;
+        source.read_exact(bytes.get_mut(record::HEADER_BYTES..).unwrap_or_default()).map_err(header_error)?;
         let (Head { taken }, _) = record::decode(BACKUP_KIND, &bytes)?;
         let state = State::read(source)?;
         if state.cluster.is_none() { Err(BackupError::NotFounded) } else { Ok(Self { taken, state }) }
     }
 
-    /// What it is a backup of; none of a cluster that was not founded.
+    /// Returns the cluster and revision of the backup, or `None` if the cluster had not been created.
     pub fn source(&self) -> Option<Source> {
         self.state.cluster.map(|cluster| Source { cluster, revision: self.state.revision })
     }
 
-    /// The steps with which another cluster begins with it, in their order; each may be taken twice. None of a
-    /// cluster that was not founded.
+    /// Returns the steps of a restore in order, or `None` if the cluster had not been created. Each step is
+    /// idempotent.
     pub fn steps(&self) -> Option<impl Iterator<Item = RestoreStep> + Send + use<>> {
         let source = self.source()?;
         let ancestors = self.state.origin.iter().flat_map(|origin| origin.ancestors.iter().copied()).collect();
@@ -163,7 +164,7 @@ impl Backup {
         Some(std::iter::once(first).chain(readmit).chain(refile).chain([RestoreStep::End { source }]))
     }
 
-    /// Above every epoch that was ever given.
+    /// Returns an epoch above all that the cluster ever issued.
     fn floor(&self) -> Epoch {
         let State { segments, epochs, floor, origin, .. } = &self.state;
         let given = segments.values().map(|segment| segment.epoch).chain(epochs.values().copied());
@@ -175,7 +176,7 @@ impl Backup {
             .next_generation()
     }
 
-    /// What segments that have a version have in the global tier.
+    /// Returns the archives of the segments that have a version.
     fn archived(&self) -> impl Iterator<Item = (SegmentId, Archive)> + Send + use<> {
         let State { segments, archives, .. } = self.state.clone();
         let archives = archives
@@ -184,14 +185,14 @@ impl Backup {
         archives.map(|(id, archive)| (id, archive.without_ended()))
     }
 
-    /// The segments that have a version: a name alone is free again.
+    /// Returns the segments that have a version. A name without a version is not restored.
     fn restorable(&self) -> impl Iterator<Item = Segment> + Send + use<> {
         let kept = self.state.segments.clone().into_iter().map(|(_, segment)| segment);
         kept.filter(|segment| !segment.versions.is_empty()).map(|segment: Arc<Segment>| segment.without_holders())
     }
 }
 
-/// As many of them together as one step may carry.
+/// Groups items into batches of at most [`READMIT_BYTES`], each with at least one item.
 fn batches<T: Serialize>(all: impl Iterator<Item = T>) -> impl Iterator<Item = Vec<T>> {
     let mut all = all.peekable();
     std::iter::from_fn(move || {
@@ -211,7 +212,7 @@ fn size_of(what: &impl Serialize) -> usize {
     size.ok().and_then(|size| usize::try_from(size).ok()).unwrap_or(usize::MAX)
 }
 
-/// A file that ends before its head does is none of ours.
-fn stranger(error: io::Error) -> BackupError {
+/// Maps a read error in the header. A file that ends within the header is not a backup.
+fn header_error(error: io::Error) -> BackupError {
     if error.kind() == io::ErrorKind::UnexpectedEof { BackupError::Stranger } else { error.into() }
 }

@@ -1,7 +1,7 @@
-//! What can be asked of the state machine.
+//! The commands of the state machine.
 //!
-//! Commands name a segment by id and a copy by id, never only by name or node (R2). The proposer plans; `apply`
-//! only checks. Enums grow at the end only: they are written into the log.
+//! Commands identify segments and copies by id, never by name or node alone (R2). The proposer plans, and `apply`
+//! only checks. The enums are written to the log, so new variants must be added at the end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,108 +21,108 @@ use crate::time::{LogTime, WallTime};
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The clock of the leader that appended it.
+    /// The clock of the leader that appended the entry.
     pub stamp: Stamp,
-    /// When it was proposed, for people.
+    /// Time of the proposal, for display only.
     pub at: WallTime,
-    /// What is asked.
+    /// The command.
     pub command: Command,
 }
 
-/// A leader's clock, and the term it led (R4). It counts only if the entry carries the same term.
+/// A reading of the leader's clock (R4). It is valid only if the entry was appended in the same term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The leader's clock.
     pub clock: LogTime,
-    /// The term it led when it read the clock.
+    /// The leader's term when it read the clock.
     pub term: u64,
 }
 
 /// A client's request (R6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The same at every retry.
+    /// The id, which is the same for every retry.
     pub id: RequestId,
-    /// The last log time at which it may be applied, and until which its answer is kept.
+    /// The last log time at which the request may be applied. Its reply is stored until then.
     pub until: LogTime,
 }
 
-/// What is asked.
+/// A command for the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Nothing but the stamp: keeps log time going.
+    /// Advances log time through the entry's stamp, and does nothing else.
     Tick,
-    /// The first entry of a cluster.
+    /// Creates the cluster. This is its first entry.
     Found {
         /// The new cluster's id.
         cluster: ClusterId,
-        /// The founder's life.
+        /// The incarnation of the first node.
         incarnation: Incarnation,
-        /// The founder, who becomes node 1.
+        /// The profile of the first node, which becomes node 1.
         profile: Profile,
     },
-    /// A new member. Keyed by the incarnation: the same one joins once.
+    /// Adds a member. Each incarnation joins only once.
     Join {
-        /// The life of its folder.
+        /// The incarnation of its data directory.
         incarnation: Incarnation,
-        /// What it says of itself.
+        /// The node's profile.
         profile: Profile,
     },
-    /// A member says something new of itself.
+    /// Updates a member's profile.
     Describe {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// Which life of it.
+        /// The member's incarnation.
         incarnation: Incarnation,
-        /// What it says now.
+        /// The new profile.
         profile: Profile,
     },
-    /// The leader's word on whether it hears a node.
+    /// Marks a member as up or down, as the leader sees it.
     Mark {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// Whether it is heard.
+        /// Whether the member responds to the leader.
         up: bool,
     },
-    /// Whether a node is being emptied.
+    /// Starts or stops draining a member.
     Drain {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// On or off.
+        /// Whether the member is draining from now on.
         draining: bool,
     },
-    /// Takes a name.
+    /// Registers a name.
     Register {
-        /// Whose request.
+        /// The client's request.
         request: Request,
-        /// The name to take.
+        /// The name to register.
         name: Name,
         /// The new segment's id.
         segment: SegmentId,
         /// The first owner.
         owner: NodeId,
-        /// What the bytes are.
+        /// Whether the bytes are a file or a directory tree.
         kind: Kind,
     },
-    /// Makes a version out of durable copies.
+    /// Commits a new version whose copies are durable.
     Commit {
-        /// Whose request.
+        /// The client's request.
         request: Request,
         /// The new version.
         commit: Commit,
     },
-    /// A copy that became durable after the commit, or by a load or a repair.
+    /// Adds a copy that became durable after the commit: from a late push, a load or a repair.
     Confirm {
         /// The segment.
         segment: SegmentId,
         /// The version.
         version: Version,
-        /// What the copy's bytes are: a stray of another save that was to become the same version is not a copy.
+        /// The digest of the copy. It rules out an orphaned copy from another save of the same version number.
         digest: Digest,
         /// The holder's receipt.
         receipt: Receipt,
     },
-    /// A holder found its copy damaged or gone. Names a copy, never a node (R8).
+    /// Records that a holder found its copy corrupt or missing. It names a copy, never a node (R8).
     Lose {
         /// The segment.
         segment: SegmentId,
@@ -130,184 +130,183 @@ pub enum Command {
         version: Version,
         /// The copy.
         copy: CopyId,
-        /// What was found.
+        /// Whether the copy is corrupt or missing.
         finding: Finding,
     },
-    /// Becomes the owner. Compares all three: segment, epoch, and the head that was loaded (R3).
+    /// Makes a node the owner, if the segment, the epoch and the loaded head are all still current (R3).
     Claim {
-        /// Whose request.
+        /// The client's request.
         request: Request,
         /// The segment.
         segment: SegmentId,
-        /// The epoch that was seen.
+        /// The epoch that the claimant saw.
         epoch: Epoch,
         /// The head that was loaded.
         head: Version,
         /// The new owner.
         node: NodeId,
     },
-    /// Gives ownership up.
+    /// Gives up ownership.
     Release {
-        /// Whose request.
+        /// The client's request.
         request: Request,
         /// The segment.
         segment: SegmentId,
         /// The epoch that is given up.
         epoch: Epoch,
     },
-    /// Takes a segment, or one version of it, out of the state.
+    /// Removes a segment or one of its versions.
     Unregister {
-        /// Whose request.
+        /// The client's request.
         request: Request,
         /// The segment.
         segment: SegmentId,
-        /// How much of it.
+        /// The part to remove.
         scope: Scope,
     },
-    /// Frees a name whose registration never got a version. Checked against log time.
+    /// Frees a name that got no version before its registration expired in log time.
     Expire {
         /// The segment.
         segment: SegmentId,
     },
-    /// Keeps a version whatever comes after it (R7).
+    /// Protects a version from being dropped by retention (R7).
     Pin {
-        /// Whose request.
+        /// The client's request.
         request: Request,
         /// The segment.
         segment: SegmentId,
         /// The version.
         version: Version,
     },
-    /// Ends a pin, or all of a segment.
+    /// Unpins one version or all versions of a segment.
     Unpin {
-        /// Whose request.
+        /// The client's request.
         request: Request,
         /// The segment.
         segment: SegmentId,
-        /// Only this version.
+        /// The version to unpin. `None` means all.
         version: Option<Version>,
     },
-    /// Ends the reference to a copy that is not needed: one too many, one on a node that is being emptied, or a lost
-    /// one.
+    /// Ends the reference to a copy that is surplus, lost, or on a draining node.
     Retire {
         /// The segment.
         segment: SegmentId,
         /// The version.
         version: Version,
-        /// The copy that goes.
+        /// The copy to release.
         copy: CopyId,
-        /// The copies that stay, each verified by its holder a moment ago (R8).
+        /// The remaining copies, each just verified by its holder (R8).
         stay: Vec<CopyId>,
     },
-    /// Ends the ownership of a node that is being emptied. The epoch stays: the next claim raises it.
+    /// Ends the ownership of a draining node. The epoch does not change until the next claim.
     Disown {
         /// The segment.
         segment: SegmentId,
-        /// Whose ownership.
+        /// The draining owner.
         node: NodeId,
     },
-    /// Gives up a copy on a node that is to be removed, though fewer than are wanted may be left.
+    /// Gives up a copy on a node that is being removed, even if the version is then under-replicated.
     Abandon {
         /// The segment.
         segment: SegmentId,
         /// The version.
         version: Version,
-        /// The copy that goes.
+        /// The copy to give up.
         copy: CopyId,
-        /// Even the last good one, if its node is down: the operator was told what is lost.
+        /// Give up even the last durable copy if its node is down. The operator has been shown what will be lost.
         force: bool,
     },
-    /// Ends a membership (R14). The node has been emptied, and this life of it never comes back.
+    /// Removes a drained member (R14). Its incarnation can never rejoin.
     Remove {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// Which life of it.
+        /// The member's incarnation.
         incarnation: Incarnation,
     },
-    /// Begins to take over what another cluster knew (R12). Only while this one has no segment.
+    /// Starts restoring the state of another cluster (R12). This cluster must have no segments.
     Restore {
-        /// What is taken over.
+        /// The state that is being restored.
         source: Source,
-        /// That cluster's own ancestors.
+        /// The ancestors of the source cluster.
         ancestors: Vec<ClusterId>,
-        /// Above every epoch that was given there.
+        /// An epoch above all that the source cluster issued.
         floor: Epoch,
     },
-    /// Takes segments over, without owners and copies. Those that came before are left as they are.
+    /// Restores segments without their owners and copies. Segments that were already restored are left unchanged.
     Readmit {
-        /// What is taken over.
+        /// The state that is being restored.
         source: Source,
-        /// Some of its segments.
+        /// A batch of its segments.
         segments: Vec<Segment>,
     },
-    /// All segments are taken over. From now on nodes look for the copies that they brought along.
+    /// Records that all segments are restored. Nodes then start to adopt the copies on their disks.
     Restored {
-        /// What is taken over.
+        /// The state that is being restored.
         source: Source,
     },
-    /// Ends a recovery: what no segment refers to may be deleted again, and what lacks copies is repaired.
+    /// Ends a recovery, so that orphaned copies are deleted and missing copies are repaired again.
     Resume,
-    /// Becomes the owner, as by [`Command::Claim`], with a lease.
+    /// Makes a node the owner like [`Command::Claim`], and grants it a lease.
     Lease {
-        /// Whose request.
+        /// The client's request.
         request: Request,
         /// The segment.
         segment: SegmentId,
-        /// The epoch that was seen.
+        /// The epoch that the claimant saw.
         epoch: Epoch,
         /// The head that was loaded.
         head: Version,
         /// The new owner.
         node: NodeId,
-        /// How long others stay off.
+        /// The duration of the lease.
         span: Duration,
     },
-    /// The owner's lease begins anew. What is over cannot be renewed (R5).
+    /// Renews the owner's lease. An expired lease cannot be renewed (R5).
     Renew {
-        /// Whose request: another one each time.
+        /// The client's request. Each renewal has a new one.
         request: Request,
         /// The segment.
         segment: SegmentId,
-        /// The ownership.
+        /// The owner's epoch.
         epoch: Epoch,
     },
-    /// A lease is over: watchers are told. Checked against log time.
+    /// Removes a lease that has expired in log time, which notifies watchers.
     Lapse {
         /// The segment.
         segment: SegmentId,
     },
-    /// Makes a version, as by [`Command::Commit`], and says what the global tier has and gets of the segment.
+    /// Commits a version like [`Command::Commit`], and records an archive policy and an uploaded object.
     Save {
-        /// Whose request.
+        /// The client's request.
         request: Request,
         /// The new version.
         commit: Commit,
-        /// Which versions go there from now on; none: as before.
+        /// The new archive policy. `None` keeps the current one.
         policy: Option<Policy>,
-        /// Where its bytes lie already. [`Ack::Global`] needs it.
+        /// The receipt for the version's object, if it has already been uploaded. [`Ack::Global`] requires it.
         object: Option<ObjectReceipt>,
     },
-    /// A member's word on the global tier: none if it has none.
+    /// Records a member's access to global storage.
     Reach {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// Which life of it.
+        /// The member's incarnation.
         incarnation: Incarnation,
-        /// What it says.
+        /// The member's report. `None` if it has no global storage configured.
         reach: Option<Reach>,
     },
-    /// A version lies in the global tier, with its manifest.
+    /// Records that a version's object and manifest are in global storage.
     Deposited {
         /// The segment.
         segment: SegmentId,
         /// The version.
         version: Version,
-        /// What the object's bytes are.
+        /// The digest of the object.
         digest: Digest,
-        /// The receipt for it.
+        /// The receipt for the object.
         receipt: ObjectReceipt,
     },
-    /// An object was found damaged, or not at all. Names an object, never a version alone (R8).
+    /// Records that an object is corrupt or missing. It names an object, never just a version (R8).
     LoseObject {
         /// The segment.
         segment: SegmentId,
@@ -315,26 +314,26 @@ pub enum Command {
         version: Version,
         /// The object.
         object: CopyId,
-        /// What was found.
+        /// Whether the object is corrupt or missing.
         finding: Finding,
     },
-    /// Takes over what segments have in the global tier that came by [`Command::Readmit`].
+    /// Restores the archives of segments that [`Command::Readmit`] restored.
     Refile {
-        /// What is taken over.
+        /// The state that is being restored.
         source: Source,
-        /// By segment; nothing of it has ended.
+        /// The archive of each segment, without ended references.
         archives: Vec<(SegmentId, Archive)>,
     },
-    /// A new member, as by [`Command::Join`], and what its program supports. Since level 3.
+    /// Adds a member like [`Command::Join`], and checks the level that it supports. Since level 3.
     Admit {
         /// The incarnation of its data directory.
         incarnation: Incarnation,
-        /// What it says of itself.
+        /// The node's profile.
         profile: Profile,
-        /// The highest level that its program supports.
+        /// The highest level that the node's build supports.
         supports: Level,
     },
-    /// Raises the cluster's level. The leader has asked each member whether its program supports it.
+    /// Raises the cluster's level, after the leader has confirmed that each member supports it.
     Raise {
         /// The new level.
         level: Level,
@@ -344,11 +343,11 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns the level from which on the command may be in the log (R18).
+    /// Returns the lowest level at which the command may appear in the log (R18).
     pub fn level(&self) -> Level {
         match self {
             Self::Admit { .. } => Level(3),
-            // Whoever proposes it has asked all members.
+            // The proposer of `Raise` has confirmed that all members support it.
             Self::Raise { .. }
             | Self::Tick
             | Self::Found { .. }
@@ -386,7 +385,7 @@ impl Command {
     }
 }
 
-/// The state of a cluster at one moment, from which another one begins.
+/// Identifies the state from which a cluster is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     /// The cluster.
@@ -402,32 +401,32 @@ pub struct Commit {
     pub segment: SegmentId,
     /// The node that saved.
     pub owner: NodeId,
-    /// The ownership under which it saved.
+    /// The epoch in which it saved.
     pub epoch: Epoch,
     /// The head that the new version follows.
     pub after: Version,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
     /// BLAKE3 of the bytes.
     pub digest: Digest,
-    /// The holders' receipts, the owner's own among them.
+    /// The holders' receipts, including the owner's.
     pub receipts: Vec<Receipt>,
-    /// How many durable copies on other nodes are wanted.
+    /// Requested number of durable copies on other nodes.
     pub wanted: u8,
-    /// How many of them are needed now.
+    /// Determines how many of those copies must be durable at the commit.
     pub ack: Ack,
-    /// How many versions to keep from now on.
+    /// Number of versions to keep from now on.
     pub keep: u32,
     /// Labels to set.
     pub labels: BTreeMap<String, String>,
 }
 
-/// What a holder found instead of its copy.
+/// The problem that a holder found with its copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Finding {
-    /// Bytes that do not match.
+    /// The bytes do not match the digest.
     Corrupt,
-    /// No file.
+    /// The file does not exist.
     Missing,
 }
 
@@ -440,12 +439,12 @@ impl From<Finding> for CopyState {
     }
 }
 
-/// How much [`Command::Unregister`] takes away.
+/// The part of a segment that [`Command::Unregister`] removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
-    /// The whole segment; the name is free again.
+    /// The whole segment, which frees the name.
     Segment,
-    /// The segment, but only if it has no version, and nobody has claimed it since it was registered.
+    /// The segment, but only if it has no version and has not been claimed since its registration.
     IfEmpty,
     /// One version.
     Version(Version),

@@ -1,6 +1,7 @@
-//! What a watcher is told: the difference that one entry made, segment by segment.
+//! Events for watchers: the changes that one entry made, per segment.
 //!
-//! The maps of a state share their structure, so a difference costs what has changed, not what there is.
+//! Successive states share the structure of their maps, so the cost of a diff depends on the size of the change and
+//! not on the size of the state.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::name::Name;
 use crate::segment::{Epoch, Segment, Version};
 use crate::time::WallTime;
 
-/// What watchers are told of, as a state has it.
+/// The parts of a state that watchers observe.
 #[derive(Clone, Debug, Default)]
 pub struct Watched {
     segments: OrdMap<SegmentId, Arc<Segment>>,
@@ -23,7 +24,7 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// Cheap: the maps share their structure.
+    /// Captures the watched parts of `state`. This is cheap, because the maps share their structure.
     pub fn of(state: &State) -> Self {
         Self { segments: state.segments.clone(), leases: state.leases.clone() }
     }
@@ -32,23 +33,24 @@ impl Watched {
 /// A committed change of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The log index of the entry. One entry may make several changes; they follow one another.
+    /// The log index of the entry. If an entry makes several changes, their events are consecutive.
     pub revision: u64,
-    /// When it was proposed, for people.
+    /// Time of the proposal, for display only.
     pub at: WallTime,
-    /// What changed.
+    /// The kind of change.
     pub change: Change,
     /// The segment's name.
     pub name: Name,
-    /// The version that is meant; of an owner, the head. None before the first, and of a whole segment.
+    /// The affected version, or the head for a change of owner. `None` if the segment has no version yet or the event
+    /// concerns the whole segment.
     pub version: Option<Version>,
-    /// The epoch after the change; of a removed segment, its last.
+    /// The epoch after the change, or the last epoch of a removed segment.
     pub epoch: Epoch,
-    /// The owner after the change; of a removed segment, its last.
+    /// The owner after the change, or the last owner of a removed segment.
     pub owner: Option<NodeId>,
 }
 
-/// What changed.
+/// The kind of an [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
@@ -56,21 +58,21 @@ pub enum Change {
     Created,
     /// A version was committed.
     Version,
-    /// The owner or its epoch is another one.
+    /// The owner or the epoch changed.
     Owner,
-    /// A copy of a version was made or lost.
+    /// A copy of a version was added, lost or released.
     Copies,
-    /// A version is kept whatever comes after it.
+    /// A version was pinned.
     Pinned,
-    /// It is not any more.
+    /// A version was unpinned.
     Unpinned,
-    /// A version was removed, by hand or because newer ones took its place; or the whole segment.
+    /// A version was removed, by a user or by retention, or the whole segment was removed.
     Removed,
-    /// The owner's lease is over; it is the owner still.
+    /// The owner's lease expired. The node is still the owner.
     Lapsed,
 }
 
-/// What changed from `before` to `after`, the state one entry later. `at` is the entry's time.
+/// Returns the events between `before` and `after`, the state one entry later. `at` is the entry's time.
 pub fn between(before: &Watched, after: &State, at: WallTime) -> Vec<Event> {
     let mut events = Vec::new();
     for item in before.segments.diff(&after.segments) {
@@ -79,24 +81,25 @@ pub fn between(before: &Watched, after: &State, at: WallTime) -> Vec<Event> {
             DiffItem::Update { old: (_, old), new: (_, new) } => (Some(old), Some(new)),
             DiffItem::Remove(_, old) => (Some(old), None),
         };
-        // Each is told as it is after the change, or was at last.
-        let Some(told) = new.or(old) else { continue };
+        // An event shows the segment after the change, or its last state if it was removed.
+        let Some(segment) = new.or(old) else { continue };
         let changes = changes(old.map(Arc::as_ref), new.map(Arc::as_ref));
-        events
-            .extend(changes.into_iter().map(|(change, version)| told_of(told, change, version, after.revision, at)));
+        events.extend(
+            changes.into_iter().map(|(change, version)| event_of(segment, change, version, after.revision, at)),
+        );
     }
     for item in before.leases.diff(&after.leases) {
-        // With another owner, or none, that is told.
+        // If the lease ended with a claim or a release, the `Owner` event covers it.
         let DiffItem::Remove(id, _) = item else { continue };
         let same = |new: &&Arc<Segment>| before.segments.get(id).is_some_and(|old| old.epoch == new.epoch);
         if let Some(segment) = after.segments.get(id).filter(same).filter(|segment| segment.owner.is_some()) {
-            events.push(told_of(segment, Change::Lapsed, head_of(segment), after.revision, at));
+            events.push(event_of(segment, Change::Lapsed, head_of(segment), after.revision, at));
         }
     }
     events
 }
 
-fn told_of(segment: &Segment, change: Change, version: Option<Version>, revision: u64, at: WallTime) -> Event {
+fn event_of(segment: &Segment, change: Change, version: Option<Version>, revision: u64, at: WallTime) -> Event {
     let Segment { name, epoch, owner, .. } = segment;
     Event { revision, at, change, name: name.clone(), version, epoch: *epoch, owner: *owner }
 }

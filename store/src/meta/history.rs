@@ -1,4 +1,4 @@
-//! The newest changes, so that a watcher can go on where it was.
+//! Recent events, from which a watcher can resume.
 
 use std::sync::Arc;
 
@@ -8,15 +8,16 @@ use crate::meta::event::{self, Event, Watched};
 use crate::meta::state::State;
 use crate::time::WallTime;
 
-/// The most changes that are remembered: some 10 MiB with names of 40 bytes. A save makes two or three.
+/// Maximum number of events kept: about 10 MiB with names of 40 bytes. A save causes two or three events.
 pub const HISTORY_EVENTS_MAX: usize = 1 << 16;
 
-/// The newest changes, without a gap. A clone is cheap.
+/// The most recent events, without gaps. Cheap to clone.
 ///
-/// It is each node's own, made of what it applied since it started or took a snapshot over; no part of the state.
+/// The history is not replicated. Each node builds its own from the entries that it has applied since it started or
+/// installed a snapshot.
 #[derive(Clone, Debug)]
 pub struct History {
-    /// Everything from this revision on is known.
+    /// The first revision from which the history is complete.
     first: u64,
     entries: OrdMap<u64, Arc<[Event]>>,
     events: usize,
@@ -30,17 +31,17 @@ impl Default for History {
 }
 
 impl History {
-    /// Nothing is known of this revision, nor of those before it.
+    /// Creates an empty history that starts after `revision`.
     pub fn after(revision: u64) -> Self {
         Self::bounded(revision, HISTORY_EVENTS_MAX)
     }
 
-    /// The same, with another bound.
+    /// Creates an empty history that starts after `revision` and keeps at most `bound` events.
     pub(super) fn bounded(revision: u64, bound: usize) -> Self {
         Self { first: revision.saturating_add(1), entries: OrdMap::new(), events: 0, bound }
     }
 
-    /// Remembers what one entry changed; forgets the oldest if there is too much.
+    /// Records the events of one entry, and drops the oldest entries if the limit is exceeded.
     pub fn record(&mut self, before: &Watched, after: &State, at: WallTime) {
         let events = event::between(before, after, at);
         if events.is_empty() {
@@ -56,7 +57,7 @@ impl History {
         }
     }
 
-    /// The changes of this revision and later ones, an entry at a time; none if some of them are gone.
+    /// Returns the events from `revision` on, grouped by entry, or `None` if some of them are no longer kept.
     pub fn since(&self, revision: u64) -> Option<impl Iterator<Item = &Arc<[Event]>>> {
         (revision >= self.first).then(|| self.entries.range(revision..).map(|(_, events)| events))
     }

@@ -1,5 +1,4 @@
-//! What must hold of every state and of every step, whatever was applied. Tests and the simulation look after each
-//! entry.
+//! Invariants of every state and every transition. Tests and the simulation check them after each entry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use crate::name::Name;
 use crate::node::{Member, Role};
 use crate::segment::{Epoch, PINS_MAX, Segment, Version, VersionRecord};
 
-/// Everything that is wrong with a state, in words; empty if nothing is.
+/// Returns a description of each invariant that the state violates.
 pub fn violations(state: &State) -> Vec<String> {
     let mut wrong = Vec::new();
     if state.names.len() != state.segments.len() {
@@ -23,18 +22,19 @@ pub fn violations(state: &State) -> Vec<String> {
         check_segment(state, segment, &mut wrong);
     }
     if !state.members.values().filter(|member| !member.up).map(|member| member.id).eq(state.down.keys().copied()) {
-        wrong.push("it is not known of each member that is down, and of no other, since when".into());
+        wrong.push("the down-since times do not match the members that are down".into());
     }
-    let is_back = |m: &Arc<Member>| state.removed.iter().any(|(id, life)| *id == m.id || *life == m.incarnation);
+    let is_back =
+        |m: &Arc<Member>| state.removed.iter().any(|(id, incarnation)| *id == m.id || *incarnation == m.incarnation);
     if state.members.values().any(is_back) || state.removed.keys().any(|id| id.0 >= state.next_node) {
         wrong.push("a node that was removed is a member".into());
     }
     for (id, lease) in &state.leases {
         if state.segments.get(id).is_none_or(|segment| segment.owner.is_none()) {
-            wrong.push(format!("there is a lease on segment {id}, which nobody owns"));
+            wrong.push(format!("segment {id} has a lease but no owner"));
         }
         if !(LEASE_MIN..=LEASE_MAX).contains(&lease.span) {
-            wrong.push(format!("a lease lasts {:?}", lease.span));
+            wrong.push(format!("a lease has the invalid duration {:?}", lease.span));
         }
     }
     check_archives(state, &mut wrong);
@@ -48,11 +48,11 @@ fn check_segment(state: &State, segment: &Segment, wrong: &mut Vec<String>) {
             wrong.push(format!("{}: {what}", segment.name));
         }
     };
-    must(state.names.get(&segment.name) == Some(&segment.id), "its name leads to another segment");
-    must(!state.gone.contains_key(&segment.id), "it is registered and gone at once");
+    must(state.names.get(&segment.name) == Some(&segment.id), "its name maps to another segment");
+    must(!state.gone.contains_key(&segment.id), "it is both registered and removed");
     must(segment.epoch.0 >= 1, "its epoch is below 1");
     let floor = state.origin.as_ref().map(|origin| origin.floor);
-    must(floor.is_none_or(|floor| segment.epoch >= floor), "its epoch may have been given by a former cluster");
+    must(floor.is_none_or(|floor| segment.epoch >= floor), "its epoch may have been issued by a former cluster");
     must(
         segment.versions.keys().next_back().copied().unwrap_or(Version::NONE) == segment.head,
         "the head is not kept",
@@ -61,26 +61,26 @@ fn check_segment(state: &State, segment: &Segment, wrong: &mut Vec<String>) {
     let executor = |owner| state.members.get(&owner).is_some_and(|m| m.profile.role == Role::Executor);
     must(segment.owner.is_none_or(executor), "its owner is not an executor of the cluster");
     let pins = segment.versions.values().filter(|record| record.pinned).count();
-    must(pins <= PINS_MAX, "it has more pins than it may");
+    must(pins <= PINS_MAX, "it has more pins than the limit");
     for record in segment.versions.values() {
         let nodes: BTreeSet<_> = record.copies.iter().map(|c| c.node).collect();
         must(nodes.len() == record.copies.len(), "a version has two copies on one node");
         must(
             nodes.iter().all(|node| state.members.contains_key(node)),
-            "a copy is listed on a node that is no member",
+            "a copy is listed on a node that is not a member",
         );
-        must(record.copies.iter().all(|c| !record.ended.contains(&c.id)), "an ended copy is referred to");
-        must(record.epoch <= segment.epoch, "a version is newer than the ownership");
+        must(record.copies.iter().all(|c| !record.ended.contains(&c.id)), "an ended copy is referenced");
+        must(record.epoch <= segment.epoch, "a version has a higher epoch than the segment");
     }
 }
 
 fn check_archives(state: &State, wrong: &mut Vec<String>) {
     if state.tiers.keys().any(|node| !state.members.contains_key(node)) {
-        wrong.push("who is no member says something of the global tier".into());
+        wrong.push("a node that is not a member reports access to global storage".into());
     }
     for (id, archive) in &state.archives {
         let Some(segment) = state.segments.get(id) else {
-            wrong.push(format!("segment {id} is not registered, and has something in the global tier"));
+            wrong.push(format!("segment {id} has an archive but is not registered"));
             continue;
         };
         let mut must = |holds: bool, what: &str| {
@@ -88,16 +88,16 @@ fn check_archives(state: &State, wrong: &mut Vec<String>) {
                 wrong.push(format!("{}: {what}", segment.name));
             }
         };
-        must(archive.policy.is_none_or(Policy::is_sound), "what goes into the global tier makes no sense");
+        must(archive.policy.is_none_or(Policy::is_sound), "its archive policy is invalid");
         let mut versions = archive.objects.keys().chain(archive.ended.keys());
-        must(versions.all(|v| segment.versions.contains_key(v)), "a version that is gone is in the global tier");
+        must(versions.all(|v| segment.versions.contains_key(v)), "its archive lists a removed version");
         let spent = |(version, object): (&Version, &Object)| archive.has_ended(*version, object.id);
-        must(!archive.objects.iter().any(spent), "an object whose reference ended is referred to");
+        must(!archive.objects.iter().any(spent), "an ended object is referenced");
     }
 }
 
-/// Everything that is wrong with a step, in words: `after` is the state one entry after `before`. Cheap if they share
-/// their maps.
+/// Returns a description of each invariant that the transition violates. `after` is the state one entry after
+/// `before`. This is cheap if the two states share their maps.
 pub fn broken(before: &State, after: &State) -> Vec<String> {
     let mut wrong = broken_since(before, after);
     for item in before.segments.diff(&after.segments) {
@@ -115,7 +115,7 @@ pub fn broken(before: &State, after: &State) -> Vec<String> {
     wrong
 }
 
-/// What is wrong however many entries lie between the two states.
+/// Returns the violations of those invariants that hold across any number of entries.
 pub(super) fn broken_since(before: &State, after: &State) -> Vec<String> {
     let mut wrong = Vec::new();
     if after.time < before.time {
@@ -124,19 +124,19 @@ pub(super) fn broken_since(before: &State, after: &State) -> Vec<String> {
     let (from, to) = (before.origin.as_ref(), after.origin.as_ref());
     let went_back = from.is_some_and(|from| to.is_none_or(|to| to.source != from.source || to.phase < from.phase));
     if went_back {
-        wrong.push("where the cluster comes from was changed".into());
+        wrong.push("the cluster's origin changed, or its recovery phase went back".into());
     }
     if after.next_node < before.next_node {
-        wrong.push(format!("the next node is {}, and was {}", after.next_node, before.next_node));
+        wrong.push(format!("the next node id is {}, but was {}", after.next_node, before.next_node));
     }
     for item in before.answers.diff(&after.answers) {
         match item {
             DiffItem::Add(..) => {}
-            // Within its time, nothing else takes its place.
+            // A stored reply must not be replaced or removed before it expires.
             DiffItem::Update { old: (id, answer), .. } | DiffItem::Remove(id, answer)
                 if answer.until >= after.time =>
             {
-                wrong.push(format!("the answer to request {id} is forgotten before its time"));
+                wrong.push(format!("the reply to request {id} was dropped before it expired"));
             }
             DiffItem::Update { .. } | DiffItem::Remove(..) => {}
         }
@@ -150,12 +150,12 @@ pub(super) fn broken_since(before: &State, after: &State) -> Vec<String> {
                 wrong.push(format!("segment {id}: an object of version {version} was forgotten"));
             }
             if now.is_some_and(|now| now.id == object.id && object.published && !now.published) {
-                wrong.push(format!("segment {id}: version {version} is not published any more"));
+                wrong.push(format!("segment {id}: version {version} is no longer published"));
             }
         }
         let ended = old.ended.iter().filter(|(version, _)| lives(version));
         if ended.into_iter().any(|(version, ids)| !ids.iter().all(|id| new.has_ended(*version, *id))) {
-            wrong.push(format!("segment {id}: it is forgotten that an object's reference ended"));
+            wrong.push(format!("segment {id}: an ended object was forgotten"));
         }
     }
     for item in before.segments.diff(&after.segments) {
@@ -164,14 +164,12 @@ pub(super) fn broken_since(before: &State, after: &State) -> Vec<String> {
             DiffItem::Add(_, new) => {
                 let last = last_epoch(before, &new.name).unwrap_or_default();
                 if new.epoch <= last {
-                    wrong.push(format!(
-                        "{}: it begins with epoch {}, and {last} was used before",
-                        new.name, new.epoch
-                    ));
+                    wrong
+                        .push(format!("{}: it starts at epoch {}, but {last} was already used", new.name, new.epoch));
                 }
             }
             DiffItem::Remove(_, old) if last_epoch(after, &old.name) < Some(old.epoch) => {
-                wrong.push(format!("{}: its last epoch {} is forgotten", old.name, old.epoch));
+                wrong.push(format!("{}: its last epoch {} was forgotten", old.name, old.epoch));
             }
             DiffItem::Remove(..) => {}
         }
@@ -179,7 +177,7 @@ pub(super) fn broken_since(before: &State, after: &State) -> Vec<String> {
     wrong
 }
 
-/// The newest epoch that a state knows of a name, whether it is registered or was.
+/// Returns the highest epoch that a state knows for a name, whether it is registered or free.
 fn last_epoch(state: &State, name: &Name) -> Option<Epoch> {
     let here = state.by_name(name).map(|segment| segment.epoch);
     here.max(state.epochs.get(name).copied()).max(Some(state.floor))
@@ -195,15 +193,15 @@ fn check_segment_since(old: &Segment, new: &Segment, wrong: &mut Vec<String>) {
     must(new.head >= old.head, "its head went back");
     must(new.owner == old.owner || new.owner.is_none() || new.epoch > old.epoch, "a new owner has the old epoch");
     for (version, record) in new.versions.iter().filter(|(version, _)| !old.versions.contains_key(version)) {
-        must(*version > old.head, "a version that was let go is back");
+        must(*version > old.head, "a dropped version reappeared");
         must(record.epoch >= old.epoch, "a version was committed in another epoch");
     }
     for (version, record) in &old.versions {
         let Some(now) = new.versions.get(version) else { continue };
-        must(now.digest == record.digest && now.request == record.request, "a version became another");
-        must(record.ended.iter().all(|copy| !now.refers_to(*copy)), "a copy that was given up is referred to again");
+        must(now.digest == record.digest && now.request == record.request, "a version's digest or request changed");
+        must(record.ended.iter().all(|copy| !now.refers_to(*copy)), "an ended copy is referenced again");
         let lost = |copy: &crate::id::CopyId| !now.refers_to(*copy) && !now.ended.contains(copy);
-        must(!record.copies.iter().any(|copy| lost(&copy.id)), "a copy was forgotten while its version lives");
+        must(!record.copies.iter().any(|copy| lost(&copy.id)), "a copy of a retained version was forgotten");
     }
 }
 
@@ -213,12 +211,12 @@ fn check_step(old: &Segment, new: &Segment, after: &State, wrong: &mut Vec<Strin
             wrong.push(format!("{}: {what}", new.name));
         }
     };
-    // R7: the newest version with all its copies stays until a newer one has all of its own.
+    // R7: the newest fully replicated version is kept until a newer one is fully replicated.
     if let Some(whole) = newest_whole(old) {
         let stays = new.versions.contains_key(&whole) || newest_whole(new) > Some(whole);
-        must(stays, "the newest version with all its copies was let go");
+        must(stays, "the newest fully replicated version was dropped");
     }
-    // R8: a good copy goes only where enough others are left; of a node that is emptied, while another one is.
+    // R8: a durable copy is released only if enough others remain. On a draining node, one other is enough.
     let up_and = |node, what: fn(&Member) -> bool| after.members.get(&node).is_some_and(|m| m.up && what(m));
     for (version, record) in &old.versions {
         let Some(now) = new.versions.get(version) else { continue };
@@ -226,34 +224,34 @@ fn check_step(old: &Segment, new: &Segment, after: &State, wrong: &mut Vec<Strin
         let stayed = went.iter().any(|copy| after.members.get(&copy.node).is_some_and(|m| !m.draining));
         must(
             !stayed || now.durable().count() >= now.copies_wanted(),
-            "a good copy was let go of, and too few are left",
+            "a durable copy was released, and too few remain",
         );
-        let emptied = went.iter().any(|copy| up_and(copy.node, |m| m.draining));
+        let drained = went.iter().any(|copy| up_and(copy.node, |m| m.draining));
         must(
-            !emptied || now.durable().any(|copy| up_and(copy.node, |m| !m.draining)),
-            "the last good copy was let go of, on a node that is up",
+            !drained || now.durable().any(|copy| up_and(copy.node, |m| !m.draining)),
+            "the last durable copy was released from a node that is up",
         );
     }
-    // An unpin lets go at once of what only the pin held; a new version never does.
+    // An unpin may drop a version that only the pin retained. A commit never drops a pinned version.
     let pinned = old.versions.iter().filter(|(_, record)| record.pinned);
     let all_stay = pinned.map(|(version, _)| version).all(|version| new.versions.contains_key(version));
-    must(all_stay || new.head == old.head, "a new version took the place of a pinned one");
+    must(all_stay || new.head == old.head, "a commit dropped a pinned version");
     for (version, record) in new.versions.iter().filter(|(version, _)| !old.versions.contains_key(version)) {
         must(*version == old.head.next(), "a version does not follow the head");
         must(record.epoch == old.epoch, "a version was committed in another epoch");
-        must(Some(record.owner) == old.owner, "a version was committed by somebody who was not the owner");
+        must(Some(record.owner) == old.owner, "a version was committed by a node that was not the owner");
     }
 }
 
-/// R5: whoever has a lease gives the name up itself, or keeps it for as long.
+/// R5: an owner keeps the name until its lease expires, unless it releases the name itself.
 fn check_lease(before: &State, after: &State, (old, new): (&Segment, &Segment), wrong: &mut Vec<String>) {
     let Some(lease) = before.leases.get(&old.id).filter(|lease| lease.is_live(after.time)) else { return };
     if new.owner.is_some() && new.owner != old.owner {
-        wrong.push(format!("{}: it was taken over before the lease was over, at {}", new.name, lease.until));
+        wrong.push(format!("{}: it was taken over before the lease expired at {}", new.name, lease.until));
     }
     let until = after.leases.get(&new.id).map(|lease| lease.until);
     if new.owner == old.owner && until < Some(lease.until) {
-        wrong.push(format!("{}: its lease was cut short, from {} to {until:?}", new.name, lease.until));
+        wrong.push(format!("{}: its lease was shortened from {} to {until:?}", new.name, lease.until));
     }
 }
 
@@ -274,6 +272,6 @@ fn check_derived(state: &State, wrong: &mut Vec<String>) {
         wrong.push("the open registrations are not those without a version".into());
     }
     if state.forgettable.len() != state.answers.len() + state.gone.len() {
-        wrong.push("something is kept that will never be forgotten".into());
+        wrong.push("the expiry index does not match the stored replies and removed segments".into());
     }
 }

@@ -1,4 +1,4 @@
-//! Questions about a state.
+//! Read-only queries on a state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,14 +14,14 @@ use crate::node::{Member, NodeName};
 use crate::segment::{CopyState, Segment, Standing, Version, VersionRecord};
 
 impl State {
-    /// The segment with this name.
+    /// Returns the segment with this name.
     pub fn by_name(&self, name: &Name) -> Option<&Arc<Segment>> {
         self.names.get(name).and_then(|id| self.segments.get(id))
     }
 
-    /// Segments whose names start with `prefix`, after `after`, in the order of their names.
+    /// Returns the segments whose names start with `prefix` and sort after `after`, ordered by name.
     pub fn with_prefix<'a>(&'a self, prefix: &'a str, after: Option<&'a Name>) -> impl Iterator<Item = &'a Segment> {
-        // Names sort as their texts do, so the first one with the prefix is found by a range, not by a scan.
+        // Names sort like their text, so a range finds the first match without a scan.
         let start = match after {
             Some(after) if after.as_str() >= prefix => Bound::Excluded(after.as_str()),
             _ => Bound::Included(prefix),
@@ -33,55 +33,56 @@ impl State {
             .map(Arc::as_ref)
     }
 
-    /// What a version is and where its copies are, while it is kept.
+    /// Returns the record of a version, if it is retained.
     pub fn version(&self, segment: SegmentId, version: Version) -> Option<&Arc<VersionRecord>> {
         self.segments.get(&segment)?.versions.get(&version)
     }
 
-    /// A member's name.
+    /// Returns a member's name.
     pub fn name_of(&self, node: NodeId) -> Option<&NodeName> {
         self.members.get(&node).map(|member| &member.profile.name)
     }
 
-    /// The owner's lease on a segment, while it keeps others off (R5).
+    /// Returns the owner's lease on a segment, unless it has expired (R5).
     pub fn lease(&self, segment: SegmentId) -> Option<&Lease> {
         self.leases.get(&segment).filter(|lease| lease.is_live(self.time))
     }
 
-    /// The member with this name.
+    /// Returns the member with this name.
     pub fn node_named(&self, name: &NodeName) -> Option<&Arc<Member>> {
         self.members.values().find(|m| m.profile.name == *name)
     }
 
-    /// What a member holds of what is referred to.
+    /// Returns the number and size of the referenced copies on a member.
     pub fn usage_of(&self, node: NodeId) -> Usage {
         self.usage.get(&node).copied().unwrap_or_default()
     }
 
-    /// The segments that a node owns. Looks at every segment.
+    /// Returns the segments that a node owns. Scans all segments.
     pub fn owned_by(&self, node: NodeId) -> impl Iterator<Item = &Segment> {
         self.segments.values().map(Arc::as_ref).filter(move |segment| segment.owner == Some(node))
     }
 
-    /// Whether a node is a member, and heard of.
+    /// Returns whether a node is a member and is up.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|member| member.up)
     }
 
-    /// Whether copies on this node count as safe: it is a member, up, and stays.
+    /// Returns whether copies on a node count as safe: it is a member, up and not draining.
     pub fn stays(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|m| m.up && !m.draining)
     }
 
-    /// Whether a node has been down for so long, in log time, that it is not waited for.
+    /// Returns whether a node has been down for at least `after`, in log time.
     pub fn is_gone(&self, node: NodeId, after: Duration) -> bool {
         self.down.get(&node).is_some_and(|since| since.after(after) <= self.time)
     }
 
-    /// How many durable copies are missing; 0 if the version is fully replicated.
+    /// Returns the number of missing durable copies, which is 0 for a fully replicated version.
     ///
-    /// By R9: on nodes that are up and stay, the owner's not counted. And in all, wherever: an owner whose own copy was
-    /// lost has fewer than were made. Where no such node has any, one is missing, however few were asked for.
+    /// Following R9, it counts replicas on nodes that are up and not draining. It also compares the total on all
+    /// nodes, which detects the loss of the owner's own copy. If no safe node has a copy, at least one is missing,
+    /// however few were requested.
     pub fn missing_copies(&self, segment: &Segment, version: &VersionRecord) -> usize {
         let all = version.copies_wanted();
         let safe = || version.durable().map(|copy| copy.node).filter(|node| self.stays(*node));
@@ -93,42 +94,42 @@ impl State {
         missing.max(all.saturating_sub(version.durable().count())).max(alone)
     }
 
-    /// Whether the newest version has too few copies.
+    /// Returns whether the newest version has too few copies.
     pub fn under_replicated(&self, segment: &Segment) -> bool {
         segment.versions.get(&segment.head).is_some_and(|version| self.missing_copies(segment, version) > 0)
     }
 
-    /// The copies that versions list on a node, whatever their state. Looks at every segment.
+    /// Returns the referenced copies on a node, in any state. Scans all segments.
     pub fn copies_on(&self, node: NodeId) -> BTreeSet<CopyId> {
         let versions = self.segments.values().flat_map(|segment| segment.versions.values());
         versions.flat_map(|version| &version.copies).filter(|c| c.node == node).map(|c| c.id).collect()
     }
 
-    /// The tier that the cluster uses: the one that the most members have, reached now or not.
+    /// Returns the cluster's global storage: the one that most members use, whether or not it is reachable now.
     pub fn tier(&self) -> Option<TierId> {
         let mut reached: BTreeMap<TierId, usize> = BTreeMap::new();
         self.tiers.values().filter_map(|reach| reach.known()).for_each(|tier| *reached.entry(tier).or_default() += 1);
-        // Of equals the first.
+        // On a tie, the lowest id wins.
         reached.into_iter().rev().max_by_key(|(_, members)| *members).map(|(tier, _)| tier)
     }
 
-    /// What a segment has in the global tier.
+    /// Returns a segment's archive policy and objects.
     pub fn archive(&self, segment: SegmentId) -> Option<&Archive> {
         self.archives.get(&segment).map(Arc::as_ref)
     }
 
-    /// A version's object in the global tier, whatever its state.
+    /// Returns a version's object in global storage, in any state.
     pub fn object_of(&self, segment: SegmentId, version: Version) -> Option<&Object> {
         self.archive(segment)?.objects.get(&version)
     }
 
-    /// Whether a version can be had from the global tier.
+    /// Returns whether a version has a durable object that some member can read.
     pub fn is_archived(&self, segment: SegmentId, version: Version) -> bool {
         let reached = |tier| self.tiers.values().any(|reach| reach.readable() == Some(tier));
         self.object_of(segment, version).is_some_and(|o| o.state == CopyState::Durable && reached(o.tier))
     }
 
-    /// What this state says of an object in the global tier: by the same rule as of a copy.
+    /// Returns the standing of an object in global storage, by the same rule as for a copy.
     pub fn object_standing(&self, segment: SegmentId, version: Version, object: CopyId) -> Standing {
         let Some(found) = self.segments.get(&segment) else {
             return if self.gone.contains_key(&segment) { Standing::Ended } else { Standing::Open };
@@ -145,13 +146,13 @@ impl State {
         }
     }
 
-    /// What this state says of a copy.
+    /// Returns the standing of a copy.
     pub fn standing(&self, segment: SegmentId, version: Version, copy: CopyId) -> Standing {
         let Some(segment) = self.segments.get(&segment) else {
             return if self.gone.contains_key(&segment) { Standing::Ended } else { Standing::Open };
         };
         match segment.versions.get(&version) {
-            // Versions count without gaps and are never reused: at or below the head, it was retired.
+            // Version numbers have no gaps and are never reused, so one at or below the head was dropped.
             None if version <= segment.head => Standing::Ended,
             None => Standing::Open,
             Some(record) if record.ended.contains(&copy) => Standing::Ended,

@@ -1,5 +1,5 @@
-//! What the state machine answers: what was done, or why it was refused. Enums grow at the end only: answers are kept
-//! in snapshots.
+//! The replies of the state machine: an outcome or a rejection. Replies are stored in snapshots, so new variants must
+//! be added at the end.
 
 use std::time::Duration;
 
@@ -12,35 +12,35 @@ use crate::meta::command::Source;
 use crate::segment::{Epoch, Version};
 use crate::time::LogTime;
 
-/// What `apply` answers.
+/// The result of `apply`.
 pub type Reply = Result<Outcome, Rejection>;
 
-/// What was done.
+/// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It holds now, by this command or an earlier one.
+    /// The requested change is in effect, through this command or an earlier one.
     Done,
     /// The node is a member.
     Joined {
-        /// Under this id.
+        /// The node's id.
         node: NodeId,
-        /// Of this cluster.
+        /// The cluster's id.
         cluster: ClusterId,
     },
-    /// The name is taken by this request.
+    /// This request registered the name.
     Registered {
         /// The segment's id.
         segment: SegmentId,
         /// Its first epoch.
         epoch: Epoch,
     },
-    /// The version exists.
+    /// The version is committed.
     Committed {
-        /// Of which segment.
+        /// The segment.
         segment: SegmentId,
-        /// Its number.
+        /// The version's number.
         version: Version,
-        /// The epoch under which it was saved.
+        /// The epoch in which it was saved.
         epoch: Epoch,
         /// Its digest.
         digest: Digest,
@@ -51,193 +51,193 @@ pub enum Outcome {
     Claimed {
         /// The new epoch.
         epoch: Epoch,
-        /// The head that it took over.
+        /// The head at the time of the claim.
         head: Version,
     },
-    /// The lease begins anew.
+    /// The lease was renewed.
     Renewed {
-        /// How long it lasts.
+        /// The duration of the lease.
         span: Duration,
     },
 }
 
-/// Why a command was refused: the same on every node, and part of the reply.
+/// Reason why a command was rejected. It is the same on every node, and part of the reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
-    /// The cluster was founded before.
-    #[error("the cluster was founded before")]
+    /// The cluster already exists.
+    #[error("the cluster has already been created")]
     AlreadyFounded,
     /// There is no cluster yet.
-    #[error("the cluster is not founded yet")]
+    #[error("the cluster has not been created yet")]
     NotFounded,
-    /// Not a member, or another life of it.
+    /// The node is not a member, or has a different incarnation.
     #[error("node {0} is not a member of this cluster")]
     NoSuchNode(NodeId),
     /// Another member has the name.
     #[error("another node of this cluster has the name {0}")]
     NodeNameTaken(String),
-    /// The cluster has as many members as it may.
-    #[error("the cluster has as many nodes as it may: {0}")]
+    /// The cluster has the maximum number of members.
+    #[error("the cluster has reached its limit of {0} nodes")]
     TooManyNodes(u32),
     /// Another segment has the name.
     #[error("the name is taken")]
     NameTaken {
-        /// Its owner.
+        /// The owner of that segment.
         owner: Option<NodeId>,
     },
-    /// No such registration, or no longer.
+    /// The segment was never registered, or has been removed.
     #[error("the segment does not exist")]
     NoSuchSegment,
-    /// No such version, or no longer.
+    /// The version was never committed, or has been removed.
     #[error("version {0} does not exist")]
     NoSuchVersion(Version),
     /// The node does not own the segment.
     #[error("the node is not the owner")]
     NotOwner {
-        /// Who does.
+        /// The current owner.
         owner: Option<NodeId>,
     },
-    /// The epoch has passed.
-    #[error("the epoch is {current} by now")]
+    /// The epoch in the command is not the current one.
+    #[error("the epoch is now {current}")]
     StaleEpoch {
-        /// The epoch now.
+        /// The current epoch.
         current: Epoch,
     },
     /// Another version was committed in between.
-    #[error("the head is version {head} by now")]
+    #[error("the head is now version {head}")]
     HeadMoved {
-        /// The head now.
+        /// The current head.
         head: Version,
     },
-    /// A storage-only node cannot own.
+    /// A storage-only node cannot be an owner.
     #[error("a storage-only node cannot own a segment")]
     StorageOnly,
-    /// Too few of the copies count: receipts ran out, or holders left.
+    /// Too few copies are valid, because receipts expired or holders left.
     #[error("{have} durable copies on other nodes, {need} are needed")]
     TooFewCopies {
-        /// How many count.
+        /// Number of valid replicas.
         have: u8,
-        /// How many are needed.
+        /// Number of required replicas.
         need: u8,
     },
-    /// The owner's own copy is not among the receipts, or does not count.
+    /// The owner's receipt is missing or invalid.
     #[error("the owner's own copy is not durable")]
     NoOwnCopy,
-    /// The receipt's time is over.
-    #[error("the receipt has run out")]
+    /// The receipt has expired.
+    #[error("the receipt has expired")]
     ReceiptExpired,
-    /// The copy's reference ended; it is never referred to again (R1).
-    #[error("the copy was given up before")]
+    /// The copy's reference has ended, and it can never be referenced again (R1).
+    #[error("the copy has already been given up")]
     CopySpent,
-    /// The copy's bytes are not the version's.
-    #[error("the copy has other bytes than the version")]
+    /// The copy's digest differs from the version's.
+    #[error("the copy's digest does not match the version")]
     OtherBytes,
-    /// The node holds a durable copy of this version already.
-    #[error("the node holds a copy already")]
+    /// The node already holds a durable copy of this version.
+    #[error("the node already holds a copy")]
     Redundant,
-    /// More than a version may list.
-    #[error("the version lists as many copies as it may")]
+    /// The version has the maximum number of copies.
+    #[error("the version has reached its limit of copies")]
     TooManyCopies,
     /// The segment has versions.
     #[error("the segment has versions")]
     NotEmpty,
-    /// Retention holds the version (R7).
-    #[error("version {0} is the newest one, or the one that is best provided with copies")]
+    /// Retention protects the version (R7).
+    #[error("version {0} is protected by retention: it is the newest or the best-replicated version")]
     Retained(Version),
-    /// The registration may still get its version.
+    /// The registration may still get its first version.
     #[error("the registration has not expired")]
     NotExpired,
-    /// The request came after its own time (R6). Whether an earlier try was applied is unknown.
-    #[error("the request's time is over")]
+    /// The request arrived after its deadline (R6). An earlier attempt may or may not have been applied.
+    #[error("the request has expired")]
     RequestExpired,
-    /// The id was used for something else.
+    /// The id belongs to a different request.
     #[error("the request id was used for another request")]
     RequestMismatch,
-    /// The table of requests is full; nothing is evicted.
-    #[error("too many requests are remembered; try again later")]
+    /// The request table is full. It never evicts entries early.
+    #[error("the request table is full; try again later")]
     RequestsFull,
-    /// Out of bounds.
+    /// The named value is outside its limits.
     #[error("{0} is out of bounds")]
     OutOfBounds(String),
-    /// A pin holds the version (R7).
+    /// A pin protects the version (R7).
     #[error("version {0} is pinned")]
     Pinned(Version),
-    /// The segment has as many pinned versions as it may.
-    #[error("the segment has as many pinned versions as it may: {0}")]
+    /// The segment has the maximum number of pinned versions.
+    #[error("the segment has reached its limit of {0} pinned versions")]
     TooManyPins(u32),
-    /// Of the copies that were to stay, too few are good ones on nodes that are up and stay (R8).
-    #[error("{have} good copies would stay, {need} are needed")]
+    /// Too few of the remaining copies are durable and on nodes that are up and not draining (R8).
+    #[error("{have} durable copies would remain, {need} are needed")]
     TooFewStay {
-        /// How many would.
+        /// Number of copies that would remain.
         have: u8,
-        /// How many are needed.
+        /// Number of required copies.
         need: u8,
     },
-    /// A good copy of an owner that stays: its applications may use the file.
+    /// The copy is durable and on the owner, which is up and not draining. Applications there may be using the file.
     #[error("the copy is the owner's own")]
     OwnersCopy,
-    /// The node is being emptied: it takes over nothing.
-    #[error("node {0} is being emptied")]
+    /// The node is draining, so it cannot become an owner.
+    #[error("node {0} is draining")]
     Draining(NodeId),
-    /// Only of a node that is being emptied.
-    #[error("node {0} is not being emptied")]
+    /// The command applies only to a draining node.
+    #[error("node {0} is not draining")]
     NotDraining(NodeId),
-    /// Nothing would be left that takes copies.
-    #[error("no other node stays")]
+    /// No node would remain to take the copies.
+    #[error("no other node would remain")]
     LastNode,
-    /// No other good copy lies on a node that is up and stays.
-    #[error("the copy is the last good one of version {0}")]
+    /// No other durable copy is on a node that is up and not draining.
+    #[error("the copy is the last durable copy of version {0}")]
     LastCopy(Version),
-    /// The node holds copies, or owns segments.
+    /// The node still holds copies or owns segments.
     #[error("the node is not empty: it holds {copies} copies and owns {owned} segments")]
     NotEmptied {
-        /// Copies of it that are referred to.
+        /// Number of referenced copies on the node.
         copies: u64,
-        /// Segments that it owns.
+        /// Number of segments that the node owns.
         owned: u64,
     },
-    /// This life of the node was a member, and ended.
+    /// This incarnation was a member and has been removed.
     #[error("this node was removed from the cluster, as node {0}")]
     NodeRemoved(NodeId),
-    /// Only a cluster without segments begins from another one's state.
+    /// Only a cluster without segments can be restored.
     #[error("the cluster has segments of its own")]
     HasSegments,
-    /// Another state is being taken over, or was.
-    #[error("the cluster began with another state: revision {} of cluster {}", .0.revision, .0.cluster)]
+    /// The cluster is being restored, or was restored, from a different state.
+    #[error("the cluster was restored from another state: revision {} of cluster {}", .0.revision, .0.cluster)]
     OtherSource(Source),
-    /// What was known elsewhere is still being taken over.
+    /// A restore is still loading segments.
     #[error("the cluster is being restored")]
     Restoring,
-    /// What nodes have brought along is still looked for: nobody is emptied meanwhile.
-    #[error("the cluster recovers: copies may lie on nodes that it does not know of yet")]
+    /// Nodes are still adopting the copies on their disks, so no node can be drained.
+    #[error("the cluster is recovering: nodes may hold copies that it does not know yet")]
     Recovering,
-    /// There is nothing that could be ended or go on.
+    /// There is no recovery to continue or end.
     #[error("the cluster is not recovering")]
     NotRecovering,
-    /// The owner has a lease that is not over.
+    /// The owner has a live lease.
     #[error("the owner has a lease until {until}")]
     Leased {
         /// The owner.
         owner: NodeId,
-        /// From this log time on others may take over.
+        /// Log time from which other nodes may take over.
         until: LogTime,
     },
-    /// There is no lease, or it is over: the name has to be claimed again.
-    #[error("there is no lease that could be renewed")]
+    /// The lease does not exist or has expired. The name must be claimed again.
+    #[error("there is no lease to renew")]
     NoLease,
-    /// The lease may still be renewed.
-    #[error("the lease is not over")]
+    /// The lease is still live.
+    #[error("the lease has not expired")]
     NotLapsed,
-    /// The acknowledgement waits for the global tier, and no receipt for an object there counts.
-    #[error("the global tier has confirmed no copy")]
+    /// The save waits for global storage, but has no valid receipt for an object.
+    #[error("global storage has not confirmed a copy")]
     NoObject,
-    /// A good object of the version lies in the tier already.
-    #[error("the version lies in the global tier already")]
+    /// The version already has a durable object in global storage.
+    #[error("the version is already in global storage")]
     Archived,
-    /// The new node's program does not support the cluster's level.
+    /// The new node's build does not support the cluster's level.
     #[error("this cluster needs cairnd {} or newer, and the new node's program is older", .0.release())]
     TooOld(Level),
-    /// Somebody joined or left after the members were asked.
+    /// A node joined or left after the leader checked the members.
     #[error("the members have changed")]
     MembersChanged,
 }

@@ -1,4 +1,4 @@
-//! What a cluster knew, as far as its manifests in the global tier tell it: a backup, when nothing else is left.
+//! Rebuilds a backup from a cluster's manifests in global storage, for when nothing else has survived.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,21 +13,21 @@ use crate::name::Name;
 use crate::segment::{CopyState, Epoch, Registration, Segment, Version};
 use crate::time::{LogTime, WallTime};
 
-/// A backup of manifests, and what of them is not in it.
+/// A backup that was rebuilt from manifests, and what it leaves out.
 #[derive(Debug)]
 pub struct Salvage {
-    /// Its revision is 0: the same cluster's manifests are one source, whenever they are read.
+    /// The backup. Its revision is 0, so a cluster's manifests count as the same source whenever they are read.
     pub backup: Backup,
-    /// Versions of names that were registered anew later, and lie there still.
+    /// Archived versions that were left out, because their name was later registered again.
     pub left: Vec<(Name, Version)>,
-    /// Objects that lie there, whether or not a manifest tells of them.
+    /// The objects that exist in global storage, with or without a manifest.
     pub there: BTreeSet<CopyId>,
 }
 
-/// Gathers manifests of one cluster, whose objects lie in this tier.
+/// Builds a backup from the manifests of one cluster, whose objects are in the storage `tier`.
 ///
-/// A segment's words are those of its newest version. Of two segments of one name the one counts that was registered
-/// last: its epochs are higher (R2).
+/// A segment takes its settings and labels from its newest version. If two segments have the same name, the later
+/// registration wins, which is the one with the higher epochs (R2).
 pub fn salvage(
     cluster: ClusterId,
     tier: TierId,
@@ -64,18 +64,18 @@ pub fn salvage(
 }
 
 impl Salvage {
-    /// A backup with what its cluster has archived since, and without what it has let go of meanwhile.
+    /// Merges the manifests into an older backup: adds the versions archived since, and removes those dropped since.
     ///
-    /// Where manifests know newer versions of a segment, those of the backup that are not archived, and not pinned,
-    /// are taken for let go, but for the newest that the segment keeps: a newer one took their place. Of two segments
-    /// of one name the one counts that was registered last. What the backup knows to be removed stays so, though its
-    /// manifests lie there until a sweep comes by.
+    /// If the manifests show newer versions of a segment, the backup's versions are assumed to have been dropped by
+    /// retention, unless they are archived, pinned or among the newest K. If two segments have the same name, the
+    /// later registration wins. Anything that the backup records as removed stays removed, although its manifests
+    /// exist until the next sweep.
     pub fn over(self, stored: Backup) -> Backup {
         let mut state = stored.state;
         let removed = state.gone.clone();
         let newer = self.backup.state;
-        // Only the folder of the cluster itself was looked through; it may have begun with what lies in others.
-        let lies_there = |object: &Object| Some(object.cluster) != newer.cluster || self.there.contains(&object.id);
+        // Only the cluster's own directory was listed. A restored cluster may refer to objects in other directories.
+        let exists = |object: &Object| Some(object.cluster) != newer.cluster || self.there.contains(&object.id);
         for segment in newer.segments.values().filter(|segment| !removed.contains_key(&segment.id)) {
             let older = state.by_name(&segment.name).filter(|known| known.id != segment.id);
             if let Some((older, is_older)) = older.map(|known| (known.id, known.epoch < segment.epoch)) {
@@ -89,12 +89,12 @@ impl Salvage {
                 Some(known) => Segment::clone(known),
                 None => Segment { versions: BTreeMap::new(), ..Segment::clone(segment) },
             };
-            // A manifest may be damaged of which the backup knows the object.
+            // The backup may know an object whose manifest is damaged.
             let known = state.archive(segment.id).into_iter().flat_map(|archive| &archive.objects);
             let mut archived: BTreeMap<Version, Object> =
-                known.filter(|(_, object)| lies_there(object)).map(|(v, object)| (*v, *object)).collect();
+                known.filter(|(_, object)| exists(object)).map(|(v, object)| (*v, *object)).collect();
             archived.extend(newer.archive(segment.id).into_iter().flat_map(|archive| archive.objects.clone()));
-            let told = state.segments.get(&segment.id).map_or(Version::NONE, |known| known.head);
+            let backup_head = state.segments.get(&segment.id).map_or(Version::NONE, |known| known.head);
             if segment.head > merged.head {
                 let kept = |version: &Version| version.0.saturating_add(segment.keep.into()) > segment.head.0;
                 merged
@@ -104,37 +104,38 @@ impl Salvage {
                 (merged.keep, merged.labels) = (segment.keep, segment.labels.clone());
             }
             merged.epoch = merged.epoch.max(segment.epoch);
-            // Up to its head the backup lists all that was kept.
-            for (version, record) in segment.versions.iter().filter(|(version, _)| **version > told) {
+            // Up to its own head, the backup lists all retained versions.
+            for (version, record) in segment.versions.iter().filter(|(version, _)| **version > backup_head) {
                 merged.versions.entry(*version).or_insert_with(|| record.clone());
             }
             trim(&mut merged);
             let policy = |state: &State| state.archive(segment.id).and_then(|archive| archive.policy);
             let (before, since) = (policy(&state), policy(&newer));
-            let policy = if segment.head > told { since.or(before) } else { before.or(since) };
+            let policy = if segment.head > backup_head { since.or(before) } else { before.or(since) };
             let mut archive = Archive { policy, objects: archived, ended: BTreeMap::new() };
             archive.retain(|version| merged.versions.contains_key(version));
             state.archives.insert(segment.id, Arc::new(archive));
             state.put(merged);
         }
-        // Of what no manifest tells that counts which lies there.
-        let untold = state.archives.keys().copied().filter(|id| !newer.segments.contains_key(id));
-        for id in untold.collect::<Vec<SegmentId>>() {
+        // For segments without a manifest, keep only the objects that exist.
+        let without_manifest = state.archives.keys().copied().filter(|id| !newer.segments.contains_key(id));
+        for id in without_manifest.collect::<Vec<SegmentId>>() {
             let mut archive = state.archive(id).cloned().unwrap_or_default();
-            archive.objects.retain(|_, object| lies_there(object));
+            archive.objects.retain(|_, object| exists(object));
             state.archives.insert(id, Arc::new(archive));
         }
         Backup { taken: stored.taken, state }
     }
 }
 
-/// Leaves as many versions as a cluster takes over: manifests of those that were let go stay until a sweep comes by.
+/// Drops the oldest unpinned versions beyond the limit of a restore. There can be more, because the manifests of
+/// dropped versions stay until the next sweep.
 fn trim(segment: &mut Segment) {
     let mut too_many = segment.versions.len().saturating_sub(VERSIONS_MAX);
     segment.versions.retain(|_, record| {
-        let goes = too_many > 0 && !record.pinned;
-        too_many -= usize::from(goes);
-        !goes
+        let is_dropped = too_many > 0 && !record.pinned;
+        too_many -= usize::from(is_dropped);
+        !is_dropped
     });
 }
 
@@ -194,7 +195,7 @@ mod tests {
             name: name.parse().unwrap(),
             kind: Kind::File,
             version: Version(version),
-            // The higher its number the later a segment was registered, whatever the clocks said.
+            // A segment with a higher number was registered later, regardless of the timestamps.
             epoch: Epoch(100 * u64::try_from(segment).unwrap() + version),
             segment_epoch: Epoch(100 * u64::try_from(segment).unwrap() + version),
             owner: NodeId(1),
@@ -211,11 +212,11 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_begins_with_all_that_manifests_tell() {
+    fn cluster_is_restored_from_manifests() {
         let stranger = Manifest { cluster: ClusterId(Uuid::nil()), ..manifest(9, "stranger", 1) };
         let all = [manifest(1, "a", 4), manifest(1, "a", 2), manifest(2, "b", 1), manifest(3, "a", 1), stranger];
         let Salvage { backup, left, .. } = salvage(CLUSTER, TIER, WallTime(5), all);
-        // The name "a" was registered anew.
+        // The name "a" was registered again.
         let mut left: Vec<_> = left.iter().map(|(name, version)| (name.as_str(), version.0)).collect();
         left.sort_unstable();
         assert_eq!(left, [("a", 2), ("a", 4)]);
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_gets_what_was_archived_since_and_loses_what_was_let_go() {
+    fn merge_adds_newer_versions_and_removes_dropped_ones() {
         let objects = |state: &State, id: u128| -> Vec<u64> {
             let archive = state.archive(SegmentId(Uuid::from_u128(id))).unwrap();
             archive.objects.keys().map(|version| version.0).collect()
@@ -260,7 +261,7 @@ mod tests {
         let mut stored =
             of(vec![manifest(1, "a", 1), manifest(1, "a", 2), manifest(2, "b", 1), manifest(4, "d", 1)]).backup;
         stored.state.revision = 70;
-        // The first version of "a" is not kept any more; "c" is new; "b" was removed, and registered anew.
+        // The first version of "a" was dropped, "c" is new, and "b" was removed and registered again.
         let newest = Manifest { keep: 2, ..manifest(1, "a", 3) };
         let mut now = of(vec![manifest(1, "a", 2), newest, manifest(3, "c", 1), manifest(5, "b", 9)]);
         now.there.insert(manifest(4, "d", 1).object);
@@ -271,17 +272,17 @@ mod tests {
         let versions: Vec<u64> = segment.versions.keys().map(|version| version.0).collect();
         assert_eq!((segment.head, segment.epoch, versions), (Version(3), Epoch(103), vec![2, 3]));
         assert_eq!((objects(&merged, 1), objects(&merged, 3)), (vec![2, 3], vec![1]));
-        // Of "d" the object lies there, whatever became of its manifest.
+        // The object of "d" exists, although it has no manifest.
         assert_eq!((objects(&merged, 5), objects(&merged, 4)), (vec![9], vec![1]));
         assert_eq!(merged.by_name(&"b".parse().unwrap()).unwrap().id.0.as_u128(), 5);
     }
 
     #[test]
-    fn what_a_backup_knows_to_be_gone_stays_gone() {
+    fn merge_does_not_revive_removed_segments_or_versions() {
         let of = |all: Vec<Manifest>| salvage(CLUSTER, TIER, WallTime(5), all);
         let all = vec![manifest(1, "a", 1), manifest(1, "a", 2), manifest(1, "a", 3), manifest(2, "b", 1)];
         let mut stored = of(all.clone()).backup;
-        // "b" was removed, and the second version of "a"; no sweep has come by since.
+        // "b" and the second version of "a" were removed, and no sweep has run since.
         let (a, b) = (SegmentId(Uuid::from_u128(1)), SegmentId(Uuid::from_u128(2)));
         stored.state.take(b);
         stored.state.archives.remove(&b);
@@ -295,14 +296,14 @@ mod tests {
         assert_eq!(violations(&merged), Vec::<String>::new());
         assert_eq!(merged.names.keys().map(Name::as_str).collect::<Vec<_>>(), ["a"]);
         assert_eq!(merged.segments[&a].versions.keys().map(|version| version.0).collect::<Vec<_>>(), [1, 3, 4]);
-        assert_eq!(merged.archive(a).unwrap().policy, Some(Policy::Never), "the newest save says so");
+        assert_eq!(merged.archive(a).unwrap().policy, Some(Policy::Never), "the newest save sets the policy");
     }
 
     #[test]
-    fn what_lies_on_nodes_or_with_a_former_cluster_stays_in_a_backup() {
+    fn merge_keeps_versions_on_nodes_and_objects_of_a_former_cluster() {
         let of = |all: Vec<Manifest>| salvage(CLUSTER, TIER, WallTime(5), all);
         let mut stored = of((1..=3).map(|version| manifest(1, "a", version)).collect()).backup;
-        // The second lies on nodes only, the first where the cluster before this one had put it.
+        // The second version is only on nodes. The first was uploaded by the previous cluster.
         let archive = Arc::make_mut(stored.state.archives.get_mut(&SegmentId(Uuid::from_u128(1))).unwrap());
         archive.objects.retain(|version, _| version.0 == 1);
         archive.objects.values_mut().for_each(|object| object.cluster = ClusterId(Uuid::from_u128(9)));
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_versions_are_taken_over_than_a_cluster_takes() {
+    fn salvage_keeps_at_most_the_limit_of_versions() {
         let many = u64::try_from(VERSIONS_MAX).unwrap() + 5;
         let Salvage { backup, .. } =
             salvage(CLUSTER, TIER, WallTime(5), (1..=many).map(|version| manifest(1, "a", version)));
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_has_the_words_of_its_newest_version_and_the_epoch_of_all() {
+    fn segment_gets_the_newest_settings_and_the_highest_epoch() {
         let all = [manifest(1, "a", 2), Manifest { segment_epoch: Epoch(109), ..manifest(1, "a", 1) }];
         let Salvage { backup, left, .. } = salvage(CLUSTER, TIER, WallTime(5), all);
         assert!(left.is_empty());

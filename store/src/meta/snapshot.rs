@@ -1,7 +1,7 @@
-//! A state as a stream of records, and back.
+//! Snapshots: a state encoded as a stream of records.
 //!
-//! Each record stands alone with its own checksum, so a state of any size is written, sent and read in bounded
-//! memory. The last record counts the others: a stream that was cut off is never taken for a whole one.
+//! Each record has its own checksum, so a state of any size can be written, sent and read in bounded memory. The last
+//! record holds the count of the others, so a truncated stream is always detected.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use crate::record::{self, RecordError};
 use crate::segment::{Epoch, Segment};
 use crate::time::LogTime;
 
-/// The records of a snapshot.
+/// The kind of a snapshot's records.
 pub const SNAPSHOT_KIND: record::Kind = record::Kind { tag: *b"SNAP", version: 8 };
 
-/// The records of a cluster at the first level, which every program reads.
+/// The kind that a cluster at the first level writes, which every release can read.
 const FIRST_KIND: record::Kind = record::Kind { version: 7, ..SNAPSHOT_KIND };
 
-/// Those before: version 1 has no [`Item::Down`], version 2 no [`Item::Removed`], version 3 no [`Item::Origin`],
-/// version 4 no [`Item::Lease`], version 5 neither [`Item::Archive`] nor [`Item::Tier`], version 6 no [`Item::Floor`], and
-/// version 7 no [`Item::Level`].
+/// Older versions that can be read. Version 1 has no [`Item::Down`], version 2 no [`Item::Removed`], version 3 no
+/// [`Item::Origin`], version 4 no [`Item::Lease`], version 5 neither [`Item::Archive`] nor [`Item::Tier`], version 6
+/// no [`Item::Floor`], and version 7 no [`Item::Level`].
 const OLDER: std::ops::RangeInclusive<u16> = 1..=7;
 
-/// One record. Grows at the end only.
+/// One record. New variants must be added at the end.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Item {
     Head {
@@ -65,28 +65,28 @@ enum Item {
     Level(Level),
 }
 
-/// Why bytes are not a snapshot.
+/// Reason why a snapshot cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// They could not be read.
+    /// Reading failed.
     #[error("the snapshot cannot be read: {0}")]
     Io(#[from] std::io::Error),
-    /// A record is damaged or of another version.
+    /// A record is damaged or has an unknown version.
     #[error("the snapshot is damaged: {0}")]
     Record(#[from] RecordError),
-    /// The stream ends early or goes on too long.
-    #[error("the snapshot is not whole")]
+    /// The stream is truncated or has extra records.
+    #[error("the snapshot is incomplete or has extra records")]
     NotWhole,
-    /// The cluster uses what this program does not know.
+    /// The cluster's level is higher than this build supports.
     #[error("the cluster is at level {0}, this build supports up to {newest}: install a newer release", newest = Level::NEWEST)]
     Level(Level),
-    /// Two records are of the same thing: which of them counts cannot be known.
-    #[error("the snapshot says something twice")]
+    /// Two records describe the same item, so it is unknown which one is valid.
+    #[error("the snapshot has a duplicate record")]
     Twice,
 }
 
 impl State {
-    /// The state as encoded records.
+    /// Returns the state as encoded records.
     pub fn records(&self) -> impl Iterator<Item = Result<Vec<u8>, RecordError>> + Send + use<> {
         let Self { cluster, time, revision, next_node, floor, level, .. } = *self;
         let Self { members, down, removed, origin, segments, leases, archives, tiers, epochs, gone, answers, .. } =
@@ -130,7 +130,7 @@ impl State {
     }
 }
 
-/// How much of a snapshot is read at once, in bytes.
+/// Size of the read buffer, in bytes.
 const READ_BYTES: usize = 256 << 10;
 
 fn decode(bytes: &[u8]) -> Result<(Item, &[u8]), RecordError> {
@@ -142,13 +142,13 @@ fn decode(bytes: &[u8]) -> Result<(Item, &[u8]), RecordError> {
     }
 }
 
-/// Builds a state from records that come in pieces of any length.
+/// Builds a state from a stream of records that arrives in chunks of any length.
 #[derive(Debug, Default)]
 pub struct Loader {
     state: State,
     items: u64,
     whole: bool,
-    /// The beginning of a record whose end has not come; shorter than one record.
+    /// The bytes of an incomplete record at the end of the input so far.
     partial: Vec<u8>,
 }
 
@@ -172,7 +172,7 @@ impl Loader {
         Ok(())
     }
 
-    /// The state, if every record is in and nothing else is.
+    /// Returns the state. Fails if records are missing or bytes are left over.
     pub fn finish(self) -> Result<State, SnapshotError> {
         if self.whole && self.partial.is_empty() { Ok(self.state) } else { Err(SnapshotError::NotWhole) }
     }
@@ -213,7 +213,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Whether an earlier record is of the same thing.
+    /// Returns whether an earlier record described the same item.
     fn is_known(&self, item: &Item) -> bool {
         let State { members, down, removed, origin, segments, leases, archives, tiers, names, epochs, gone, .. } =
             &self.state;

@@ -1,4 +1,4 @@
-//! What the cluster knows.
+//! The replicated state and its limits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,37 +17,37 @@ use crate::node::Member;
 use crate::segment::{Epoch, KEEP_MAX, PINS_MAX, Segment, Version};
 use crate::time::LogTime;
 
-/// How long after its receipt a copy may still become referenced, in log time (R1).
+/// Time after its receipt during which a copy can still become referenced, in log time (R1).
 pub const COMMIT_WINDOW: Duration = Duration::from_secs(3600);
-/// How long a name may be registered without a version, in log time (R2).
+/// Time for which a name can stay registered without a version, in log time (R2).
 pub const REGISTRATION_TTL: Duration = Duration::from_secs(3600);
-/// The furthest that a request's time may lie ahead (R6).
+/// Maximum time by which a request's deadline may be ahead of log time (R6).
 pub const REQUEST_WINDOW_MAX: Duration = Duration::from_secs(3600);
-/// The most requests whose answers are kept (R6): 30 s at 17,000 a second.
+/// Maximum number of stored replies (R6): enough for 30 s at 17,000 requests per second.
 pub const REQUESTS_MAX: usize = 1 << 19;
-/// The part of them that only owners get who claim, renew and release: whoever asks for much else must not end their
-/// leases.
+/// Part of the request table that is reserved for claims, renewals and releases, so that a flood of other requests
+/// cannot make leases expire.
 pub const REQUESTS_RESERVED: usize = REQUESTS_MAX / 4;
-/// The most members.
+/// Maximum number of members.
 pub const NODES_MAX: u32 = 1024;
-/// The most removed members that are remembered; the lowest ids are forgotten first.
+/// Maximum number of removed members that are remembered. The lowest ids are dropped first.
 pub const REMOVED_MAX: usize = 1 << 16;
-/// The most copies that a version lists.
+/// Maximum number of copies of a version.
 pub const COPIES_MAX: usize = 64;
-/// The most ended copies that a version remembers; the first is forgotten then. No receipt is under way for
-/// as long as so many others take to come and to go.
+/// Maximum number of ended copies that a version remembers. The oldest is dropped first: no receipt stays in flight
+/// while this many other copies are created and ended.
 pub const ENDED_MAX: usize = 1024;
-/// The most versions of a segment: those that it keeps, the four that are best off, and pins.
+/// Maximum number of versions of a segment: the newest K, the pins, and the four others that retention protects.
 pub const VERSIONS_MAX: usize = KEEP_MAX as usize + PINS_MAX + 4;
-/// The most free names whose last epochs are remembered, each for itself.
+/// Maximum number of free names whose last epoch is remembered individually.
 pub const EPOCHS_MAX: usize = 1 << 16;
-/// The most clusters that one can have before it.
+/// Maximum number of a cluster's ancestors.
 pub const ANCESTORS_MAX: usize = 256;
 
 /// The replicated state. Cheap to clone: the maps share their structure.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
-    /// The cluster; none before it is founded.
+    /// The cluster's id. `None` until the cluster is created.
     pub cluster: Option<ClusterId>,
     /// Log time (R4).
     pub time: LogTime,
@@ -59,97 +59,97 @@ pub struct State {
     pub next_node: u64,
     /// The members.
     pub members: OrdMap<NodeId, Arc<Member>>,
-    /// Since when, in log time, each member has been down that is down.
+    /// For each member that is down, the log time at which it was marked down.
     pub down: OrdMap<NodeId, LogTime>,
-    /// Where the cluster comes from, if it began with what another one knew (R12).
+    /// The origin of a restored cluster (R12). `None` if the cluster was not restored.
     pub origin: Option<Arc<Origin>>,
-    /// Members that were removed: no such life of a node ever joins again (R14).
+    /// Removed members. These incarnations can never rejoin (R14).
     pub removed: OrdMap<NodeId, Incarnation>,
     /// The registered segments.
     pub segments: OrdMap<SegmentId, Arc<Segment>>,
-    /// The owners' leases; one whose time is over keeps nobody off, and stays until it is told (R5).
+    /// The owners' leases. An expired lease has no effect, and stays until [`Command::Lapse`](super::Command::Lapse)
+    /// removes it (R5).
     pub leases: OrdMap<SegmentId, Lease>,
-    /// What each segment has in the global tier, and is to have; nothing of one for which nobody has asked, and that
-    /// has nothing.
+    /// The archive of each segment. A segment that never had a policy or an object has no entry.
     pub archives: OrdMap<SegmentId, Arc<Archive>>,
-    /// What members say of the global tier that have one.
+    /// The reported access of each member that has global storage configured.
     pub tiers: OrdMap<NodeId, Reach>,
     /// The registered segments by name. Derived from `segments`.
     pub names: OrdMap<Name, SegmentId>,
     /// The last epochs of names that are free again.
     pub epochs: OrdMap<Name, Epoch>,
-    /// No name that is free had a higher one, but for those in `epochs`.
+    /// Upper bound on the last epoch of every free name that is not in `epochs`.
     pub floor: Epoch,
-    /// Segments that were unregistered, until no receipt for them can be open any more: their copies can go at once.
+    /// Unregistered segments, kept until all their receipts have expired. Their copies can be deleted immediately.
     pub gone: OrdMap<SegmentId, LogTime>,
-    /// Answers to clients' requests, until their time is over.
+    /// Replies to client requests, kept until each request's deadline.
     pub answers: OrdMap<RequestId, Arc<Answer>>,
-    /// What each member holds of what is referred to. Derived from `segments`.
+    /// The referenced copies on each member. Derived from `segments`.
     pub usage: OrdMap<NodeId, Usage>,
     /// Registrations without a version, by time. Derived from `segments`.
     pub open: OrdSet<(LogTime, SegmentId)>,
-    /// The times at which `gone` and `answers` are forgotten. Derived from both.
+    /// The expiry times of the entries in `gone` and `answers`. Derived from both.
     pub(super) forgettable: OrdSet<(LogTime, Forgettable)>,
 }
 
-/// Where a cluster comes from that began with what another one knew.
+/// The origin of a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// The state it began with.
+    /// The state from which it was restored.
     pub source: Source,
-    /// That cluster, and those before it. Nodes of theirs may join with what they hold. A copy of any cluster is
-    /// taken over if its segment, version and digest match.
+    /// The source cluster and its ancestors, whose nodes may join with their copies. A copy from any cluster is
+    /// adopted if its segment, version and digest match.
     pub ancestors: BTreeSet<ClusterId>,
-    /// All its own epochs are above this one.
+    /// Lower bound on all epochs of this cluster.
     pub floor: Epoch,
-    /// Since when, in log time.
+    /// Log time at which the restore started.
     pub since: LogTime,
-    /// How far it is.
+    /// The phase of the recovery.
     pub phase: Phase,
 }
 
-/// How far a cluster has come that began with what another one knew.
+/// The phase of a restored cluster's recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
-    /// Segments are being taken over. No client's command is applied meanwhile.
+    /// Segments are being restored. Client commands are rejected.
     Loading,
-    /// Nodes look for copies that they brought along. Nothing is deleted or repaired meanwhile.
+    /// Nodes are adopting the copies on their disks. Nothing is deleted or repaired.
     Adopting,
-    /// The operator ended it.
+    /// The operator has ended the recovery.
     Over,
 }
 
-/// What a state forgets in time.
+/// An entry of the state that expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Forgettable {
     Answer(RequestId),
     Gone(SegmentId),
 }
 
-/// The answer to a request.
+/// The stored reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Until when it is kept.
+    /// Log time until which the reply is kept.
     pub until: LogTime,
-    /// What was asked, in short: the same id with another request is refused.
+    /// Hash of the request's contents. A different request with the same id is rejected.
     pub fingerprint: u64,
-    /// What was answered, refusals too.
+    /// The reply, which may be a rejection.
     pub reply: Reply,
 }
 
-/// What a member holds.
+/// The referenced copies on a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Copies, whatever their state.
+    /// Number of copies, in any state.
     pub copies: u64,
-    /// Their bytes.
+    /// Their total size, in bytes.
     pub bytes: u64,
 }
 
 impl State {
-    /// Replaces a segment, and everything that is derived from it.
+    /// Inserts or replaces a segment, and updates the derived maps.
     pub(super) fn put(&mut self, segment: Segment) {
-        // A change of owner leaves the rest as it is, and no new paths are made in maps that others share.
+        // A change of owner does not affect the derived maps. Skipping them avoids copying nodes that clones share.
         let derives_the_same = |before: &Arc<Segment>| {
             before.name == segment.name
                 && before.registered.at == segment.registered.at
@@ -163,7 +163,7 @@ impl State {
         self.segments.insert(segment.id, Arc::new(segment));
     }
 
-    /// What a version has in the tier goes with it: nothing refers to it any more.
+    /// Drops the archive entries of versions that the segment no longer has, which leaves their objects unreferenced.
     fn forget_objects(&mut self, segment: &Segment) {
         let Some(archive) = self.archives.get(&segment.id) else { return };
         let is_kept = |version: &Version| segment.versions.contains_key(version);
@@ -180,13 +180,13 @@ impl State {
             self.open.insert((segment.registered.at, segment.id));
         }
         self.count(segment, |usage, bytes| {
-            // What was applied is within bounds; a snapshot can say anything.
+            // Saturate: applied commands are within limits, but a snapshot can contain any value.
             usage.copies = usage.copies.saturating_add(1);
             usage.bytes = usage.bytes.saturating_add(bytes);
         });
     }
 
-    /// Takes a segment out, with everything that is derived from it.
+    /// Removes a segment and updates the derived maps.
     pub(super) fn take(&mut self, id: SegmentId) -> Option<Arc<Segment>> {
         let segment = self.segments.remove(&id)?;
         self.names.remove(&segment.name);
@@ -208,7 +208,7 @@ impl State {
         self.gone.insert(id, until);
     }
 
-    /// Version 1 of a snapshot does not say since when members are down: it counts from then.
+    /// Sets missing down-since times to the current log time. Snapshots of version 1 do not record them.
     pub(super) fn count_down_from_now(&mut self) {
         let down = self.members.values().filter(|member| !member.up).map(|member| member.id);
         for id in down.filter(|id| !self.down.contains_key(id)).collect::<Vec<_>>() {
@@ -216,7 +216,7 @@ impl State {
         }
     }
 
-    /// Forgets what is over at the present log time.
+    /// Drops the stored replies and removed segments that have expired at the current log time.
     pub(super) fn forget(&mut self) {
         while let Some((until, what)) = self.forgettable.get_min().copied() {
             if until >= self.time {

@@ -1,11 +1,12 @@
 //! Tests of the replicated state machine.
 //!
-//! - `script`: golden scripts, one behaviour a file in `testscripts/`: commands and questions stand at the start of
-//!   a line, what they print is indented below. `UPDATE=1 cargo test -p cairn-store meta` rewrites the indented lines;
-//! - `properties`: random logs (`draft` makes them) against what must hold of every log;
-//! - `bounds`: the tables that may fill up;
-//! - `restore`: backups, and clusters that begin with one;
-//! - `fixture`, `answers`: snapshots as the first release writes them; `released`: histories of that release.
+//! - `script`: golden scripts in `testscripts/`, one behaviour per file. Commands and queries start a line, and their
+//!   output is indented below. `UPDATE=1 cargo test -p cairn-store meta` rewrites the output;
+//! - `properties`: invariants checked on random logs, which `draft` generates;
+//! - `bounds`: the limits of tables that can fill up;
+//! - `restore`: backups, and clusters restored from them;
+//! - `fixture`, `answers`: snapshots as the first release writes them; `released`: histories recorded with that
+//!   release.
 
 mod answers;
 mod bounds;

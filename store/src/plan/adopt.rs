@@ -1,4 +1,4 @@
-//! Whether a copy on disk that no state refers to is one of a version that the cluster took over (R12).
+//! Decides whether an unreferenced copy on disk belongs to a version that the cluster restored (R12).
 
 use std::collections::BTreeSet;
 
@@ -6,48 +6,47 @@ use crate::digest::Digest;
 use crate::id::{ClusterId, CopyId, NodeId};
 use crate::segment::VersionRecord;
 
-/// A copy on disk, by what its `.toc` says.
+/// A copy on disk, as its `.toc` describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The cluster in which it was made.
+    /// The cluster in which the copy was made.
     pub cluster: ClusterId,
     /// The copy.
     pub copy: CopyId,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Of the bytes.
+    /// Digest of the bytes.
     pub digest: Digest,
 }
 
-/// What a copy is to a cluster that recovers.
+/// The decision of a recovering cluster about a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The cluster refers to it already.
+    /// The copy is already referenced.
     Known,
-    /// A good one of the same version lies on this node.
+    /// This node already has a durable copy of the same version.
     Spare,
-    /// Its bytes, if they verify, are a copy of the version.
+    /// The copy is adopted if its bytes pass verification.
     Adopt,
-    /// It is of an ancestor, and of no version that was taken over. It stays where it is.
+    /// The copy comes from this cluster or an ancestor, but matches no restored version. It is left in place.
     Unmatched,
-    /// It is of a cluster that is no ancestor, and of no version that is known here. It stays where it is.
+    /// The copy comes from an unrelated cluster and matches no known version. It is left in place.
     Stranger,
 }
 
-/// A cluster, and those before it.
+/// A cluster and its ancestors.
 #[derive(Clone, Copy, Debug)]
 pub struct Lineage<'a> {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Those whose copies it may take over.
+    /// The clusters from which it was restored, directly or indirectly.
     pub ancestors: &'a BTreeSet<ClusterId>,
 }
 
-/// What a copy is to a cluster, on its node `me`. `record` is what the cluster knows of the version that the copy is
-/// said to be.
+/// Decides about a copy on node `me`. `record` is the cluster's record of the version that the copy claims to be.
 ///
-/// A segment's id is made once, so what names the version with its digest is of it, whoever wrote it: also a cluster
-/// that began with the same backup and was given up.
+/// Segment ids are unique, so a copy with the right version and digest matches regardless of the cluster that wrote
+/// it. That includes an abandoned cluster that was restored from the same backup.
 pub fn fate(found: &Found, me: NodeId, lineage: Lineage<'_>, record: Option<&VersionRecord>) -> Fate {
     let related = found.cluster == lineage.cluster || lineage.ancestors.contains(&found.cluster);
     match record.filter(|record| record.digest == found.digest && record.size == found.size) {
@@ -98,12 +97,12 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_an_ancestor_is_taken_over_if_it_is_the_version() {
+    fn copy_is_adopted_only_if_it_matches_the_version() {
         let bare = record(Vec::new(), Vec::new());
         assert_eq!(fate_of(&found(), Some(&bare)), Fate::Adopt);
-        // One whose table was written anew before the node died.
+        // The `.toc` was rewritten before the node crashed.
         assert_eq!(fate_of(&Found { cluster: OURS, ..found() }, Some(&bare)), Fate::Adopt);
-        // One that another cluster took over, which began with the same backup and was given up.
+        // The copy was adopted by an abandoned cluster that was restored from the same backup.
         let sibling = Found { cluster: ClusterId(Uuid::from_u128(3)), ..found() };
         assert_eq!(fate_of(&sibling, Some(&bare)), Fate::Adopt);
         assert_eq!(fate_of(&Found { size: 6, ..sibling }, Some(&bare)), Fate::Stranger);
@@ -115,12 +114,12 @@ mod tests {
     }
 
     #[test]
-    fn one_good_copy_a_node_is_enough() {
+    fn node_adopts_at_most_one_durable_copy_of_a_version() {
         let cases = [
             (9, ME, CopyState::Durable, Fate::Known),
             (8, ME, CopyState::Durable, Fate::Spare),
             (8, NodeId(2), CopyState::Durable, Fate::Adopt),
-            // A good one takes the place of one that was lost, which itself never comes back.
+            // A new copy replaces a lost one, but the lost one itself is never revived.
             (8, ME, CopyState::Corrupt, Fate::Adopt),
             (9, ME, CopyState::Missing, Fate::Known),
         ];

@@ -1,7 +1,8 @@
-//! Which versions wait for the global tier, and which member takes each there.
+//! Decides which versions await upload to global storage, and which member uploads each.
 //!
-//! Every member looks by itself, at what it has applied, and takes what falls to it. Two that see different states
-//! may both take one: the second object is refused, and goes as any stray does.
+//! Each member plans on its own, from the state that it has applied, and uploads its share. Two members with
+//! different states may upload the same version. The second object is then rejected, and deleted like any orphaned
+//! copy.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
@@ -10,70 +11,70 @@ use crate::id::{ClusterId, NodeId, SegmentId, TierId};
 use crate::segment::{CopyState, Segment, Version, VersionRecord};
 use crate::time::WallTime;
 
-/// A member that reaches the tier.
+/// A member that can reach global storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// Who.
+    /// The member's id.
     pub node: NodeId,
-    /// Whether the leader hears it.
+    /// Whether the member responds to the leader.
     pub up: bool,
-    /// Whether it runs applications: those are busier.
+    /// Whether the member runs applications, which makes it busier.
     pub executor: bool,
-    /// Whether it is being emptied: no copy is brought there.
+    /// Whether the member is draining. A draining member fetches no copies.
     pub draining: bool,
 }
 
-/// What a plan goes by, beside the segments.
+/// The inputs of a plan other than members and segments.
 #[derive(Clone, Debug)]
 pub struct Rule {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The tier that it uses; none while nobody reaches one.
+    /// The cluster's global storage. `None` while no member reaches one.
     pub tier: Option<TierId>,
-    /// What holds of segments for which nobody has asked for anything.
+    /// The default policy, for segments without their own.
     pub policy: Policy,
-    /// Whose turn is asked for; none: only how much there is.
+    /// The member to plan for. `None` computes only the totals.
     pub me: Option<NodeId>,
-    /// The most steps of a plan.
+    /// Maximum number of steps in a plan.
     pub most: usize,
-    /// Versions about which something is being done here, or that failed a while ago.
+    /// Versions that this node is already uploading, or whose upload failed recently.
     pub busy: BTreeSet<(SegmentId, Version)>,
 }
 
-/// A version that is to be put into the tier. Ordered by how long it has waited.
+/// A version to upload. Steps sort oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Step {
-    /// When it was committed.
+    /// Time of the commit.
     pub created: WallTime,
-    /// Its segment.
+    /// The segment.
     pub segment: SegmentId,
-    /// Its number.
+    /// The version.
     pub version: Version,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
 }
 
-/// What is to be done.
+/// The pending uploads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The turns of [`Rule::me`], those that have waited longest first.
+    /// The uploads assigned to [`Rule::me`], oldest first.
     pub steps: Vec<Step>,
-    /// How many versions wait, whoever takes them.
+    /// Number of pending versions, across all members.
     pub waiting: u64,
-    /// Their bytes.
+    /// Their total size, in bytes.
     pub bytes: u64,
-    /// When the one was committed that has waited longest.
+    /// Commit time of the oldest pending version.
     pub oldest: Option<WallTime>,
 }
 
-/// The plan for these members and segments, each with what it has in the tier.
+/// Plans the uploads for these members and segments. Each segment comes with its archive.
 pub fn plan<'a>(
     sites: &[Site],
     segments: impl IntoIterator<Item = (&'a Segment, Option<&'a Archive>)>,
     rule: &Rule,
 ) -> Plan {
     let sites: BTreeMap<NodeId, Site> = sites.iter().map(|site| (site.node, *site)).collect();
-    // The one that has waited least is on top.
+    // The newest step is on top.
     let mut steps: BinaryHeap<Step> = BinaryHeap::new();
     let mut plan = Plan::default();
     for (segment, archive) in segments {
@@ -84,10 +85,10 @@ pub fn plan<'a>(
             plan.waiting += 1;
             plan.bytes = plan.bytes.saturating_add(record.size);
             plan.oldest = Some(plan.oldest.map_or(record.created, |oldest| oldest.min(record.created)));
-            // What is there already needs no copy.
+            // If the object is already uploaded, the member needs no copy.
             let put =
                 archive.and_then(|archive| archive.objects.get(version)).is_some_and(|object| is_put(object, rule));
-            let mine = rule.me.is_some() && archivist(&sites, segment.id, record, put) == rule.me;
+            let mine = rule.me.is_some() && uploader(&sites, segment.id, record, put) == rule.me;
             if mine && !rule.busy.contains(&(segment.id, *version)) {
                 let (created, size) = (record.created, record.size);
                 steps.push(Step { created, segment: segment.id, version: *version, size });
@@ -100,43 +101,38 @@ pub fn plan<'a>(
     Plan { steps: steps.into_sorted_vec(), ..plan }
 }
 
-/// Whether a version is to be put into the tier, and is not there.
+/// Returns whether a version awaits upload to global storage.
 pub fn waits(segment: &Segment, version: Version, archive: Option<&Archive>, rule: &Rule) -> bool {
     let object = archive.and_then(|archive| archive.objects.get(&version));
     let policy = archive.and_then(|archive| archive.policy).unwrap_or(rule.policy);
-    // What was put there stays so, whatever the policy: published, and replaced if it is lost.
+    // Regardless of the policy, an uploaded object gets its manifest and is replaced if it is lost.
     let begun = object.is_some_and(|object| object.cluster == rule.cluster && !object.is_whole());
     (begun || policy.wants(version, segment.head)) && !object.is_some_and(|object| is_whole(object, rule))
 }
 
-/// Whether an object is good, in the cluster's own name, where the cluster looks.
+/// Returns whether an object is durable, belongs to this cluster and is in the cluster's current storage.
 fn is_put(object: &Object, rule: &Rule) -> bool {
     let Object { tier, cluster, state, .. } = object;
     *state == CopyState::Durable && *cluster == rule.cluster && rule.tier.is_none_or(|expected| *tier == expected)
 }
 
-/// Whether an object is all that a version needs: good, in the cluster's own name, where the cluster looks.
+/// Returns whether an object satisfies [`is_put`] and its manifest is published.
 fn is_whole(object: &Object, rule: &Rule) -> bool {
     object.published && is_put(object, rule)
 }
 
-/// Who puts a version into the tier: of those that hold a good copy and reach it, one that only stores, and of equals
-/// another one for each segment. If no holder reaches it, or no copy is needed, any member that does: it brings one
-/// first, so it must be one that stays.
-fn archivist(
-    sites: &BTreeMap<NodeId, Site>,
-    segment: SegmentId,
-    record: &VersionRecord,
-    put: bool,
-) -> Option<NodeId> {
+/// Chooses the member that uploads a version. It prefers holders of a durable copy, and among them storage-only
+/// nodes. Ties are broken differently for each segment. If no holder reaches global storage, any member that does is
+/// chosen. Unless the object is already uploaded, that member must first fetch a copy, so it must not be draining.
+fn uploader(sites: &BTreeMap<NodeId, Site>, segment: SegmentId, record: &VersionRecord, put: bool) -> Option<NodeId> {
     let [.., a, b, c, d, e, f, g, h] = segment.0.into_bytes();
     let tie = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
     let drawn = |node: NodeId| (node.0 ^ tie).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let rank = |site: &&Site| (site.executor, drawn(site.node), site.node);
     let holders = record.durable().filter_map(|copy| sites.get(&copy.node)).filter(|site| site.up);
     let is_there = record.durable().next().is_some();
-    let anybody = || sites.values().filter(|site| site.up && (put || (is_there && !site.draining)));
-    holders.min_by_key(rank).or_else(|| anybody().min_by_key(rank)).map(|site| site.node)
+    let any_member = || sites.values().filter(|site| site.up && (put || (is_there && !site.draining)));
+    holders.min_by_key(rank).or_else(|| any_member().min_by_key(rank)).map(|site| site.node)
 }
 
 #[cfg(test)]
@@ -159,7 +155,8 @@ mod tests {
         Rule { cluster: CLUSTER, tier: Some(TIER), policy, me: None, most: 10, busy }
     }
 
-    /// Versions 1 to `head`, of ten bytes each, on these nodes; the higher its number the later it was committed.
+    /// Returns a segment with versions 1 to `head`, ten bytes each, on `holders`. Higher versions were committed
+    /// later.
     fn segment(id: u128, head: u64, holders: &[u64]) -> Segment {
         let copy = |node: &u64| Copy {
             id: CopyId(Uuid::from_u128((*node).into())),
@@ -205,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_waits_until_a_good_object_of_the_clusters_own_is_published_where_it_looks() {
+    fn version_is_pending_until_the_cluster_has_published_a_durable_object() {
         let segment = segment(1, 2, &[1]);
         let archive = |policy, object: Option<Object>| Archive {
             policy,
@@ -228,14 +225,14 @@ mod tests {
             let archive = archive(policy, object);
             assert_eq!(waits(&segment, Version(2), Some(&archive), &rule()), expected, "{archive:?}");
         }
-        assert!(!waits(&segment, Version(1), None, &rule()), "another one followed");
+        assert!(!waits(&segment, Version(1), None, &rule()), "the version is superseded");
         let nowhere = Rule { tier: None, ..rule() };
         let elsewhere = archive(None, Some(Object { tier: TierId(Uuid::nil()), ..object() }));
-        assert!(!waits(&segment, Version(2), Some(&elsewhere), &nowhere), "nobody knows of a better place");
+        assert!(!waits(&segment, Version(2), Some(&elsewhere), &nowhere), "no current storage is known");
     }
 
     #[test]
-    fn one_member_takes_each_and_what_has_waited_longest_comes_first() {
+    fn each_version_is_assigned_to_one_member_oldest_first() {
         let always = Archive { policy: Some(Policy::Always), ..Archive::default() };
         let (first, second) = (segment(1, 3, &[1, 2, 4]), segment(2, 1, &[1, 2]));
         let segments = || [(&first, Some(&always)), (&second, None)];
@@ -244,23 +241,23 @@ mod tests {
         let numbers = |plan: &Plan| {
             plan.steps.iter().map(|step| (step.segment.0.as_u128(), step.version.0)).collect::<Vec<_>>()
         };
-        // Whoever only stores, if it has a copy.
+        // A storage-only node is preferred if it has a copy.
         assert_eq!(numbers(&of(4, rule())), [(1, 1), (1, 2), (1, 3)]);
         assert_eq!(numbers(&of(3, rule())), []);
         let both = [numbers(&of(1, rule())), numbers(&of(2, rule()))].concat();
         assert_eq!(both, [(2, 1)], "one of the two");
         assert_eq!(numbers(&of(4, Rule { most: 2, ..rule() })), [(1, 1), (1, 2)]);
         assert_eq!(numbers(&of(4, Rule { busy: [(first.id, Version(1))].into(), ..rule() })), [(1, 2), (1, 3)]);
-        let nobodys = plan(&sites, segments(), &rule());
-        assert_eq!(nobodys, Plan { steps: Vec::new(), waiting: 4, bytes: 40, oldest: Some(WallTime(100)) });
-        // Another one takes over from a node that is down.
+        let totals = plan(&sites, segments(), &rule());
+        assert_eq!(totals, Plan { steps: Vec::new(), waiting: 4, bytes: 40, oldest: Some(WallTime(100)) });
+        // Another member takes over from one that is down.
         let down = [Site { up: false, ..site(4, false) }, site(2, true)];
         let of = |me: u64| plan(&down, segments(), &Rule { me: Some(NodeId(me)), ..rule() });
         assert_eq!((numbers(&of(4)), of(2).steps.len()), (vec![], 4));
-        // If no holder reaches it, somebody who does; of what nobody holds any more nothing can be done.
-        let stranger = plan(&[site(3, false)], segments(), &Rule { me: Some(NodeId(3)), ..rule() });
-        assert_eq!(numbers(&stranger), [(1, 1), (2, 1), (1, 2), (1, 3)]);
-        // But no copy is brought to a node that is being emptied.
+        // If no holder reaches global storage, another member uploads. A version without copies cannot be uploaded.
+        let non_holder = plan(&[site(3, false)], segments(), &Rule { me: Some(NodeId(3)), ..rule() });
+        assert_eq!(numbers(&non_holder), [(1, 1), (2, 1), (1, 2), (1, 3)]);
+        // A draining node does not fetch a copy.
         let leaving = [Site { draining: true, ..site(3, false) }];
         assert_eq!(numbers(&plan(&leaving, segments(), &Rule { me: Some(NodeId(3)), ..rule() })), []);
         let lost = segment(3, 1, &[]);
@@ -270,6 +267,6 @@ mod tests {
         let begun = Archive { objects: [(Version(1), put)].into(), ..Archive::default() };
         let turns = [3, 4]
             .map(|me| plan(&sites, [(&lost, Some(&begun))], &Rule { me: Some(NodeId(me)), ..rule() }).steps.len());
-        assert_eq!(turns.iter().sum::<usize>(), 1, "but to say that it is there");
+        assert_eq!(turns.iter().sum::<usize>(), 1, "publishing the manifest needs no copy");
     }
 }

@@ -1,4 +1,4 @@
-//! What ties a node that is emptied, or removed: the copies on it, and what else there is of their versions.
+//! Lists the copies on a node that is drained or removed, and how much their versions depend on them.
 
 use crate::id::{CopyId, NodeId, SegmentId};
 use crate::name::Name;
@@ -7,23 +7,24 @@ use crate::segment::{CopyState, Segment, Version};
 /// A copy on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tie {
-    /// Of which segment.
+    /// The segment.
     pub segment: SegmentId,
-    /// Its name.
+    /// The segment's name.
     pub name: Name,
-    /// Of which version.
+    /// The version.
     pub version: Version,
-    /// Which copy.
+    /// The copy.
     pub copy: CopyId,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// It is good, and no other good one lies on a node that is up and stays: without it the version is lost.
+    /// Whether the version would be lost without this copy: it is durable, and no node that is up and not draining
+    /// has another durable one.
     pub last: bool,
-    /// Without it the version has fewer good copies, on nodes that stay, than it wants.
+    /// Whether the version would be under-replicated without this copy, counting nodes that are up and not draining.
     pub thin: bool,
 }
 
-/// The copies on a node. `stays` tells of other nodes whether they are up and stay.
+/// Returns the copies on `node`. `stays` returns whether another node is up and not draining.
 pub fn ties<'a>(
     segments: impl Iterator<Item = &'a Segment>,
     node: NodeId,
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_the_last_one_unless_a_good_one_stays_elsewhere() {
+    fn copy_is_the_last_unless_a_safe_node_has_a_durable_one() {
         use CopyState::{Corrupt, Durable};
         let cases = [
             (vec![(1, Durable)], Some((true, true))),
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_ties() {
+    fn every_version_with_a_copy_on_the_node_is_listed() {
         let both = [(1, CopyState::Durable), (2, CopyState::Durable)];
         let segment = segment(vec![record(&both), record(&[(2, CopyState::Durable)]), record(&both)]);
         let found = ties([&segment].into_iter(), NodeId(1), |_| true).map(|tie| tie.version);

@@ -1,30 +1,30 @@
-//! Whether the receipts of a save suffice.
+//! Decides whether a save has enough receipts.
 
 use crate::segment::Ack;
 
-/// How a save stands.
+/// The progress of a save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The owner's own copy is durable.
+    /// Whether the owner's own copy is durable.
     pub own: bool,
-    /// Distinct other nodes with durable copies.
+    /// Number of distinct other nodes with a durable copy.
     pub others: u8,
-    /// Targets that may still give a receipt.
+    /// Number of targets that may still send a receipt.
     pub hopeful: u8,
 }
 
-/// What to do with a save.
+/// The next action for a save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Commit now.
     Enough,
     /// Wait for more receipts.
     Wait,
-    /// It can no longer be reached: give up, commit nothing.
+    /// The required number can no longer be reached: give up without committing.
     Never,
 }
 
-/// Counts distinct *other* nodes; the owner's own copy is always needed (R9).
+/// Decides whether to commit. It counts distinct *other* nodes, and always requires the owner's own copy (R9).
 pub fn enough(ack: Ack, wanted: u8, standing: Standing) -> Verdict {
     let need = ack.needed(wanted);
     if standing.others.saturating_add(standing.hopeful) < need {
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_what_each_acknowledgement_asks_for() {
+    fn each_ack_mode_requires_its_number_of_replicas() {
         let cases = [
             (Ack::All, 2, 2),
             (Ack::All, 0, 0),
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_copy_is_always_needed() {
+    fn owners_copy_is_always_required() {
         let standing = Standing { own: false, others: 2, hopeful: 0 };
         assert_eq!(enough(Ack::All, 2, standing), Verdict::Wait);
         assert_eq!(enough(Ack::Local, 2, standing), Verdict::Wait);

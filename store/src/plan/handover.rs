@@ -1,4 +1,4 @@
-//! To whom a leader gives the lead whose own disk has no room for what the cluster wants to write.
+//! Chooses the successor of a leader whose disk has no space for the cluster's writes.
 
 use std::collections::BTreeSet;
 
@@ -6,20 +6,20 @@ use crate::id::NodeId;
 
 /// Another voter, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heir {
-    /// Who.
+pub struct Successor {
+    /// The voter's id.
     pub node: NodeId,
-    /// Whether it is up, stays, and has the log nearly to its end.
+    /// Whether the voter is up, not draining, and nearly caught up with the log.
     pub ready: bool,
-    /// Whether it runs applications: those lead before storage nodes do.
+    /// Whether the voter runs applications. Executors are preferred to storage nodes.
     pub executor: bool,
-    /// Whether its disk has room, by its own word.
+    /// Whether the voter reports free disk space.
     pub room: bool,
 }
 
-/// The voter to hand over to, if there is one that was not tried before.
-pub fn heir(voters: &[Heir], tried: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let fits = |voter: &&Heir| voter.ready && voter.room && !tried.contains(&voter.node);
+/// Returns the best eligible voter that is not in `tried`.
+pub fn successor(voters: &[Successor], tried: &BTreeSet<NodeId>) -> Option<NodeId> {
+    let fits = |voter: &&Successor| voter.ready && voter.room && !tried.contains(&voter.node);
     voters.iter().filter(fits).min_by_key(|voter| (!voter.executor, voter.node)).map(|voter| voter.node)
 }
 
@@ -27,25 +27,28 @@ pub fn heir(voters: &[Heir], tried: &BTreeSet<NodeId>) -> Option<NodeId> {
 mod tests {
     use super::*;
 
-    fn voter(node: u64) -> Heir {
-        Heir { node: NodeId(node), ready: true, executor: true, room: true }
+    fn voter(node: u64) -> Successor {
+        Successor { node: NodeId(node), ready: true, executor: true, room: true }
     }
 
     #[test]
-    fn only_a_ready_voter_with_room_is_given_the_lead() {
+    fn only_a_ready_voter_with_space_is_chosen() {
         let none = BTreeSet::new();
-        assert_eq!(heir(&[], &none), None);
-        assert_eq!(heir(&[Heir { room: false, ..voter(2) }, Heir { ready: false, ..voter(3) }], &none), None);
-        assert_eq!(heir(&[Heir { room: false, ..voter(2) }, voter(3)], &none), Some(NodeId(3)));
-        assert_eq!(heir(&[Heir { executor: false, ..voter(2) }, voter(3)], &none), Some(NodeId(3)));
-        assert_eq!(heir(&[Heir { executor: false, ..voter(2) }], &none), Some(NodeId(2)));
+        assert_eq!(successor(&[], &none), None);
+        assert_eq!(
+            successor(&[Successor { room: false, ..voter(2) }, Successor { ready: false, ..voter(3) }], &none),
+            None
+        );
+        assert_eq!(successor(&[Successor { room: false, ..voter(2) }, voter(3)], &none), Some(NodeId(3)));
+        assert_eq!(successor(&[Successor { executor: false, ..voter(2) }, voter(3)], &none), Some(NodeId(3)));
+        assert_eq!(successor(&[Successor { executor: false, ..voter(2) }], &none), Some(NodeId(2)));
     }
 
     #[test]
-    fn nobody_is_tried_twice() {
+    fn no_voter_is_tried_twice() {
         let voters = [voter(2), voter(3)];
-        assert_eq!(heir(&voters, &BTreeSet::new()), Some(NodeId(2)));
-        assert_eq!(heir(&voters, &[NodeId(2)].into()), Some(NodeId(3)));
-        assert_eq!(heir(&voters, &[NodeId(2), NodeId(3)].into()), None);
+        assert_eq!(successor(&voters, &BTreeSet::new()), Some(NodeId(2)));
+        assert_eq!(successor(&voters, &[NodeId(2)].into()), Some(NodeId(3)));
+        assert_eq!(successor(&voters, &[NodeId(2), NodeId(3)].into()), None);
     }
 }

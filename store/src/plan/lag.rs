@@ -1,14 +1,14 @@
-//! Whether saves run ahead of their copies.
+//! Detects saves that outpace replication.
 //!
-//! A save that waits for fewer copies than it wants has the others made later, and a segment keeps only so many
-//! versions. If saves come faster than copies get through, each version is let go of before any copy of it has
-//! arrived, and no node but the owner ever has one.
+//! A save can be acknowledged before all its copies exist, and a segment keeps a limited number of versions. If saves
+//! arrive faster than copies complete, retention drops each version before it has a replica, and only the owner ever
+//! holds the data.
 
 use crate::id::NodeId;
 use crate::segment::{Segment, Version, VersionRecord};
 
-/// Whether a commit must wait: it would let go of a version whose copies are on their way, and neither that one nor a
-/// newer one has got to another node, of those that count. `keep` counts the new version too.
+/// Returns whether a commit must wait: it would drop a version that is still being pushed, and neither that version
+/// nor a newer one has a replica on a node that `counts` accepts. `keep` includes the new version.
 pub fn runs_ahead(
     segment: &Segment,
     keep: u32,
@@ -34,7 +34,7 @@ mod tests {
     use crate::segment::{Copy, CopyState, Epoch, Kind, Registration};
     use crate::time::{LogTime, WallTime};
 
-    /// Versions from 1 on, each with copies on these nodes; node 1 is the owner.
+    /// Returns a segment with versions from 1 on, each with copies on the given nodes. Node 1 is the owner.
     fn segment(holders: &[&[u64]]) -> Segment {
         let copy = |node: &u64| Copy {
             id: CopyId(Uuid::from_u128((*node).into())),
@@ -72,17 +72,17 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_waits_for_the_copy_of_what_it_would_let_go_of() {
+    fn commit_waits_if_it_would_drop_a_version_that_is_being_pushed() {
         type Case = (&'static [&'static [u64]], u32, &'static [u64], bool);
         let cases: [Case; 10] = [
             (&[], 1, &[], false),
-            // One more is kept beside the new one.
+            // One version is kept besides the new one.
             (&[&[1]], 2, &[1], false),
             (&[&[1]], 1, &[1], true),
             (&[&[1], &[1]], 2, &[1, 2], true),
-            // Nothing more can come of it.
+            // The first version is no longer being pushed.
             (&[&[1], &[1]], 2, &[2], false),
-            // The first has a copy, and stays for that until a newer one has.
+            // The first version has a replica, so it is retained until a newer version has one.
             (&[&[1, 2], &[1]], 2, &[1, 2], false),
             (&[&[1, 2], &[1], &[1]], 2, &[2, 3], true),
             (&[&[1, 2], &[1], &[1, 3]], 2, &[1, 2, 3], false),

@@ -1,4 +1,4 @@
-//! Whom the leader marks up or down.
+//! Decides which members the leader marks up or down.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use crate::id::NodeId;
 /// A member, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sign {
-    /// Who.
+    /// The member's id.
     pub node: NodeId,
-    /// As it is marked now.
+    /// Whether the member is currently marked up.
     pub up: bool,
-    /// How long ago it answered; none if never since this leader leads.
+    /// Time since its last reply. `None` if it has not replied to this leader.
     pub silent: Option<Duration>,
 }
 
-/// The marks to change: `(node, up)`. A node that never answered this leader counts as silent for as long as the
-/// leader leads.
+/// Returns the marks to change, as `(node, up)`. A node that has not replied to this leader counts as silent since
+/// the election.
 pub fn marks(signs: &[Sign], leading: Duration, down_after: Duration) -> Vec<(NodeId, bool)> {
     let changed = |sign: &Sign| {
-        let heard = sign.silent.is_some_and(|silent| silent < down_after);
+        let responsive = sign.silent.is_some_and(|silent| silent < down_after);
         let silent = sign.silent.unwrap_or(leading) >= down_after;
         match sign.up {
             true if silent => Some((sign.node, false)),
-            false if heard => Some((sign.node, true)),
+            false if responsive => Some((sign.node, true)),
             _ => None,
         }
     };
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_down_after_it_was_silent_long_enough() {
+    fn node_is_marked_down_after_the_time_out_and_up_after_a_reply() {
         let secs = Duration::from_secs;
         let sign = |up, silent: Option<u64>| Sign { node: NodeId(1), up, silent: silent.map(secs) };
         let cases = [

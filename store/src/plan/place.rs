@@ -1,4 +1,4 @@
-//! Which nodes get the copies of a save, or of a repair.
+//! Placement: chooses the nodes that get the copies of a save or a repair.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,42 +8,42 @@ use crate::id::NodeId;
 /// A node, as placement sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Who.
+    /// The node's id.
     pub node: NodeId,
-    /// Nodes of one zone are lost together.
+    /// The failure domain: nodes in one zone may fail together.
     pub zone: String,
-    /// Whether the leader hears it.
+    /// Whether the node responds to the leader.
     pub up: bool,
-    /// Whether it is being emptied.
+    /// Whether the node is draining.
     pub draining: bool,
-    /// Bytes of the copies it holds.
+    /// Total size of its copies, in bytes.
     pub bytes: u64,
-    /// Bytes that it takes.
+    /// Its capacity, in bytes.
     pub capacity: u64,
 }
 
-/// What is to be placed.
+/// A placement request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wish {
-    /// Who saves: it has a copy of its own. None for a copy that is made later.
+    /// The saving node, which has its own copy. `None` for a copy that is made later.
     pub owner: Option<NodeId>,
-    /// How many nodes.
+    /// Number of nodes to choose.
     pub count: usize,
-    /// Bytes of one copy.
+    /// Size of one copy, in bytes.
     pub size: u64,
-    /// Nodes that failed already, or hold one.
+    /// Nodes to exclude, because they have already failed or hold a copy.
     pub without: BTreeSet<NodeId>,
-    /// Zones are counted with these: the nodes that have been chosen before.
+    /// Nodes that were chosen earlier. They count towards their zones.
     pub beside: BTreeSet<NodeId>,
-    /// Draws who is compared, so that not all savers choose the same node.
+    /// Seed for drawing the nodes to compare, so that concurrent saves do not all choose the same node.
     pub tie: u64,
 }
 
-/// The nodes to use, best first; fewer than wished if there are no more.
+/// Returns the nodes to use, best first. There are fewer than requested if no more are eligible.
 ///
-/// Each choice takes a zone with the fewest copies so far (the owner's counts); of two nodes in such zones that `tie`
-/// draws, the one that would be less full. The least full of all would be everybody's choice until somebody's save is
-/// committed, and a new node would get every copy until it has caught up.
+/// Each choice considers the zones with the fewest copies so far, including the owner's. It draws two of their nodes
+/// with `tie` and takes the one that would be less full. Always taking the least full node would send all concurrent
+/// saves to it, and a new node would get every copy until it had caught up.
 pub fn place(candidates: &[Candidate], wish: &Wish) -> Vec<NodeId> {
     let zone_of = |node: &NodeId| candidates.iter().find(|c| c.node == *node).map(|c| c.zone.as_str());
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
@@ -65,24 +65,24 @@ pub fn place(candidates: &[Candidate], wish: &Wish) -> Vec<NodeId> {
     chosen
 }
 
-/// How many nodes can take a copy at all, those that failed already among them.
+/// Returns the number of nodes that can take a copy, including those that have already failed.
 pub fn able(candidates: &[Candidate], wish: &Wish) -> usize {
-    let anew = Wish { without: BTreeSet::new(), beside: BTreeSet::new(), ..wish.clone() };
-    candidates.iter().filter(|candidate| usable(candidate, &anew)).count()
+    let unrestricted = Wish { without: BTreeSet::new(), beside: BTreeSet::new(), ..wish.clone() };
+    candidates.iter().filter(|candidate| usable(candidate, &unrestricted)).count()
 }
 
-/// How many nodes cannot take a copy, by why: each counts once.
+/// Numbers of nodes that cannot take a copy, by reason. Each node is counted once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unable {
-    /// Nobody hears them.
+    /// Nodes that are down.
     pub down: usize,
-    /// They are being emptied.
+    /// Nodes that are draining.
     pub draining: usize,
-    /// They have no room for it.
+    /// Nodes without enough capacity.
     pub full: usize,
 }
 
-/// Why the others besides the owner cannot take a copy, those that failed already among them.
+/// Counts the nodes other than the owner that cannot take a copy, including those that have already failed.
 pub fn unable(candidates: &[Candidate], wish: &Wish) -> Unable {
     let mut unable = Unable::default();
     for candidate in candidates.iter().filter(|candidate| Some(candidate.node) != wish.owner) {
@@ -109,7 +109,7 @@ fn has_room(candidate: &Candidate, wish: &Wish) -> bool {
     candidate.bytes.saturating_add(wish.size) <= candidate.capacity
 }
 
-/// Compares how full both would be, as fractions, without rounding.
+/// Compares the fractions of their capacity that both nodes would use, without rounding.
 fn fuller(a: &Candidate, b: &Candidate, size: u64) -> Ordering {
     let filled = |c: &Candidate, other: &Candidate| {
         u128::from(c.bytes.saturating_add(size)) * u128::from(other.capacity.max(1))
@@ -118,7 +118,7 @@ fn fuller(a: &Candidate, b: &Candidate, size: u64) -> Ordering {
 }
 
 fn drawn(a: &Candidate, b: &Candidate, tie: u64) -> Ordering {
-    // A cheap mixer (the finalizer of SplitMix64): any order will do, if only it differs from save to save.
+    // A cheap mixer (the finaliser of SplitMix64). Any order works, provided that it differs between saves.
     let mixed = |c: &Candidate| {
         let z = (c.node.0 ^ tie).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb)
@@ -145,12 +145,12 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_is_counted_once() {
+    fn ineligible_node_is_counted_once() {
         let down = Candidate { up: false, draining: true, ..candidate(2, "a") };
         let draining = Candidate { draining: true, bytes: 1000, ..candidate(3, "a") };
         let full = Candidate { bytes: 991, ..candidate(4, "b") };
         let all = [Candidate { up: false, ..candidate(1, "a") }, down, draining, full, candidate(5, "b")];
-        assert_eq!(unable(&all, &wish(2)), Unable { down: 1, draining: 1, full: 1 }, "the owner is not asked");
+        assert_eq!(unable(&all, &wish(2)), Unable { down: 1, draining: 1, full: 1 }, "the owner is not counted");
         assert_eq!(able(&all, &wish(2)), 1);
     }
 
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(place(&all, &wish(1)), nodes(&[4]));
         assert_eq!(place(&all, &wish(3)).first(), Some(&NodeId(4)));
         let beside = Wish { beside: [NodeId(4)].into(), ..wish(1) };
-        assert!([NodeId(2), NodeId(3)].contains(&place(&all, &beside)[0]), "b holds as many as a by now");
+        assert!([NodeId(2), NodeId(3)].contains(&place(&all, &beside)[0]), "zones a and b now hold one copy each");
     }
 
     #[test]
@@ -185,19 +185,19 @@ mod tests {
     }
 
     #[test]
-    fn different_draws_choose_different_equals() {
+    fn different_seeds_choose_different_nodes_among_equals() {
         let all: Vec<_> = (1..=6).map(|n| candidate(n, "a")).collect();
         let first: BTreeSet<_> = (0..50).map(|tie| place(&all, &Wish { tie, ..wish(1) })).collect();
         assert_eq!(first.len(), 5);
     }
 
     #[test]
-    fn an_empty_node_is_not_everybodys_choice() {
+    fn empty_node_does_not_get_every_copy() {
         let mut all: Vec<_> = (1..=10).map(|n| Candidate { bytes: 500, ..candidate(n, &n.to_string()) }).collect();
         all[9].bytes = 0;
         let chosen: Vec<_> = (0..1000).flat_map(|tie| place(&all, &Wish { tie, ..wish(1) })).collect();
         let empty = chosen.iter().filter(|node| node.0 == 10).count();
-        // Two of nine are drawn: it is among them in 222 of 1000 cases, and any other one is taken in 97.
+        // Two of nine are drawn, so the empty node is expected to win 222 of 1000 times, and each other node 97.
         assert!((150..300).contains(&empty), "{empty}");
         assert_eq!(chosen.iter().collect::<BTreeSet<_>>().len(), 9);
     }
@@ -206,7 +206,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn never_the_owner_never_twice_never_unusable(
+        fn chosen_nodes_are_distinct_eligible_and_not_the_owner(
             zones in prop::collection::vec(0..4u8, 1..12),
             down in any::<u16>(), draining in any::<u16>(), bytes in prop::collection::vec(0..1100u64, 12),
             count in 0..8usize, tie: u64,
@@ -219,7 +219,7 @@ mod tests {
             let wish = Wish { tie, ..wish(count) };
             let chosen = place(&all, &wish);
             let usable = all.iter().filter(|c| c.node != NodeId(1) && c.up && !c.draining && c.bytes + 10 <= 1000).count();
-            prop_assert_eq!(chosen.len(), count.min(usable), "as many as there are");
+            prop_assert_eq!(chosen.len(), count.min(usable), "as many nodes as are eligible");
             prop_assert_eq!(chosen.iter().collect::<BTreeSet<_>>().len(), chosen.len());
             for node in chosen {
                 let c = all.iter().find(|c| c.node == node).unwrap();

@@ -1,8 +1,9 @@
-//! Which copies are to be made again, and which are not needed.
+//! Decides which copies to re-replicate and which to release.
 //!
-//! A version wants N + 1 good copies, the owner's among them, on nodes that stay (R9). One that lacks some gets one
-//! at a time, the poorest first: from a node that has one, or else from the global tier. One that has them all lets
-//! go of what it does not need: lost copies, those on nodes that are being emptied, one too many (R8).
+//! A version needs N + 1 durable copies, including the owner's, on nodes that are not draining (R9). An
+//! under-replicated version gets one copy at a time, from a holder or else from global storage. Versions with the
+//! fewest copies come first. A fully replicated version releases the copies that it does not need: lost ones, those
+//! on draining nodes, and surplus ones (R8).
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
@@ -17,82 +18,82 @@ use crate::segment::{Copy, CopyState, Segment, Version, VersionRecord};
 /// A member, as repair sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// Whether it can take a copy.
+    /// The member's placement data.
     pub candidate: Candidate,
-    /// Down for so long that its copies are not counted on any more.
+    /// Whether the member has been down for too long for its copies to count.
     pub gone: bool,
-    /// The global tier that it reaches.
+    /// The global storage that the member can reach.
     pub tier: Option<TierId>,
 }
 
-/// What a plan goes by, beside the state.
+/// The inputs of a plan other than members and segments.
 #[derive(Clone, Debug, Default)]
 pub struct Rule {
-    /// The most copies that a plan has made, the most that it lets go of, and the most stuck versions that it names.
+    /// Limit for each of: copies to make, copies to release, and stuck versions to list.
     pub most: usize,
-    /// Versions about which something is being done.
+    /// Versions with a step in progress.
     pub busy: BTreeSet<(SegmentId, Version)>,
-    /// Bytes that are on their way to nodes.
+    /// Bytes in transit to each node.
     pub arriving: BTreeMap<NodeId, u64>,
-    /// Nodes that failed to take a copy, or to let it go, a while ago.
+    /// Nodes that recently failed to take or release a copy of a version.
     pub failed: BTreeSet<(SegmentId, Version, NodeId)>,
-    /// What segments have in the global tier.
+    /// The archive of each segment.
     pub archives: OrdMap<SegmentId, Arc<Archive>>,
 }
 
-/// What is to be done.
+/// The repair work to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Copies to be made, the most urgent first, then those that may go; one step a version.
+    /// The copies to make, most urgent first, followed by the copies to release. At most one step per version.
     pub steps: Vec<Step>,
-    /// Some of the versions for which nothing can be done now.
+    /// Some of the versions that cannot be repaired now.
     pub stuck: Vec<Stuck>,
-    /// How many versions lack copies, busy ones included.
+    /// Number of under-replicated versions, including busy ones.
     pub lacking: u64,
-    /// Bytes of all copies that are lacking.
+    /// Total size of the missing copies, in bytes.
     pub bytes: u64,
 }
 
-/// A version, as a plan speaks of it. Ordered by urgency.
+/// A version in a plan. The most urgent sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Case {
-    /// Good copies that are counted on.
+    /// Number of durable copies that count.
     pub live: usize,
-    /// How many are wanted.
+    /// Number of required copies.
     pub wanted: usize,
-    /// Its segment.
+    /// The segment.
     pub segment: SegmentId,
-    /// Its number.
+    /// The version.
     pub version: Version,
-    /// Bytes of one copy.
+    /// Size of one copy, in bytes.
     pub size: u64,
 }
 
-/// Something to do.
+/// One step of a plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     /// Make a copy.
     Make {
-        /// Of this version.
+        /// The version.
         of: Case,
-        /// On this node.
+        /// The target node.
         to: NodeId,
     },
-    /// Let a copy go.
+    /// Release a copy.
     Retire {
-        /// Of this version.
+        /// The version.
         of: Case,
         /// The copy.
         copy: CopyId,
         /// Its holder.
         node: NodeId,
-        /// Those that stay; each must be verified first (R8).
+        /// The remaining copies, each of which must be verified first (R8).
         stay: Vec<(NodeId, CopyId)>,
     },
 }
 
 impl Step {
-    /// Which version it is about.
+    /// Returns the version that the step concerns.
     pub fn case(&self) -> &Case {
         match self {
             Self::Make { of, .. } | Self::Retire { of, .. } => of,
@@ -105,25 +106,25 @@ impl Step {
 pub struct Stuck {
     /// The version.
     pub of: Case,
-    /// Why.
+    /// The reason.
     pub why: Why,
 }
 
-/// Why a version cannot get a copy.
+/// Reason why a version cannot get a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Why {
-    /// No node that is up has a good copy, and none reaches one in the global tier.
+    /// No node that is up has a durable copy or can reach one in global storage.
     NoSource,
-    /// No node is left that is up, stays, has room for it and has none yet.
+    /// Every node is down, draining or full, or already has a copy.
     NoTarget,
 }
 
-/// The plan for these members and segments.
+/// Plans the repairs for these members and segments.
 pub fn plan<'a>(sites: &[Site], segments: impl IntoIterator<Item = &'a Segment>, rule: &Rule) -> Plan {
     let mut planner = Planner::new(sites, rule);
     for segment in segments {
         for (version, record) in &segment.versions {
-            planner.look(segment, *version, record);
+            planner.consider(segment, *version, record);
         }
     }
     planner.finish()
@@ -132,13 +133,13 @@ pub fn plan<'a>(sites: &[Site], segments: impl IntoIterator<Item = &'a Segment>,
 struct Planner<'a> {
     rule: &'a Rule,
     sites: BTreeMap<NodeId, &'a Site>,
-    /// With what is on its way there; in the end also with what the plan itself sends.
+    /// Their usage includes bytes in transit and, in the final pass, the copies that this plan assigns.
     candidates: Vec<Candidate>,
-    /// The least urgent of the chosen is on top.
+    /// The least urgent step is on top.
     makes: BinaryHeap<Step>,
-    /// Apart: what goes may make the room that the others lack.
+    /// Limited separately from `makes`, because releasing copies may free the space that those need.
     retires: BinaryHeap<Step>,
-    /// Those of which copies are to be made.
+    /// The records of the versions in `makes`.
     records: BTreeMap<(SegmentId, Version), &'a VersionRecord>,
     stuck: BinaryHeap<Stuck>,
     lacking: u64,
@@ -153,11 +154,20 @@ impl<'a> Planner<'a> {
             candidate.bytes = candidate.bytes.saturating_add(arriving);
         }
         let sites = sites.iter().map(|site| (site.candidate.node, site)).collect();
-        let (makes, retires, stuck) = (BinaryHeap::new(), BinaryHeap::new(), BinaryHeap::new());
-        Self { rule, sites, candidates, makes, retires, records: BTreeMap::new(), stuck, lacking: 0, bytes: 0 }
+        Self {
+            rule,
+            sites,
+            candidates,
+            makes: BinaryHeap::new(),
+            retires: BinaryHeap::new(),
+            records: BTreeMap::new(),
+            stuck: BinaryHeap::new(),
+            lacking: 0,
+            bytes: 0,
+        }
     }
 
-    fn look(&mut self, segment: &Segment, version: Version, record: &'a VersionRecord) {
+    fn consider(&mut self, segment: &Segment, version: Version, record: &'a VersionRecord) {
         let wanted = record.copies_wanted();
         let live = record.durable().filter(|copy| self.counts(copy.node)).count();
         let of = Case { live, wanted, segment: segment.id, version, size: record.size };
@@ -179,7 +189,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Whether a copy there is counted on: the node stays, and is up, or was a moment ago.
+    /// Returns whether copies on a node count: it is not draining, and is up or only briefly down.
     fn counts(&self, node: NodeId) -> bool {
         self.sites.get(&node).is_some_and(|site| !site.gone && !site.candidate.draining)
     }
@@ -193,7 +203,7 @@ impl<'a> Planner<'a> {
     }
 
     fn make(&mut self, of: Case, record: &'a VersionRecord) {
-        // Whoever is less urgent than all that were chosen is not looked at any closer.
+        // If the plan is full, skip a version that is less urgent than all chosen ones.
         let full = self.makes.len() >= self.rule.most;
         if full && self.makes.peek().is_some_and(|last| *last.case() <= of) {
             return;
@@ -212,7 +222,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Gives room to the chosen, the poorest first: whoever comes too late gets another target, or none now.
+    /// Reserves space for a chosen step. Steps come in order of urgency, so a later one may get another target or
+    /// none.
     fn assign(&mut self, step: Step) -> Option<Step> {
         let of = *step.case();
         let record = *self.records.get(&(of.segment, of.version))?;
@@ -222,15 +233,16 @@ impl<'a> Planner<'a> {
         Some(Step::Make { of, to })
     }
 
-    /// The tier that has a good object of the version, if a node that takes copies reaches it.
+    /// Returns the storage with a durable object of the version, if a node that is up can reach it.
     fn tier_of(&self, of: &Case) -> Option<TierId> {
         let object = self.rule.archives.get(&of.segment)?.objects.get(&of.version)?;
         let reached = self.sites.values().any(|site| site.tier == Some(object.tier) && site.candidate.up);
         Some(object.tier).filter(|_| object.state == CopyState::Durable && reached)
     }
 
-    /// A node whose copy is missing takes the new one; else the one that a save would choose, but rather not one
-    /// whose copy was damaged. Only one that reaches the tier, if that is where it comes from.
+    /// Chooses the target for a new copy. A node whose copy is missing comes first. Otherwise placement decides as
+    /// for a save, but avoids a node whose copy was corrupt. If the source is global storage, the target must reach
+    /// it.
     fn target(&self, of: Case, record: &VersionRecord) -> Result<NodeId, Why> {
         let held = record.durable().any(|copy| self.is_up(copy.node));
         let tier = self.tier_of(&of).filter(|_| !held);
@@ -253,7 +265,7 @@ impl<'a> Planner<'a> {
         if let Some(again) = best_of(&|node| lost(node, CopyState::Missing)) {
             return Ok(again);
         }
-        // What damaged one copy may damage the next; but a zone more is worth more.
+        // A node that corrupted one copy may corrupt the next, but spreading over zones matters more.
         let best = best_of(&|_| true);
         let is_damaged = record.copies.iter().any(|copy| copy.state == CopyState::Corrupt);
         let fresh = if is_damaged { best_of(&|node| !lost(node, CopyState::Corrupt)) } else { best };
@@ -265,25 +277,25 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// What goes of a version that has all it wants, if something does.
+    /// Returns a step that releases an unneeded copy of a fully replicated version, if it has one.
     fn retire(&self, of: Case, segment: &Segment, record: &VersionRecord) -> Option<Step> {
         let staying: Vec<&Copy> = record.durable().filter(|copy| self.stays(copy.node)).collect();
-        // Those that are down for a moment are counted on, but cannot be verified now.
+        // Copies on nodes that are briefly down count as live, but cannot be verified now.
         if staying.len() < of.wanted {
             return None;
         }
         let lost = record.copies.iter().find(|copy| copy.state != CopyState::Durable);
         let leaving =
             || record.durable().find(|copy| self.sites.get(&copy.node).is_none_or(|s| s.candidate.draining));
-        let goes = lost.or_else(leaving).or_else(|| self.surplus(of, segment, &staying))?;
-        if self.rule.failed.contains(&(of.segment, of.version, goes.node)) {
+        let released = lost.or_else(leaving).or_else(|| self.surplus(of, segment, &staying))?;
+        if self.rule.failed.contains(&(of.segment, of.version, released.node)) {
             return None;
         }
-        let stay = staying.iter().filter(|copy| copy.id != goes.id).map(|copy| (copy.node, copy.id)).collect();
-        Some(Step::Retire { of, copy: goes.id, node: goes.node, stay })
+        let stay = staying.iter().filter(|copy| copy.id != released.id).map(|copy| (copy.node, copy.id)).collect();
+        Some(Step::Retire { of, copy: released.id, node: released.node, stay })
     }
 
-    /// One too many: never the owner's; in the zone with the most copies, on the fullest node.
+    /// Chooses a surplus copy: on the fullest node of the zone with the most copies, and never the owner's.
     fn surplus<'c>(&self, of: Case, segment: &Segment, staying: &[&'c Copy]) -> Option<&'c Copy> {
         if staying.len() <= of.wanted {
             return None;
@@ -317,7 +329,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Any eight bytes that differ from segment to segment: the last ones of a UUIDv7 are random.
+/// Returns eight bytes that differ between segments. The last bytes of a UUIDv7 are random.
 fn last_bytes(segment: SegmentId) -> [u8; 8] {
     let [.., a, b, c, d, e, f, g, h] = segment.0.into_bytes();
     [a, b, c, d, e, f, g, h]

@@ -1,27 +1,27 @@
-//! Whom to ask for a copy.
+//! Ranks the holders from which a copy can be fetched.
 
 use crate::id::{CopyId, NodeId};
 
 /// A holder, as a loader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// Who.
+    /// The holder's id.
     pub node: NodeId,
-    /// The copy there.
+    /// The holder's copy.
     pub copy: CopyId,
-    /// Whether it is counted as good.
+    /// Whether the copy is recorded as durable.
     pub durable: bool,
-    /// Whether the leader hears the node.
+    /// Whether the node responds to the leader.
     pub up: bool,
-    /// Whether the node runs applications: those are busier.
+    /// Whether the node runs applications, which makes it busier.
     pub executor: bool,
-    /// Whether it stands in the loader's zone.
+    /// Whether the node is in the loader's zone.
     pub near: bool,
 }
 
-/// The copies to try, best first: good ones before doubtful ones, nodes that are heard before silent ones, near
-/// before far, idle before busy; equals are drawn by `tie`. Nobody is left out: a silent node may answer, and bytes
-/// are verified whoever sends them. Copies known to be lost come last for the same reason.
+/// Returns the copies to try, best first: durable before lost, up before down, the same zone before others, storage
+/// nodes before executors. `tie` breaks ties. No copy is left out, not even a lost one: a node that is marked down
+/// may still reply, and all received bytes are verified.
 pub fn rank(holders: &[Holder], tie: u64) -> Vec<Holder> {
     let mut ranked = holders.to_vec();
     let drawn = |node: NodeId| (node.0 ^ tie).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn good_heard_near_and_idle_come_first() {
+    fn holders_are_ranked_by_durability_liveness_zone_and_role() {
         let holder = |node: u64| Holder {
             node: NodeId(node),
             copy: CopyId(Uuid::from_u128(node.into())),

@@ -1,33 +1,35 @@
-//! Who votes: 1, 3 or 5 members, the rest learn. Whoever stays away, or leaves, gives its vote to another one;
-//! whoever was removed has none. While all voters are ready, one of a zone that has two more than another one gives
-//! its vote to a member there.
+//! Chooses the voters: 1, 3 or 5 members. The others are learners.
+//!
+//! A voter that is leaving or has been down for too long is replaced, and a removed member loses its vote. While all
+//! voters are ready, a vote moves to another zone if that zone has at least two voters fewer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::NodeId;
 
-/// The most voters.
+/// Maximum number of voters.
 pub const VOTERS_MAX: usize = 5;
 
 /// A member, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Elector {
-    /// Who.
+    /// The member's id.
     pub node: NodeId,
-    /// Nodes of one zone are lost together.
+    /// The failure domain: nodes in one zone may fail together.
     pub zone: String,
-    /// Whether it runs applications: those vote first, so that a few storage nodes do not outvote them.
+    /// Whether the member runs applications. Executors are preferred, so that a few storage nodes cannot outvote
+    /// them.
     pub executor: bool,
-    /// Whether it is up, stays, and has the log nearly to its end.
+    /// Whether the member is up, not draining, and nearly caught up with the log.
     pub ready: bool,
-    /// Whether it leads: it keeps its vote before others do.
+    /// Whether the member is the leader, which is the last to lose its vote.
     pub leads: bool,
-    /// Whether it leaves, or was away for so long that it is not waited for: others are to vote in its place.
+    /// Whether the member should be replaced as a voter, because it is leaving or has been down for too long.
     pub leaving: bool,
 }
 
-/// The new set of voters, if it should change: voters that leave are replaced, pairs are added up to [`VOTERS_MAX`],
-/// and what is crowded in a zone is spread.
+/// Returns the new set of voters, or `None` if it is unchanged. Replaces leaving voters, adds pairs up to
+/// [`VOTERS_MAX`], and spreads the voters over zones.
 pub fn choose(members: &[Elector], voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     let leaves = |node: &NodeId| members.iter().any(|m| m.node == *node && m.leaving);
     let known: BTreeSet<NodeId> = members.iter().map(|m| m.node).collect();
@@ -35,7 +37,7 @@ pub fn choose(members: &[Elector], voters: &BTreeSet<NodeId>) -> Option<BTreeSet
     let (mut leaving, mut chosen): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
         voters.intersection(&known).copied().partition(leaves);
     let mut pool = Pool::new(members, voters, &chosen);
-    // One for one: the number stays odd.
+    // Replace one for one, so that the number stays odd.
     while removed + leaving.len() > 0
         && let Some(best) = pool.draw()
     {
@@ -45,9 +47,11 @@ pub fn choose(members: &[Elector], voters: &BTreeSet<NodeId>) -> Option<BTreeSet
         }
         chosen.insert(best);
     }
-    // Whoever has no heir keeps its vote: it may come back, and fewer voters would bear fewer losses then.
+    // A voter without a replacement keeps its vote: it may return, and fewer voters would then tolerate fewer
+    // failures.
     chosen.append(&mut leaving);
-    // Only who was removed does not: then the number may be even, which bears no more losses than the odd one below it.
+    // A removed member always loses its vote. That can leave an even number, which tolerates no more failures than
+    // the odd number below it.
     let of = |node: &NodeId| members.iter().find(|m| m.node == *node);
     let rank = |node: &NodeId| of(node).map(|m| (!m.leaving, m.leads, m.ready, m.executor));
     if chosen.len().is_multiple_of(2)
@@ -60,12 +64,12 @@ pub fn choose(members: &[Elector], voters: &BTreeSet<NodeId>) -> Option<BTreeSet
         && let Some(best) = pool.draw()
     {
         grown.insert(best);
-        // An even number tolerates no more losses than the odd one below it.
+        // An even number tolerates no more failures than the odd number below it.
         if grown.len() % 2 == 1 {
             chosen.clone_from(&grown);
         }
     }
-    // Only while all can vote: a change takes majorities of both sets.
+    // Rebalance only while all voters are ready, because a change needs a majority of both sets.
     let ready = |node: &NodeId| members.iter().any(|m| m.node == *node && m.ready);
     while chosen.iter().all(ready)
         && let Some((voter, better)) = swap(members, &chosen)
@@ -76,9 +80,8 @@ pub fn choose(members: &[Elector], voters: &BTreeSet<NodeId>) -> Option<BTreeSet
     (chosen != *voters && !chosen.is_empty()).then_some(chosen)
 }
 
-/// A voter whose zone has more of them than it should, and a member of another zone that would do better. Each such
-/// swap makes the zones more even, so there is a last one. The leader keeps its vote, and no executor gives way to a
-/// storage node.
+/// Returns a voter in an over-represented zone and its replacement from another zone. Each swap makes the zones more
+/// even, so repeated swaps terminate. The leader keeps its vote, and a storage node never replaces an executor.
 fn swap(members: &[Elector], voters: &BTreeSet<NodeId>) -> Option<(NodeId, NodeId)> {
     let votes = |m: &&Elector| voters.contains(&m.node);
     let crowd = |zone: &str| members.iter().filter(votes).filter(|m| m.zone == zone).count();
@@ -95,7 +98,7 @@ fn swap(members: &[Elector], voters: &BTreeSet<NodeId>) -> Option<(NodeId, NodeI
     })
 }
 
-/// Members that could vote, best first: executors, in zones with the fewest voters.
+/// Candidates for a vote. Executors are drawn first, then members of the zones with the fewest voters.
 struct Pool<'a> {
     left: Vec<&'a Elector>,
     zones: BTreeMap<&'a str, usize>,
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn executors_vote_before_storage_nodes_and_the_unready_wait() {
+    fn executors_are_preferred_and_unready_members_are_skipped() {
         assert_eq!(choose(&members(4, &[2]), &set(&[1])), Some(set(&[1, 3, 4])));
         let mut late = members(3, &[]);
         late[2].ready = false;
@@ -173,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_stays_away_or_leaves_is_replaced_and_keeps_its_vote_if_nobody_can() {
+    fn leaving_voter_is_replaced_or_keeps_its_vote_without_a_replacement() {
         let three = set(&[1, 2, 3]);
         let five = set(&[1, 2, 3, 4, 5]);
         let cases = [
@@ -194,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_are_spread_over_the_zones_that_come() {
+    fn voters_are_spread_over_new_zones() {
         let zoned = |zones: &[&str], storage: &[u64]| {
             let mut members = members(zones.len() as u64, storage);
             members.iter_mut().zip(zones).for_each(|(member, zone)| member.zone = (*zone).into());
@@ -208,7 +211,7 @@ mod tests {
             (zoned(&["a", "a", "b", "b"], &[]), &three, None),
             (zoned(&["a", "a", "a", "a", "a", "b", "b", "b", "b", "b"], &[]), &five, Some(set(&[1, 2, 3, 6, 7]))),
             (zoned(&["a", "a", "a", "b", "b", "c"], &[]), &five, Some(set(&[1, 2, 4, 5, 6]))),
-            // No executor gives way to a storage node, but storage nodes do to each other.
+            // A storage node can replace another storage node, but not an executor.
             (zoned(&["a", "a", "a", "b"], &[4]), &three, None),
             (zoned(&["a", "a", "a", "b"], &[3, 4]), &three, Some(set(&[1, 2, 4]))),
         ];
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_removed_has_no_vote() {
+    fn removed_member_loses_its_vote() {
         let rest = |gone: &[u64], count| -> Vec<Elector> {
             members(count, &[]).into_iter().filter(|m| !gone.contains(&m.node.0)).collect()
         };
@@ -235,13 +238,13 @@ mod tests {
         for (members, voters, chosen) in cases {
             assert_eq!(choose(&members, voters), chosen, "{members:?} of {voters:?}");
         }
-        // Of the rest, who is away gives up its vote before who is there, and the leader last.
+        // Among the remaining voters, an unready one loses its vote first, and the leader last.
         let mut two = rest(&[1], 3);
         two[0].ready = false;
         assert_eq!(choose(&two, &three), Some(set(&[3])));
         two[0].leads = true;
         assert_eq!(choose(&two, &three), Some(set(&[2])));
-        // But a leader that leaves has to give it up anyway.
+        // A leader that is leaving loses its vote anyway.
         two[0].leaving = true;
         assert_eq!(choose(&two, &three), Some(set(&[3])));
     }
@@ -250,7 +253,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn the_number_stays_odd_and_the_choice_is_final(
+        fn number_of_voters_stays_odd_and_the_choice_is_stable(
             count in 1..9u64, voting in any::<u16>(), ready in any::<u16>(), leaving in any::<u16>(),
             removed in any::<u16>(), zones in 1..4u64,
         ) {
@@ -267,14 +270,14 @@ mod tests {
             if voters.len().is_multiple_of(2) && !voters.remove(&last) {
                 voters.insert(last);
             }
-            // One of them at least is still a member.
+            // At least one voter is still a member.
             let stays_member = voters.first().copied();
             all.retain(|m| !bit(removed, m.node.0) || Some(m.node) == stays_member);
             let chosen = choose(&all, &voters).unwrap_or_else(|| voters.clone());
             prop_assert!(chosen.len() % 2 == 1 && chosen.len() <= VOTERS_MAX);
             prop_assert_eq!(choose(&all, &chosen), None, "{:?}", chosen);
             let stays = |node: &NodeId| all.iter().any(|m| m.node == *node && !m.leaving);
-            prop_assert!(chosen.iter().all(|n| all.iter().any(|m| m.node == *n)), "whoever was removed votes");
+            prop_assert!(chosen.iter().all(|n| all.iter().any(|m| m.node == *n)), "a removed member votes");
             let lost: Vec<&NodeId> = voters.iter().filter(|n| stays(n) && !chosen.contains(n)).collect();
             let shrinks = usize::from(chosen.len() < voters.len());
             let zone = |node: &NodeId| node.0 % zones;
@@ -284,7 +287,7 @@ mod tests {
             let leader = all.iter().find(|m| m.leads && !m.leaving).map(|m| m.node).filter(|n| voters.contains(n));
             prop_assert!(leader.is_none_or(|leader| chosen.contains(&leader)), "the leader lost its vote");
             let ready = |node: &NodeId| all.iter().any(|m| m.node == *node && m.ready);
-            prop_assert!(chosen.difference(&voters).all(ready), "who is not ready votes");
+            prop_assert!(chosen.difference(&voters).all(ready), "an unready member became a voter");
         }
     }
 }

@@ -1,13 +1,13 @@
-//! A backup of a cluster's metadata: a file that anybody may hand to `cairn meta`.
+//! Fuzz target for metadata backups, which `cairn meta` reads from untrusted files.
 
 use cairn_store::meta::{Backup, RestoreStep, State};
 
 use crate::{crc, named};
 
-/// The fixture of the store's own tests: every kind of record.
+/// Fixture from the store's tests, with every kind of record.
 const BACKUP_V1: &[u8] = include_bytes!("../../../store/fixtures/backup-v1-of-7.bin");
 
-/// The file's bytes, as they are and with every checksum mended.
+/// Parses `bytes` as a backup file, both unchanged and with corrected checksums.
 pub fn run(bytes: &[u8]) {
     read(bytes);
     read(&crc::records(bytes));
@@ -15,10 +15,10 @@ pub fn run(bytes: &[u8]) {
 
 fn read(bytes: &[u8]) {
     let Ok(backup) = Backup::read(&mut &bytes[..]) else { return };
-    let written: Vec<u8> = backup.records().flat_map(|record| record.expect("it can be written")).collect();
-    assert_eq!(Backup::read(&mut &written[..]).expect("what was written is whole"), backup);
-    // Whatever it says, taking it over is a beginning, some segments, and an end.
-    let steps: Vec<RestoreStep> = backup.steps().expect("it is of a cluster").collect();
+    let written: Vec<u8> = backup.records().flat_map(|record| record.expect("a decoded backup encodes")).collect();
+    assert_eq!(Backup::read(&mut &written[..]).expect("an encoded backup decodes"), backup);
+    // Restoring any backup yields a `Begin` step, the segments, and an `End` step.
+    let steps: Vec<RestoreStep> = backup.steps().expect("a decoded backup has a cluster id").collect();
     assert!(matches!(steps.first(), Some(RestoreStep::Begin { .. })));
     assert!(matches!(steps.last(), Some(RestoreStep::End { .. })));
     let segments = steps.iter().map(|step| match step {
@@ -29,7 +29,7 @@ fn read(bytes: &[u8]) {
     assert_eq!(segments.sum::<usize>(), with_versions.count());
 }
 
-/// One with everything in it, and one that is no cluster's.
+/// Returns a backup with every kind of record, and one that belongs to no cluster.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let nobody = Backup { taken: Default::default(), state: State::default() };
     let nobody: Vec<u8> = nobody.records().flat_map(Result::unwrap).collect();

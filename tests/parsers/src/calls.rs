@@ -1,4 +1,4 @@
-//! tarpc's messages, through the codec as both sides have it: what a client sends and gets, and what members do.
+//! Fuzz targets for tarpc requests and replies of clients and members, decoded with the production codec.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -26,16 +26,17 @@ use serde::de::DeserializeOwned;
 use tarpc::{ClientMessage, Request, Response};
 use uuid::Uuid;
 
-use crate::{named, same_again};
+use crate::{assert_round_trip, named};
 
-/// The public service: what a node gets from anybody, and what a client gets from what it takes for a node.
+/// Parses `bytes` as requests and replies of the public service. Both nodes and clients must treat these as
+/// untrusted.
 pub fn client(bytes: &[u8]) {
     requests::<CairnRequest, CairnResponse>(bytes);
     responses::<CairnRequest, CairnResponse>(bytes);
     json(bytes);
 }
 
-/// The requests since 0.2.0, which are JSON.
+/// Parses `bytes` as the JSON requests that were added in 0.2.0.
 fn json(bytes: &[u8]) {
     let stream = tokio::io::join(bytes, tokio::io::sink());
     let messages = codec::json::<_, ClientMessage<CairnJsonRequest>, Response<CairnJsonResponse>>(stream);
@@ -47,20 +48,20 @@ fn json(bytes: &[u8]) {
     }
 }
 
-/// The same between members.
+/// Parses `bytes` as requests and replies between members.
 pub fn member(bytes: &[u8]) {
     requests::<PeerRequest, PeerResponse>(bytes);
     responses::<PeerRequest, PeerResponse>(bytes);
 }
 
-/// A stream of frames, and one frame's content.
+/// Parses `bytes` both as a stream of frames and as the body of one frame.
 fn requests<Req: Serialize + DeserializeOwned, Resp: Serialize + DeserializeOwned>(bytes: &[u8]) {
     for stream in [bytes, &framed(bytes)] {
         let stream = tokio::io::join(stream, tokio::io::sink());
         let mut messages = pin!(codec::answering::<_, Req, Resp>(stream));
         while let Some(Ok(message)) = block_on(messages.next()) {
             if let ClientMessage::Request(request) = message {
-                same_again(options, &request.message);
+                assert_round_trip(options, &request.message);
             }
         }
     }
@@ -71,10 +72,10 @@ fn responses<Req: Serialize + DeserializeOwned, Resp: Serialize + DeserializeOwn
         let stream = tokio::io::join(stream, tokio::io::sink());
         let mut messages = pin!(codec::transport::<_, Response<Resp>, ClientMessage<Req>>(stream));
         while let Some(Ok(response)) = block_on(messages.next()) {
-            // tarpc's own refusals change on their way: it writes their kind as a signed number, and reads it as
-            // another.
+            // tarpc's own errors do not round-trip: it writes their kind as a signed number and reads back a
+            // different one.
             if let Ok(message) = response.message {
-                same_again(options, &message);
+                assert_round_trip(options, &message);
             }
         }
     }
@@ -84,7 +85,7 @@ fn options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(FRAME_BYTES_MAX as u64)
 }
 
-/// One frame.
+/// Wraps `bytes` in one frame.
 fn framed(bytes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(bytes.len()).expect("a short message");
     [&length.to_be_bytes(), bytes].concat()
@@ -99,7 +100,7 @@ fn response<T: Serialize>(message: T) -> Vec<u8> {
     options().serialize(&Response { request_id: 7, message: Ok(message) }).unwrap()
 }
 
-/// Most kinds of request, and some answers.
+/// Returns most kinds of client request, and some replies.
 pub fn client_seeds() -> Vec<(String, Vec<u8>)> {
     let id = RequestId(Uuid::from_u128(3));
     let wait = Duration::from_secs(30);
@@ -165,7 +166,7 @@ fn json_join(join: JoinRequest) -> ClientMessage<CairnJsonRequest> {
     ClientMessage::Request(Request { context: rpc::context(), id: 7, message })
 }
 
-/// Raft's messages, and what else members ask.
+/// Returns Raft messages and other requests and replies between members.
 pub fn member_seeds() -> Vec<(String, Vec<u8>)> {
     let vote = Vote::new_committed(3, 1);
     let entries = crate::log::entries();

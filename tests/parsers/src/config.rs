@@ -1,4 +1,4 @@
-//! A node's configuration.
+//! Fuzz target for a node's configuration.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,7 +7,7 @@ use cairn_node::config::{Config, EXAMPLE, KEYS, Key, Origin, Value};
 
 use crate::named;
 
-/// A text: as a variable's value or as flags, if its first letter says so, else as the file.
+/// Parses `bytes` as an environment variable, as flags or as a configuration file. The first character selects which.
 pub fn run(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let first = text.chars().next().map_or(0, |letter| letter as usize);
@@ -25,13 +25,13 @@ pub fn run(bytes: &[u8]) {
 fn file(text: &str) {
     let Ok(config) = parse(text, &[]) else { return };
     assert!(config.dir.is_absolute());
-    // Every value as a flag, without a file: the same configuration.
+    // Passing every value as a flag, without a file, must give the same configuration.
     let listed = || config.values.listed().map(|(key, value, _)| (key.name, value.text.clone()));
-    // A socket that nobody asked for is another thing than one of the same name.
+    // The default socket behaves differently from an explicitly configured socket with the same path.
     let asked = |key: &Key, value: &Value| key.name != "listen.unix" || value.origin != Origin::Default;
     let flags = config.values.listed().filter(|(key, value, _)| asked(key, value));
     let flags: Vec<_> = flags.map(|(key, value, _)| format!("{}={}", key.name, value.text)).collect();
-    let again = parse("", &flags).expect("the same values are as good from the command line");
+    let again = parse("", &flags).expect("values from a valid file are valid as flags");
     assert!(again.values.listed().map(|(key, value, _)| (key.name, value.text.clone())).eq(listed()));
     assert_eq!((again.listen, again.log, again.dir), (config.listen, config.log, config.dir));
 }
@@ -43,7 +43,7 @@ fn parse(text: &str, flags: &[String]) -> Result<Config, cairn_node::config::Con
     Config::parse(text, Path::new(FILE), flags, [])
 }
 
-/// The example, each section with every key, one that says little, and single values.
+/// Returns the example file, each section with all of its keys, a minimal file, and single values.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut sections = BTreeMap::<&str, String>::new();
     for (section, short, default) in KEYS.iter().filter_map(|key| {

@@ -1,13 +1,13 @@
-//! Checksums mended: a fuzzer does not guess them, and whoever means harm knows how they are made.
+//! Corrects the checksums in fuzzed input. A fuzzer cannot guess them, but an attacker can compute them.
 
 use cairn_client::wire;
 use cairn_store::record;
 use codeq::config::{CodeqConfig, Crc32fast};
 
-/// Durable records, one after the other: the checksum of each. A length beyond the end becomes what is left.
+/// Corrects the checksum of each durable record in `bytes`. A length that exceeds the input is clamped.
 pub(crate) fn records(bytes: &[u8]) -> Vec<u8> {
-    let mut mended = bytes.to_vec();
-    let mut rest = mended.as_mut_slice();
+    let mut corrected = bytes.to_vec();
+    let mut rest = corrected.as_mut_slice();
     while let Some((header, after)) = rest.split_first_chunk_mut::<{ record::HEADER_BYTES }>() {
         let length = u32::from_le_bytes([header[6], header[7], header[8], header[9]]) as usize;
         let length = length.min(after.len());
@@ -16,13 +16,13 @@ pub(crate) fn records(bytes: &[u8]) -> Vec<u8> {
         header[10..].copy_from_slice(&crc.to_le_bytes());
         rest = &mut after[length..];
     }
-    mended
+    corrected
 }
 
-/// Frames of the data plane, likewise.
+/// Corrects the checksum of each data plane frame in `bytes`. A length that exceeds the input is clamped.
 pub(crate) fn frames(bytes: &[u8]) -> Vec<u8> {
-    let mut mended = bytes.to_vec();
-    let mut rest = mended.as_mut_slice();
+    let mut corrected = bytes.to_vec();
+    let mut rest = corrected.as_mut_slice();
     while let Some((header, after)) = rest.split_first_chunk_mut::<{ wire::HEADER_BYTES }>() {
         let length = u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize;
         let length = length.min(after.len());
@@ -31,22 +31,22 @@ pub(crate) fn frames(bytes: &[u8]) -> Vec<u8> {
         header[12..].copy_from_slice(&crc.to_le_bytes());
         rest = &mut after[length..];
     }
-    mended
+    corrected
 }
 
-/// A file of the Raft log: raft-log's records `kind u32 | content | crc32 as u64`, big-endian, and our own checksum
-/// of an entry's length in it. Whatever is of no known kind, or cut off, stays as it is.
+/// Corrects a Raft log file: the checksums of raft-log's records (`kind u32 | content | crc32 as u64`, big-endian)
+/// and Cairn's checksum of each entry's length. Stops at the first unknown or truncated record.
 pub(crate) fn log(bytes: &[u8]) -> Vec<u8> {
-    let mut mended = bytes.to_vec();
+    let mut corrected = bytes.to_vec();
     let mut at = 0;
-    while let Some(content) = log_content(&mut mended, at + KIND_BYTES, at) {
+    while let Some(content) = log_content(&mut corrected, at + KIND_BYTES, at) {
         let end = at + KIND_BYTES + content;
-        let Some((record, rest)) = mended.split_at_mut_checked(end) else { break };
+        let Some((record, rest)) = corrected.split_at_mut_checked(end) else { break };
         let Some(place) = rest.first_chunk_mut::<CRC_BYTES>() else { break };
         *place = Crc32fast::hash(&record[at..]).to_be_bytes();
         at = end + CRC_BYTES;
     }
-    mended
+    corrected
 }
 
 const KIND_BYTES: usize = 4;
@@ -54,7 +54,7 @@ const CRC_BYTES: usize = 8;
 const ID_BYTES: usize = 18;
 const VOTE_BYTES: usize = 26;
 
-/// How long the content of the record at `at` is, which begins at `start`.
+/// Returns the content length of the record at offset `at`, whose content begins at `start`.
 fn log_content(bytes: &mut [u8], start: usize, at: usize) -> Option<usize> {
     let [0, 0, 0, kind] = *bytes.get(at..start)? else { return None };
     Some(match kind {
@@ -62,7 +62,7 @@ fn log_content(bytes: &mut [u8], start: usize, at: usize) -> Option<usize> {
         1 => ID_BYTES + payload(bytes, start + ID_BYTES)?,
         2 | 4 => ID_BYTES,
         3 => optional(bytes, start, ID_BYTES)?,
-        // A checkpoint: its version, then what the log holds, each if there is any.
+        // A checkpoint: its version, then the optional fields of the log's state.
         5 => {
             let mut end = start + 1;
             for part in [VOTE_BYTES, ID_BYTES, ID_BYTES, ID_BYTES, 0] {
@@ -78,7 +78,7 @@ fn optional(bytes: &[u8], at: usize, length: usize) -> Option<usize> {
     Some(if *bytes.get(at)? == 0 { 1 } else { 1 + length })
 }
 
-/// `length u32 | crc32c of it | body`, little-endian.
+/// Corrects an entry's payload (`length u32 | crc32c of the length | body`, little-endian) and returns its size.
 fn payload(bytes: &mut [u8], at: usize) -> Option<usize> {
     let rest = bytes.get_mut(at..)?;
     let (head, body) = rest.split_first_chunk_mut::<8>()?;
@@ -90,10 +90,10 @@ fn payload(bytes: &mut [u8], at: usize) -> Option<usize> {
     Some(8 + length)
 }
 
-/// A tar stream: the checksum of each header. A size that is no octal number counts as none.
+/// Corrects the checksum of each header in a tar stream. A size that is not octal counts as 0.
 pub(crate) fn tar(bytes: &[u8]) -> Vec<u8> {
-    let mut mended = bytes.to_vec();
-    let mut rest = mended.as_mut_slice();
+    let mut corrected = bytes.to_vec();
+    let mut rest = corrected.as_mut_slice();
     while let Some((header, after)) = rest.split_first_chunk_mut::<TAR_BLOCK>() {
         if header.iter().any(|byte| *byte != 0) {
             header[148..156].copy_from_slice(b"        ");
@@ -105,7 +105,7 @@ pub(crate) fn tar(bytes: &[u8]) -> Vec<u8> {
         let skipped = blocks.saturating_mul(TAR_BLOCK).min(after.len());
         rest = &mut after[skipped..];
     }
-    mended
+    corrected
 }
 
 const TAR_BLOCK: usize = 512;

@@ -1,4 +1,4 @@
-//! The frames of the data plane: greetings, pushes, pulls, and the head of a snapshot between members.
+//! Fuzz target for data plane frames: greetings, pushes, pulls, and the header of a snapshot transfer.
 
 use std::time::Duration;
 
@@ -22,9 +22,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
-use crate::{crc, named, same_again};
+use crate::{assert_round_trip, crc, named};
 
-/// A stream of frames, as it is and with its checksums mended.
+/// Parses `bytes` as a stream of frames, both unchanged and with corrected checksums.
 pub fn run(bytes: &[u8]) {
     stream(bytes);
     stream(&crc::frames(bytes));
@@ -34,7 +34,7 @@ fn stream(bytes: &[u8]) {
     if let Some(header) = bytes.first_chunk::<HEADER_BYTES>()
         && let Ok(header) = Header::decode(header)
     {
-        assert!(header.length <= BODY_BYTES_MAX, "the bound of a frame is kept");
+        assert!(header.length <= BODY_BYTES_MAX, "the frame length exceeds its limit");
     }
     let mut rest = bytes;
     while let Ok((kind, body)) = block_on(wire::receive_bytes(&mut rest)) {
@@ -47,7 +47,7 @@ fn stream(bytes: &[u8]) {
             6 => decoded::<PushDone>(&body),
             7 => decoded::<Pull>(&body),
             8 => decoded::<PullAnswer>(&body),
-            // What members send each other is decoded where the snapshot goes on.
+            // Snapshot frames have no `Body` type. The node's snapshot transfer decodes them itself.
             9 => head::<SnapshotHeader>(&body),
             11 => head::<Result<SnapshotReply, String>>(&body),
             12 => decoded::<AskBackup>(&body),
@@ -61,27 +61,27 @@ fn stream(bytes: &[u8]) {
 fn decoded<B: Body>(body: &[u8]) {
     let Ok(value) = wire::decode::<B>(body) else { return };
     let mut sent = Vec::new();
-    block_on(wire::send(&mut sent, &value)).expect("what was received can be sent");
-    let again: B = block_on(wire::receive(&mut sent.as_slice())).expect("what was sent is received");
+    block_on(wire::send(&mut sent, &value)).expect("a decoded frame encodes");
+    let again: B = block_on(wire::receive(&mut sent.as_slice())).expect("an encoded frame decodes");
     let mut twice = Vec::new();
-    block_on(wire::send(&mut twice, &again)).expect("and sent again");
-    assert!(sent == twice, "it means something else");
+    block_on(wire::send(&mut twice, &again)).expect("the frame encodes a second time");
+    assert!(sent == twice, "the frame changed in a round trip");
 }
 
 fn introduced(body: &[u8]) {
     let Ok(first) = First::decode(introduction::KIND, body) else { return };
     let mut sent = Vec::new();
-    block_on(first.send(&mut sent)).expect("what was received can be sent");
-    assert_eq!(block_on(First::receive(&mut sent.as_slice())).expect("and received again"), first);
+    block_on(first.send(&mut sent)).expect("a decoded frame encodes");
+    assert_eq!(block_on(First::receive(&mut sent.as_slice())).expect("an encoded frame decodes"), first);
 }
 
 fn head<T: Serialize + DeserializeOwned>(body: &[u8]) {
     if let Ok(value) = record::bincode_options().deserialize::<T>(body) {
-        same_again(record::bincode_options, &value);
+        assert_round_trip(record::bincode_options, &value);
     }
 }
 
-/// One frame of each kind.
+/// Returns one frame of each kind.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let (copy, segment) = (CopyId(Uuid::from_u128(2)), SegmentId(Uuid::from_u128(1)));
     let request = RequestId(Uuid::from_u128(3));

@@ -1,4 +1,4 @@
-//! Who a node is: its `node.toml`.
+//! Fuzz target for a node's identity file, `node.toml`.
 
 use cairn_node::identity::Identity;
 use cairn_store::id::{ClusterId, Incarnation, NodeId};
@@ -6,13 +6,13 @@ use uuid::Uuid;
 
 use crate::named;
 
-/// The file's text; and an identity made of the bytes, whose text is changed in one place.
+/// Parses `bytes` as the file. Also builds an identity from `bytes`, changes one byte of its text, and parses that.
 pub fn run(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes)
         && let Ok(identity) = Identity::from_toml(text)
     {
-        let written = identity.to_toml().expect("it can be written");
-        assert_eq!(Identity::from_toml(&written).expect("and read"), identity);
+        let written = identity.to_toml().expect("a decoded identity encodes");
+        assert_eq!(Identity::from_toml(&written).expect("an encoded identity decodes"), identity);
     }
     let Some((seed, rest)) = bytes.split_first_chunk::<41>() else { return };
     let number = |at: usize| u128::from_le_bytes(seed[at..at + 16].try_into().unwrap());
@@ -22,7 +22,7 @@ pub fn run(bytes: &[u8]) {
         incarnation: Incarnation(Uuid::from_u128(number(16))),
         founder: seed[40] % 2 == 1,
     };
-    // TOML has no larger numbers; ids are counted from 1.
+    // TOML integers are limited to `i64`. Real node ids count up from 1 and never reach that limit.
     let Ok(text) = identity.to_toml() else {
         assert!(i64::try_from(identity.node.0).is_err());
         return;
@@ -35,11 +35,11 @@ pub fn run(bytes: &[u8]) {
     if let Ok(other) = std::str::from_utf8(&edited)
         && let Ok(other) = Identity::from_toml(other)
     {
-        assert_eq!(other, identity, "an edit is not taken for another identity");
+        assert_eq!(other, identity, "an edited file was accepted as a different identity");
     }
 }
 
-/// The v1 fixture, and one that was edited.
+/// Returns the v1 fixture, edited variants of it, and bytes to build an identity from.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let text = include_str!("../../../node/fixtures/node-v1.toml");
     named([

@@ -1,23 +1,23 @@
-//! Every parser of outside bytes, as a function of bytes.
+//! Fuzz targets: every parser of untrusted input, wrapped in a function that takes bytes.
 //!
-//! `tests/fuzz` runs each with bytes that libFuzzer makes up; the test of this crate runs each over `tests/corpus`,
-//! what was found that way. A function panics if the parser does, or if what it took has not the properties that it
-//! promises: then a case was found.
+//! `tests/fuzz` runs each target with input from libFuzzer. This crate's tests run each target on the saved inputs in
+//! `tests/corpus`. A target panics if the parser panics, or if a parsed value lacks a property that the parser
+//! guarantees.
 //!
-//! - [`frames`]: the data plane, and the first words on every connection;
-//! - [`calls`]: tarpc's messages through the codec: a client's, and a member's;
-//! - [`toc`]: the `.toc` of a copy; [`snapshot`], [`backup`]: the replicated state; [`log`]: Raft's log on disk;
+//! - [`frames`]: data plane frames, and the handshake of every connection;
+//! - [`calls`]: tarpc messages of clients and members;
+//! - [`toc`]: a copy's block table; [`snapshot`], [`backup`]: the replicated state; [`log`]: the Raft log on disk;
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
 //! - [`status`]: the status file of a failover agent;
-//! - [`tier`]: keys, manifests and the mark of the global tier;
-//! - [`tree`]: a folder out of a tar stream;
-//! - `crc`: checksums mended, so that what lies behind them is reached too.
+//! - [`tier`]: keys, manifests and the marker object in global storage;
+//! - [`tree`]: unpacking a directory from a tar stream;
+//! - `crc`: corrects checksums, so that the fuzzer reaches the code behind them.
 
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a failed expectation is a case that was found"
+    reason = "a panic is how a fuzz target reports a failure"
 )]
 
 pub mod backup;
@@ -42,24 +42,24 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-/// What no case may need more of, in bytes: the longest record, and as much again for reading it.
+/// Memory limit for one input, in bytes: the longest record, plus the same amount for decoding it.
 const MEMORY_BYTES_MAX: usize = 160 << 20;
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// One parser.
+/// A fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Its name, and that of its folder in `tests/corpus`.
+    /// Name of the target and of its directory in `tests/corpus`.
     pub name: &'static str,
-    /// What is run with the bytes.
+    /// Function that parses one input.
     pub run: fn(&[u8]),
-    /// Valid bytes to begin with, each with a name.
+    /// Function that returns the named seed inputs.
     pub seeds: fn() -> Vec<(String, Vec<u8>)>,
 }
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: [Target; 14] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
@@ -77,7 +77,7 @@ pub const TARGETS: [Target; 14] = [
     Target { name: "tier", run: tier::run, seeds: tier::seeds },
 ];
 
-/// Runs one of them. Memory that is asked for and never touched counts too.
+/// Runs the target named `target` under the memory limit. Memory that is allocated but never touched counts too.
 pub fn run(target: &str, bytes: &[u8]) {
     let found = TARGETS.iter().find(|known| known.name == target).expect("a target of that name");
     bounded(|| (found.run)(bytes));
@@ -88,26 +88,27 @@ fn bounded(run: impl FnOnce()) {
     MEMORY.reset_peak_usage();
     run();
     let used = MEMORY.peak_usage().saturating_sub(before);
-    assert!(used < MEMORY_BYTES_MAX, "it took {used} bytes of memory");
+    assert!(used < MEMORY_BYTES_MAX, "the input needed {used} bytes of memory, limit {MEMORY_BYTES_MAX}");
 }
 
-/// What decodes must mean the same when it is encoded again. Not the same bytes: an integer has several encodings.
-fn same_again<T: Serialize + DeserializeOwned, O: Options>(options: impl Fn() -> O, value: &T) {
-    let bytes = options().serialize(value).expect("what was decoded can be encoded");
-    let again: T = options().deserialize(&bytes).expect("what was encoded decodes");
-    assert!(options().serialize(&again).ok() == Some(bytes), "it means something else");
+/// Asserts that a decoded value survives a round trip. The bytes may differ from the original input, because an
+/// integer has several encodings.
+fn assert_round_trip<T: Serialize + DeserializeOwned, O: Options>(options: impl Fn() -> O, value: &T) {
+    let bytes = options().serialize(value).expect("a decoded value encodes");
+    let again: T = options().deserialize(&bytes).expect("an encoded value decodes");
+    assert!(options().serialize(&again).ok() == Some(bytes), "the value changed in a round trip");
 }
 
-/// Whether a case is one of so many that are looked at longer: else the fuzzer would be too slow.
+/// Returns true for one in `count` inputs. Expensive checks run only on those, to keep the fuzzer fast.
 fn one_of(count: u32, bytes: &[u8]) -> bool {
     crc32c::crc32c(bytes).is_multiple_of(count)
 }
 
-/// A folder in memory, if this machine has one: millions of files are made in it.
+/// Creates a temporary directory, in memory if possible, because fuzzing creates millions of files in it.
 fn scratch() -> TempDir {
     let shared = PathBuf::from("/dev/shm");
     let place = if shared.is_dir() { shared } else { std::env::temp_dir() };
-    tempfile::Builder::new().prefix("cairn-parsers-").tempdir_in(place).expect("a temporary folder")
+    tempfile::Builder::new().prefix("cairn-parsers-").tempdir_in(place).expect("a temporary directory")
 }
 
 fn named(seeds: impl IntoIterator<Item = (&'static str, Vec<u8>)>) -> Vec<(String, Vec<u8>)> {
@@ -119,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    #[should_panic(expected = "it took 1677")]
-    fn who_asks_for_too_much_memory_has_failed() {
+    #[should_panic(expected = "the input needed 1677")]
+    fn allocation_above_the_memory_limit_panics() {
         bounded(|| drop(std::hint::black_box(vec![0_u8; MEMORY_BYTES_MAX])));
     }
 }

@@ -1,4 +1,4 @@
-//! Raft's log on disk: a whole file of it, and what one entry carries.
+//! Fuzz targets for the Raft log on disk: a whole log file, and the payload of one entry.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,22 +20,22 @@ use openraft::{EntryPayload, Membership};
 use tempfile::TempDir;
 use uuid::Uuid;
 
-use crate::{crc, named, one_of, same_again, scratch};
+use crate::{assert_round_trip, crc, named, one_of, scratch};
 
-/// The first file of a log, as raft-log names it.
+/// Name that raft-log gives to the first file of a log.
 const FIRST: &str = "r-00_000_000_000_000_000_000.wal";
 
-/// A log of one file: its bytes, as they are and with every checksum mended.
+/// Opens `bytes` as a single-file log with corrected checksums, and for some inputs also unchanged.
 pub fn file(bytes: &[u8]) {
-    let mended = crc::log(bytes);
-    if mended != bytes && one_of(8, bytes) {
+    let corrected = crc::log(bytes);
+    if corrected != bytes && one_of(8, bytes) {
         open(bytes, false);
     }
-    open(&mended, one_of(4, bytes));
+    open(&corrected, one_of(4, bytes));
 }
 
 fn open(bytes: &[u8], twice: bool) {
-    // It goes with its thread.
+    // The directory is deleted when the thread exits.
     thread_local!(static FOLDER: TempDir = scratch());
     FOLDER.with(|folder| open_in(folder.path(), bytes, twice));
 }
@@ -43,13 +43,13 @@ fn open(bytes: &[u8], twice: bool) {
 fn open_in(dir: &Path, bytes: &[u8], twice: bool) {
     let path = dir.join(FIRST);
     fs::write(&path, bytes).unwrap();
-    match look(dir) {
-        Ok(held) if twice => assert_eq!(look(dir).ok(), Some(held), "what was opened opens again as the same"),
+    match read_log(dir) {
+        Ok(held) if twice => assert_eq!(read_log(dir).ok(), Some(held), "reopening the log changed its contents"),
         Ok(_) => {}
-        // A write that never finished is cut off; what else is wrong stays as it is.
+        // Opening may truncate an unfinished write, but must leave any other corruption untouched.
         Err(_) => {
             let left = fs::read(&path).unwrap_or_default();
-            assert!(bytes.starts_with(&left), "nothing else is written over it");
+            assert!(bytes.starts_with(&left), "opening a corrupt log overwrote it");
         }
     }
     for file in files(dir) {
@@ -57,8 +57,8 @@ fn open_in(dir: &Path, bytes: &[u8], twice: bool) {
     }
 }
 
-/// Everything that a log says, as text.
-fn look(dir: &Path) -> std::io::Result<(String, Vec<LogEntry>)> {
+/// Opens the log and returns its span, as text, and all of its entries.
+fn read_log(dir: &Path) -> std::io::Result<(String, Vec<LogEntry>)> {
     let log = WalLog::open(dir, tuning())?;
     let span = format!("{:?}", log.span()?);
     let mut entries = Vec::new();
@@ -74,14 +74,14 @@ fn tuning() -> LogTuning {
     LogTuning { ballast_bytes: 0, read_buffer_bytes: 4096, ..LogTuning::default() }
 }
 
-/// What an entry carries, behind its version and without raft-log around it.
+/// Parses `bytes` as the payload of an entry, without its version prefix and raft-log's framing.
 pub fn entry(bytes: &[u8]) {
     if let Ok(payload) = record::bincode_options().deserialize::<EntryPayloadOf<Types>>(bytes) {
-        same_again(record::bincode_options, &payload);
+        assert_round_trip(record::bincode_options, &payload);
     }
 }
 
-/// Logs with all kinds of record.
+/// Returns log files with every kind of record.
 pub fn file_seeds() -> Vec<(String, Vec<u8>)> {
     let written = |write: fn(&mut WalLog)| {
         let dir = scratch();
@@ -116,7 +116,7 @@ fn append(log: &mut WalLog, entries: Vec<LogEntry>) {
     runtime.block_on(log.blocking_append(entries)).unwrap();
 }
 
-/// What each of some entries carries.
+/// Returns the payloads of some sample entries.
 pub fn entry_seeds() -> Vec<(String, Vec<u8>)> {
     let carried = |entry: LogEntry| record::bincode_options().serialize(&entry.payload).unwrap();
     let numbered = (0..).zip(entries());
@@ -127,7 +127,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId { leader_id: CommittedLeaderIdOf::<Types>::new(term), index }
 }
 
-/// Entries as a cluster begins with them.
+/// Returns the first entries of a new cluster.
 pub(crate) fn entries() -> Vec<LogEntry> {
     let (incarnation, uuid) = (Incarnation(Uuid::from_u128(1)), Uuid::from_u128);
     let request = |number| Request { id: RequestId(uuid(number)), until: LogTime(60_000) };

@@ -1,4 +1,4 @@
-//! Names and ids, as text.
+//! Fuzz target for the text form of names and ids.
 
 use std::fmt::{Debug, Display};
 use std::path::{Component, Path};
@@ -12,23 +12,26 @@ use cairn_store::node::NodeName;
 
 use crate::named;
 
-/// A text that may be any of them.
+/// Parses `bytes` as every kind of name and id.
 pub fn run(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(name) = text.parse::<Name>() {
         assert_eq!(name.as_str(), text, "a name prints as it was written");
         assert!(text.len() <= Name::MAX_BYTES);
         let down = |part| matches!(part, Component::Normal(part) if !part.as_encoded_bytes().starts_with(b"."));
-        assert!(Path::new(text).components().all(down), "a name leads nowhere");
+        assert!(
+            Path::new(text).components().all(down),
+            "a name has a path component that is hidden or not a plain name"
+        );
         (0..=text.len()).for_each(|end| assert_eq!(Name::check_prefix(&text[..end]), Ok(())));
     }
-    // What can be the beginning of a name can be gone on with.
+    // A valid prefix can be extended to a valid name.
     if Name::check_prefix(text).is_ok() && text.len() < Name::MAX_BYTES {
         assert!(format!("{text}x").parse::<Name>().is_ok(), "{text:?}");
     }
     if let Ok(name) = text.parse::<NodeName>() {
         assert_eq!(name.as_str(), text);
-        assert_eq!(Path::new(text).components().count(), 1, "a node's name is one part of a path");
+        assert_eq!(Path::new(text).components().count(), 1, "a node name must be a single path component");
     }
     same::<ClusterId>(text);
     same::<Incarnation>(text);
@@ -41,14 +44,14 @@ pub fn run(bytes: &[u8]) {
     assert_eq!(id, request::id_of(text));
 }
 
-/// It prints as a text that means the same.
+/// Asserts that a parsed value survives printing and parsing again.
 fn same<T: FromStr + Display + Debug + PartialEq>(text: &str) {
     if let Ok(value) = text.parse::<T>() {
         assert_eq!(value.to_string().parse::<T>().ok(), Some(value));
     }
 }
 
-/// One of each, and some that are refused.
+/// Returns a valid example of each kind, and some invalid ones.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     named([
         ("name", b"jobs/a-1/b_2.c".to_vec()),

@@ -1,4 +1,4 @@
-//! A snapshot of the replicated state: a file of this node's, or what another member sends.
+//! Fuzz target for snapshots of the replicated state, read from disk or received from another member.
 
 use bincode::Options;
 use cairn_node::raft::View;
@@ -11,11 +11,11 @@ use openraft::type_config::alias::StoredMembershipOf;
 
 use crate::{crc, named};
 
-/// Fixtures of the store's own tests, the first and the newest: every kind of record.
+/// The oldest and the newest fixture from the store's tests, with every kind of record.
 const STATE_V1: &[u8] = include_bytes!("../../../store/fixtures/snapshot-v1.bin");
 const STATE_V7: &[u8] = include_bytes!("../../../store/fixtures/snapshot-v7.bin");
 
-/// The file's bytes, as they are and with every checksum mended; its records alone too.
+/// Parses `bytes` as a snapshot file and as bare state records, both unchanged and with corrected checksums.
 pub fn run(bytes: &[u8]) {
     read(bytes);
     read(&crc::records(bytes));
@@ -26,13 +26,13 @@ fn read(bytes: &[u8]) {
     if let Ok(state) = &whole {
         same(state);
     }
-    // As a member receives it: in pieces, without the record that says where it stands.
+    // Parse it as a receiving member does: in chunks, and without the record that holds the log position.
     let pieces = pieces(bytes);
     if let Ok(state) = State::read(&mut &bytes[..]) {
         same(&state);
-        assert_eq!(pieces.as_ref(), Some(&state), "in pieces it is the same");
+        assert_eq!(pieces.as_ref(), Some(&state), "chunked loading gave a different state");
     } else {
-        assert_eq!(pieces, None, "in pieces it is no better");
+        assert_eq!(pieces, None, "chunked loading accepted an invalid snapshot");
     }
 }
 
@@ -45,14 +45,14 @@ fn pieces(bytes: &[u8]) -> Option<State> {
     loader.finish().ok()
 }
 
-/// What was read is written, and that reads as the same.
+/// Asserts that `state` survives a round trip.
 fn same(state: &State) {
-    let written: Vec<u8> = state.records().flat_map(|record| record.expect("it can be written")).collect();
-    let again = State::read(&mut &written[..]).expect("what was written is whole");
+    let written: Vec<u8> = state.records().flat_map(|record| record.expect("a decoded state encodes")).collect();
+    let again = State::read(&mut &written[..]).expect("an encoded state decodes");
     assert_eq!(&again, state);
 }
 
-/// An empty state, and one with everything in it; each with its place in the log, and without.
+/// Returns an empty state and a state with every kind of record, each with and without a log position.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let empty: Vec<u8> = State::default().records().flat_map(Result::unwrap).collect();
     let place = |applied: Option<LogId>| {

@@ -1,4 +1,4 @@
-//! The status file of a failover agent, which a node reads from its spool.
+//! Fuzz target for a failover agent's status file, which the node reads from its spool.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use cairn_store::time::WallTime;
 
 use crate::named;
 
-/// A file's content, and the same text as JSON with the right checksum.
+/// Parses `bytes` as a status file, and its first line as the JSON of a file with a correct checksum.
 pub fn run(bytes: &[u8]) {
     read(bytes);
     let json = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -22,15 +22,15 @@ fn read(bytes: &[u8]) {
     assert!(status.failed_saves.keys().all(|code| CODES.contains(&code.as_str())));
     let reason = status.reason.as_deref().unwrap_or_default();
     assert!(reason.len() <= REASON_BYTES_MAX && !reason.contains(char::is_control), "{reason:?}");
-    // Any time can be compared with any other one.
+    // Time comparisons must work for any pair of values.
     for now in [0, 1 << 40, u64::MAX].map(WallTime) {
         assert!(!status.is_overdue(now) || status.unsaved_for(now) > Duration::from_secs(30));
     }
-    let written = status.encode().expect("what was read fits into a file");
+    let written = status.encode().expect("a decoded status fits into a file");
     assert_eq!(AgentStatus::decode(&written), Some(status));
 }
 
-/// A file as an agent writes it, and its JSON.
+/// Returns a file as an agent writes it, and a bare JSON body.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let json = r#"{"name":"app/state","every_ms":10000,"saved_at_ms":1,"unsaved_since_ms":2,"failed_saves":{"io":3},"reason":"a full disk"}"#;
     let new = AgentStatus::new("app/state".parse().unwrap(), None).encode().unwrap();

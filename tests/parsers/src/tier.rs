@@ -1,4 +1,4 @@
-//! What lies in the global tier: keys as text, manifests, and the mark that names the tier.
+//! Fuzz target for the contents of global storage: keys, manifests, and the marker object that identifies it.
 
 use cairn_node::tier::mark;
 use cairn_store::archive::key::{KEY_BYTES_MAX, Key, Part, Stem};
@@ -12,15 +12,15 @@ use crate::named;
 
 const MANIFEST_V1: &[u8] = include_bytes!("../../../store/fixtures/manifest-v1.json");
 
-/// Bytes that may be any of them; a manifest's checksum is mended, so that what it says is reached too.
+/// Parses `bytes` as a key, a manifest and a marker object. The manifest is also parsed with a corrected checksum.
 pub fn run(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         if let Ok(key) = text.parse::<Key>() {
-            assert_eq!(key.to_string(), text, "a key is written in one way");
+            assert_eq!(key.to_string(), text, "a key must have exactly one text form");
             assert!(text.len() <= KEY_BYTES_MAX);
         }
-        let said = text.lines().next().unwrap_or_default();
-        manifest(format!("{said}\n{{\"blake3\":\"{}\"}}\n", Digest::of(said.as_bytes())).as_bytes());
+        let body = text.lines().next().unwrap_or_default();
+        manifest(format!("{body}\n{{\"blake3\":\"{}\"}}\n", Digest::of(body.as_bytes())).as_bytes());
     }
     manifest(bytes);
     let _ = mark::read(bytes);
@@ -29,15 +29,15 @@ pub fn run(bytes: &[u8]) {
 fn manifest(bytes: &[u8]) {
     let Ok(manifest) = Manifest::decode(bytes) else { return };
     assert!(bytes.len() <= MANIFEST_BYTES_MAX);
-    // It may be written shorter than it was read; what it says is the same.
+    // The encoded manifest may be shorter than the input, but must decode to the same value.
     if let Ok(written) = manifest.encode() {
-        assert_eq!(Manifest::decode(&written).expect("what was written is read"), manifest);
+        assert_eq!(Manifest::decode(&written).expect("an encoded manifest decodes"), manifest);
     }
     let key = manifest.stem().key(Part::Bytes).to_string();
     assert_eq!(key.parse(), Ok(manifest.stem().key(Part::Bytes)));
 }
 
-/// A manifest, a mark, and a key of each kind.
+/// Returns a manifest, a marker object, and a key of each kind.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let uuid = Uuid::from_u128;
     let (cluster, segment, object) = (ClusterId(uuid(1)), SegmentId(uuid(2)), CopyId(uuid(3)));

@@ -1,4 +1,4 @@
-//! The `.toc` of a copy.
+//! Fuzz target for a copy's block table file (`.toc`).
 
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder};
 use cairn_store::disk::{TOC_KIND, Toc};
@@ -10,7 +10,8 @@ use uuid::Uuid;
 
 use crate::{crc, named};
 
-/// The file's bytes, as they are and with the checksum mended; and as the bytes of a copy whose `.toc` is written here.
+/// Parses `bytes` as a `.toc` file, both unchanged and with a corrected checksum. Also treats `bytes` as a copy and
+/// checks the `.toc` that is built for it.
 pub fn run(bytes: &[u8]) {
     read(bytes);
     read(&crc::records(bytes));
@@ -23,19 +24,22 @@ pub fn run(bytes: &[u8]) {
         let mut bad = good;
         let at = usize::from(*at) % bad.len();
         bad[at] ^= flip;
-        assert!(record::decode::<Toc>(TOC_KIND, &bad).is_err(), "a byte that changed is found");
+        assert!(record::decode::<Toc>(TOC_KIND, &bad).is_err(), "a changed byte was not detected");
     }
 }
 
 fn read(bytes: &[u8]) {
-    // As the file of the copy that it tells of, else of any.
+    // Decode it for the copy id that it contains, or for the nil id if it is invalid.
     let claimed = record::decode::<Toc>(TOC_KIND, bytes).ok().map(|(toc, _)| toc.copy);
     let copy = claimed.unwrap_or(CopyId(Uuid::nil()));
     let read = Toc::decode(bytes, copy);
-    assert!(Toc::decode(bytes, CopyId(Uuid::from_u128(!copy.0.as_u128()))).is_err(), "it is no other copy's");
+    assert!(
+        Toc::decode(bytes, CopyId(Uuid::from_u128(!copy.0.as_u128()))).is_err(),
+        "the file was accepted for another copy"
+    );
     let Ok(toc) = read else { return };
-    assert_eq!(toc.copy, copy, "it tells of another copy");
-    assert_eq!(toc.table.digest(), toc.digest, "the table leads to the digest");
+    assert_eq!(toc.copy, copy, "the file describes another copy");
+    assert_eq!(toc.table.digest(), toc.digest, "the block table does not match the digest");
     let table = BlockTable::checked(toc.table.size(), toc.table.as_bytes(), toc.digest);
     assert_eq!(table.as_ref(), Ok(&toc.table));
     let written = record::encode(TOC_KIND, &toc).unwrap();
@@ -60,7 +64,7 @@ fn toc_of(bytes: &[u8]) -> Toc {
     }
 }
 
-/// Of an empty copy, of one block, and of three.
+/// Returns the files for an empty copy, one block and three blocks, and a file in a newer format.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let of = |bytes: &[u8]| record::encode(TOC_KIND, &toc_of(bytes)).unwrap();
     let newer = record::Kind { version: 9, ..TOC_KIND };

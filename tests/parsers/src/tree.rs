@@ -1,4 +1,4 @@
-//! A folder out of a tar stream.
+//! Fuzz target for unpacking a directory from a tar stream.
 
 use std::fs::{self, File, Permissions};
 use std::os::fd::OwnedFd;
@@ -11,34 +11,34 @@ use tempfile::TempDir;
 
 use crate::{crc, named, one_of, scratch};
 
-/// Larger holes are not packed again: the stream would be read for ever.
+/// Limit for packing a tree again, in bytes. A huge sparse file would take too long to read.
 const PACKED_BYTES_MAX: u64 = 1 << 24;
 
-/// The stream as it is, and with every header's checksum mended.
+/// Unpacks `bytes`, both unchanged and with corrected header checksums.
 pub fn run(bytes: &[u8]) {
-    // Its folder goes with its thread.
+    // The directory is deleted when the thread exits.
     thread_local!(static WORLD: World = World::new());
     WORLD.with(|world| run_in(world, bytes));
 }
 
 fn run_in(world: &World, bytes: &[u8]) {
-    let mended = crc::tar(bytes);
-    if mended != bytes {
+    let corrected = crc::tar(bytes);
+    if corrected != bytes {
         world.unpack(bytes);
     }
-    if !one_of(8, &mended) {
-        world.unpack(&mended);
-    } else if let Some(first) = world.packed(&mended) {
-        // What was unpacked is packed and unpacked again: nothing is lost on the way.
+    if !one_of(8, &corrected) {
+        world.unpack(&corrected);
+    } else if let Some(first) = world.packed(&corrected) {
+        // The unpacked tree must survive being packed and unpacked again.
         let second = world.packed(&first);
         assert!(second.is_none_or(|second| second == first), "the same tree gives the same stream");
     }
 }
 
-/// A folder to unpack into, and one beside it that must stay as it is.
+/// A directory to unpack into, and a sibling directory that must not change.
 struct World {
     dir: TempDir,
-    /// When it last changed there.
+    /// Initial change times of the sibling directory and its file.
     before: [(i64, i64); 2],
 }
 
@@ -51,25 +51,26 @@ impl World {
         Self { dir, before }
     }
 
-    /// Unpacks, and looks at what lies beside it. The folder goes again.
+    /// Unpacks `stream`, checks that nothing outside the target changed, and deletes the target. Returns whether
+    /// unpacking succeeded.
     fn unpack(&self, stream: &[u8]) -> bool {
         self.unpacked(stream, |_| ()).is_some()
     }
 
-    /// The same, and packs the folder again.
+    /// Like `unpack`, but returns the unpacked directory as a new tar stream.
     fn packed(&self, stream: &[u8]) -> Option<Vec<u8>> {
         self.unpacked(stream, |target| self.pack(target)).flatten()
     }
 
-    fn unpacked<T>(&self, mut stream: &[u8], look: impl FnOnce(&Path) -> T) -> Option<T> {
+    fn unpacked<T>(&self, mut stream: &[u8], inspect: impl FnOnce(&Path) -> T) -> Option<T> {
         let target = self.dir.path().join("target");
         fs::create_dir(&target).unwrap();
         let root: OwnedFd = File::open(&target).unwrap().into();
         let done = unpack(&mut stream, &root, &target);
         self.assert_untouched();
-        let looked = done.ok().map(|()| look(&target));
+        let inspected = done.ok().map(|()| inspect(&target));
         remove(&target);
-        looked
+        inspected
     }
 
     fn pack(&self, target: &Path) -> Option<Vec<u8>> {
@@ -81,7 +82,7 @@ impl World {
         });
         let bytes = fs::read(&path).unwrap();
         fs::remove_file(&path).unwrap();
-        // Whoever is not root cannot read what is nobody's to read.
+        // Packing can fail: only root can read files that have no read permission.
         done.ok().map(|()| bytes)
     }
 
@@ -91,7 +92,7 @@ impl World {
     }
 }
 
-/// Whatever is written to, linked or made shows in these times.
+/// Returns the change times outside the target. Any write, new link or new file there updates them.
 fn changes(dir: &Path) -> [(i64, i64); 2] {
     [dir.join("outside/secret"), dir.join("outside")].map(|path| {
         let about = path.symlink_metadata().unwrap();
@@ -106,7 +107,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Removes a folder whatever its modes are.
+/// Removes a directory regardless of the permissions in it.
 fn remove(dir: &Path) {
     if fs::remove_dir_all(dir).is_ok() {
         return;
@@ -121,14 +122,14 @@ fn open_up(dir: &Path) {
     below.iter().filter(|path| path.is_dir() && !path.is_symlink()).for_each(|path| open_up(path));
 }
 
-/// Small trees with one thing each.
+/// Returns small trees with one feature each.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let made = |make: fn(&Path)| {
         let world = World::new();
         let tree = world.dir.path().join("tree");
         fs::create_dir(&tree).unwrap();
         make(&tree);
-        // Whole seconds need no records of their own.
+        // Times in whole seconds need no extended header records.
         let files = fs::read_dir(&tree).unwrap().map(|entry| entry.unwrap().path());
         let files = files.filter(|path| !path.is_symlink()).chain([tree.clone()]);
         files.for_each(|path| File::open(path).unwrap().set_modified(UNIX_EPOCH).unwrap());

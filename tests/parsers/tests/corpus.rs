@@ -1,6 +1,6 @@
-//! Every case that was kept, through the same functions that are fuzzed.
+//! Runs the fuzz targets on every input in `tests/corpus`.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test that panics has failed, as it should")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_parsers::TARGETS;
 
-/// The largest case that is kept, in bytes.
+/// Maximum size of a corpus file, in bytes.
 const CASE_BYTES_MAX: u64 = 16 << 10;
 
 fn corpus() -> PathBuf {
@@ -22,13 +22,13 @@ fn cases(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_case_is_taken_or_refused() {
+fn corpus_inputs_do_not_panic() {
     let known: BTreeSet<_> = TARGETS.iter().map(|target| corpus().join(target.name)).collect();
     assert_eq!(cases(&corpus()).into_iter().collect::<BTreeSet<_>>(), known);
     for target in TARGETS {
         let dir = corpus().join(target.name);
         for case in cases(&dir) {
-            assert!(fs::metadata(&case).unwrap().len() <= CASE_BYTES_MAX, "{case:?} is too large to be kept");
+            assert!(fs::metadata(&case).unwrap().len() <= CASE_BYTES_MAX, "{case:?} exceeds {CASE_BYTES_MAX} bytes");
             let bytes = fs::read(&case).unwrap();
             if std::panic::catch_unwind(|| cairn_parsers::run(target.name, &bytes)).is_err() {
                 panic!("{}", case.display());
@@ -37,23 +37,22 @@ fn every_case_is_taken_or_refused() {
     }
 }
 
-/// The fuzzer begins with what is valid. `UPDATE=1` writes what is missing; what is there stays, as found cases do.
+/// The fuzzer starts from valid seeds. `UPDATE=1` writes missing seeds and never changes existing files.
 #[test]
-fn every_seed_is_there() {
+fn corpus_contains_every_seed() {
     for target in TARGETS {
         for (name, bytes) in (target.seeds)() {
             let path = corpus().join(target.name).join(format!("seed-{name}"));
             if std::env::var_os("UPDATE").is_some() && !path.exists() {
                 fs::write(&path, bytes).unwrap();
             }
-            assert!(path.exists(), "{}: UPDATE=1 makes it", path.display());
+            assert!(path.exists(), "{} is missing: run with UPDATE=1 to create it", path.display());
         }
     }
 }
 
-/// Who adds a parser fuzzes it too.
 #[test]
-fn the_fuzzer_knows_every_target() {
+fn every_target_has_a_libfuzzer_entry_point() {
     let dir = corpus().parent().unwrap().join("fuzz/fuzz_targets");
     let files: BTreeSet<_> = cases(&dir).iter().map(|path| path.file_stem().unwrap().to_owned()).collect();
     assert_eq!(files, TARGETS.iter().map(|target| target.name.into()).collect());

@@ -1,4 +1,4 @@
-//! One client: draws a call, makes it, and writes down what it was told.
+//! One client of the workload: picks a random call, makes it, and records the reply.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use cairn_client::fault::Fault;
 use cairn_client::load::LoadOptions;
 use cairn_client::request;
 use cairn_client::save::{SaveOptions, Source};
-use cairn_sim::history::{Ask, Told};
+use cairn_sim::history::{Ask, Reply};
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Ack, Version};
 
@@ -22,12 +22,12 @@ use super::Sink;
 use super::names::{Asked, KEEP_LARGE, KEEP_SMALL, Slot};
 use crate::chance::Chance;
 
-/// From here on a segment goes past the page cache, and further; in bytes.
+/// Size of the smallest large segment, in bytes. It is above the size from which writes bypass the page cache.
 const LARGE_MIN: u64 = 5 << 20;
-/// The largest small segment, in bytes.
+/// Size of the largest small segment, in bytes.
 const SMALL_MAX: u64 = 200_000;
 
-/// A client.
+/// One client.
 pub(super) struct Worker {
     shared: Arc<Shared>,
     chance: Chance,
@@ -47,25 +47,25 @@ impl Worker {
         let again = if self.chance.percent(12) { slot.asked.clone() } else { Vec::new() };
         let asked = if again.is_empty() { self.draw(&slot) } else { self.chance.one(&again).clone() };
         let (node, endpoint) = self.shared.nodes[asked.node].clone();
-        let (least, most) = self.shared.wish.timeout_ms;
+        let (least, most) = self.shared.workload.timeout_ms;
         let timeout = Duration::from_millis(self.chance.between(least, most));
         let client = Client::new(vec![endpoint], timeout);
 
-        let place = self.shared.book.ask(&node, asked.request, &slot.name, asked.ask.clone());
+        let index = self.shared.book.record_call(&node, asked.request, &slot.name, asked.ask.clone());
         let told = self.carry_out(&client, &slot, &asked).await;
-        let told = told.unwrap_or_else(|fault| told_of(&fault));
-        self.shared.book.tell(place, told.clone());
+        let told = told.unwrap_or_else(|fault| outcome_of(&fault));
+        self.shared.book.record_reply(index, told.clone());
         self.shared.names.learn(&slot.name, |slot| learn(slot, asked, &told));
     }
 
-    /// What to ask.
+    /// Picks a random request for `slot`.
     fn draw(&mut self, slot: &Slot) -> Asked {
         let nodes = self.shared.nodes.len() as u64;
         let anybody = usize::try_from(self.chance.below(nodes)).expect("an index");
         let (mut node, mut bytes) = (anybody, None);
         let ask = match self.chance.below(100) {
             0..55 => {
-                // Mostly whoever is thought to own it.
+                // Usually save through the last known owner.
                 if self.chance.percent(85) {
                     node = slot.owner;
                 }
@@ -76,7 +76,7 @@ impl Worker {
                 bytes = Some((stamp, size));
                 Ask::Save {
                     digest: Digest::of(&self.bytes(stamp, size)),
-                    replicas: if self.chance.percent(self.shared.wish.sparse_percent) { 1 } else { 2 },
+                    replicas: if self.chance.percent(self.shared.workload.sparse_percent) { 1 } else { 2 },
                     ack: *self.chance.one(&[Ack::All, Ack::All, Ack::All, Ack::Quorum, Ack::One]),
                     keep: if slot.large { KEEP_LARGE } else { KEEP_SMALL },
                     if_version: slot.head.filter(|_| self.chance.percent(15)),
@@ -102,12 +102,12 @@ impl Worker {
         Asked { node, request: request::new_id(), ask, bytes }
     }
 
-    async fn carry_out(&mut self, client: &Client, slot: &Slot, asked: &Asked) -> Result<Told, Fault> {
+    async fn carry_out(&mut self, client: &Client, slot: &Slot, asked: &Asked) -> Result<Reply, Fault> {
         let (name, request) = (slot.name.clone(), asked.request);
         Ok(match asked.ask.clone() {
             Ask::Save { replicas, ack, keep, if_version, epoch, .. } => {
                 let (stamp, size) = asked.bytes.unwrap_or_default();
-                std::fs::write(&self.file, self.bytes(stamp, size)).expect("the scratch folder");
+                std::fs::write(&self.file, self.bytes(stamp, size)).expect("the scratch directory is writable");
                 let source = Source::File { path: self.file.clone(), take: false };
                 let options = SaveOptions {
                     replicas,
@@ -121,7 +121,7 @@ impl Worker {
                 };
                 let saved = client.save(options).await?;
                 let (segment, version, digest) = (saved.segment, saved.version, saved.digest);
-                Told::Saved { segment, version, epoch: saved.epoch, digest, owner: saved.owner }
+                Reply::Saved { segment, version, epoch: saved.epoch, digest, owner: saved.owner }
             }
             Ask::Load { version, claim, stale } => {
                 let sink = Sink::default();
@@ -134,35 +134,35 @@ impl Worker {
                 let loaded = client.load(options).await?;
                 let read = match hasher {
                     Some(sink) => sink.digest(),
-                    None => Digest::of(&std::fs::read(&self.out).expect("what was loaded")),
+                    None => Digest::of(&std::fs::read(&self.out).expect("the loaded file can be read")),
                 };
                 let (version, epoch, digest) = (loaded.version, loaded.epoch, loaded.digest);
-                Told::Loaded { version, epoch, digest, read, owner: loaded.owner, claimed: loaded.claimed }
+                Reply::Loaded { version, epoch, digest, read, owner: loaded.owner, claimed: loaded.claimed }
             }
             Ask::Claim => {
                 let claimed = client.claim(ClaimOptions { request, ..ClaimOptions::new(name.clone()) }).await?;
-                Told::Claimed { epoch: claimed.epoch, head: claimed.head, owner: claimed.owner }
+                Reply::Claimed { epoch: claimed.epoch, head: claimed.head, owner: claimed.owner }
             }
             Ask::Release { epoch } => {
                 client.release(request, &name, epoch).await?;
-                Told::Done
+                Reply::Done
             }
             Ask::Remove { version } => {
                 client.remove(request, &name, version).await?;
-                Told::Done
+                Reply::Done
             }
             Ask::Pin { version } => {
                 client.pin(request, &name, version).await?;
-                Told::Done
+                Reply::Done
             }
             Ask::Unpin { version } => {
                 client.unpin(request, &name, version).await?;
-                Told::Done
+                Reply::Done
             }
         })
     }
 
-    /// The bytes of a save: no two are the same.
+    /// Returns the contents for a save, which `stamp` makes unique.
     fn bytes(&self, stamp: u64, size: usize) -> Vec<u8> {
         let mut bytes = self.shared.base[..size].to_vec();
         bytes[..8].copy_from_slice(&stamp.to_le_bytes());
@@ -172,33 +172,33 @@ impl Worker {
     }
 }
 
-/// What a fault says of the request.
-fn told_of(fault: &Fault) -> Told {
+/// Converts a client error to the outcome that the history records.
+fn outcome_of(fault: &Fault) -> Reply {
     match fault {
-        Fault::Request(error) => Told::error(error),
-        Fault::File(file) if file.outcome == Outcome::Unknown => Told::Unknown,
-        // It says nothing of the request: nobody decided on it.
-        Fault::File(_) => Told::Refused(Code::Unavailable),
+        Fault::Request(error) => Reply::error(error),
+        Fault::File(file) if file.outcome == Outcome::Unknown => Reply::Unknown,
+        // A local file error is not a decision of the cluster about the request.
+        Fault::File(_) => Reply::Refused(Code::Unavailable),
     }
 }
 
-fn learn(slot: &mut Slot, asked: Asked, told: &Told) {
-    if *told != Told::Unknown {
+fn learn(slot: &mut Slot, asked: Asked, told: &Reply) {
+    if *told != Reply::Unknown {
         slot.answered();
     }
     match told {
-        Told::Saved { version, epoch, .. } => {
+        Reply::Saved { version, epoch, .. } => {
             (slot.head, slot.epoch, slot.owner) = (Some(*version), Some(*epoch), asked.node)
         }
-        Told::Loaded { version, epoch, claimed, .. } => {
+        Reply::Loaded { version, epoch, claimed, .. } => {
             (slot.head, slot.epoch) = (Some(*version).max(slot.head), Some(*epoch));
             if *claimed {
                 slot.owner = asked.node;
             }
         }
-        Told::Claimed { epoch, .. } => (slot.epoch, slot.owner) = (Some(*epoch), asked.node),
-        Told::Absent => slot.head = None,
-        Told::Done | Told::Refused(_) | Told::Unknown => {}
+        Reply::Claimed { epoch, .. } => (slot.epoch, slot.owner) = (Some(*epoch), asked.node),
+        Reply::Absent => slot.head = None,
+        Reply::Done | Reply::Refused(_) | Reply::Unknown => {}
     }
     let changes = !matches!(asked.ask, Ask::Load { claim: false, .. });
     if changes && (told.may_have_happened()) {

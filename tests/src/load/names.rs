@@ -1,4 +1,4 @@
-//! Names in use, and what their clients know of them.
+//! The active names of a workload, and what the clients know about them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -7,34 +7,34 @@ use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 
-use super::Wish;
+use super::Workload;
 use crate::chance::Chance;
 
-/// How many calls a name gets: fewer than the search for an order takes.
+/// Number of calls after which a name is retired. It is below the limit of the linearizability check.
 const CALLS: usize = 32;
-/// How many calls without an answer end a name sooner.
+/// Number of calls without a reply after which a name is retired early.
 const OPEN: usize = 5;
-/// Requests that may be asked again.
+/// Number of recent requests per name that may be repeated.
 const REMEMBERED: usize = 4;
-/// How many versions small segments keep: all of them.
+/// Number of versions that small segments keep, which is enough for all of them.
 pub const KEEP_SMALL: u32 = 64;
-/// How many versions large ones keep.
+/// Number of versions that large segments keep.
 pub const KEEP_LARGE: u32 = 3;
 
-/// What the names of large segments begin with.
+/// Name prefix of large segments.
 const LARGE: &str = "large/";
 
-/// A request that was made, to be made again.
+/// A request, with everything needed to repeat it.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     pub(super) node: usize,
     pub(super) request: RequestId,
     pub(super) ask: Ask,
-    /// What tells the bytes of a save.
+    /// Stamp and size that determine the contents of a save.
     pub(super) bytes: Option<(u64, usize)>,
 }
 
-/// One name.
+/// An active name and its last known state.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub(super) name: Name,
@@ -47,7 +47,7 @@ pub(super) struct Slot {
     open: usize,
 }
 
-/// All names of a load.
+/// All names of a workload.
 pub(super) struct Names(Mutex<Inner>);
 
 struct Inner {
@@ -57,16 +57,16 @@ struct Inner {
 }
 
 impl Names {
-    pub(super) fn new(wish: Wish) -> Self {
+    pub(super) fn new(workload: Workload) -> Self {
         let mut inner = Inner { slots: Vec::new(), made: 0, done: Vec::new() };
-        for index in 0..wish.names {
-            let slot = inner.make(index < wish.large);
+        for index in 0..workload.names {
+            let slot = inner.make(index < workload.large);
             inner.slots.push(slot);
         }
         Self(Mutex::new(inner))
     }
 
-    /// One to make the next call about.
+    /// Picks the name for the next call. Replaces it with a new name first if it is due for retirement.
     pub(super) fn draw(&self, chance: &mut Chance) -> Slot {
         let mut inner = self.lock();
         let index = usize::try_from(chance.below(inner.slots.len() as u64)).expect("an index");
@@ -77,12 +77,12 @@ impl Names {
             inner.done.push(old.name);
         }
         inner.slots[index].calls += 1;
-        // Until it is answered it is open.
+        // The call counts as open until it gets a reply.
         inner.slots[index].open += 1;
         inner.slots[index].clone()
     }
 
-    /// What became of a call, if its name is still in use.
+    /// Applies the outcome of a call to the slot of `name`, if that name is still active.
     pub(super) fn learn(&self, name: &Name, learn: impl FnOnce(&mut Slot)) {
         let mut inner = self.lock();
         if let Some(slot) = inner.slots.iter_mut().find(|slot| slot.name == *name) {
@@ -114,12 +114,12 @@ impl Inner {
 }
 
 impl Slot {
-    /// A call was answered.
+    /// Records that a call got a reply.
     pub(super) fn answered(&mut self) {
         self.open = self.open.saturating_sub(1);
     }
 
-    /// A request that may be asked again.
+    /// Stores a request so that it can be repeated.
     pub(super) fn remember(&mut self, asked: Asked) {
         self.asked.retain(|known| known.request != asked.request);
         self.asked.push(asked);

@@ -1,16 +1,16 @@
-//! An output that only hashes.
+//! An output that only computes a digest.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_store::digest::Digest;
 
-/// Hashes what it is given.
+/// A writer that hashes and discards its input.
 #[derive(Clone, Default)]
 pub(crate) struct Sink(Arc<Mutex<blake3::Hasher>>);
 
 impl Sink {
-    /// Of all that it was given.
+    /// Returns the digest of all bytes written so far.
     pub(crate) fn digest(&self) -> Digest {
         Digest(*self.0.lock().unwrap_or_else(PoisonError::into_inner).finalize().as_bytes())
     }

@@ -1,4 +1,4 @@
-//! One node: where it lies, how it is started, and its process.
+//! One node of a site: its configuration, its data directory and its process.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,63 +18,63 @@ use crate::bins;
 use crate::cluster::gone;
 use crate::wait::{until, within};
 
-/// How long a node may take to end by itself.
-const END: Duration = Duration::from_secs(30);
-/// How much of a log its last words are, in lines.
-const WORDS: usize = 12;
+/// Time for a node to exit or suspend after a signal.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of log lines to include in error messages.
+const LOG_TAIL_LINES: usize = 12;
 
-/// Where a node listens, and the host that it tells others.
+/// Addresses of a node.
 #[derive(Clone, Debug)]
 pub struct Addresses {
-    /// The service, as clients reach it.
+    /// Address of the RPC service, as clients reach it.
     pub rpc: String,
-    /// The data plane.
+    /// Address of the data plane.
     pub data: String,
-    /// Health and metrics.
+    /// Address for health and metrics.
     pub http: String,
-    /// If that is not loopback.
+    /// Host that the node advertises to others. `None` on loopback.
     pub advertise: Option<String>,
 }
 
 /// One node.
 pub struct Host {
-    /// Its name.
+    /// Node name.
     pub name: NodeName,
-    /// What it may be asked to do.
+    /// Node role.
     pub role: Role,
-    /// Where it listens.
+    /// Listening addresses.
     pub addresses: Addresses,
-    /// Its folder.
+    /// Data directory.
     pub dir: PathBuf,
-    /// What stands before the program on the command line.
+    /// Command prefix before `cairnd`, such as `ip netns exec NAME`.
     pub before: Vec<OsString>,
     /// Flags of `cairnd start`.
     pub flags: Vec<String>,
-    /// What every process of it has in its environment.
+    /// Environment variables for every start of the node.
     pub env: Vec<(String, String)>,
-    place: PathBuf,
+    config_dir: PathBuf,
     process: Process,
-    /// Where in its log the words of the newest process begin.
-    words_at: u64,
+    /// Offset in the log file at which the output of the latest process begins.
+    output_offset: u64,
 }
 
 enum Process {
     None,
     Own(Child),
-    /// Of a parent that is not us.
+    /// Id of a process that is not a child of this process.
     Other(i32),
 }
 
-/// Which kind of counter of a node's `/metrics`.
+/// A byte counter in a node's `/metrics`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sort {
-    /// Bytes that `sendfile` sent.
+pub enum Counter {
+    /// Bytes sent with `sendfile`.
     Sendfile,
-    /// Bytes that went past the page cache.
+    /// Bytes written with `O_DIRECT`.
     Direct,
 }
 
-impl Sort {
+impl Counter {
     fn metric(self) -> &'static str {
         match self {
             Self::Sendfile => "cairn_sendfile_bytes_total",
@@ -84,7 +84,8 @@ impl Sort {
 }
 
 impl Host {
-    /// Writes its configuration into `root/<name>`; its folder is `node_dir` there.
+    /// Writes the node's configuration into `root/<name>`. The data directory is `node_dir`, relative to that
+    /// directory.
     pub(super) fn new(
         root: &Path,
         name: NodeName,
@@ -93,7 +94,7 @@ impl Host {
         settings: &[(&str, &str)],
         node_dir: &str,
     ) -> anyhow::Result<Self> {
-        let place = root.join(name.as_str());
+        let config_dir = root.join(name.as_str());
         let all = |address: &str| match (&addresses.advertise, address.rsplit_once(':')) {
             (Some(_), Some((_, port))) => format!("0.0.0.0:{port}"),
             _ => address.to_owned(),
@@ -115,17 +116,28 @@ impl Host {
             _ => format!("{key} = \"{value}\"\n"),
         };
         let text: String = keys.iter().map(|(key, text)| value(key, text)).collect();
-        fs::create_dir_all(&place)?;
-        fs::write(place.join("cairnd.toml"), text)?;
-        let dir = place.join(node_dir).components().collect();
+        fs::create_dir_all(&config_dir)?;
+        fs::write(config_dir.join("cairnd.toml"), text)?;
+        let dir = config_dir.join(node_dir).components().collect();
         let (before, flags, env) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(Self { name, role, addresses, dir, before, flags, env, place, process: Process::None, words_at: 0 })
+        Ok(Self {
+            name,
+            role,
+            addresses,
+            dir,
+            before,
+            flags,
+            env,
+            config_dir,
+            process: Process::None,
+            output_offset: 0,
+        })
     }
 
-    /// A host whose network is its own.
+    /// Configures a host that runs in its own network namespace.
     ///
     /// # Errors
-    /// A configuration that cannot be written.
+    /// The configuration cannot be written.
     pub fn apart(
         root: &Path,
         name: NodeName,
@@ -140,23 +152,23 @@ impl Host {
         Ok(Self { before, ..Self::new(root, name, role, addresses, settings, ".")? })
     }
 
-    /// `cairnd VERB --config …`, where the node lives.
+    /// Returns the command `cairnd VERB --config …` for this node, with its command prefix.
     pub fn cairnd(&self, verb: &str) -> Command {
         let mut words = self.before.iter().cloned().chain([bins::cairnd().into_os_string()]);
         let mut command = Command::new(words.next().unwrap_or_default());
         command.env_remove("CAIRN_ENDPOINTS").env_remove("CAIRN_EPOCH");
-        command.args(words).arg(verb).arg("--config").arg(self.place.join("cairnd.toml"));
+        command.args(words).arg(verb).arg("--config").arg(self.config_dir.join("cairnd.toml"));
         command
     }
 
-    /// Starts its process, which ends with this thread.
+    /// Starts the node's process, which is killed when the calling thread exits.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The process cannot be started.
     pub fn spawn(&mut self, env: &[(&str, &str)]) -> anyhow::Result<()> {
-        ensure!(!self.runs(), "{} runs already", self.name);
+        ensure!(!self.runs(), "{} is already running", self.name);
         let log = fs::File::options().create(true).append(true).open(self.log())?;
-        self.words_at = log.metadata()?.len();
+        self.output_offset = log.metadata()?.len();
         let mut command = self.cairnd("start");
         command.args(&self.flags).args(["--die-with-parent", &std::process::id().to_string()]);
         command.envs(self.env.iter().map(|(key, value)| (key, value))).envs(env.iter().copied());
@@ -165,12 +177,12 @@ impl Host {
         Ok(())
     }
 
-    /// A process that somebody else started.
+    /// Takes control of a process that another process started.
     pub(super) fn adopt(&mut self, pid: i32) {
         self.process = Process::Other(pid);
     }
 
-    /// Its process, while it runs.
+    /// Returns the process id, or `None` if the node is not running.
     pub fn pid(&self) -> Option<i32> {
         match &self.process {
             Process::None => None,
@@ -179,24 +191,24 @@ impl Host {
         }
     }
 
-    /// Whether it has a process, which may have ended since: [`Host::ended`] tells.
+    /// Returns whether the node has a process. That process may have exited in the meantime: see [`Host::ended`].
     pub fn runs(&self) -> bool {
         !matches!(self.process, Process::None)
     }
 
-    /// How its process ended, if it just did. Told once.
+    /// Returns the exit status if the process has exited. Each status is returned only once.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         let status = match &mut self.process {
             Process::None => None,
             Process::Own(child) => child.try_wait().ok().flatten(),
-            // How is only told to its parent.
+            // Only the parent of a process can read its exit status.
             Process::Other(pid) => gone(*pid).then(ExitStatus::default),
         }?;
         self.process = Process::None;
         Some(status)
     }
 
-    /// Sends its process a signal.
+    /// Sends a signal to the node's process.
     pub fn signal(&self, signal: Signal) {
         if let Some(pid) = self.pid().and_then(Pid::from_raw) {
             let _ = kill_process(pid, signal);
@@ -207,89 +219,89 @@ impl Host {
         self.signal(Signal::KILL);
     }
 
-    /// Kills its process, and waits until it is gone.
+    /// Kills the node's process and waits for it to exit.
     pub fn kill(&mut self) {
         self.send_kill();
         match std::mem::replace(&mut self.process, Process::None) {
             Process::None => {}
             Process::Own(mut child) => drop(child.wait()),
-            Process::Other(pid) => until("the node is gone", || gone(pid).then_some(())),
+            Process::Other(pid) => until("the node has exited", || gone(pid).then_some(())),
         }
     }
 
-    /// Asks it to end, and waits for it.
+    /// Sends SIGTERM and waits for the node to exit.
     ///
     /// # Errors
-    /// It does not, or ends with an error.
+    /// The node does not exit in time, or exits with an error.
     pub fn stop(&mut self) -> anyhow::Result<()> {
         self.signal(Signal::TERM);
-        let status = within(END, "the node has ended", || match self.runs() {
+        let status = within(SIGNAL_TIMEOUT, "the node has exited", || match self.runs() {
             true => Ok(self.ended()),
             false => Ok(Some(ExitStatus::default())),
         });
         let status = status.with_context(|| self.name.clone())?;
-        ensure!(status.success(), "{} ended with {status}: {}", self.name, self.last_words());
+        ensure!(status.success(), "{} exited with {status}: {}", self.name, self.log_tail());
         Ok(())
     }
 
-    /// Waits until all of its threads stand still, in whatever they are doing: what an fsync has begun, it has ended.
+    /// Sends SIGSTOP and waits until all threads are suspended. Any fsync that was in progress has then completed.
     ///
     /// # Errors
-    /// They do not.
+    /// The threads are not suspended in time.
     pub fn hold(&self) -> anyhow::Result<()> {
         self.signal(Signal::STOP);
         let Some(pid) = self.pid() else { return Ok(()) };
-        within(END, "every thread stands still", || {
+        within(SIGNAL_TIMEOUT, "every thread is suspended", || {
             let tasks = fs::read_dir(format!("/proc/{pid}/task"))?;
             let still = tasks.flatten().all(|task| {
                 let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-                // A thread that has just gone is as still as can be.
+                // A thread that has just exited counts as suspended.
                 stat.is_empty() || stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with(['T', 'Z', 'X']))
             });
             Ok(still.then_some(()))
         })
     }
 
-    /// A client of this node alone.
+    /// Returns a client that uses only this node.
     pub fn client(&self, timeout: Duration) -> Client {
         Client::new(vec![self.addresses.rpc.clone()], timeout)
     }
 
-    /// What its processes told.
+    /// Returns the path of the log file, to which every process of this node appends.
     pub fn log(&self) -> PathBuf {
-        self.place.join("cairnd.log")
+        self.config_dir.join("cairnd.log")
     }
 
-    /// What its newest process told.
-    pub fn words(&self) -> String {
-        let mut told = Vec::new();
+    /// Returns the log output of the latest process.
+    pub fn output(&self) -> String {
+        let mut output = Vec::new();
         if let Ok(mut log) = fs::File::open(self.log()) {
-            let _ = log.seek(SeekFrom::Start(self.words_at)).and_then(|_| log.read_to_end(&mut told));
+            let _ = log.seek(SeekFrom::Start(self.output_offset)).and_then(|_| log.read_to_end(&mut output));
         }
-        String::from_utf8_lossy(&told).into_owned()
+        String::from_utf8_lossy(&output).into_owned()
     }
 
-    /// The end of that.
-    pub fn last_words(&self) -> String {
-        let told = self.words();
-        let lines: Vec<&str> = told.lines().collect();
-        lines[lines.len().saturating_sub(WORDS)..].join("\n")
+    /// Returns the last lines of the latest process's log output.
+    pub fn log_tail(&self) -> String {
+        let output = self.output();
+        let lines: Vec<&str> = output.lines().collect();
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 
-    /// Whether entries of its log were let go of, for a snapshot has what they did.
+    /// Returns whether the start of the Raft log has been purged after a snapshot.
     pub fn has_purged(&self) -> bool {
         !self.dir.join("log/r-00_000_000_000_000_000_000.wal").exists()
     }
 
-    /// What it counted since it was started; 0 if it does not answer.
-    pub fn counted(&self, sort: Sort) -> u64 {
+    /// Returns the value of a counter since the node started, or 0 if the node does not reply.
+    pub fn counted(&self, counter: Counter) -> u64 {
         let text = get(&self.addresses.http, "/metrics").unwrap_or_default();
-        let line = text.lines().find_map(|line| line.strip_prefix(sort.metric()));
+        let line = text.lines().find_map(|line| line.strip_prefix(counter.metric()));
         line.and_then(|value| value.trim().parse::<f64>().ok()).map_or(0, |value| value as u64)
     }
 }
 
-/// The body of an HTTP answer.
+/// Sends an HTTP GET request and returns the raw reply.
 fn get(address: &str, path: &str) -> anyhow::Result<String> {
     let limit = Some(Duration::from_secs(3));
     let mut stream = TcpStream::connect_timeout(&address.parse()?, Duration::from_secs(1))?;

@@ -1,4 +1,4 @@
-//! A server of S3 on this machine: `s3d`, over a folder that goes with it.
+//! A local S3 server: `s3d` in a temporary directory.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -11,95 +11,95 @@ use tempfile::TempDir;
 use super::below;
 use crate::bins;
 
-/// The bucket.
+/// Name of the bucket.
 pub const BUCKET: &str = "cairn";
-/// The tier's place in it.
+/// Key prefix of the global storage in the bucket.
 const PREFIX: &str = "tier";
-/// Who is let in.
+/// Credentials that the server accepts.
 const KEY: &str = "AKIDFORTESTS";
 const SECRET: &str = "known-to-tests-alone";
 
-/// A server, with a bucket. Dropped, it is killed, and its folder removed.
+/// An `s3d` process with one bucket. Dropping it kills the process and removes its directory.
 pub struct S3 {
     dir: TempDir,
-    /// The same at every start.
+    /// Listening port, which is kept across restarts.
     port: u16,
     server: Option<Child>,
 }
 
 impl S3 {
-    /// Starts one, on a free port.
+    /// Starts a server on a free port.
     pub fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let mut new = Self { dir, port: 0, server: None };
         std::fs::create_dir_all(new.bucket()).expect("the bucket");
         new.restart();
         new
     }
 
-    /// Starts it again, after [`S3::kill`].
+    /// Restarts the server after [`S3::kill`].
     pub fn restart(&mut self) {
-        assert!(self.server.is_none(), "it runs");
+        assert!(self.server.is_none(), "s3d is already running");
         let mut command = Command::new(bins::s3d());
         command.arg("--dir").arg(self.root()).arg("--faults").arg(self.dir.path().join(FAULTS));
         command.args(["--port", &self.port.to_string(), "--key", KEY, "--secret", SECRET]);
         let mut server = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("s3d starts");
         let mut line = String::new();
-        let mut said = BufReader::new(server.stdout.take().expect("a pipe"));
-        said.read_line(&mut line).expect("s3d says where it listens");
+        let mut stdout = BufReader::new(server.stdout.take().expect("a pipe"));
+        stdout.read_line(&mut line).expect("s3d prints its address");
         self.server = Some(server);
         let port = line.trim_end().rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-        self.port = port.unwrap_or_else(|| panic!("s3d does not listen: {line:?}"));
+        self.port = port.unwrap_or_else(|| panic!("s3d is not listening: {line:?}"));
     }
 
-    /// Kills it, as a power cut would.
+    /// Kills the server with SIGKILL.
     pub fn kill(&mut self) {
-        let mut server = self.server.take().expect("it runs");
-        server.kill().expect("it runs");
+        let mut server = self.server.take().expect("s3d is running");
+        server.kill().expect("s3d is running");
         server.wait().expect("a child");
     }
 
-    /// What `global.url` says of it.
+    /// Returns the `global.url` value for this server.
     pub fn url(&self) -> String {
         let port = self.port;
         format!("s3://{BUCKET}/{PREFIX}?endpoint=http://127.0.0.1:{port}&region=us-east-1&allow_http=true")
     }
 
-    /// The variables by which it lets a node in.
+    /// Returns environment variables with valid credentials.
     pub fn env(&self) -> Vec<(String, String)> {
         variables(SECRET)
     }
 
-    /// Variables by which it does not.
+    /// Returns environment variables with a wrong secret.
     pub fn wrong_env(&self) -> Vec<(String, String)> {
         variables("guessed")
     }
 
-    /// From the next request on this goes wrong: the fields of `tests/src/bin/s3d/faults.rs`.
+    /// Injects `faults` from the next request on. `tests/src/bin/s3d/faults.rs` describes the fields.
     pub fn faults(&self, faults: Value) {
         let (new, path) = (self.dir.path().join("faults.new"), self.dir.path().join(FAULTS));
         std::fs::write(&new, faults.to_string()).expect("the faults can be written");
-        std::fs::rename(new, path).expect("the faults can be told");
+        std::fs::rename(new, path).expect("the fault file can be replaced");
     }
 
-    /// From the next request on nothing does.
+    /// Stops injecting faults from the next request on.
     pub fn heal(&self) {
         self.faults(json!({}));
     }
 
-    /// Takes the bucket away, with all that is in it.
+    /// Makes the bucket and its contents disappear.
     pub fn take_bucket(&self) {
-        std::fs::rename(self.bucket(), self.dir.path().join("taken")).expect("the bucket is there");
+        std::fs::rename(self.bucket(), self.dir.path().join("taken")).expect("the bucket exists");
     }
 
-    /// Gives it back.
+    /// Restores the bucket after [`S3::take_bucket`].
     pub fn give_bucket(&self) {
         std::fs::rename(self.dir.path().join("taken"), self.bucket()).expect("the bucket was taken");
     }
 
-    /// The file of an object, by its key in the tier.
+    /// Returns the file that stores the object with `key`, which is relative to the global storage prefix.
     pub fn object(&self, key: &str) -> PathBuf {
-        // Long parts of keys have shorter names there.
+        // The server stores long key components under aliases.
         let aliases = std::fs::read_to_string(self.root().join(".aliases")).unwrap_or_default();
         let known = aliases.lines().filter_map(|line| serde_json::from_str::<(String, String)>(line).ok());
         let known: BTreeMap<String, String> = known.map(|(alias, part)| (part, alias)).collect();
@@ -107,15 +107,15 @@ impl S3 {
         key.split('/').fold(self.bucket().join(PREFIX), |path, part| path.join(name(part)))
     }
 
-    /// The objects that hold bytes of versions, by the paths that their files have in the tier.
+    /// Returns the paths of the objects that hold the bytes of versions, relative to the global storage prefix.
     pub fn objects(&self) -> Vec<String> {
         let all = below(&self.bucket().join(PREFIX)).into_iter();
         all.filter(|path| path.split('/').nth(1) == Some("objects")).collect()
     }
 
-    /// Parts that have arrived of objects that are not whole.
+    /// Returns the number of stored parts of incomplete multipart uploads.
     pub fn parts(&self) -> usize {
-        let entries = std::fs::read_dir(self.root()).expect("the server's folder").flatten();
+        let entries = std::fs::read_dir(self.root()).expect("the server's directory can be read").flatten();
         entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(".upload_id-")).count()
     }
 

@@ -1,8 +1,8 @@
 //! Command-line arguments.
 //!
 //! - `agent`: `run` and `follow`; `attend`: the agent under a cluster manager;
-//! - `ownership`: claims and leases; `save`: saves, and the copies that they make;
-//! - `global`: the object store; `member`: nodes; `recovery`: backups, and clusters that begin with one.
+//! - `ownership`: claims and leases; `save`: saves and their replication options;
+//! - `global`: global storage; `member`: nodes; `recovery`: metadata backups and restores.
 
 mod agent;
 mod attend;
@@ -67,23 +67,23 @@ pub(crate) struct Globals {
     /// Output format: a table, one JSON document, or one JSON object per line.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
     pub(crate) output: Format,
-    /// Nodes to send requests to, tried in turn: HOST:PORT or unix:PATH, separated by commas. [env: CAIRN_ENDPOINTS=]
-    /// [default: 127.0.0.1:7420]
+    /// Nodes to send requests to, tried in order: HOST:PORT or unix:PATH, separated by commas. [env:
+    /// CAIRN_ENDPOINTS=] [default: 127.0.0.1:7420]
     #[arg(long, global = true, value_delimiter = ',', value_name = "ADDR", value_parser = endpoint)]
     endpoint: Vec<String>,
-    /// Time until a command stops retrying. For save and load: time without progress.
-    /// [default: 30s; of watch, follow, run and node drain: none]
-    #[arg(long, global = true, value_name = "TIME", value_parser = patience)]
+    /// How long to keep retrying. For save and load, the longest time without progress.
+    /// [default: 30s; none for watch, follow, run and node drain]
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Option<Duration>,
 }
 
 impl Globals {
-    /// Returns a client with the time-out of most commands.
+    /// Returns a client that uses [`Self::timeout`].
     pub(crate) fn client(&self) -> Client {
         Client::new(self.endpoints(), self.timeout())
     }
 
-    /// Returns the time-out of most commands.
+    /// Returns `--timeout`, or the default that most commands use.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(TIMEOUT_DEFAULT)
     }
@@ -93,12 +93,12 @@ impl Globals {
         self.named_endpoints().unwrap_or_else(|| vec![ENDPOINT_DEFAULT.into()])
     }
 
-    /// Returns the endpoints of the flag.
+    /// Returns the endpoints given with `--endpoint`.
     pub(crate) fn flagged_endpoints(&self) -> Option<Vec<String>> {
         Some(self.endpoint.clone()).filter(|flagged| !flagged.is_empty())
     }
 
-    /// Returns the endpoints of the flag, otherwise those of the variable. An empty variable has none.
+    /// Returns the endpoints from `--endpoint`, or else from `CAIRN_ENDPOINTS`. An empty variable counts as unset.
     pub(crate) fn named_endpoints(&self) -> Option<Vec<String>> {
         if let Some(flagged) = self.flagged_endpoints() {
             return Some(flagged);
@@ -113,11 +113,11 @@ impl Globals {
 pub(crate) enum Command {
     /// Save a file or a directory under a name, with copies on other nodes.
     Save(Box<SaveArgs>),
-    /// Load a version to this node, and to a file or a directory.
+    /// Load a version onto a node, and optionally write it to a file or a directory.
     Load(Box<LoadArgs>),
     /// List segments.
     Ls(LsArgs),
-    /// Show everything about a segment.
+    /// Show the details of a segment.
     Show(NameArgs),
     /// List the versions of a segment.
     History(NameArgs),
@@ -125,31 +125,32 @@ pub(crate) enum Command {
     Rm(RmArgs),
     /// Protect a version from retention.
     Pin(PinArgs),
-    /// Unpin versions of a segment. Those that only a pin protected are removed.
+    /// Unpin versions of a segment. Versions that were kept only by their pin are removed.
     Unpin(UnpinArgs),
-    /// Print each committed change of segments as one JSON object per line.
+    /// Print each committed change to a segment as one line of JSON.
     ///
-    /// Each change is printed in order and at least once. A line of the type "relist" ends the output: some changes since
-    /// --from are no longer known. List the segments, then continue from the revision in that line.
+    /// Changes are printed in order and at least once. If some changes since --from are no longer available, the
+    /// output ends with a line of type "relist". List the segments again, then continue from the revision in that
+    /// line.
     Watch(WatchArgs),
-    /// Make the node that is asked the owner of a segment.
+    /// Make the contacted node the owner of a segment.
     Claim(ClaimArgs),
     /// Renew the owner's lease before it expires.
     Renew(RenewArgs),
-    /// Give up the ownership of a segment.
+    /// Give up ownership of a segment.
     Release(ReleaseArgs),
-    /// Run a command, save its state, and fail over to another node: the failover agent.
+    /// Run a command under the failover agent, which saves its state for another node.
     ///
-    /// The agent claims the name under a lease, loads the newest version to PATH, and runs the command. It saves PATH at
-    /// each interval if it changed, on SIGUSR1, and when the command has ended. Other signals go to the command. The
-    /// command is ended before another node can claim the name, and when the agent dies.
+    /// The agent claims the name under a lease, loads the newest version to PATH, and runs the command. It saves PATH
+    /// at each interval if it changed, on SIGUSR1, and after the command exits. Other signals are forwarded to the
+    /// command. The command is stopped before another node can claim the name, and when the agent dies.
     Run(Box<RunArgs>),
-    /// Keep the newest version on the node that is asked, and print each new version.
+    /// Keep the newest version on the contacted node, and print each new version.
     Follow(FollowArgs),
-    /// Stand between an agent and its command.
+    /// Supervise a command on behalf of an agent.
     #[command(hide = true)]
     Guard(GuardArgs),
-    /// Become the command of a guard.
+    /// Execute the command of a guard.
     #[command(hide = true)]
     Ward(WardArgs),
     /// Run the failover agent under a cluster manager, which decides when it owns the name.
@@ -167,38 +168,38 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: NodeCommand,
     },
-    /// Show the state of the cluster, or recover it after most nodes are lost.
+    /// Show the state of the cluster, or recover it after losing most nodes.
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
     },
-    /// Show the state of the object store, or begin a cluster with its contents.
+    /// Inspect global storage, or restore a cluster from it.
     Global {
         #[command(subcommand)]
         command: GlobalCommand,
     },
-    /// Back up the cluster's metadata to a file, and begin another cluster with it.
+    /// Back up the cluster's metadata to a file, or restore it into a new cluster.
     Meta {
         #[command(subcommand)]
         command: MetaCommand,
     },
-    /// Measure the cluster, the limits of the machine, and other programs.
+    /// Benchmark the cluster against the machine's limits and other programs.
     ///
-    /// Measures the cluster that --endpoint or CAIRN_ENDPOINTS names, otherwise nodes that it starts and removes. `shaped`,
-    /// `many`, `repair` and `lead` always start their own.
+    /// Uses the cluster given by --endpoint or CAIRN_ENDPOINTS, or else starts a temporary one. `shaped`, `many`,
+    /// `repair` and `lead` always start their own.
     Bench {
         #[command(subcommand)]
         command: BenchCommand,
     },
     /// Print completions for a shell.
     Completions {
-        /// The shell.
+        /// Shell to print completions for.
         shell: Shell,
     },
     /// Write the manual pages to a directory.
     #[command(hide = true)]
     Man {
-        /// Directory of the pages.
+        /// Directory to write the pages to.
         dir: PathBuf,
     },
 }
@@ -207,23 +208,23 @@ pub(crate) enum Command {
 pub(crate) enum ClusterCommand {
     /// Show a summary of the cluster.
     Status,
-    /// List the nodes that the node asked can reach. Needs no quorum.
+    /// Show which nodes the contacted node can reach. Needs no quorum.
     Peers,
-    /// Exit with 0 if the cluster is healthy, otherwise with 1 and the reasons.
+    /// Exit with 0 if the cluster is healthy; otherwise print the reasons and exit with 1.
     Health,
-    /// List copies that are being made or removed, and why some cannot be.
+    /// List running and planned repairs, and explain those that are stuck.
     Repairs,
-    /// Show which cairnd each node runs, or finish an upgrade.
+    /// Show which version of cairnd each node runs, or finish an upgrade.
     ///
-    /// The cluster uses what a new release brings once every node runs it: a day after the last restart, or with --now.
-    /// Afterwards no node can go back to an older program.
+    /// The cluster enables the features of a new release once every node runs it: a day after the last restart, or
+    /// immediately with --now. After that, no node can be downgraded.
     Upgrade(UpgradeArgs),
-    /// Begin a new cluster with the metadata of a stopped node, after most voters are lost.
+    /// Create a new cluster from a stopped node's metadata, after losing most voters.
     ///
-    /// Runs `cairnd recover`. The node must be stopped, and becomes the first of the new cluster. Use --dry-run on every
-    /// remaining node first, and recover on the one with the newest metadata.
+    /// Runs `cairnd recover`. The node must be stopped, and becomes the first node of the new cluster. Use --dry-run
+    /// on every surviving node first, and recover on the one with the newest metadata.
     Recover(RecoverArgs),
-    /// Show which copies a restored cluster still misses, or end the recovery.
+    /// Show which copies a restored cluster is still missing, or end the recovery.
     ///
     /// Nothing is deleted or repaired until --end, because nodes with the missing copies may still join.
     Recovery(RecoveryArgs),
@@ -236,10 +237,10 @@ pub(crate) struct UpgradeArgs {
     pub(crate) now: bool,
 }
 
-/// Parses a time-out.
-fn patience(text: &str) -> Result<Duration, String> {
+/// Parses a time-out, which must not be zero.
+fn parse_timeout(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text) {
-        Ok(Duration::ZERO) => Err("a time-out is longer than 0s".into()),
+        Ok(Duration::ZERO) => Err("the time-out must be longer than 0s".into()),
         parsed => parsed.map_err(|error| error.to_string()),
     }
 }
@@ -259,8 +260,8 @@ pub(crate) struct LoadArgs {
     /// Load on another node. The printed path is on that node.
     #[arg(long, value_name = "NODE")]
     pub(crate) on: Option<NodeName>,
-    /// Write the version to PATH as well, or to standard output with -. A tree becomes a directory, or a tar stream on
-    /// standard output. An empty directory at PATH is replaced.
+    /// Also write the version to PATH, or to standard output if PATH is -. A saved directory is unpacked at PATH, or
+    /// written to standard output as a tar stream. An empty directory at PATH is replaced.
     #[arg(long, value_name = "PATH")]
     pub(crate) out: Option<PathBuf>,
     /// Also make the node the owner.
@@ -272,21 +273,21 @@ pub(crate) struct LoadArgs {
     /// Request id: a UUID or a text of at most 255 bytes. A retry with the same id returns the same result.
     #[arg(long, value_name = "ID", value_parser = request::id_of)]
     pub(crate) request_id: Option<RequestId>,
-    /// Load without a quorum. The version may be old, and the node does not become the owner. Without --out, the printed
-    /// file is deleted after an hour.
+    /// Load without a quorum. The version may be out of date, and the node does not become the owner. Without --out,
+    /// the file at the printed path is deleted after an hour.
     #[arg(long, conflicts_with = "claim")]
     pub(crate) stale: bool,
-    /// Load only from the object store, not from other nodes.
+    /// Load only from global storage, not from other nodes.
     #[arg(long, value_enum, value_name = "SOURCE", conflicts_with = "stale")]
     pub(crate) from: Option<FromArg>,
-    /// Write only these bytes. Not for a tree that becomes a directory.
+    /// Write only this byte range. Not supported when a directory is unpacked.
     #[arg(long, value_name = "OFFSET:LEN", value_parser = range, requires = "out")]
     pub(crate) range: Option<Range>,
-    /// Replace what is at PATH without asking. A file is overwritten. A directory is kept as PATH.replaced, unless it was
-    /// loaded there and not changed since.
+    /// Replace PATH without asking. A file is overwritten. A directory is kept as PATH.replaced, unless it was loaded
+    /// there and has not changed since.
     #[arg(long, requires = "out")]
     pub(crate) force: bool,
-    /// Make PATH a read-only hard link to the node's copy. Not for trees.
+    /// Make PATH a read-only hard link to the node's copy. Not for directories.
     #[arg(long, requires = "out", conflicts_with = "range")]
     pub(crate) link: bool,
 }
@@ -341,18 +342,16 @@ pub(crate) struct UnpinArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchArgs {
-    /// Print only changes of names that start with PREFIX.
+    /// Print only changes to names that start with PREFIX.
     pub(crate) prefix: Option<String>,
-    /// Begin with the changes of this revision. Default: only new changes.
+    /// Start at this revision. Default: only new changes.
     #[arg(long, allow_negative_numbers = true, value_name = "REVISION")]
     pub(crate) from: Option<u64>,
 }
 
 fn endpoint(text: &str) -> Result<String, &'static str> {
     match text.trim() {
-        "" => {
-            Err("an endpoint is HOST:PORT or unix:PATH; without --endpoint, CAIRN_ENDPOINTS or the default is asked")
-        }
+        "" => Err("expected HOST:PORT or unix:PATH; omit --endpoint to use CAIRN_ENDPOINTS or the default"),
         named => Ok(named.to_owned()),
     }
 }
@@ -370,10 +369,10 @@ fn range(text: &str) -> Result<Range, &'static str> {
         let (offset, length) = (u64::from_str(offset).ok()?, u64::from_str(length).ok()?);
         offset.checked_add(length).map(|_| Range { offset, length })
     });
-    parsed.ok_or("a range is OFFSET:LEN, both in bytes")
+    parsed.ok_or("expected OFFSET:LEN, both in bytes")
 }
 
-/// Parses the command line. Help and errors are printed here, and the exit code is returned.
+/// Parses the command line. For help or a usage error, prints it and returns the exit code.
 pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, ExitCode> {
     let mut words: Vec<OsString> = words.into_iter().collect();
     if words.get(1).is_some_and(|word| word == "help") {
@@ -394,12 +393,12 @@ pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, E
         Ok(args)
     });
     parsed.map_err(|mut error| {
-        // The usage that clap adds lists values from variables as required.
+        // The usage line that clap generates shows options set by environment variables as required.
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage_of(&words)));
         let asked = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
         let format = format_of(&words);
         if asked || format == Format::Table {
-            // An error of this stream cannot be reported.
+            // A failure to print the error cannot be reported.
             let _ = error.print();
             return ExitCode::from(if asked { 0 } else { 2 });
         }
@@ -409,7 +408,7 @@ pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, E
     })
 }
 
-/// Returns the definition of all commands. An empty variable counts as unset.
+/// Returns the definition of all commands. An empty `CAIRN_EPOCH` counts as unset.
 fn command() -> clap::Command {
     let all = Args::command();
     if std::env::var_os("CAIRN_EPOCH").is_none_or(|epoch| !epoch.is_empty()) {
@@ -418,7 +417,7 @@ fn command() -> clap::Command {
     all.mut_subcommand("save", |save| save.mut_arg("epoch", |epoch| epoch.env(Resettable::Reset)))
 }
 
-/// Returns the usage of the command that the words name.
+/// Returns the usage line of the subcommand named in `words`.
 fn usage_of(words: &[OsString]) -> StyledStr {
     let mut all = Args::command();
     all.build();
@@ -426,7 +425,7 @@ fn usage_of(words: &[OsString]) -> StyledStr {
     meant.clone().render_usage()
 }
 
-/// Finds the output format in words that do not parse.
+/// Finds the output format in a command line that failed to parse.
 fn format_of(words: &[OsString]) -> Format {
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
     let mut found = Format::Table;

@@ -1,23 +1,23 @@
-//! `cairn bench`: what the cluster can do, beside what the machine and the peers can do in the same run.
+//! `cairn bench`: measures the cluster, and compares it with the machine's limits and with other programs.
 //!
-//! - `args`: what can be typed; `size`: how many bytes that means;
-//! - `site`: the cluster that is measured, a running one or `cairnd dev` as a child; `ground`: the folder for what is
-//!   written on the way;
-//! - `transfer`: `bench save` and `bench load`; `shaped`: a save over a slow link; `small`, `meta`, `memory`, `many`,
-//!   `repair`, `lead`: the other measurements, a file each;
-//! - `clients`: those that do the same again and again, and how long each time took;
-//! - `limit`: the machine's limit for the same work; `rsync`, `etcd`: the peers;
-//! - `spread`: medians; `cpu`: what processes used; `machine`: where it was measured; `sheet`: what is printed;
-//! - `program`: processes that end with the measurement; `stage`: what goes on now, on a terminal.
+//! - `args`: command-line arguments; `size`: parses sizes;
+//! - `site`: the cluster under test, either a running one or a `cairnd dev` child; `ground`: the scratch directory;
+//! - `transfer`: `bench save` and `bench load`; `shaped`: a save over a rate-limited link; `small`, `meta`, `memory`,
+//!   `many`, `repair`, `lead`: one benchmark each;
+//! - `clients`: concurrent clients that repeat an operation and record its latency;
+//! - `limit`: the machine's limit for the same work; `rsync`, `etcd`: the peers, that is, the programs to compare
+//!   with;
+//! - `stats`: medians; `cpu`: resource usage of processes; `machine`: describes the host; `sheet`: the printed
+//!   result;
+//! - `program`: child processes that end with the benchmark; `stage`: the status line on a terminal.
 //!
-//! Contestants run in turn: cairn, limit, peer, cairn, limit, peer, so that what else the machine does is shared by
-//! all. However it ends, nothing is left: names are removed, processes end, the folder goes.
+//! Runs are interleaved (cairn, limit, peer, cairn, limit, peer), so that background load affects all of them
+//! equally. However a benchmark ends, its segments are removed, its processes stopped and its directory deleted.
 
 mod args;
 mod clients;
 mod cpu;
 mod etcd;
-mod ground;
 mod lead;
 mod limit;
 mod machine;
@@ -26,39 +26,40 @@ mod memory;
 mod meta;
 mod program;
 mod repair;
+mod results;
 mod rsync;
+mod scratch;
 mod shaped;
-mod sheet;
 mod site;
 mod size;
 mod small;
-mod spread;
-mod stage;
+mod stats;
+mod status_line;
 mod transfer;
 
 use std::path::Path;
 
 pub(crate) use self::args::BenchCommand;
-use self::ground::Ground;
-use self::sheet::Sheet;
+use self::results::Sheet;
+use self::scratch::Ground;
 use self::site::{Shape, Site};
-use self::stage::Stage;
+use self::status_line::Stage;
 use crate::args::Globals;
 use crate::interrupted;
 use crate::output::Output;
 use crate::report::Report;
 
-/// Runs one measurement. A signal ends it early, and then it is tidied all the same.
+/// Runs one benchmark. It cleans up even if a signal ends it early.
 pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Output) -> Result<u8, Report> {
     let interrupted = interrupted();
     tokio::pin!(interrupted);
     let is_shaped = matches!(command, BenchCommand::Shaped(_));
     if is_shaped && globals.flagged_endpoints().is_some() {
-        return Err(site::not_own("links are only made slow"));
+        return Err(site::not_own("links can be rate-limited only"));
     }
-    // From its network of its own the shaped one reaches nobody whom the variable may name.
+    // `shaped` runs in its own network namespace, so it cannot reach the nodes in `CAIRN_ENDPOINTS`.
     let named = globals.named_endpoints().filter(|_| !is_shaped);
-    // Whatever is missing is said before anything is started.
+    // Report missing programs before starting anything.
     let peers = Peers::find(&command)?;
     if let BenchCommand::Shaped(args) = &command {
         shaped::enter(args)?;
@@ -89,23 +90,23 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
         measured = measure(&command, &site, &ground, &peers, &stage) => measured,
         report = &mut interrupted => Err(report.without_effect()),
     };
-    stage.say("tidying up");
-    // In this order: the folder goes when nothing writes there any more.
-    let tidied = site.tidy().await;
+    stage.say("cleaning up");
+    // The order matters: delete the directory only after all processes that write to it have stopped.
+    let cleaned_up = site.clean_up().await;
     drop(ground);
     drop(stage);
-    let sheet = match (measured, &tidied) {
-        // What is left matters more than why.
+    let sheet = match (measured, &cleaned_up) {
+        // The hint about leftover segments matters more than the hint of the original error.
         (Err(report), Err(Report { hint: Some(left), .. })) => {
-            return Err(Report { hint: Some(format!("names are left: {left}")), ..report });
+            return Err(Report { hint: Some(format!("some segments were not removed: {left}")), ..report });
         }
         (measured, _) => measured?,
     };
     output.print(&sheet)?;
-    tidied.map(|()| 0)
+    cleaned_up.map(|()| 0)
 }
 
-/// What a cluster of our own is like.
+/// Returns the shape of the cluster to start for `command`.
 fn shape(command: &BenchCommand) -> Shape {
     match command {
         BenchCommand::Save(args) => holding(args.replicas),
@@ -117,7 +118,7 @@ fn shape(command: &BenchCommand) -> Shape {
     }
 }
 
-/// Enough nodes for an owner and so many copies.
+/// Returns a shape with enough nodes for an owner and `replicas` replicas.
 fn holding(replicas: u8) -> Shape {
     let shape = Shape::default();
     Shape { nodes: shape.nodes.max(u16::from(replicas) + 1), ..shape }
@@ -144,7 +145,7 @@ async fn measure(
     }
 }
 
-/// The programs that a measurement is compared with.
+/// The programs that a benchmark compares Cairn with.
 #[derive(Default)]
 struct Peers {
     rsync: Option<Box<Path>>,

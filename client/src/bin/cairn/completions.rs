@@ -8,10 +8,10 @@ use crate::output::Output;
 use crate::report::Report;
 
 pub(crate) fn run(shell: Shell, output: &Output) -> Result<u8, Report> {
-    // Not straight to the standard output: it would panic when a pipe is closed.
+    // Generate into a buffer, because `clap_complete` panics if it writes to a closed pipe.
     let mut script = Vec::new();
     let all = Args::command();
-    // What nobody types is no help.
+    // Hidden subcommands get no completions.
     let shown = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
     let mut typed = clap::Command::new("cairn").args(all.get_arguments().cloned()).subcommands(shown);
     clap_complete::generate(shell, &mut typed, "cairn", &mut script);

@@ -1,4 +1,4 @@
-//! Asks before something is done that cannot be undone.
+//! Asks for confirmation before an irreversible action.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -12,28 +12,31 @@ pub(crate) fn is_possible() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Asks on a terminal. Without one, returns an error that begins with `refusal`.
+/// Asks for confirmation on the terminal. Without a terminal, returns an error that starts with `refusal`.
 pub(crate) async fn confirm(question: String, refusal: String) -> Result<(), Report> {
     if is_possible() {
         return ask_user(question).await;
     }
-    let hint = "give --yes to skip the confirmation, or --dry-run to see what would happen";
-    Err(Report::invalid(format!("{refusal}: there is no terminal to confirm it on"), hint))
+    let hint = "pass --yes to skip the confirmation, or --dry-run to see what would happen";
+    Err(Report::invalid(format!("{refusal}: confirmation requires a terminal"), hint))
 }
 
 /// Asks on the terminal. Any answer but yes is an error.
 pub(crate) async fn ask_user(question: String) -> Result<(), Report> {
-    let (tell, told) = oneshot::channel();
-    // A thread of its own: the runtime would wait for an answer that nobody gives any more.
-    std::thread::spawn(move || tell.send(ask(&question)));
+    let (sender, receiver) = oneshot::channel();
+    // Use a plain thread: after an interruption, the runtime would wait for a blocking task that is still reading.
+    std::thread::spawn(move || sender.send(ask(&question)));
     let answer = tokio::select! {
-        answer = told => answer.map_err(io::Error::other).flatten(),
+        answer = receiver => answer.map_err(io::Error::other).flatten(),
         report = interrupted() => return Err(report.without_effect()),
     };
-    let answer = answer.map_err(Report::io("cannot ask"))?;
+    let answer = answer.map_err(Report::io("cannot ask for confirmation"))?;
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Report { hint: Some("only y or yes goes on".into()), ..Report::internal("nothing was changed") }),
+        _ => Err(Report {
+            hint: Some("answer y or yes to continue".into()),
+            ..Report::internal("nothing was changed")
+        }),
     }
 }
 

@@ -16,10 +16,10 @@ use crate::output::{Format, Output};
 use crate::report::Report;
 use crate::views;
 
-/// How often to ask how far the node is emptied.
-const LOOK: Duration = Duration::from_millis(500);
-/// The most of what is in the way that is told while it lasts.
-const TOLD_MAX: usize = 100;
+/// Interval between requests for the progress of the drain.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of stuck items reported while waiting.
+const REPORTED_MAX: usize = 100;
 
 pub(crate) async fn drain(
     client: &Client,
@@ -33,46 +33,46 @@ pub(crate) async fn drain(
         return Ok(0);
     }
     if !yes {
-        let question = format!("Empty node {node}? What it owns has no owner then.");
-        confirm(question, format!("{node} is not emptied")).await?;
+        let question = format!("Drain node {node}? Its segments will have no owner.");
+        confirm(question, format!("{node} was not drained")).await?;
     }
     while let Err(error) = client.drain(&node, true).await {
-        // Asked twice, it is the same: only who asks for a time-out gets one.
-        if !may_pass(&error) || globals.timeout.is_some() || detach {
+        // The request is idempotent, so retry it indefinitely unless `--timeout` or `--detach` is given.
+        if !is_transient(&error) || globals.timeout.is_some() || detach {
             return Err(error.into());
         }
     }
-    let mut told = Told::default();
+    let mut reporter = Reporter::default();
     let begun = Instant::now();
     loop {
         let now = match client.drained(&node, false).await {
-            // It may take days: only who asks for a time-out gets one.
-            Err(error) if may_pass(&error) && globals.timeout.is_none() && !detach => {
-                sleep(LOOK).await;
+            // A drain can take days, so there is no default time-out.
+            Err(error) if is_transient(&error) && globals.timeout.is_none() && !detach => {
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             now => now.map_err(Error::unknown)?,
         };
         if detach || now.is_done() {
-            told.clear();
+            reporter.clear();
             output.print(&views::Drain::new(&now, false))?;
             return Ok(0);
         }
         if !now.draining {
-            return Err(Error::new(Code::Conflict, format!("somebody ended the emptying of {node}"))
-                .hint(format!("`cairn node drain {node}` begins anew"))
+            return Err(Error::new(Code::Conflict, format!("the drain of {node} was cancelled"))
+                .hint(format!("run `cairn node drain {node}` to start it again"))
                 .into());
         }
         if globals.output == Format::Table {
-            told.tell(&now);
+            reporter.report(&now);
         }
-        // Without a time-out it is waited for as long as it takes.
+        // Without `--timeout`, wait indefinitely.
         if globals.timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
-            told.clear();
+            reporter.clear();
             output.print(&views::Drain::new(&now, false))?;
-            return Err(not_yet(&now).into());
+            return Err(timed_out(&now).into());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -83,37 +83,37 @@ pub(crate) async fn undrain(client: &Client, args: NodeNameArgs, output: &Output
     Ok(0)
 }
 
-/// Whether it helps to ask again: who may not use a socket may not later either.
-fn may_pass(error: &Error) -> bool {
+/// Returns whether a retry can succeed. Denied access to a socket is treated as permanent.
+fn is_transient(error: &Error) -> bool {
     error.retryable && error.code != Code::Denied
 }
 
-fn not_yet(now: &Drain) -> Error {
+fn timed_out(now: &Drain) -> Error {
     let node = &now.node;
     let first = now.blocks.first().map(|block| format!("; {}: {}", block.name, block.reason));
     let message = format!("{node} still has {}{}", views::left_on(now), first.unwrap_or_default());
-    Error::unavailable(message)
-        .unknown()
-        .hint(format!("it goes on: `cairn node drain {node}` waits again, `cairn node undrain {node}` ends it"))
+    Error::unavailable(message).unknown().hint(format!(
+        "run `cairn node drain {node}` to keep waiting, or `cairn node undrain {node}` to stop the drain"
+    ))
 }
 
-/// What was told while it lasts.
+/// Reports the progress of a drain on stderr, and remembers what it has printed.
 #[derive(Default)]
-struct Told {
+struct Reporter {
     stuck: BTreeSet<(Name, Option<Version>)>,
     bar: bool,
 }
 
-impl Told {
-    /// How far it is, on a terminal; and everywhere, once, what nothing can be done about now.
-    fn tell(&mut self, now: &Drain) {
+impl Reporter {
+    /// Prints each stuck item once. On a terminal, also updates the progress line.
+    fn report(&mut self, now: &Drain) {
         let mut stderr = io::stderr().lock();
         for block in now.blocks.iter().filter(|block| block.stuck) {
             let version = block.version.map_or_else(String::new, |version| format!("version {version} of "));
             let line = format!("{version}{}: {}", block.name, block.reason);
-            if self.stuck.len() < TOLD_MAX && self.stuck.insert((block.name.clone(), block.version)) {
+            if self.stuck.len() < REPORTED_MAX && self.stuck.insert((block.name.clone(), block.version)) {
                 let start = if self.bar { "\r\x1b[K" } else { "" };
-                // Without a terminal after all there is nobody to tell.
+                // A failed write to stderr cannot be reported.
                 let _ = writeln!(stderr, "{start}waiting: {line}");
                 self.bar = false;
             }
@@ -132,7 +132,7 @@ impl Told {
     }
 }
 
-impl Drop for Told {
+impl Drop for Reporter {
     fn drop(&mut self) {
         self.clear();
     }

@@ -12,38 +12,42 @@ use cairn_store::node::NodeName;
 use tokio::time::sleep;
 
 use crate::args::{FollowArgs, Globals};
-use crate::output::{Output, nobody_reads};
-use crate::place;
+use crate::destination;
+use crate::output::{Output, stdout_closed};
 use crate::progress::Progress;
 use crate::report::Report;
 use crate::views;
 
-/// How long to wait for one answer before telling that the cluster is silent.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Pause before the first retry. It doubles with each one, up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Longest pause before a retry.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Time-out of one request if `--timeout` is not given. When it expires, the wait is reported and the request
+/// retried.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before the first retry. It doubles with each retry, up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Longest delay before a retry.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(client: &Client, globals: &Globals, args: FollowArgs, output: &Output) -> Result<u8, Report> {
     if let Some(path) = &args.out {
-        if place::is_stdout(path) {
-            return Err(Report::invalid("versions do not follow each other on the standard output", "name a file"));
+        if destination::is_stdout(path) {
+            return Err(Report::invalid(
+                "cannot write a series of versions to standard output",
+                "pass a file or directory to --out",
+            ));
         }
-        place::check(path)?;
-        place::may_replace(path, args.force).await?;
+        destination::check(path)?;
+        destination::may_replace(path, args.force).await?;
     }
-    // The copy is to be on one node: the first that answers.
+    // The copy must stay on one node, so use only the first that replies.
     let (node, endpoint) = tokio::select! {
         first = first(client, globals) => first?,
-        () = nobody_reads() => return Ok(0),
+        () = stdout_closed() => return Ok(0),
     };
     let path = args.out.map(absolute).transpose();
     let path =
-        path.map_err(|error| Report::invalid(format!("no path for --out: {error}"), "give the path of a file"))?;
+        path.map_err(|error| Report::invalid(format!("invalid path for --out: {error}"), "pass the path of a file"))?;
     let target = path.clone().map(|path| Target::File { path, force: true, link: false });
-    // Nothing may happen for long: only for who asks for a time-out that is the end.
-    let client = Client::new(vec![endpoint], globals.timeout.unwrap_or(PATIENCE));
+    // A time-out ends the command only if `--timeout` was given.
+    let client = Client::new(vec![endpoint], globals.timeout.unwrap_or(REQUEST_TIMEOUT));
     let mut standby = Standby::new(client, args.name.clone(), target);
     let mut last = None;
     let mut is_started = false;
@@ -53,16 +57,16 @@ pub(crate) async fn run(client: &Client, globals: &Globals, args: FollowArgs, ou
         standby.observe(progress.observer());
         let next = tokio::select! {
             next = standby.next() => next.map(|known| known.cloned()),
-            () = nobody_reads() => return Ok(0),
+            () = stdout_closed() => return Ok(0),
         };
-        if let (Some(path), Some(stays)) = (&path, standby.take_replaced()) {
-            place::say_kept(path, &stays);
+        if let (Some(path), Some(kept)) = (&path, standby.take_replaced()) {
+            destination::report_kept(path, &kept);
         }
         let known = match next {
             Ok(known) => known,
             // The time-out limits how long the cluster may be unreachable.
             Err(fault) if fault.retryable() && globals.timeout.is_none() => {
-                retry.wait("waiting for an answer", &fault).await;
+                retry.wait("waiting for a reply", &fault).await;
                 continue;
             }
             // An error at the start is more likely a mistake on the command line.
@@ -91,47 +95,47 @@ pub(crate) async fn run(client: &Client, globals: &Globals, args: FollowArgs, ou
     }
 }
 
-/// The first node that answers, and where. Without a time-out it is waited for.
+/// Returns the name and endpoint of the first node that replies. Without `--timeout`, waits indefinitely.
 async fn first(client: &Client, globals: &Globals) -> Result<(NodeName, String), Report> {
     let mut retry = Retry::default();
     loop {
         let mut last = None;
         for endpoint in client.endpoints() {
-            match Client::new(vec![endpoint.clone()], globals.timeout.unwrap_or(PATIENCE)).hello().await {
+            match Client::new(vec![endpoint.clone()], globals.timeout.unwrap_or(REQUEST_TIMEOUT)).hello().await {
                 Ok(hello) => return Ok((hello.node, endpoint.clone())),
                 Err(error) => last = Some(error),
             }
         }
         match last {
             Some(error) if error.retryable && globals.timeout.is_none() => {
-                retry.wait("waiting for an answer", &error).await;
+                retry.wait("waiting for a reply", &error).await;
             }
             Some(error) => return Err(error.into()),
-            None => return Err(Report::invalid("no endpoint to ask", "see --endpoint and CAIRN_ENDPOINTS")),
+            None => return Err(Report::invalid("no endpoint is configured", "set --endpoint or CAIRN_ENDPOINTS")),
         }
     }
 }
 
-/// Pauses while an error lasts. The first one is reported.
+/// Exponential back-off for consecutive errors. Only the first error is reported.
 struct Retry {
-    pause: Duration,
+    backoff: Duration,
     is_reported: bool,
 }
 
 impl Default for Retry {
     fn default() -> Self {
-        Self { pause: PAUSE_MIN, is_reported: false }
+        Self { backoff: BACKOFF_MIN, is_reported: false }
     }
 }
 
 impl Retry {
     async fn wait(&mut self, doing: &str, why: &dyn Display) {
         if !self.is_reported {
-            // Without a place for it there is nothing more to say.
+            // A failed write to stderr cannot be reported.
             let _ = writeln!(io::stderr().lock(), "{doing}: {why}");
         }
         self.is_reported = true;
-        sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        sleep(self.backoff).await;
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 }

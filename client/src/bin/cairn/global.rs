@@ -22,9 +22,10 @@ pub(crate) async fn backup(client: &Client, args: StoredArgs, output: &Output) -
 
 pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> Result<u8, Report> {
     let AdoptArgs { cluster, yes, dry_run } = args;
-    let folder = meta::private_folder()?;
-    let backup = client.backup_of(BackupOf::Manifests(cluster), &folder.path().join("manifests"), false).await?;
-    // A cluster that has segments refuses it, and the tier stays as it is: who cannot be asked means it.
+    let dir = meta::temp_dir()?;
+    let backup = client.backup_of(BackupOf::Manifests(cluster), &dir.path().join("manifests"), false).await?;
+    // Without a terminal, proceed unconfirmed. This is safe: a cluster with segments refuses the request, and global
+    // storage is not modified.
     let yes = yes || !io::stdin().is_terminal();
     meta::begin(client, &backup, yes, dry_run, output).await
 }

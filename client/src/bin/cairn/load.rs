@@ -16,9 +16,9 @@ use crate::args::{FromArg, LoadArgs};
 use crate::output::Output;
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::{place, views};
+use crate::{destination, views};
 
-/// The standard output, which notes that nobody reads it any more.
+/// A writer to standard output that sets its flag when the pipe is closed.
 struct Stdout(Arc<AtomicBool>);
 
 impl Stdout {
@@ -42,17 +42,17 @@ impl Write for Stdout {
 
 pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Result<u8, Report> {
     let start = Instant::now();
-    let to_stdout = args.out.as_deref().is_some_and(place::is_stdout);
+    let to_stdout = args.out.as_deref().is_some_and(destination::is_stdout);
     if to_stdout && args.link {
-        return Err(Report::invalid("the standard output cannot be a link", "leave --link out"));
+        return Err(Report::invalid("--link cannot be used with standard output", "omit --link"));
     }
     let closed = Arc::new(AtomicBool::new(false));
     let out = args.out.clone();
     let destination = match args.out {
         Some(_) if to_stdout => Some(deliver::Output::stream(Stdout(Arc::clone(&closed)))),
         Some(path) => {
-            place::check(&path)?;
-            let force = place::may_replace(&path, args.force).await?;
+            destination::check(&path)?;
+            let force = destination::may_replace(&path, args.force).await?;
             Some(deliver::Output::File { path, force, link: args.link })
         }
         None => None,
@@ -75,22 +75,23 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
     let replaced = Replaced::default();
     let loaded = client.load_over(options, &replaced).await;
     drop(progress);
-    if let (Some(out), Some(stays)) = (&out, replaced.take()) {
-        place::say_kept(out, &stays);
+    if let (Some(out), Some(kept)) = (&out, replaced.take()) {
+        destination::report_kept(out, &kept);
     }
     let loaded = match loaded {
-        // Who closed the pipe has read enough; who took the name over has to hear of it.
+        // A closed pipe is not an error, except with `--claim`: the caller must learn that ownership may have
+        // changed.
         Err(_) if closed.load(Ordering::Relaxed) && !claims => return Ok(0),
         loaded => loaded?,
     };
     let path = match out {
-        // A stale load's file on the node is there for its delivery only.
+        // The node keeps the file of a stale load only to deliver it, so print the output path instead.
         Some(out) if stale => (!to_stdout).then(|| absolute(&out).unwrap_or(out)),
         _ => Some(loaded.path.clone()),
     };
     let view = views::Loaded::new(&loaded, path, start.elapsed());
     if to_stdout {
-        output.print_aside(&view)?
+        output.print_to_stderr(&view)?
     } else {
         output.print(&view)?
     }

@@ -1,14 +1,13 @@
-//! `cairn`: asks a cluster, from the command line.
+//! `cairn`, the command-line client.
 //!
-//! - `args`: what can be typed;
-//! - a file per command: `save`, `load`, `ls`, `show`, `history`, `rm`, `pin`, `watch`, `claim`, `renew`, `release`,
-//!   `follow`, `node`,
-//!   `drain`, `cluster`, `global`, `recover`, `recovery`, `meta`, `bench`, `completions`, `man`;
+//! - `args`: command-line arguments;
+//! - one module per command: `save`, `load`, `ls`, `show`, `history`, `rm`, `pin`, `watch`, `claim`, `renew`,
+//!   `release`, `follow`, `node`, `drain`, `cluster`, `global`, `recover`, `recovery`, `meta`, `bench`,
+//!   `completions`, `man`;
 //! - `run/`: the failover agent;
-//! - `views`: what each prints, as JSON and as a table; `output`: where it goes;
-//! - `place`: where a command writes to; `daemon`: where the daemon's program is; `confirm`: asks before what cannot be
-//!   undone;
-//! - `report`: errors; `progress`: the bar on a terminal; `waiting`: a word there while no node answers.
+//! - `views`: each command's result, as JSON and as a table; `output`: writes it to stdout or stderr;
+//! - `destination`: checks output paths; `daemon`: locates `cairnd`; `confirm`: asks before irreversible actions;
+//! - `report`: errors; `progress`: the progress bar; `waiting`: the notice shown while no node replies.
 
 mod args;
 mod bench;
@@ -17,6 +16,7 @@ mod cluster;
 mod completions;
 mod confirm;
 mod daemon;
+mod destination;
 mod drain;
 mod follow;
 mod global;
@@ -28,7 +28,6 @@ mod meta;
 mod node;
 mod output;
 mod pin;
-mod place;
 mod progress;
 mod recover;
 mod recovery;
@@ -55,8 +54,8 @@ use crate::output::Output;
 use crate::report::Report;
 use crate::waiting::Waiting;
 
-/// How long what blocks may take to tidy up after an interruption.
-const TIDY_MAX: Duration = Duration::from_secs(2);
+/// Time that blocking tasks get to clean up after an interruption.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
     let args = match args::parse(std::env::args_os()) {
@@ -64,7 +63,7 @@ fn main() -> ExitCode {
         Err(code) => return code,
     };
     let args = match args.command {
-        // These are processes of their own, in which nothing else is to run.
+        // These helper processes must run without the async runtime.
         Command::Guard(guard) => return run::guard(guard),
         Command::Ward(ward) => return run::become_ward(ward),
         #[cfg(feature = "sqlite")]
@@ -76,10 +75,10 @@ fn main() -> ExitCode {
         Ok(runtime) => {
             log();
             let done = runtime.block_on(run_until_signal(args, &output));
-            runtime.shutdown_timeout(TIDY_MAX);
+            runtime.shutdown_timeout(CLEANUP_TIMEOUT);
             done
         }
-        Err(error) => Err(Report::io("cannot start")(error)),
+        Err(error) => Err(Report::io("cannot start the async runtime")(error)),
     };
     ExitCode::from(done.unwrap_or_else(|report| {
         output.report(&report);
@@ -87,19 +86,20 @@ fn main() -> ExitCode {
     }))
 }
 
-/// Warnings of our own go to stderr; `CAIRN_LOG` asks for more.
+/// Sets up logging to stderr. By default only Cairn's own warnings are logged; `CAIRN_LOG` overrides that.
 fn log() {
     use tracing_subscriber::EnvFilter;
     let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new("off,cairn=warn"));
-    // A closed terminal is no reason to panic.
+    // Do not panic if the terminal has been closed.
     let quiet = tracing_subscriber::fmt().log_internal_errors(false);
     let layer = quiet.with_writer(std::io::stderr).with_ansi(false).without_time();
     layer.with_target(false).with_env_filter(filter).init();
 }
 
-/// A signal drops the work, so that what it put on disk is tidied. A measurement has more to tidy, and asks for itself.
+/// Runs the command until it finishes or a signal arrives. A signal drops the command's future, which removes its
+/// temporary files. `bench`, `run` and `attend` have more to clean up, and handle signals themselves.
 async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
-    let asks = matches!(
+    let is_read_only = matches!(
         args.command,
         Command::Ls(_)
             | Command::Show(_)
@@ -118,34 +118,34 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
                     | ClusterCommand::Recovery(args::RecoveryArgs { end: false, .. })
             }
     );
-    let tidies_itself = matches!(args.command, Command::Bench { .. } | Command::Run(_) | Command::Attend(_));
-    // These wait for as long as it takes, unless they are told otherwise.
-    let patient = match &args.command {
+    let handles_signals = matches!(args.command, Command::Bench { .. } | Command::Run(_) | Command::Attend(_));
+    // These commands have no default time-out.
+    let waits_indefinitely = match &args.command {
         Command::Watch(_) => true,
         Command::Node { command: NodeCommand::Drain(args) } => !args.detach && !args.dry_run,
         _ => false,
     };
-    let patience = args.globals.timeout.or_else(|| Some(args.globals.timeout()).filter(|_| !patient));
+    let timeout = args.globals.timeout.or_else(|| Some(args.globals.timeout()).filter(|_| !waits_indefinitely));
     let waiting = Waiting::default();
-    // Before the work begins: a signal that comes while tokio begins to listen would be lost.
-    let signals = if tidies_itself { None } else { Interruptions::listen() };
+    // Register the handlers before the work starts: a signal that arrives while tokio registers them would be lost.
+    let signals = if handles_signals { None } else { Interruptions::listen() };
     let done = tokio::select! {
-        // What is done already says best what an interruption came to.
+        // If the command finishes as a signal arrives, prefer its result, which is more precise.
         biased;
-        done = carry_out(args, output, &waiting) => done,
-        never = waiting.tell(patience) => match never {},
-        report = Interruptions::next(signals) => Err(if asks { report.without_effect() } else { report }),
+        done = dispatch(args, output, &waiting) => done,
+        never = waiting.report(timeout) => match never {},
+        report = Interruptions::next(signals) => Err(if is_read_only { report.without_effect() } else { report }),
     };
-    // Whoever only asked changed nothing, whatever came of the answer.
-    done.map_err(|report| if asks { Report { outcome: Outcome::None, ..report } } else { report })
+    // A read-only command has changed nothing, even if its reply was lost.
+    done.map_err(|report| if is_read_only { Report { outcome: Outcome::None, ..report } } else { report })
 }
 
-/// Ends with the first signal that asks this process to end.
+/// Waits for SIGHUP, SIGINT or SIGTERM.
 async fn interrupted() -> Report {
     Interruptions::next(Interruptions::listen()).await
 }
 
-/// The signals that ask this process to end.
+/// Handlers of the signals that terminate this process.
 struct Interruptions {
     hup: Hangup,
     int: Signal,
@@ -158,7 +158,7 @@ impl Interruptions {
         Some(Self { hup: Hangup::listen().ok()?, int: int.ok()?, term: term.ok()? })
     }
 
-    /// Waits for the first of them; for ever without any.
+    /// Waits for the first signal. Never returns if `signals` is `None`.
     async fn next(signals: Option<Self>) -> Report {
         let Some(Self { mut hup, mut int, mut term }) = signals else { return std::future::pending().await };
         tokio::select! {
@@ -169,7 +169,7 @@ impl Interruptions {
     }
 }
 
-async fn carry_out(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, Report> {
+async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, Report> {
     let Args { globals, command } = args;
     let client = waiting.on(globals.client());
     match command {
@@ -189,7 +189,7 @@ async fn carry_out(args: Args, output: &Output, waiting: &Waiting) -> Result<u8,
         Command::Attend(args) => run::attend(&globals, *args).await,
         Command::Order(args) => run::order(&globals, args, output).await,
         Command::Follow(args) => follow::run(&client, &globals, args, output).await,
-        // Answered in `main`.
+        // Handled in `main`.
         Command::Guard(_) | Command::Ward(_) => Ok(0),
         #[cfg(feature = "sqlite")]
         Command::Database(_) => Ok(0),

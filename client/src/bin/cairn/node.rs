@@ -1,4 +1,4 @@
-//! `cairn node`, but for `drain`
+//! `cairn node`, except `drain` and `undrain`
 
 use cairn_client::api::{Code, Error, NodeState};
 use cairn_client::dial::Client;
@@ -21,7 +21,7 @@ pub(crate) async fn ls(client: &Client, args: NodeLsArgs, output: &Output) -> Re
 pub(crate) async fn show(client: &Client, args: NodeNameArgs, output: &Output) -> Result<u8, Report> {
     let nodes = client.nodes().await?;
     let node = nodes.iter().find(|node| node.name == args.node).ok_or_else(|| {
-        Error::new(Code::NotFound, format!("no node has the name {}", args.node)).hint("see `cairn node ls`")
+        Error::new(Code::NotFound, format!("no node is named {}", args.node)).hint("see `cairn node ls`")
     })?;
     output.print(&views::OneNode::new(node))?;
     Ok(0)
@@ -33,7 +33,7 @@ pub(crate) async fn remove(client: &Client, args: NodeRemoveArgs, output: &Outpu
     if dry_run {
         output.print(&views::Removal::new(&removal, false))?;
     }
-    // What is refused is refused in a rehearsal too.
+    // A dry run fails if the removal would be refused.
     if let Some(refusal) = &removal.refusal {
         return Err(refusal.clone().into());
     }
@@ -43,11 +43,11 @@ pub(crate) async fn remove(client: &Client, args: NodeRemoveArgs, output: &Outpu
     if !yes {
         let lost = match removal.lost {
             0 => String::new(),
-            1 => " One version is lost with it (--dry-run tells which).".into(),
-            lost => format!(" {lost} versions are lost with it (--dry-run lists them)."),
+            1 => " One version will be lost (--dry-run shows which).".into(),
+            lost => format!(" {lost} versions will be lost (--dry-run lists them)."),
         };
-        let alone = if removal.voters == 1 { format!(" Mind that {}.", views::ONE_VOTER) } else { String::new() };
-        confirm(format!("Remove node {node} for good?{lost}{alone}"), format!("{node} is not removed")).await?;
+        let alone = if removal.voters == 1 { format!(" Note that {}.", views::ONE_VOTER) } else { String::new() };
+        confirm(format!("Remove node {node} permanently?{lost}{alone}"), format!("{node} was not removed")).await?;
     }
     client.remove_node(removal.id, force).await?;
     output.print(&views::Removal::new(&removal, true))?;

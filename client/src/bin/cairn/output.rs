@@ -1,4 +1,4 @@
-//! Where data and errors go. Data goes to stdout, everything else to stderr.
+//! Prints results and errors. Data goes to stdout, everything else to stderr.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::report::Report;
 
 /// How often to check that the pipe still has a reader, while there is nothing to print.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -25,18 +25,18 @@ pub(crate) enum Format {
     Jsonl,
 }
 
-/// What a command prints.
+/// The printable result of a command.
 pub(crate) trait View: Serialize {
-    /// For people.
+    /// Renders the result for `-o table`.
     fn table(&self) -> String;
 
-    /// As JSON, one object a line. What is not a list is one object.
+    /// Renders the result for `-o jsonl`: one line per item of a list, otherwise a single line.
     fn lines(&self) -> serde_json::Result<Vec<String>> {
         Ok(vec![serde_json::to_string(self)?])
     }
 }
 
-/// One JSON object a line, of a list.
+/// Serialises each item of `list` as one line of JSON.
 pub(crate) fn lines_of<T: Serialize>(list: &[T]) -> serde_json::Result<Vec<String>> {
     list.iter().map(serde_json::to_string).collect()
 }
@@ -50,29 +50,29 @@ impl Output {
         Self { format }
     }
 
-    /// Prints data.
+    /// Prints a result to stdout.
     pub(crate) fn print(&self, view: &impl View) -> Result<(), Report> {
         self.write(io::stdout().lock(), view)
     }
 
-    /// Prints what would be data, had the data not taken its place.
-    pub(crate) fn print_aside(&self, view: &impl View) -> Result<(), Report> {
+    /// Prints a result to stderr, for commands that write their payload to stdout.
+    pub(crate) fn print_to_stderr(&self, view: &impl View) -> Result<(), Report> {
         self.write(io::stderr().lock(), view)
     }
 
-    /// Prints what has one form only, to the letter.
+    /// Prints `bytes` unchanged, regardless of the format.
     pub(crate) fn print_plain(&self, bytes: &[u8]) -> Result<(), Report> {
         write_all(io::stdout().lock(), bytes).map(drop)
     }
 
-    /// Prints one object a line, whatever the format; false if nobody reads any more.
+    /// Prints one line of JSON, regardless of the format. Returns `false` if the pipe is closed.
     pub(crate) fn print_line(&self, line: &impl Serialize) -> Result<bool, Report> {
         let mut text = serde_json::to_string(line).map_err(cannot_print)?;
         text.push('\n');
         write_all(io::stdout().lock(), text.as_bytes())
     }
 
-    /// Prints one of many, a line each; false if nobody reads any more.
+    /// Prints one item of a stream on one line. Returns `false` if the pipe is closed.
     pub(crate) fn print_item(&self, view: &impl View) -> Result<bool, Report> {
         match self.format {
             Format::Table => write_all(io::stdout().lock(), format!("{}\n", view.table()).as_bytes()),
@@ -97,7 +97,7 @@ impl Output {
         Ok(text)
     }
 
-    /// Tells an error.
+    /// Prints an error to stderr.
     pub(crate) fn report(&self, report: &Report) {
         #[derive(Serialize)]
         struct Wrapped<'a> {
@@ -112,22 +112,22 @@ impl Output {
             text.push_str(hint);
         }
         if self.format == Format::Table && report.outcome == Outcome::Unknown {
-            text.push_str("\noutcome: unknown, it may have been done all the same");
+            text.push_str("\noutcome: unknown, the request may have taken effect");
         }
         text.push('\n');
-        // Without a place for errors there is nothing more to say.
+        // A failed write to stderr cannot be reported.
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
 }
 
-/// Prints what a file holds; a part of it is an error. Blocks for as long as the reader takes.
+/// Copies a file to stdout, blocking until the reader has taken it. Incomplete output is an error.
 pub(crate) fn print_file(file: &Path) -> Result<(), Report> {
     let mut stdout = io::stdout().lock();
     let copied = File::open(file).and_then(|mut file| io::copy(&mut file, &mut stdout));
     copied.and_then(|_| stdout.flush()).map_err(|error| cannot_print(Cause(&error)))
 }
 
-/// Whether somebody may go on reading: who closed the pipe has read enough.
+/// Writes and flushes `bytes`. Returns `false` if the reader has closed the pipe, which is not an error.
 fn write_all(mut stream: impl Write, bytes: &[u8]) -> Result<bool, Report> {
     match stream.write_all(bytes).and_then(|()| stream.flush()) {
         Ok(()) => Ok(true),
@@ -136,26 +136,26 @@ fn write_all(mut stream: impl Write, bytes: &[u8]) -> Result<bool, Report> {
     }
 }
 
-/// What was to be printed may have happened.
+/// Returns the error for failed output. Its outcome is unknown, because the command may have taken effect.
 fn cannot_print(error: impl Display) -> Report {
-    let hint = Some("see where the output goes".into());
+    let hint = Some("check where the output is redirected".into());
     Report { outcome: Outcome::Unknown, hint, ..Report::internal(format!("cannot print: {error}")) }
 }
 
 /// Waits until the other end of the pipe on stdout is closed.
-pub(crate) async fn nobody_reads() {
+pub(crate) async fn stdout_closed() {
     let stdout = io::stdout();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let mut pipe = [PollFd::new(&stdout, PollFlags::empty())];
-        let looked = poll(&mut pipe, Some(&Timespec::default()));
-        if looked.is_ok() && pipe.iter().any(|end| end.revents().intersects(PollFlags::ERR | PollFlags::HUP)) {
+        let polled = poll(&mut pipe, Some(&Timespec::default()));
+        if polled.is_ok() && pipe.iter().any(|end| end.revents().intersects(PollFlags::ERR | PollFlags::HUP)) {
             return;
         }
     }
 }
 
-/// Rows under a header, without borders.
+/// Renders a table with a header and no borders.
 pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header);
@@ -165,7 +165,7 @@ pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<I
     trimmed(&table)
 }
 
-/// One fact a row.
+/// Renders one key and its value per row.
 pub(crate) fn facts(rows: impl IntoIterator<Item = (&'static str, String)>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -175,7 +175,7 @@ pub(crate) fn facts(rows: impl IntoIterator<Item = (&'static str, String)>) -> S
     trimmed(&table)
 }
 
-/// Without the cells' padding at both ends.
+/// Renders `table` without the padding at both ends of each line.
 fn trimmed(table: &Table) -> String {
     let lines: Vec<String> =
         table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().into()).collect();

@@ -1,4 +1,4 @@
-//! The bar on a terminal, for work that lasts.
+//! Progress bars for long operations on a terminal.
 
 use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use cairn_client::observe::{Observer, Phase, Step};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
-/// Work that is over sooner gets no bar.
+/// Delay before a bar appears, so that short operations show none.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// A bar that appears when the work lasts, and goes away with it.
+/// A progress bar that appears after [`QUIET`] and is cleared when dropped.
 pub(crate) struct Progress {
     bar: Arc<Mutex<Option<(Phase, ProgressBar)>>>,
 }
@@ -20,7 +20,7 @@ impl Progress {
         Self { bar: Arc::default() }
     }
 
-    /// What to tell the client; nothing if nobody looks.
+    /// Returns the observer to pass to the client, or `None` if stderr is not a terminal.
     pub(crate) fn observer(&self) -> Option<Observer> {
         if !std::io::stderr().is_terminal() {
             return None;
@@ -43,7 +43,7 @@ impl Progress {
             if step.total > 0 {
                 current.set_length(step.total);
             }
-            // A target that was replaced gets its bytes again.
+            // The count can exceed the total, because the bytes are sent again when a target is replaced.
             current.set_position(if step.total > 0 { step.done.min(step.total) } else { step.done });
             *bar = Some((step.phase, current));
         }))
@@ -58,7 +58,7 @@ impl Drop for Progress {
     }
 }
 
-/// Counts up to `total` on a terminal, once it lasts. The bar goes when what is returned is dropped.
+/// Returns a callback that shows a count out of `total` on a terminal, after [`QUIET`]. Dropping it clears the bar.
 pub(crate) fn counted(what: &'static str, total: u64) -> impl Fn(u64) {
     let template = "{msg} [{bar:24}] {human_pos} of {human_len}, {eta} left";
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
@@ -69,7 +69,7 @@ pub(crate) fn counted(what: &'static str, total: u64) -> impl Fn(u64) {
     let start = Instant::now();
     move |done| {
         if bar.is_hidden() && start.elapsed() >= QUIET {
-            // Stays hidden if nobody looks.
+            // The bar stays hidden if stderr is not a terminal.
             bar.set_draw_target(ProgressDrawTarget::stderr());
         }
         bar.set_position(done);
@@ -82,7 +82,7 @@ fn new_bar(phase: Phase, sized: bool) -> ProgressBar {
         Phase::Sending => "sending",
         Phase::Delivering => "writing",
     };
-    // No colours: nothing here needs NO_COLOR.
+    // The templates use no colours, so `NO_COLOR` needs no handling.
     let template = match sized {
         true => "{msg} [{bar:24}] {bytes} of {total_bytes}, {binary_bytes_per_sec}, {eta} left",
         false => "{msg} {bytes}, {binary_bytes_per_sec}",

@@ -1,4 +1,4 @@
-//! `cairn cluster recover`: the daemon's program does it, because only that can read a node's log.
+//! `cairn cluster recover`. It delegates to `cairnd`, because only that program can read a node's log.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -9,10 +9,10 @@ use crate::args::{Globals, RecoverArgs};
 use crate::daemon::find_cairnd;
 use crate::report::Report;
 
-/// Becomes `cairnd recover`; returns only if that cannot be started.
+/// Replaces this process with `cairnd recover`. Returns only if that fails.
 pub(crate) fn run(globals: &Globals, args: &RecoverArgs) -> Result<u8, Report> {
     let RecoverArgs { config, set, yes, dry_run } = args;
-    let program = find_cairnd("run it where the node is installed")?;
+    let program = find_cairnd("run this command on the node's machine")?;
     let format = globals.output.to_possible_value();
     let mut command = Command::new(program.as_ref());
     command.arg("recover").arg("--config").arg(config);

@@ -14,7 +14,7 @@ pub(crate) async fn run(client: &Client, args: RecoveryArgs, output: &Output) ->
     let mut recovery = client.recovery().await?;
     if args.end && !args.dry_run {
         if !args.yes && recovery.as_ref().is_some_and(|recovery| recovery.phase == Phase::Adopting) {
-            confirm(question(recovery.as_ref()), "the recovery is not ended".into()).await?;
+            confirm(question(recovery.as_ref()), "the recovery was not ended".into()).await?;
         }
         client.resume().await?;
         recovery = client.recovery().await.map_err(Error::unknown)?;
@@ -26,7 +26,7 @@ pub(crate) async fn run(client: &Client, args: RecoveryArgs, output: &Output) ->
 fn question(recovery: Option<&Recovery>) -> String {
     match recovery.map_or(0, |recovery| recovery.missing) {
         0 => "End the recovery?".into(),
-        1 => "End the recovery? No good copy was found of one version.".into(),
-        missing => format!("End the recovery? No good copy was found of {missing} versions."),
+        1 => "End the recovery? One version still has no good copy.".into(),
+        missing => format!("End the recovery? {missing} versions still have no good copy."),
     }
 }

@@ -1,4 +1,4 @@
-//! Errors, as the command line tells them.
+//! Errors as the command line reports them.
 
 use std::fmt::Display;
 use std::io;
@@ -9,7 +9,7 @@ use cairn_store::name::InvalidName;
 use clap::error::ErrorKind;
 use serde::Serialize;
 
-/// What went wrong, what to try next, and the exit code.
+/// An error with its message, hint and exit code.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Report {
     pub(crate) code: String,
@@ -21,31 +21,31 @@ pub(crate) struct Report {
     pub(crate) exit: u8,
 }
 
-/// What to say when nobody waited for the answer.
-const INTERRUPTED: &str = "the cluster may go on with it: see `cairn show NAME`, or `cairn node ls`";
+/// Hint for a command that was interrupted before the reply arrived.
+const INTERRUPTED: &str = "run `cairn show NAME` or `cairn node ls` to check whether the request took effect";
 
 impl Report {
-    /// A request that makes no sense.
+    /// Returns an error for an invalid request.
     pub(crate) fn invalid(message: impl Into<String>, hint: impl Into<String>) -> Self {
         api::Error::new(Code::Invalid, message).hint(hint).into()
     }
 
-    /// What no name can start with.
+    /// Returns the error for a prefix that no valid name can start with.
     pub(crate) fn no_such_prefix(prefix: &str, error: &InvalidName) -> Self {
-        Self::invalid(format!("no name starts with {prefix:?}: {error}"), "give the beginning of a name, such as db/")
+        Self::invalid(format!("invalid prefix {prefix:?}: {error}"), "pass the beginning of a name, such as db/")
     }
 
-    /// Anything else.
+    /// Returns an error that fits no other code.
     pub(crate) fn internal(message: impl Into<String>) -> Self {
         api::Error::new(Code::Internal, message).into()
     }
 
-    /// `what` failed on this machine.
+    /// Returns a function that reports a local IO error, with `what` as its context.
     pub(crate) fn io(what: impl Display) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::internal(format!("{what}: {}", Cause(&error)))
     }
 
-    /// A signal came; nobody waited for what the node made of the request.
+    /// Returns the error for a signal that arrived before the reply. The outcome of the request is unknown.
     pub(crate) fn interrupted(exit: u8) -> Self {
         Self {
             exit,
@@ -54,12 +54,12 @@ impl Report {
         }
     }
 
-    /// Nothing stays of what was interrupted, so nothing is unknown.
+    /// Marks an interrupted command as having had no effect.
     pub(crate) fn without_effect(self) -> Self {
         Self { hint: None, outcome: Outcome::None, ..self }
     }
 
-    /// Words that do not parse.
+    /// Converts a usage error from clap.
     pub(crate) fn usage(error: &clap::Error) -> Self {
         if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             return Self::invalid("a subcommand is missing", "see --help");
@@ -68,7 +68,7 @@ impl Report {
         let mut parts = text.split("\n\n").map(|part| part.split_whitespace().collect::<Vec<_>>().join(" "));
         let message = parts.next().unwrap_or_default();
         let message = message.strip_prefix("error: ").unwrap_or(&message);
-        // Of all there are, also of those that nobody types.
+        // Drop clap's list of subcommands, which includes the hidden ones.
         let message = message.split(" [subcommands:").next().unwrap_or(message);
         let hint = parts.find(|part| part.starts_with("tip:")).map(|tip| tip.replacen("tip: ", "", 1));
         Self::invalid(message, hint.unwrap_or_else(|| "see `cairn --help`".into()))
@@ -88,7 +88,7 @@ impl From<Fault> for Report {
     }
 }
 
-/// What to try next when nobody knows better.
+/// Returns the default hint for an exit code.
 fn hint_of(exit: u8) -> &'static str {
     match exit {
         2 => "see `cairn --help`",
@@ -97,8 +97,8 @@ fn hint_of(exit: u8) -> &'static str {
         5 => "see `cairn cluster health`, and try again",
         6 => "see `cairn cluster repairs`, and `cairn history NAME`",
         7 => "see `cairn node ls`",
-        8 => "see who may use the socket and the spool of the node",
-        _ => "see the log of the node; CAIRN_LOG=debug tells more here",
+        8 => "check the permissions of the node's socket and spool",
+        _ => "check the node's log, or set CAIRN_LOG=debug for details from this command",
     }
 }
 

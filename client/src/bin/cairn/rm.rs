@@ -19,7 +19,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
                 Some(version) => format!("Remove version {version} of {name}?"),
                 None => format!("Remove {name} with all its versions?"),
             };
-            confirm(question, format!("{name} is not removed")).await?;
+            confirm(question, format!("{name} was not removed")).await?;
         }
         client.remove(request::new_id(), &name, version).await?;
     }

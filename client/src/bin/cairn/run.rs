@@ -1,31 +1,32 @@
 //! `cairn run`: the failover agent.
 //!
 //! ```text
-//! signals, guard, lease, answers ──event──► cairn_client::agent::Machine ──action──► this driver
+//! signals, guard, lease, replies ──event──► cairn_client::agent::Machine ──action──► this driver
 //! ```
 //!
-//! - `agent`: the driver; `signals`: orders to it; `note`, `status`: what users and the node see of it;
-//! - `attend`: the same under a cluster manager, with orders from a socket;
-//! - `name`: looks at the name, claims it, brings its versions here; `keeper`: renews the lease;
-//! - `saver`: saves the state; `stage`: copies it; `database`: snapshots of SQLite; `hook`: commands of the user;
-//! - `state`: the path of the state, and the mark beside it;
-//! - `home`: the node of this machine; `lock`: one agent of a name there;
-//! - `ward`: the command, seen from the agent; `guard`: the process between them; `orders`: their messages; `family`: all
-//!   processes that the command forked.
+//! - `agent`: the driver; `signals`: turns signals into orders; `note`, `status`: reports to the user and the node;
+//! - `attend`: the agent under a cluster manager, which sends orders through a socket;
+//! - `name`: looks up and claims the name, and loads its versions; `keeper`: renews the lease;
+//! - `saver`: saves the state; `stage`: copies it into the spool; `database`: SQLite snapshots; `hook`: user-supplied
+//!   commands;
+//! - `state`: the state path and its marker file;
+//! - `local_node`: the local node; `lock`: allows one agent per name on that node;
+//! - `ward`: the agent's handle to the command; `guard`: the process between them; `orders`: the messages between
+//!   agent and guard; `family`: finds and kills the command's descendants.
 
 mod agent;
 mod attend;
 #[cfg(feature = "sqlite")]
 mod database;
-mod family;
+mod descendants;
 mod guard;
-mod home;
 mod hook;
-mod keeper;
+mod local_node;
 mod lock;
 mod name;
 mod note;
 mod orders;
+mod renewal;
 mod saver;
 mod signals;
 mod stage;
@@ -48,8 +49,8 @@ use crate::args::{Globals, RunArgs};
 use crate::daemon::on_path;
 use crate::report::Report;
 use agent::{Agent, Driver, Job, REQUEST_MAX};
-use home::Home;
 use hook::Hooks;
+use local_node::Home;
 use note::Notes;
 use saver::Terms;
 use signals::Signals;
@@ -60,28 +61,28 @@ pub(crate) use attend::{attend, order};
 pub(crate) use database::{DatabaseArgs, run as take_snapshot};
 pub(crate) use guard::{become_ward, run as guard};
 
-/// Pause before a node that does not answer is asked again.
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long the last save is retried, unless `--timeout` says otherwise.
+/// Delay before retrying a node that does not reply.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long the final save is retried if `--timeout` is not given.
 const LAST_SAVE_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> {
     check_program(args.command.first().map(OsStr::new).unwrap_or_default())?;
-    // Before a version can take the place of this folder, or of one above it.
+    // Record the working directory now: loading a version may replace it or one of its parents.
     let folder = std::env::current_dir().unwrap_or_else(|_| "/".into());
     let state = StatePath::open(&args.state)?;
     if !args.force {
         check_name(&state, &args.name)?;
     }
     let mut signals = Signals::listen().map_err(Report::io("cannot handle signals"))?;
-    family::adopt().map_err(|error| Report::io("cannot adopt processes")(error.into()))?;
+    descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;
     let notes = Notes::new(args.name.clone(), globals.output);
     let endpoints = globals.endpoints();
     let home = tokio::select! {
         home = find(&endpoints, globals.timeout, &notes) => home?,
         () = signals.end() => return Ok(0),
     };
-    // Held to the end.
+    // Both locks are held until the agent exits.
     let _lock = home.lock(&args.name)?;
     let _state_lock = home.lock_state(&state)?;
     state.give_to(&args.name).map_err(Fault::from)?;
@@ -116,15 +117,15 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
     Driver::run(Agent::new(job, home, state, notes), settings, &mut signals).await
 }
 
-/// Refuses a state that belongs to another name.
+/// Rejects a state that belongs to another name.
 fn check_name(state: &StatePath, name: &Name) -> Result<(), Report> {
     let Some(other) = state.other_name(name).filter(|_| !state.is_blank()) else { return Ok(()) };
     let message = format!("{} is the state of {other}, not of {name}", state.path().display());
-    let hint = "give each name a path of its own; --force uses the state for this name all the same";
+    let hint = "use a separate path for each name, or pass --force to use this state anyway";
     Err(Error::new(Code::Conflict, message).hint(hint).into())
 }
 
-/// The node of this machine, once it answers.
+/// Waits until the local node replies, for at most `timeout`.
 async fn find(endpoints: &[String], timeout: Option<Duration>, notes: &Notes) -> Result<Home, Report> {
     let (start, limit) = (Instant::now(), timeout.unwrap_or(TIMEOUT_MAX));
     loop {
@@ -136,18 +137,18 @@ async fn find(endpoints: &[String], timeout: Option<Duration>, notes: &Notes) ->
             return Err(report);
         }
         notes.say_once(Topic::Waiting, None, None, &format!("waiting for the node: {}", report.message));
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// Whether there is such a program: before anything is claimed.
+/// Checks that `program` exists and is executable, so that a typo fails before the name is claimed.
 fn check_program(program: &OsStr) -> Result<(), Report> {
-    let hint = "give the command after --, with its path if it is not in a folder of PATH";
-    // As the system looks for it: a word alone is in a folder of PATH.
+    let hint = "put the command after --, and give its path if it is not on PATH";
+    // Like `exec`, search `PATH` only for a bare name.
     let named = Path::new(program);
     let file = if named.components().count() > 1 { Some(named.into()) } else { program.to_str().and_then(on_path) };
     let Some(file) = file.filter(|file| file.is_file()) else {
-        return Err(Report::invalid(format!("there is no program {}", program.display()), hint));
+        return Err(Report::invalid(format!("cannot find the program {}", program.display()), hint));
     };
     let executable = file.metadata().is_ok_and(|there| there.permissions().mode() & 0o111 != 0);
     if executable { Ok(()) } else { Err(Report::invalid(format!("{} is not executable", program.display()), hint)) }

@@ -22,7 +22,7 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
     let source = source_of(&args.file, args.take)?;
     if args.file == Path::new("-") && !args.allow_empty && is_stdin_empty().await {
         let hint = "check the command before the pipe, or save an empty version with --allow-empty";
-        return Err(Report::invalid("the standard input is empty, nothing was saved", hint));
+        return Err(Report::invalid("standard input is empty, so nothing was saved", hint));
     }
     let progress = Progress::new();
     let options = SaveOptions {
@@ -52,10 +52,11 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
     Ok(0)
 }
 
-/// Returns whether the standard input ends before its first byte. An error is left to the save, which reads it again.
+/// Returns whether standard input is empty. A read error is ignored here, because the save reads again and reports
+/// it.
 async fn is_stdin_empty() -> bool {
-    let (tell, told) = oneshot::channel();
-    // A thread of its own: the runtime would wait for it after an interruption.
+    let (sender, receiver) = oneshot::channel();
+    // Use a plain thread: after an interruption, the runtime would wait for a blocking task.
     std::thread::spawn(move || {
         let is_empty = loop {
             match io::stdin().lock().fill_buf() {
@@ -63,12 +64,12 @@ async fn is_stdin_empty() -> bool {
                 filled => break filled.is_ok_and(<[u8]>::is_empty),
             }
         };
-        tell.send(is_empty)
+        sender.send(is_empty)
     });
-    told.await.unwrap_or(false)
+    receiver.await.unwrap_or(false)
 }
 
-/// Says on stderr that copies are missing.
+/// Warns on stderr that the version is under-replicated.
 fn warn(saved: &Saved, replicas: u8, down: &[NodeName]) {
     let nodes = match down {
         [] => "a node was down".to_owned(),
@@ -78,17 +79,17 @@ fn warn(saved: &Saved, replicas: u8, down: &[NodeName]) {
     let Saved { name, version, .. } = saved;
     let line = format!(
         "warning: version {version} of {name} has fewer than {replicas} copies on other nodes, because {nodes}; the \
-         cluster makes the missing ones later\n"
+         cluster will make the missing copies later\n"
     );
-    // Without a place for it there is nothing more to say.
+    // A failed write to stderr cannot be reported.
     let _ = io::stderr().lock().write_all(line.as_bytes());
 }
 
-/// What the word in the place of FILE means.
+/// Interprets the `FILE|DIR|-` argument.
 fn source_of(file: &Path, take: bool) -> Result<Source, Report> {
     if file == Path::new("-") {
         if take {
-            return Err(Report::invalid("the standard input cannot be moved", "leave --move out"));
+            return Err(Report::invalid("standard input cannot be moved", "omit --move"));
         }
         return Ok(Source::stream(io::stdin()));
     }
@@ -97,7 +98,7 @@ fn source_of(file: &Path, take: bool) -> Result<Source, Report> {
     }
     if take {
         let message = format!("{} is a directory: only a file can be moved", file.display());
-        return Err(Report::invalid(message, "leave --move out, and remove it afterwards"));
+        return Err(Report::invalid(message, "omit --move, and remove the directory afterwards"));
     }
     Ok(Source::Tree(file.to_owned()))
 }

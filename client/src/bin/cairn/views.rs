@@ -1,15 +1,15 @@
-//! What commands print: the stable JSON, and a table for people.
+//! The results of commands, as stable JSON and as tables.
 //!
-//! Every key is always there, in this order; what is unknown is `null`.
+//! Every JSON key is always present, in the order of the fields. Unknown values are `null`.
 
 mod cluster;
 mod global;
 mod member;
-mod news;
 mod recovery;
 mod segment;
 mod transfer;
 mod upgrade;
+mod watch;
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -23,11 +23,11 @@ use serde::Serialize;
 pub(crate) use cluster::{Health, Nodes, OneNode, Peers, Repairs, Status};
 pub(crate) use global::GlobalStatus;
 pub(crate) use member::{Check, Drain, ONE_VOTER, Removal, left_on};
-pub(crate) use news::{Followed, News};
 pub(crate) use recovery::{Backup, Recovery, Restored};
 pub(crate) use segment::{Claimed, Detail, History, Pinned, Released, Removed, Renewed, Segments};
 pub(crate) use transfer::{Loaded, Saved};
 pub(crate) use upgrade::Upgrade;
+pub(crate) use watch::{Followed, News};
 
 /// A copy on a node.
 #[derive(Debug, Serialize)]
@@ -45,18 +45,19 @@ fn replicas_text(list: &[Replica<'_>]) -> String {
     if each.is_empty() { "-".into() } else { each.join(", ") }
 }
 
-/// RFC 3339, UTC, always with milliseconds, so that times sort as texts; none for what no calendar has.
+/// Formats `at` as RFC 3339 in UTC, always with milliseconds, so that times sort as text. Returns `None` if it is out
+/// of range.
 fn time(at: WallTime) -> Option<String> {
     const YEAR_10000: WallTime = WallTime(253_402_300_800_000);
     (at < YEAR_10000).then(|| humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at.0)).to_string())
 }
 
-/// The wall-clock time.
+/// Returns the current wall-clock time.
 pub(crate) fn wall_now() -> WallTime {
     WallTime(UNIX_EPOCH.elapsed().map_or(0, millis))
 }
 
-/// The same, of now.
+/// Returns the current time in the format of [`time`].
 pub(crate) fn now() -> String {
     time(wall_now()).unwrap_or_default()
 }
@@ -65,7 +66,7 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Milliseconds in words.
+/// Formats milliseconds as a duration, such as `1s 500ms`.
 fn span(millis: u64) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_millis(millis))
 }
@@ -74,7 +75,7 @@ fn bytes(count: u64) -> String {
     HumanBytes(count).to_string()
 }
 
-/// So many of them: `1 copy`, `2 copies`.
+/// Formats a count with its noun: `1 copy`, `2 copies`.
 fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }

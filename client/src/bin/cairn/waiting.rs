@@ -1,4 +1,4 @@
-//! A word on a terminal while no node answers. Never in a pipe.
+//! Prints a notice while no node replies. It appears only on a terminal, never in a pipe.
 
 use std::convert::Infallible;
 use std::io::{self, IsTerminal, Write};
@@ -7,24 +7,24 @@ use std::time::{Duration, Instant};
 
 use cairn_client::dial::{Client, Contact};
 
-/// Whoever answers sooner is not waited for.
+/// Delay before the notice is printed.
 const QUIET: Duration = Duration::from_secs(1);
-/// How often to check whether the wait has become that long.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between checks of whether [`QUIET`] has elapsed.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What is waited for, if anything is.
+/// The current wait. `since` is `None` if no request is pending.
 #[derive(Debug, Default)]
 struct Now {
     since: Option<Instant>,
     what: String,
 }
 
-/// Says once what is waited for, if that lasts.
+/// Reports a long wait for a reply, once.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting(Arc<Mutex<Now>>);
 
 impl Waiting {
-    /// A client whose answers are waited for.
+    /// Returns `client` with an observer that tracks its pending requests.
     pub(crate) fn on(&self, client: Client) -> Client {
         let now = Arc::clone(&self.0);
         client.telling(Arc::new(move |contact| {
@@ -34,27 +34,27 @@ impl Waiting {
                 Contact::Failed(error) => now.what.clone_from(&error.message),
                 Contact::Asking(endpoint) => {
                     if now.since.is_none() {
-                        *now = Now { since: Some(Instant::now()), what: format!("{endpoint} has not answered yet") };
+                        *now = Now { since: Some(Instant::now()), what: format!("{endpoint} has not replied yet") };
                     }
                 }
             }
         }))
     }
 
-    /// Never ends: it is dropped with what it belongs to. `patience` is how long that may last, if it
-    /// ends at all.
-    pub(crate) async fn tell(&self, patience: Option<Duration>) -> Infallible {
+    /// Prints the notice once a wait has lasted [`QUIET`]. Never returns: the future is dropped when the command
+    /// ends. `timeout` is the command's time-out, if it has one.
+    pub(crate) async fn report(&self, timeout: Option<Duration>) -> Infallible {
         if io::stderr().is_terminal() {
             let what = loop {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 let now = self.0.lock().unwrap_or_else(PoisonError::into_inner);
                 if now.since.is_some_and(|since| since.elapsed() >= QUIET) {
                     break now.what.clone();
                 }
             };
-            let end = patience.map(humantime::format_duration);
+            let end = timeout.map(humantime::format_duration);
             let end = end.map_or_else(String::new, |end| format!(" (gives up after {end}, see --timeout)"));
-            // Without a terminal after all there is nobody to tell.
+            // A failed write to stderr cannot be reported.
             let _ = writeln!(io::stderr().lock(), "waiting: {what}{end}");
         }
         std::future::pending().await

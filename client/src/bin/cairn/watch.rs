@@ -6,18 +6,18 @@ use cairn_client::watch::News;
 use cairn_store::name::Name;
 
 use crate::args::{Globals, WatchArgs};
-use crate::output::{Output, nobody_reads};
+use crate::output::{Output, stdout_closed};
 use crate::report::Report;
 use crate::views;
 
 pub(crate) async fn run(client: &Client, globals: &Globals, args: WatchArgs, output: &Output) -> Result<u8, Report> {
     let prefix = args.prefix.unwrap_or_default();
     Name::check_prefix(&prefix).map_err(|error| Report::no_such_prefix(&prefix, &error))?;
-    // Nobody may answer for long, and nothing happen: only who asks for a time-out gets one.
+    // Without `--timeout`, wait indefinitely for a node to reply.
     loop {
         let hello = tokio::select! {
             hello = client.hello() => hello,
-            () = nobody_reads() => return Ok(0),
+            () = stdout_closed() => return Ok(0),
         };
         match hello {
             Ok(_) => break,
@@ -32,10 +32,11 @@ pub(crate) async fn run(client: &Client, globals: &Globals, args: WatchArgs, out
     loop {
         let news = tokio::select! {
             news = watch.next() => news?,
-            () = nobody_reads() => return Ok(0),
+            () = stdout_closed() => return Ok(0),
         };
         let line = views::News::new(&news);
-        // Who closed the pipe has read enough; and what comes after a gap is for whoever has listed anew.
+        // Stop if the reader has closed the pipe. Also stop after a gap, because the reader must list the segments
+        // again.
         if !output.print_line(&line)? || matches!(news, News::Relist(_)) {
             return Ok(0);
         }

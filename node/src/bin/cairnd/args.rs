@@ -1,4 +1,4 @@
-//! What can be typed.
+//! Command-line arguments of `cairnd`.
 
 use std::path::PathBuf;
 
@@ -10,11 +10,11 @@ use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
 use crate::failure::{Failure, USAGE};
 use crate::output::{self, Format};
 
-/// Keeps copies of what applications save, together with other nodes.
+/// Run a Cairn node, which replicates application checkpoints across a cluster.
 #[derive(Debug, Parser)]
 #[command(name = "cairnd", version = cairn_client::BUILD, max_term_width = 100, disable_help_subcommand = true)]
 pub(crate) struct Args {
-    /// How to print, errors too: for people, as one JSON document, or as one JSON object a line.
+    /// Format of output and errors: human-readable, one JSON document, or one JSON object per line.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
     pub(crate) output: Format,
     #[command(subcommand)]
@@ -23,52 +23,52 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Watch the whole story: a save, the owner killed, a load on another node.
+    /// Show a failover: save a file, kill its owner, and load it on another node.
     Demo(DemoArgs),
-    /// Run a cluster of processes on this machine, until Ctrl-C.
+    /// Run a local test cluster until Ctrl-C.
     Dev(DevArgs),
-    /// Make this node the first of a new cluster.
+    /// Create a new cluster with this node as its first member.
     Init(InitArgs),
-    /// Make this node a member of a cluster. May be repeated.
+    /// Add this node to an existing cluster. Safe to repeat.
     Join(JoinArgs),
-    /// Run a node that was initialised or has joined.
+    /// Run a node that was set up by `init` or `join`.
     Start(StartArgs),
-    /// Look at a configuration, without a node.
+    /// Check or print a configuration without starting a node.
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Begin a new cluster with what a stopped node knows, if most voters are lost.
+    /// Create a new cluster from a stopped node after losing a majority of voters.
     ///
-    /// The node must not run. Names, versions and digests go into a backup, which `cairn meta restore` brings into
-    /// the new cluster; copies stay where they are, and are taken over. What the others agreed on and this node never
-    /// heard is lost.
+    /// The node must be stopped. Its names, versions and digests are written to a backup, which `cairn meta restore`
+    /// loads into the new cluster. Copies stay in place and are adopted. Changes that the old cluster committed but
+    /// this node never received are lost.
     Recover(RecoverArgs),
-    /// Check the folder of a node that does not run; nothing is changed.
+    /// Check the data directory of a stopped node without changing it.
     ///
-    /// Every block of every copy, the log and the metadata. Exit 6 if anything is damaged or lost.
+    /// Verifies every block of every copy, the log and the metadata. Exits with 6 if anything is damaged or missing.
     Fsck(FsckArgs),
-    /// List the places at which a test lets the process end.
+    /// List the crash points that tests can trigger.
     #[cfg(all(feature = "crash-points", debug_assertions))]
     #[command(hide = true)]
     CrashPoints,
-    /// Write the manual's pages into a folder.
+    /// Write the manual pages to a directory.
     #[command(hide = true)]
     Man {
-        /// The folder.
+        /// Output directory.
         dir: PathBuf,
     },
-    /// An application of the demo.
+    /// Run the demo's application process.
     #[command(hide = true)]
     DemoApp(AppArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeArgs {
-    /// The configuration, in TOML.
+    /// Configuration file, in TOML.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Set a key of the configuration, above the file and the variables. May be repeated.
+    /// Set a configuration key, overriding the file and the environment. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
 }
@@ -77,7 +77,7 @@ pub(crate) struct NodeArgs {
 pub(crate) struct InitArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Keep the copies that a folder holds from a former cluster: a restored one takes them over.
+    /// Keep the copies of a former cluster in the data directory, so that a restored cluster can adopt them.
     #[arg(long)]
     pub(crate) adopt: bool,
 }
@@ -86,34 +86,34 @@ pub(crate) struct InitArgs {
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Say what is known here and what may be lost, and change nothing.
+    /// Show what this node knows and what may be lost, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Say whether `start` would take it: exit 78 if not.
+    /// Check that `start` would accept the configuration. Exits with 78 if not.
     Check(NodeArgs),
-    /// Show every key, its value, and where that came from: a flag, a variable, a line of the file, or the default.
+    /// Show every key with its value and origin: a flag, a variable, a line of the file, or the default.
     Print(NodeArgs),
-    /// Print a commented configuration with every default.
+    /// Print a commented example configuration with all defaults.
     Default,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FsckArgs {
-    /// The node's folder: `node.dir` of its configuration.
+    /// Data directory of the node (`node.dir` in its configuration).
     #[arg(long, required_unless_present = "config")]
     pub(crate) dir: Option<PathBuf>,
-    /// The configuration of the node, in TOML, instead of its folder.
+    /// Configuration file of the node, as an alternative to --dir.
     #[arg(long, value_name = "FILE", conflicts_with = "dir")]
     pub(crate) config: Option<PathBuf>,
-    /// Compare the global tier too, and read every object there: that of `global.url`, or of a cairnd.toml in the
-    /// folder, unless its URL is given.
+    /// Also check global storage, reading every object. Without URL, use `global.url` from --config or from a
+    /// cairnd.toml in the data directory.
     #[arg(long, value_name = "URL", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     pub(crate) global: Option<String>,
 }
@@ -122,10 +122,11 @@ pub(crate) struct FsckArgs {
 pub(crate) struct JoinArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Members of the cluster: one that answers is enough.
+    /// Addresses of cluster members. One reachable member is enough.
     #[arg(long, value_name = "HOST:PORT", required = true, num_args = 1.., value_delimiter = ',')]
     pub(crate) seed: Vec<String>,
-    /// Bring along the copies that the folder holds from a former cluster, if this one was restored from it.
+    /// Keep the copies of a former cluster in the data directory. The cluster to join must have been restored from
+    /// that cluster.
     #[arg(long)]
     pub(crate) adopt: bool,
 }
@@ -136,42 +137,43 @@ pub(crate) struct StartArgs {
     pub(crate) node: NodeArgs,
     /// New address of another node. Needed if the addresses of all nodes have changed at once. Can be repeated.
     ///
-    /// The node asks there which member answers, and uses the address until that member has registered it.
+    /// The node asks which member listens at that address, and uses it until the member has registered it.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = peer)]
     pub(crate) peer: Vec<String>,
-    /// End, at once, with the parent, which has this process id.
+    /// Exit immediately when the parent process PID exits.
     #[arg(long, value_name = "PID", hide = true)]
     pub(crate) die_with_parent: Option<u32>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DevArgs {
-    /// How many nodes that run applications: n1, n2, …
+    /// Number of nodes that run applications: n1, n2, …
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
     pub(crate) nodes: u16,
-    /// How many nodes that only hold copies: s1, s2, …
+    /// Number of nodes that only hold copies: s1, s2, …
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=99))]
     pub(crate) storage_nodes: u16,
-    /// Where the nodes' folders lie, and stay: a new or empty folder, or that of an earlier `dev` with the same nodes.
-    /// Without it, a temporary one that is removed at exit.
+    /// Directory for the nodes' data, kept after exit. Must be new, empty, or from an earlier `dev` with the same
+    /// nodes. Default: a temporary directory that is removed at exit.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    /// The first of three ports for each node; 0 picks free ones. 7420 unless DIR holds a cluster already.
+    /// First port to use; each node takes three. 0 picks free ports. Default: 7420, or the ports of the cluster that
+    /// is already in DIR.
     #[arg(long, value_name = "P")]
     pub(crate) base_port: Option<u16>,
-    /// Set a key of every node's configuration, for this run. May be repeated.
+    /// Set a configuration key on every node, for this run only. Can be repeated.
     ///
-    /// A node that `cairnd start` brings back does not have it.
+    /// The setting does not apply to a node that you restart with `cairnd start`.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
-    /// End, at once and with all nodes, with the parent, which has this process id.
+    /// Exit immediately, with all nodes, when the parent process PID exits.
     #[arg(long, value_name = "PID", hide = true)]
     pub(crate) die_with_parent: Option<u32>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoArgs {
-    /// What to save; by default this very program.
+    /// File to save. Default: the cairnd executable.
     pub(crate) file: Option<PathBuf>,
 }
 
@@ -187,9 +189,9 @@ pub(crate) struct AppArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AppCommand {
-    /// Saves FILE under NAME.
+    /// Save FILE under NAME.
     Save { name: Name, file: PathBuf },
-    /// Takes NAME over, and resumes from it at FILE.
+    /// Claim NAME and load it into FILE.
     Load { name: Name, file: PathBuf },
 }
 
@@ -198,12 +200,12 @@ fn peer(text: &str) -> Result<String, &'static str> {
     split_address(text).map(|_| text.into())
 }
 
-/// What was typed; else the exit code, and everything is said.
+/// Parses the command line. On `Err`, the help or the error has been printed, and the value is the exit code.
 pub(crate) fn parse() -> Result<Args, u8> {
     Args::try_parse().map_err(|error| {
         let asked = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
         if asked || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-            // Nothing can be said about a stream that cannot be written to.
+            // If printing fails, there is nowhere to report that.
             let _ = error.print();
             return if asked { 0 } else { USAGE };
         }
@@ -211,7 +213,7 @@ pub(crate) fn parse() -> Result<Args, u8> {
         let words = || std::env::args_os().map(|word| word.to_string_lossy().into_owned());
         if let Some(format) = format_of(words()).filter(|format| *format != Format::Table) {
             let what = text.split("\n\n").next().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ");
-            // Of all there are, also of those that nobody types.
+            // Drop clap's list of subcommands, which includes the hidden ones.
             let what = what.split(" [subcommands:").next().unwrap_or_default();
             let failure = Failure::new(what.trim_start_matches("error: ")).exit(USAGE).hint("see `cairnd --help`");
             output::error(&failure, format);
@@ -225,7 +227,7 @@ pub(crate) fn parse() -> Result<Args, u8> {
     })
 }
 
-/// The format that was asked for, by words that do not all make sense.
+/// Extracts the requested output format from a command line that clap has rejected.
 fn format_of(words: impl Iterator<Item = String>) -> Option<Format> {
     let words: Vec<String> = words.take_while(|word| word != "--").collect();
     let next = words.iter().skip(1).map(String::as_str).chain([""]);

@@ -1,14 +1,14 @@
-//! A cluster of processes on this machine, for `dev` and `demo`.
+//! A cluster of local processes, for `dev` and `demo`. This module starts, monitors and stops it.
 //!
-//! - `plan`: which nodes, where, on which ports; `earlier`: what an earlier run left, which is taken as it is;
-//! - `child`: one node's process, which ends with this one;
-//! - `record`: `cluster.json`;
-//! - here: from the plan to a cluster that is ready, and its end.
+//! - `plan`: names, directories and ports of the nodes;
+//! - `existing`: a cluster left by an earlier run, which is reused unchanged;
+//! - `child`: the process of one node;
+//! - `record`: `cluster.json`.
 //!
-//! Every step may be taken again, so a folder whose first set-up was interrupted is no special case.
+//! Every step is idempotent, so an interrupted first set-up needs no special handling.
 
 mod child;
-mod earlier;
+mod existing;
 mod plan;
 mod record;
 
@@ -22,22 +22,22 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::child::Child;
-pub(crate) use self::plan::{BasePort, NodePlan, Plan, Wish};
+pub(crate) use self::plan::{BasePort, NodePlan, Plan, Spec};
 pub(crate) use self::record::Record;
 use crate::failure::{Failure, UNAVAILABLE};
 use crate::join::Prepared;
-use crate::{folder, init, join, output};
+use crate::{data_dir, init, join, output};
 
-/// How long the whole start may take.
-const START_PATIENCE: Duration = Duration::from_secs(60);
-/// How long one question of a start may take.
-const ASK_PATIENCE: Duration = Duration::from_secs(2);
-/// The pause between two looks.
-const LOOK: Duration = Duration::from_millis(30);
-/// How long nodes may take to end by themselves.
-const END_PATIENCE: Duration = Duration::from_secs(10);
+/// Time-out for starting the whole cluster.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time-out of one request during the start.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between checks of the nodes.
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
+/// Time that nodes get to shut down before they are killed.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A cluster of processes. Dropped, its processes are killed.
+/// A cluster of processes. Dropping it kills them.
 pub(crate) struct Cluster {
     pub(crate) plan: Plan,
     program: PathBuf,
@@ -46,23 +46,23 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Nothing runs yet.
+    /// Creates the cluster without starting any node.
     pub(crate) fn new(plan: Plan) -> Result<Self, Failure> {
-        let program = std::env::current_exe().map_err(Failure::io("cannot find this program's own file"))?;
+        let program = std::env::current_exe().map_err(Failure::io("cannot find the cairnd executable"))?;
         let ids = vec![None; plan.nodes.len()];
         Ok(Self { plan, program, children: Vec::new(), ids })
     }
 
     /// Sets up what is missing, starts every node, and waits until all are up.
     pub(crate) async fn start(&mut self) -> Result<(), Failure> {
-        let deadline = Instant::now() + START_PATIENCE;
-        let (removed, nodes) = self.by_standing()?;
+        let deadline = Instant::now() + START_TIMEOUT;
+        let (removed, nodes) = self.split_removed()?;
         removed.iter().for_each(|node| note_removed(&node.name));
-        // The folders take some hundred fsyncs each: all at once.
+        // Creating a data directory takes a few hundred fsyncs, so all are created concurrently.
         let mut prepared = Vec::new();
         let mut members = Vec::new();
         for (index, node) in nodes.iter().enumerate() {
-            match folder::identity(&node.dir)? {
+            match data_dir::identity(&node.dir)? {
                 Some(_) => members.push(node),
                 None if index == 0 => {
                     let config = node.config()?;
@@ -78,7 +78,7 @@ impl Cluster {
         for node in &members {
             self.spawn(node)?;
         }
-        let seeds = Client::new(members.iter().map(|node| node.rpc.clone()).collect(), START_PATIENCE);
+        let seeds = Client::new(members.iter().map(|node| node.rpc.clone()).collect(), START_TIMEOUT);
         let executors = nodes.iter().filter(|node| node.role == Role::Executor).count();
         let (first, later): (Vec<_>, Vec<_>) =
             prepared.into_iter().partition(|(node, _)| node.role == Role::Executor);
@@ -86,7 +86,7 @@ impl Cluster {
             self.join(node, folder, &seeds, deadline).await?;
         }
         if !later.is_empty() {
-            // Storage nodes come when executors have become the voters.
+            // Storage nodes join only after the executors have become voters.
             self.wait(deadline, "for its voters", |nodes| {
                 nodes.iter().filter(|n| n.voter).count() >= voters(executors)
             })
@@ -97,24 +97,24 @@ impl Cluster {
         }
         let planned: Vec<NodeName> = nodes.iter().map(|node| node.name.clone()).collect();
         let all_up = move |nodes: &[NodeInfo]| {
-            // Who was removed while it was off is not among them.
+            // A node that was removed while it was stopped is not listed.
             let ours: Vec<&NodeInfo> = nodes.iter().filter(|n| planned.contains(&n.name)).collect();
             let executors = ours.iter().filter(|n| n.role == Role::Executor).count();
             ours.iter().all(|n| n.state != NodeState::Down)
                 && nodes.iter().any(|n| n.leader)
                 && nodes.iter().filter(|n| n.voter).count() >= voters(executors)
         };
-        let found = self.wait(deadline, "until every node is up", all_up).await?;
+        let found = self.wait(deadline, "for all nodes to come up", all_up).await?;
         let id_of = |node: &NodePlan| found.iter().find(|info| info.name == node.name).map(|info| info.id.0);
         self.ids = self.plan.nodes.iter().map(id_of).collect();
         Ok(())
     }
 
-    /// Who was removed from the cluster, and the others.
-    fn by_standing(&self) -> Result<(Vec<NodePlan>, Vec<NodePlan>), Failure> {
+    /// Splits the planned nodes into those that were removed from the cluster and the rest.
+    fn split_removed(&self) -> Result<(Vec<NodePlan>, Vec<NodePlan>), Failure> {
         let (mut removed, mut others) = (Vec::new(), Vec::new());
         for node in &self.plan.nodes {
-            if folder::is_removed(&node.dir)? { &mut removed } else { &mut others }.push(node.clone());
+            if data_dir::is_removed(&node.dir)? { &mut removed } else { &mut others }.push(node.clone());
         }
         Ok((removed, others))
     }
@@ -140,14 +140,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks, again and again, until the members are as they should be.
+    /// Polls the member list until `enough` accepts it.
     async fn wait(
         &mut self,
         deadline: Instant,
         what: &str,
         enough: impl Fn(&[NodeInfo]) -> bool,
     ) -> Result<Vec<NodeInfo>, Failure> {
-        let client = self.client(ASK_PATIENCE);
+        let client = self.client(REQUEST_TIMEOUT);
         let waited = async {
             loop {
                 if let Ok(nodes) = client.nodes().await
@@ -155,85 +155,85 @@ impl Cluster {
                 {
                     return nodes;
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             nodes = waited => Ok(nodes),
             failure = self.watch_start(deadline) => Err(match failure.hint {
                 Some(_) => failure,
-                None => failure.hint(format!("it was waiting {what}")),
+                None => failure.hint(format!("the cluster was waiting {what}")),
             }),
         }
     }
 
-    /// Ends only with what makes a start fail: a node that ended, or the time.
+    /// Returns only when the start has failed: a node exited, or the deadline passed.
     async fn watch_start(&mut self, deadline: Instant) -> Failure {
         loop {
             if let Some(dead) = self.take_dead() {
                 if !self.is_removed(&dead.name) {
-                    let last = dead.last_words();
-                    return Failure::new(format!("node {} ended while the cluster started: {last}", dead.name))
-                        .hint(format!("its log: {}", dead.log.display()));
+                    let last = dead.describe_exit();
+                    return Failure::new(format!("node {} exited during start-up: {last}", dead.name))
+                        .hint(format!("see its log: {}", dead.log.display()));
                 }
                 note_removed(&dead.name);
             }
             if Instant::now() >= deadline {
-                let span = humantime::format_duration(START_PATIENCE);
+                let span = humantime::format_duration(START_TIMEOUT);
                 return Failure::new(format!("the cluster is not ready after {span}")).exit(UNAVAILABLE);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// A client of all nodes that run.
-    pub(crate) fn client(&self, patience: Duration) -> Client {
+    /// Returns a client whose endpoints are the running nodes.
+    pub(crate) fn client(&self, request_timeout: Duration) -> Client {
         let running = |node: &&NodePlan| self.children.iter().any(|child| child.name == node.name);
-        Client::new(self.plan.nodes.iter().filter(running).map(|node| node.rpc.clone()).collect(), patience)
+        Client::new(self.plan.nodes.iter().filter(running).map(|node| node.rpc.clone()).collect(), request_timeout)
     }
 
-    /// The process of a node, while it runs.
+    /// Returns the process id of a node, or `None` if it is not running.
     pub(crate) fn pid(&self, node: &NodePlan) -> Option<u32> {
         self.children.iter().find(|child| child.name == node.name).map(|child| child.pid)
     }
 
-    /// Lets a cluster that an older program began use all that this one has. A cluster of `dev` does not go back.
+    /// Raises the level of a cluster that an older release created. A `dev` cluster is never downgraded.
     pub(crate) async fn finish_upgrade(&self) {
-        if let Err(error) = self.client(ASK_PATIENCE).finish_upgrade().await {
-            output::note(&format!("the upgrade is not finished: {}", error.message));
+        if let Err(error) = self.client(REQUEST_TIMEOUT).finish_upgrade().await {
+            output::note(&format!("cannot finish the upgrade: {}", error.message));
         }
     }
 
-    /// Whether a node was removed from the cluster, and has heard of it. A folder that cannot be read says nothing.
+    /// Whether a node has recorded its removal from the cluster. `false` if its data directory cannot be read.
     pub(crate) fn is_removed(&self, name: &NodeName) -> bool {
         let mut planned = self.plan.nodes.iter().filter(|node| node.name == *name);
-        planned.any(|node| folder::is_removed(&node.dir).unwrap_or_default())
+        planned.any(|node| data_dir::is_removed(&node.dir).unwrap_or_default())
     }
 
-    /// Whether a node was a member when the cluster was ready.
+    /// Whether a node was a member when the cluster became ready.
     pub(crate) fn was_member(&self, node: &NodePlan) -> bool {
         self.plan.nodes.iter().zip(&self.ids).any(|(planned, id)| planned.name == node.name && id.is_some())
     }
 
-    /// What `cluster.json` says now.
+    /// Returns the current contents for `cluster.json`.
     pub(crate) fn record(&self) -> Record {
         let with_ids = self.plan.nodes.iter().zip(&self.ids);
         Record::new(with_ids.map(|(node, id)| (node, *id, self.pid(node))))
     }
 
-    /// Whether its start came to an end.
+    /// Whether the start completed.
     pub(crate) fn was_ready(&self) -> bool {
         self.ids.iter().any(Option::is_some)
     }
 
-    /// The next node that ends, with how.
-    pub(crate) async fn next_death(&mut self) -> (NodeName, String) {
+    /// Waits until a node exits. Returns its name and a message that describes the exit.
+    pub(crate) async fn next_exit(&mut self) -> (NodeName, String) {
         loop {
             if let Some(dead) = self.take_dead() {
-                let how = format!("node {} (pid {}) ended: {}", dead.name, dead.pid, dead.last_words());
+                let how = format!("node {} (pid {}) exited: {}", dead.name, dead.pid, dead.describe_exit());
                 return (dead.name, how);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -242,24 +242,24 @@ impl Cluster {
         Some(self.children.remove(dead))
     }
 
-    /// Kills a node, as a power cut would, and waits until it is gone.
+    /// Kills a node with SIGKILL and waits for it to exit.
     pub(crate) async fn kill(&mut self, node: &NodePlan) {
         if let Some(index) = self.children.iter().position(|child| child.name == node.name) {
             self.children.remove(index).kill().await;
         }
     }
 
-    /// Ends all nodes: asks, waits, kills.
+    /// Sends SIGTERM to all nodes, and kills those that do not exit in time.
     pub(crate) async fn stop(&mut self) {
-        self.children.iter().for_each(Child::ask_to_end);
+        self.children.iter().for_each(Child::terminate);
         let ended = async {
             while !self.children.is_empty() {
                 if self.take_dead().is_none() {
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        let _ = timeout(END_PATIENCE, ended).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, ended).await;
         for child in std::mem::take(&mut self.children) {
             child.kill().await;
         }
@@ -267,10 +267,10 @@ impl Cluster {
 }
 
 fn note_removed(name: &NodeName) {
-    output::note(&format!("node {name} was removed from the cluster: it stays off, and its folder says so"));
+    output::note(&format!("node {name} is not started: its data directory is marked as removed from the cluster"));
 }
 
-/// How many voters so many executors give.
+/// Returns the number of voters in a cluster with this number of executors.
 fn voters(executors: usize) -> usize {
     match executors {
         0..3 => 1,

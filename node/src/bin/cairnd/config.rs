@@ -1,4 +1,4 @@
-//! `cairnd config`: a configuration, without a node.
+//! `cairnd config`: checks and prints a configuration without starting a node.
 
 use std::path::Path;
 
@@ -21,12 +21,12 @@ pub(crate) fn run(command: &ConfigCommand, format: Format) -> Result<(), Failure
     }
 }
 
-/// What `start` begins with.
+/// Reads the configuration in the same way as `start`.
 fn read(args: &NodeArgs) -> Result<Config, Failure> {
     Ok(Config::read(&args.config, &args.set)?)
 }
 
-/// A configuration that can be used.
+/// JSON output of `config check` for a valid configuration.
 #[derive(Serialize)]
 struct Usable<'a> {
     file: &'a Path,
@@ -37,8 +37,8 @@ struct Usable<'a> {
 
 fn check(args: &NodeArgs, format: Format) -> Result<(), Failure> {
     let mut config = read(args)?;
-    config.warnings.extend(config.doubt_dir());
-    config.warnings.extend(config.doubt_tier());
+    config.warnings.extend(config.dir_warning());
+    config.warnings.extend(config.tier_warning());
     let Config { name, dir, warnings, .. } = &config;
     if format != Format::Table {
         let usable = Usable { file: &args.config, node: name, dir, warnings };
@@ -46,14 +46,14 @@ fn check(args: &NodeArgs, format: Format) -> Result<(), Failure> {
         return Ok(());
     }
     output::warn(&config.warnings, format);
-    output::line(&format!("{} can be used: node {name}, in {}", args.config.display(), dir.display()));
+    output::line(&format!("{} is valid: node {name}, data directory {}", args.config.display(), dir.display()));
     Ok(())
 }
 
 #[derive(Serialize)]
 struct Row<'a> {
     key: &'a str,
-    /// None if it is not set.
+    /// `None` if the key is not set.
     value: Option<&'a str>,
     origin: String,
 }
@@ -67,7 +67,7 @@ fn print(args: &NodeArgs, format: Format) -> Result<(), Failure> {
     let config = read(args)?;
     output::warn(&config.warnings, format);
     let listed = config.values.listed();
-    // A socket that is none is a choice.
+    // An empty `listen.unix` is a real setting: it disables the socket.
     let is_set = |key: &str, text: &str| !text.is_empty() || key == "listen.unix";
     let rows = listed.map(|(key, value, origin)| {
         let value = Some(value.text.as_str()).filter(|text| is_set(key.name, text));

@@ -1,21 +1,21 @@
-//! `cairnd demo`: the whole story, told with real processes.
+//! `cairnd demo`: a save, a node failure and a load, with real processes.
 //!
-//! - `story`: the steps, and what is told of them;
-//! - `app`: the application, in a process of its own: all it knows is its node's address;
-//! - `compare`: byte for byte.
+//! - `steps`: the steps and their output;
+//! - `app`: the application, a separate process that knows only its node's address;
+//! - `compare`: file comparison.
 //!
-//! Exit 0 only if the bytes that were loaded are those that were saved.
+//! Exits with 0 only if the loaded bytes equal the saved bytes.
 
 pub(crate) mod app;
 mod compare;
-mod story;
+mod steps;
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::args::DemoArgs;
-use crate::cluster::{BasePort, Cluster, Plan, Wish};
+use crate::cluster::{BasePort, Cluster, Plan, Spec};
 use crate::dev::temporary_dir;
 use crate::failure::{Failure, USAGE};
 use crate::signals::Signals;
@@ -24,30 +24,30 @@ use crate::{output, small_runtime};
 pub(crate) fn run(args: DemoArgs) -> Result<u8, Failure> {
     let file = match args.file {
         Some(file) => file,
-        None => std::env::current_exe().map_err(Failure::io("cannot find this program's own file"))?,
+        None => std::env::current_exe().map_err(Failure::io("cannot find the cairnd executable"))?,
     };
     check(&file)?;
     let runtime = small_runtime()?;
-    // First of all: whoever is asked to end must still tidy up.
+    // Install the handlers first, so that a signal cannot skip the clean-up.
     let signals = runtime.block_on(async { Signals::listen() })?;
     let folder = temporary_dir()?;
-    let wish = Wish { dir: folder.path(), executors: 3, storage: 1, base: BasePort::Free, capacity: None, set: &[] };
-    let mut plan = Plan::make(&wish)?;
+    let spec = Spec { dir: folder.path(), executors: 3, storage: 1, base: BasePort::Free, capacity: None, set: &[] };
+    let mut plan = Plan::make(&spec)?;
     plan.write()?;
     let ended = runtime.block_on(until_signal(plan, &file, signals));
-    // In this order: the folder goes only when nothing writes there any more.
+    // The order matters: remove the directory only after all writers have stopped.
     drop(runtime);
     drop(folder);
     ended
 }
 
-/// Before anything is made. Only what is a regular file is opened: a FIFO would make us wait.
+/// Checks that `file` is readable before anything is created. Opens only regular files, because a FIFO would block.
 fn check(file: &Path) -> Result<(), Failure> {
     let regular = fs::metadata(file).and_then(|found| match found.is_file() {
         true => File::open(file).map(drop),
         false => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")),
     });
-    let hint = "give a file that can be read, or none for this program itself";
+    let hint = "specify a readable file, or omit it to save the cairnd executable";
     regular.map_err(|error| Failure::io(file.display())(error).exit(USAGE).hint(hint))
 }
 
@@ -55,12 +55,12 @@ async fn until_signal(plan: Plan, file: &Path, mut signals: Signals) -> Result<u
     let file: PathBuf = std::path::absolute(file).map_err(Failure::io(file.display()))?;
     let mut cluster = Cluster::new(plan)?;
     let ended = tokio::select! {
-        told = story::tell(&mut cluster, &file) => told.map(|()| 0),
+        result = steps::run(&mut cluster, &file) => result.map(|()| 0),
         code = signals.next() => Ok(code),
     };
     cluster.stop().await;
     if matches!(ended, Ok(0)) {
-        output::line("\nEvery process has ended; the temporary folder is gone.");
+        output::line("\nAll processes have exited, and the temporary directory is removed.");
     }
     ended
 }

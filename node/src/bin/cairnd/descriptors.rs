@@ -1,34 +1,35 @@
-//! How many files and connections this process may have open at once.
+//! The limit on open file descriptors, and the number of clients that it allows.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Kept for files, and for connections to and from other members: the log must find one when it begins a new file.
+/// Descriptors reserved for files and for connections between members. The log must always be able to open a new
+/// file.
 const RESERVED: u64 = 512;
-/// Where clients come in: three ports and the socket.
-const DOORS: u64 = 4;
-/// So many clients are let in anyway.
+/// Number of listeners that accept clients: three ports and the Unix socket.
+const LISTENERS: u64 = 4;
+/// Minimum number of clients per listener, however low the limit is.
 const CLIENTS_MIN: u64 = 16;
 
-/// Takes as many as the system allows. Returns how many clients may be connected at once at each door: as many as are
-/// `wished` for, or what there is room for.
-pub(crate) fn raise(wished: usize) -> usize {
+/// Raises the soft limit to the hard limit. Returns the number of client connections to allow per listener: `wanted`,
+/// or fewer if the limit is too low.
+pub(crate) fn raise(wanted: usize) -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    // None: as many as it likes.
-    let Some(now) = (if raised.is_ok() { maximum } else { current }) else { return wished };
+    // `None` means unlimited.
+    let Some(now) = (if raised.is_ok() { maximum } else { current }) else { return wanted };
     let clients = clients_at(now);
-    if clients >= wished {
-        return wished;
+    if clients >= wanted {
+        return wanted;
     }
     tracing::warn!(
-        "only {now} files and connections can be open at once: each port takes {clients} clients, and not {wished}; \
+        "only {now} files can be open at a time: each port accepts {clients} clients instead of {wanted}; \
          raise the limit (LimitNOFILE of a systemd unit, `ulimit -Hn` of a shell)"
     );
     clients
 }
 
 fn clients_at(descriptors: u64) -> usize {
-    let clients = (descriptors.saturating_sub(RESERVED) / DOORS).max(CLIENTS_MIN);
+    let clients = (descriptors.saturating_sub(RESERVED) / LISTENERS).max(CLIENTS_MIN);
     usize::try_from(clients).unwrap_or(usize::MAX)
 }
 

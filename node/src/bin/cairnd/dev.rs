@@ -1,4 +1,4 @@
-//! `cairnd dev`: a cluster to try out, until Ctrl-C.
+//! `cairnd dev`: runs a local test cluster until Ctrl-C.
 
 use std::path::PathBuf;
 
@@ -6,13 +6,13 @@ use cairn_store::node::Role;
 use tempfile::TempDir;
 
 use crate::args::DevArgs;
-use crate::cluster::{BasePort, Cluster, Plan, Wish};
+use crate::cluster::{BasePort, Cluster, Plan, Spec};
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::signals::Signals;
 use crate::{output, parent, small_runtime};
 
-/// Copies on other nodes that a save wants unless it says otherwise.
+/// Default of `cairn save --replicas`.
 const REPLICAS: usize = 2;
 
 pub(crate) fn run(args: DevArgs, format: Format) -> Result<u8, Failure> {
@@ -20,7 +20,7 @@ pub(crate) fn run(args: DevArgs, format: Format) -> Result<u8, Failure> {
         parent::die_with(expected)?;
     }
     let runtime = small_runtime()?;
-    // First of all: whoever is asked to end must still tidy up.
+    // Install the handlers first, so that a signal cannot skip the clean-up.
     let signals = runtime.block_on(async { Signals::listen() })?;
     let (dir, temporary) = match args.dir {
         Some(dir) => (dir, None),
@@ -35,11 +35,11 @@ pub(crate) fn run(args: DevArgs, format: Format) -> Result<u8, Failure> {
         Some(port) => BasePort::At(port),
     };
     let (executors, storage) = (args.nodes, args.storage_nodes);
-    let mut plan = Plan::make(&Wish { dir: &dir, executors, storage, base, capacity: None, set: &args.set })?;
+    let mut plan = Plan::make(&Spec { dir: &dir, executors, storage, base, capacity: None, set: &args.set })?;
     plan.check_ports()?;
     plan.write()?;
     let ended = runtime.block_on(run_until_signal(plan, signals, format));
-    // In this order: the folder goes only when nothing writes there any more.
+    // The order matters: remove the directory only after all writers have stopped.
     drop(runtime);
     drop(temporary);
     ended
@@ -47,19 +47,19 @@ pub(crate) fn run(args: DevArgs, format: Format) -> Result<u8, Failure> {
 
 pub(crate) fn temporary_dir() -> Result<TempDir, Failure> {
     let made = tempfile::Builder::new().prefix("cairnd-").tempdir();
-    let failed = Failure::io("cannot make a temporary folder");
-    made.map_err(|error| failed(error).hint("set TMPDIR to a folder that can be written to"))
+    let failed = Failure::io("cannot create a temporary directory");
+    made.map_err(|error| failed(error).hint("set TMPDIR to a writable directory"))
 }
 
 async fn run_until_signal(plan: Plan, mut signals: Signals, format: Format) -> Result<u8, Failure> {
     let mut cluster = Cluster::new(plan)?;
     let ended = tokio::select! {
         ended = serve(&mut cluster, format) => ended,
-        // To be ended this way is what it is for.
+        // A signal is the normal way to stop `dev`.
         _ = signals.next() => Ok(0),
     };
     cluster.stop().await;
-    // Their process ids may be others' soon.
+    // Clear the pids in `cluster.json`, because the system may reuse them.
     if cluster.was_ready()
         && let Err(failure) = cluster.record().write(&cluster.plan.dir)
     {
@@ -83,22 +83,22 @@ async fn serve(cluster: &mut Cluster, format: Format) -> Result<u8, Failure> {
     }
     output::line("ready");
     loop {
-        let (name, death) = cluster.next_death().await;
+        let (name, exit) = cluster.next_exit().await;
         let what_next = match cluster.is_removed(&name) {
-            true => "it was removed from the cluster, and stays off; its folder says so".to_owned(),
+            true => "it was removed from the cluster and will not start again".to_owned(),
             false => {
                 let config = dir.join(name.as_str()).join("cairnd.toml");
-                format!("`cairnd start --config {}` brings it back", config.display())
+                format!("restart it with `cairnd start --config {}`", config.display())
             }
         };
-        output::note(&format!("{death} ({what_next})"));
+        output::note(&format!("{exit} ({what_next})"));
         if let Err(failure) = cluster.record().write(&dir) {
-            output::note(&format!("{}; the other nodes go on", failure.message));
+            output::note(&format!("{}; the other nodes keep running", failure.message));
         }
     }
 }
 
-/// Only what works with the nodes that there are.
+/// Returns example commands that work with this number of nodes.
 fn next_commands(cluster: &Cluster) -> String {
     let nodes: Vec<_> = cluster.plan.nodes.iter().filter(|node| cluster.was_member(node)).collect();
     let others = nodes.len().saturating_sub(1);
@@ -111,16 +111,16 @@ fn next_commands(cluster: &Cluster) -> String {
             let claim = "cairn load greetings/hello --claim --out hello.md --endpoint";
             format!("kill -9 {pid}\n  {claim} {}", second.rpc)
         }
-        // Without a majority nothing is decided, so nobody is killed.
+        // Killing one of two executors could lose the quorum, so the example kills none.
         [_, second] => format!("cairn load greetings/hello --out hello.md --endpoint {}", second.rpc),
         _ => "cairn load greetings/hello --out hello.md".into(),
     };
     format!(
-        "\nto try out, in another terminal:\n  \
+        "\nCommands to try out in another terminal:\n  \
          export CAIRN_ENDPOINTS={first}\n  \
          cairn save greetings/hello README.md{replicas}\n  \
          cairn show greetings/hello\n  \
          {load}\n\
-         Ctrl-C ends the cluster.\n"
+         Ctrl-C stops the cluster.\n"
     )
 }

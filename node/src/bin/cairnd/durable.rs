@@ -1,4 +1,4 @@
-//! Small files that are there whole or not at all, whatever happens.
+//! Atomic, durable writes of small files.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -7,9 +7,9 @@ use std::path::Path;
 
 use cairn_store::disk::read_text;
 
-use crate::folder::new_id;
+use crate::data_dir::new_id;
 
-/// A file's text; none if it is not there. Whatever is no regular file is refused, and cannot make us wait.
+/// Reads a text file. Returns `None` if it does not exist. Fails without blocking if it is not a regular file.
 pub(crate) fn read(path: &Path) -> io::Result<Option<String>> {
     match read_text(path) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
@@ -17,12 +17,12 @@ pub(crate) fn read(path: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// Puts a file in place, durably.
+/// Creates or replaces a file atomically and durably.
 pub(crate) fn write(path: &Path, text: &str) -> io::Result<()> {
     let at = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
     let mut draft: OsString = path.into();
     draft.push(".tmp");
-    // An earlier attempt may have left one; and what stands there instead of a file is not opened.
+    // Remove any leftover of an earlier attempt without opening it: it may not be a regular file.
     remove(Path::new(&draft))?;
     let filled = File::create_new(&draft).and_then(|mut file| {
         file.write_all(text.as_bytes())?;
@@ -31,7 +31,7 @@ pub(crate) fn write(path: &Path, text: &str) -> io::Result<()> {
     filled.and_then(|()| fs::rename(&draft, path)).and_then(|()| sync_parent(path)).map_err(at)
 }
 
-/// Takes a file away, durably. One that is not there is no error.
+/// Removes a file durably. A missing file is not an error.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
@@ -47,7 +47,7 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The kernel's id of this boot; a new one if it has none, which only costs a check of the catalogue.
+/// Returns the kernel's boot id. Falls back to a random id, which only costs a check of the catalogue.
 pub(crate) fn boot_id() -> String {
     let read = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     read.map_or_else(|_| new_id().to_string(), |text| text.trim().to_owned())

@@ -7,34 +7,34 @@ use cairn_client::api::{self, Outcome};
 use cairn_client::fault::{Cause, Fault};
 use cairn_node::config::ConfigError;
 
-/// Anything else.
+/// Any error without a more specific code.
 pub(crate) const OTHER: u8 = 1;
-/// A usage that cannot be.
+/// Invalid command line.
 pub(crate) const USAGE: u8 = 2;
 /// No such name, version or node.
 const NOT_FOUND: u8 = 3;
-/// It contradicts what is there.
+/// The request conflicts with the current state.
 pub(crate) const CONFLICT: u8 = 4;
-/// Nobody answered in time.
+/// No node replied in time.
 pub(crate) const UNAVAILABLE: u8 = 5;
-/// Bytes that do not verify.
+/// Data failed verification.
 pub(crate) const CORRUPT: u8 = 6;
 /// Too few durable copies.
 const DURABILITY: u8 = 7;
-/// Not allowed.
+/// Permission denied.
 const DENIED: u8 = 8;
-/// The configuration.
+/// Invalid configuration.
 const CONFIG: u8 = 78;
 
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: u8,
-    /// What failed, and why.
+    /// The failed operation and its cause.
     pub(crate) message: String,
-    /// What to try next.
+    /// Suggested next step.
     pub(crate) hint: Option<String>,
-    /// Whether it may have happened all the same.
+    /// Whether the operation may have taken effect despite the error.
     pub(crate) outcome: Outcome,
 }
 
@@ -51,7 +51,7 @@ impl Failure {
         Self { exit, ..self }
     }
 
-    /// Its kind, as JSON names it.
+    /// Returns the error code for JSON output.
     pub(crate) fn code(&self) -> &'static str {
         match self.exit {
             USAGE => "invalid",
@@ -66,7 +66,7 @@ impl Failure {
         }
     }
 
-    /// `doing` failed.
+    /// Returns a function that converts an IO error and prefixes its message with `doing`.
     pub(crate) fn io(doing: impl fmt::Display) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::from(io::Error::new(error.kind(), format!("{doing}: {error}")))
     }

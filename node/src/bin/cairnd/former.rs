@@ -1,9 +1,9 @@
-//! What stays of a former cluster in a node's folder that goes on in another one: its copies where they are, the rest
-//! aside.
+//! Reuse of a data directory in another cluster. The copies stay in place, and the rest of the former cluster's data
+//! is moved aside.
 //!
 //! ```text
-//! <dir>/former/<cluster>/     node.toml, log, snapshots, … as they were
-//!                metadata     the backup that was made of them
+//! <dir>/former/<cluster>/     node.toml, log, snapshots, … unchanged
+//!                metadata     the backup made from them
 //! ```
 
 use std::fs::{self, File};
@@ -19,11 +19,12 @@ use cairn_store::disk::{FORMER, Found};
 use cairn_store::id::ClusterId;
 use cairn_store::meta::{Backup, Phase, State};
 
+use crate::data_dir::{Folder, identity};
 use crate::failure::{CORRUPT, Failure};
-use crate::folder::{Folder, identity};
 use crate::output::{self, Format};
 
-/// The backup of a node that an earlier attempt laid aside, before it could found the new cluster.
+/// Returns the newest backup under `former/`, left by an attempt that moved a node aside but may not have created the
+/// new cluster.
 pub(crate) fn left_behind(dir: &Path) -> Option<PathBuf> {
     let places = fs::read_dir(dir.join(FORMER)).ok()?.flatten();
     let mut backups: Vec<PathBuf> =
@@ -32,47 +33,47 @@ pub(crate) fn left_behind(dir: &Path) -> Option<PathBuf> {
     backups.pop()
 }
 
-/// The clusters whose nodes were laid aside in a folder.
+/// Returns the former clusters whose data was moved aside in `dir`.
 pub(crate) fn clusters(dir: &Path) -> Vec<ClusterId> {
     let places = fs::read_dir(dir.join(FORMER)).into_iter().flatten().flatten();
     places.filter_map(|place| place.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// What goes aside, in this order. The identity is the last: until it is gone, the same command goes on where it ended.
+/// Entries to move aside, in order. The identity is last, so that repeating an interrupted command resumes it.
 const PARTS: [&str; 8] =
     ["log", "snapshots", "catalogue", "quarantine", "log-begun", "joining", "removed", "node.toml"];
-/// How often a part may have been made anew, by a start in between.
-const AGAIN_MAX: u32 = 16;
+/// Maximum number of names for one entry, which a start between two attempts may have re-created.
+const NAMES_PER_PART_MAX: u32 = 16;
 
-/// Whether a state is of a cluster that was not given yet what another one knew, or not all of it; or that knows nothing.
+/// Whether the state is empty and was never restored, or is only partly restored.
 pub(crate) fn awaits_restore(backup: &Backup) -> bool {
     let state = &backup.state;
     state.phase() == Some(Phase::Loading) || (state.origin.is_none() && state.segments.is_empty())
 }
 
-/// A folder of a former cluster's node, kept from others.
+/// The locked data directory of a node of a former cluster.
 pub(crate) struct Former {
     dir: PathBuf,
-    /// Who the node was.
+    /// The node's identity in the former cluster.
     pub(crate) identity: Identity,
-    /// Held until all is done.
+    /// Holds the lock.
     folder: Folder,
 }
 
 impl Former {
-    /// The node that a folder holds, which must not run; none if nobody is there.
+    /// Locks the directory of a stopped node. Returns `None` if it holds no node.
     pub(crate) fn of(dir: &Path) -> Result<Option<Self>, Failure> {
         let Some(identity) = identity(dir)? else { return Ok(None) };
         Ok(Some(Self { dir: dir.to_path_buf(), identity, folder: Folder::stopped(dir)? }))
     }
 
-    /// Whether it found a cluster and never ran: there is nothing in it that could be laid aside.
+    /// Whether the node created a cluster but never ran, so that there is nothing to move aside.
     pub(crate) fn is_new(&self) -> Result<bool, Failure> {
         let begun = self.place().join("log").exists() || self.folder.disk.log_was_begun(self.identity.incarnation)?;
         Ok(self.identity.founder && !begun)
     }
 
-    /// Copies that lie here, and of which this state knows no version.
+    /// Counts the local copies whose version is unknown to `state`.
     pub(crate) fn unknown_copies(&self, state: &State) -> Result<u64, Failure> {
         let mut unknown = 0;
         self.folder.disk.survey(&mut |found| {
@@ -85,19 +86,19 @@ impl Former {
         Ok(unknown)
     }
 
-    /// Where it goes.
+    /// Returns the directory that the former cluster's data is moved to.
     pub(crate) fn place(&self) -> PathBuf {
         self.dir.join(FORMER).join(self.identity.cluster.to_string())
     }
 
-    /// The backup of what it knew.
+    /// Returns the path of the metadata backup.
     pub(crate) fn backup(&self) -> PathBuf {
         self.place().join("metadata")
     }
 
-    /// What the node knows, and the term of the last entry that it has. If an earlier attempt laid the log aside,
-    /// what that wrote down, and no term.
-    pub(crate) fn knowledge(&self) -> Result<(Backup, Option<u64>), Failure> {
+    /// Returns the node's newest state and the term of its last entry. If an earlier attempt has already moved the
+    /// log aside, returns that attempt's backup and no term.
+    pub(crate) fn read_metadata(&self) -> Result<(Backup, Option<u64>), Failure> {
         if self.place().join("log").exists() && self.backup().exists() {
             return Ok((read_backup(&self.backup())?, None));
         }
@@ -110,17 +111,17 @@ impl Former {
         if let Some(Finding { path, problem, .. }) = bad {
             return Err(Failure::new(format!("{path}: {problem}"))
                 .exit(CORRUPT)
-                .hint("recover on another node; nothing was changed. `cairnd fsck` tells all that is wrong here"));
+                .hint("recover on another node; nothing was changed. Run `cairnd fsck` to list all damage"));
         }
         let known = newest.filter(|(state, _)| state.cluster.is_some()).ok_or_else(|| {
-            Failure::new(format!("{} knows of no segments: its node never ran", self.dir.display()))
+            Failure::new(format!("{} contains no segments: its node has never run", self.dir.display()))
                 .hint("recover on another node; nothing was changed")
         });
         let (state, term) = known?;
         Ok((Backup { taken: SystemClock::default().wall(), state }, Some(term)))
     }
 
-    /// Writes down what it knew, durably.
+    /// Writes the metadata backup durably.
     pub(crate) fn write_backup(&self, backup: &Backup) -> Result<(), Failure> {
         let (path, draft) = (self.backup(), self.place().join("metadata.tmp"));
         let written = || {
@@ -136,7 +137,7 @@ impl Former {
         written().map_err(Failure::io(path.display()))
     }
 
-    /// Moves everything but the copies and the spool aside, durably. What was moved before stays where it is.
+    /// Durably moves everything aside except the copies and the spool. Entries that were moved earlier are kept.
     pub(crate) fn set_aside(&self) -> Result<PathBuf, Failure> {
         let place = self.place();
         let moved = || {
@@ -146,8 +147,9 @@ impl Former {
                 if !from.exists() {
                     continue;
                 }
-                // What a start has made anew since an earlier attempt does not take the place of what was there.
-                let names = std::iter::once(part.to_owned()).chain((1..AGAIN_MAX).map(|n| format!("{part}.{n}")));
+                // An entry that a start re-created after an earlier attempt must not overwrite the original.
+                let names =
+                    std::iter::once(part.to_owned()).chain((1..NAMES_PER_PART_MAX).map(|n| format!("{part}.{n}")));
                 let free = names.map(|name| place.join(name)).find(|to| !to.exists());
                 fs::rename(from, free.ok_or(ErrorKind::AlreadyExists)?)?;
                 File::open(&place)?.sync_all()?;
@@ -159,20 +161,23 @@ impl Former {
         Ok(place)
     }
 
-    /// The same with a backup of what it knew, and says where.
-    pub(crate) fn set_aside_and_say(&self, format: Format) -> Result<(), Failure> {
-        // Nobody else may be left who knows it.
-        match self.knowledge() {
-            // It was about to be told what an older one knew, which is there still.
+    /// Backs up the metadata, moves the former cluster's data aside, and prints the new location.
+    pub(crate) fn back_up_and_set_aside(&self, format: Format) -> Result<(), Failure> {
+        // This node may be the last one that has the metadata.
+        match self.read_metadata() {
+            // The node was waiting for a restore, and the older cluster's backup still exists.
             Ok((backup, _)) if awaits_restore(&backup) => {}
             Ok((backup, _)) => self.write_backup(&backup)?,
             Err(error) => {
-                output::warn(&[format!("no backup is made of what it knew: {}", error.message)], format);
+                output::warn(&[format!("cannot back up the former cluster's metadata: {}", error.message)], format);
             }
         }
         let (place, cluster) = (self.set_aside()?, self.identity.cluster);
         if format == Format::Table {
-            output::line(&format!("what {cluster} knew lies in {}; its copies stay", place.display()));
+            output::line(&format!(
+                "the metadata of cluster {cluster} was moved to {}; its copies stay in place",
+                place.display()
+            ));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! `cairnd fsck`: the folder of a node that does not run, checked.
+//! `cairnd fsck`: checks the data directory of a stopped node.
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
@@ -11,24 +11,24 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
 use crate::args::FsckArgs;
+use crate::data_dir::Folder;
 use crate::durable::boot_id;
 use crate::failure::{CORRUPT, Failure, USAGE};
-use crate::folder::Folder;
 use crate::output::{self, Format};
 
-/// The most findings that are gathered for one document. As JSON lines there is no end to them.
-const GATHERED_MAX: usize = 100_000;
-/// Work that is over sooner gets no bar.
-const QUIET: std::time::Duration = std::time::Duration::from_secs(1);
+/// Maximum number of findings in a table or a JSON document. JSON lines are unlimited.
+const FINDINGS_MAX: usize = 100_000;
+/// Delay before the progress bar appears.
+const PROGRESS_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 #[derive(Serialize)]
 struct Document {
     #[serde(flatten)]
     summary: Summary,
-    /// What was looked at in the global tier, if it was.
+    /// Summary of global storage. `None` if it was not checked.
     global: Option<TierSummary>,
     findings: Vec<Finding>,
-    /// How many more there are.
+    /// Number of findings omitted because of `FINDINGS_MAX`.
     left_out: u64,
 }
 
@@ -37,16 +37,18 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
     let dir = match (&args.dir, &config) {
         (Some(dir), _) => dir.clone(),
         (None, Some(config)) => config.dir.clone(),
-        (None, None) => return Err(Failure::new("no folder is given").exit(USAGE).hint("give --dir or --config")),
+        (None, None) => {
+            return Err(Failure::new("no data directory specified").exit(USAGE).hint("pass --dir or --config"));
+        }
     };
     let folder = Folder::to_read(&dir)?;
     let store = args.global.as_ref().map(|url| store(url, &dir, config.as_ref())).transpose()?;
     let (mut findings, mut left_out, mut bad) = (Vec::new(), 0, false);
-    let mut tell = |finding: Finding| {
+    let mut report = |finding: Finding| {
         bad |= finding.bad;
         match format {
             Format::Jsonl => output::line(&serde_json::to_string(&finding).unwrap_or_else(|e| e.to_string())),
-            _ if findings.len() < GATHERED_MAX => findings.push(finding),
+            _ if findings.len() < FINDINGS_MAX => findings.push(finding),
             _ => left_out += 1,
         }
     };
@@ -54,23 +56,23 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
     let start = Instant::now();
     let mut moved = |bytes| {
         bar.inc(bytes);
-        if start.elapsed() >= QUIET && bar.is_hidden() && io::stderr().is_terminal() {
+        if start.elapsed() >= PROGRESS_DELAY && bar.is_hidden() && io::stderr().is_terminal() {
             bar.set_draw_target(ProgressDrawTarget::stderr());
         }
     };
-    let checked = fsck::fsck(folder.disk.dir(), &boot_id(), &mut tell, &mut moved);
+    let checked = fsck::fsck(folder.disk.dir(), &boot_id(), &mut report, &mut moved);
     let global = match (&checked, store) {
-        (Ok(_), Some(store)) => Some(check_tier(&folder, &store, &mut tell, &mut moved)),
+        (Ok(_), Some(store)) => Some(check_tier(&folder, &store, &mut report, &mut moved)),
         _ => None,
     };
     bar.finish_and_clear();
     let summary = checked.map_err(|error| {
         Failure::from(error).hint(
-            "the check could not go on; nothing was changed. It needs to read everything under the folder, and room \
-             for a copy of its log and catalogue in TMPDIR",
+            "make the whole data directory readable, and leave enough space in TMPDIR for a copy of its log and \
+             catalogue; the check was aborted, and nothing was changed",
         )
     })?;
-    let hint = "the node's folder was checked; look at the URL, the credentials and the network";
+    let hint = "check the URL, the credentials and the network; the check of the data directory has finished";
     let global = global.transpose().map_err(|error| Failure::from(error).hint(hint))?;
     let document = Document { summary, global, findings, left_out };
     match format {
@@ -84,36 +86,36 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
     Ok(if bad { CORRUPT } else { 0 })
 }
 
-/// The store that is to be compared: by its URL, or as the node is told.
+/// Opens global storage at `url` or, if that is empty, at the URL in the node's configuration.
 fn store(url: &str, dir: &Path, config: Option<&Config>) -> Result<StoredObjects, Failure> {
     let beside = dir.join("cairnd.toml");
     let read = match config {
         None if url.is_empty() && beside.exists() => Some(Config::read(&beside, &[])?),
         _ => None,
     };
-    let told = config.or(read.as_ref()).and_then(|config| config.global.clone());
-    let told = told.or_else(|| std::env::var("CAIRN_GLOBAL_URL").ok());
-    let url = Some(url.to_owned()).filter(|url| !url.is_empty()).or(told).ok_or_else(|| {
-        let hint = "write --global=URL, give --config FILE, or set CAIRN_GLOBAL_URL";
-        Failure::new("it is not known where the global tier lies").exit(USAGE).hint(hint)
+    let configured = config.or(read.as_ref()).and_then(|config| config.global.clone());
+    let configured = configured.or_else(|| std::env::var("CAIRN_GLOBAL_URL").ok());
+    let url = Some(url.to_owned()).filter(|url| !url.is_empty()).or(configured).ok_or_else(|| {
+        let hint = "pass --global=URL or --config FILE, or set CAIRN_GLOBAL_URL";
+        Failure::new("the URL of global storage is unknown").exit(USAGE).hint(hint)
     })?;
     let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
     StoredObjects::open(&url, variables)
         .map_err(|why| Failure::new(format!("{url} cannot be used: {why}")).exit(USAGE))
 }
 
-/// Compares it with the newest state in the folder.
+/// Compares global storage with the newest state in the data directory.
 fn check_tier(
     folder: &Folder,
     store: &StoredObjects,
-    tell: &mut fsck::Tell<'_>,
+    report: &mut fsck::OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<TierSummary> {
-    // What is damaged there was told.
+    // Damage in the data directory has already been reported.
     let newest = fsck::newest_state(folder.disk.dir(), &mut |_| {})?;
-    let (state, _) = newest.ok_or_else(|| io::Error::other("the folder holds no state to compare it with"))?;
+    let (state, _) = newest.ok_or_else(|| io::Error::other("the data directory has no state to compare with"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(fsck::check_tier(&state, store, tell, moved))
+    runtime.block_on(fsck::check_tier(&state, store, report, moved))
 }
 
 fn table(document: &Document, bad: bool) {
@@ -127,7 +129,8 @@ fn table(document: &Document, bad: bool) {
     }
     if let Some(TierSummary { url, revision, objects, bytes, manifests, backups }) = global {
         output::line(&format!(
-            "global tier {url}, by revision {revision}: {objects} objects, {bytes} bytes, {manifests} manifests, {backups} backups"
+            "global storage {url}, at revision {revision}: {objects} objects, {bytes} bytes, \
+             {manifests} manifests, {backups} backups"
         ));
     }
     let who = summary.node.as_deref().unwrap_or("a node");
@@ -135,13 +138,13 @@ fn table(document: &Document, bad: bool) {
     let verdict = match (bad, findings.is_empty()) {
         (true, _) => "damage was found",
         (false, false) => "nothing is damaged",
-        (false, true) => "all is well",
+        (false, true) => "no problems found",
     };
     output::line(&format!("{who}, {copies} copies, {bytes} bytes: {verdict}"));
 }
 
 fn bar() -> ProgressBar {
-    // No colours: nothing here needs NO_COLOR.
+    // The bar has no colours, so NO_COLOR needs no handling.
     let style = ProgressStyle::with_template("checking {bytes}, {binary_bytes_per_sec}");
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))

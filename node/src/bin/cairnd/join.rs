@@ -1,4 +1,4 @@
-//! `cairnd join`: this node becomes a member of a cluster.
+//! `cairnd join`: adds this node to an existing cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,31 +11,32 @@ use cairn_store::id::{ClusterId, Incarnation};
 use futures::{StreamExt, stream};
 
 use crate::args::JoinArgs;
+use crate::data_dir::{Folder, Joining, check_unused, identity, new_id};
 use crate::failure::{CONFLICT, Failure, UNAVAILABLE, USAGE};
-use crate::folder::{Folder, Joining, check_unused, identity, new_id};
 use crate::former::{Former, clusters};
 use crate::output::{self, Format};
 use crate::small_runtime;
 
-/// How long the cluster may take.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// So many seeds are asked at once.
-const SEEDS_AT_ONCE: usize = 16;
-/// How long the seeds may take to answer at all.
-const SEED_PATIENCE: Duration = Duration::from_secs(10);
+/// Time-out of requests to the cluster.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of seeds that are contacted concurrently.
+const CONCURRENT_SEEDS_MAX: usize = 16;
+/// Time-out of the first request to a seed.
+const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
     let mut config = Config::read(&args.node.config, &args.node.set)?;
-    config.warnings.extend(config.doubt_dir());
+    config.warnings.extend(config.dir_warning());
     output::warn(&config.warnings, format);
-    let seeds = Client::new(args.seed.clone(), PATIENCE);
+    let seeds = Client::new(args.seed.clone(), REQUEST_TIMEOUT);
     let runtime = small_runtime()?;
     let dir = config.dir.display();
     let mut known = identity(&config.dir)?;
     if known.is_none() {
         check_unused(&config.dir)?;
     }
-    // Before anything is made: who was given wrong seeds may try others, or found a cluster.
+    // Contact the seeds before creating anything, so that wrong seeds leave the directory free for another `join` or
+    // `init`.
     let cluster = runtime.block_on(first_contact(&args.seed))?;
     if let Some(former) = &known
         && args.adopt
@@ -44,13 +45,13 @@ pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
         runtime.block_on(check_descends(former, &config.dir, &seeds))?;
         runtime.block_on(check_name(&config, &seeds))?;
         if let Some(former) = Former::of(&config.dir)? {
-            former.set_aside_and_say(format)?;
+            former.back_up_and_set_aside(format)?;
         }
         known = None;
     }
     let (identity, what) = if let Some(known) = known {
         runtime.block_on(check_member(&config, &known, cluster, &seeds))?;
-        let what = format!("{dir} has joined already: it is node {} of cluster {}", known.node, known.cluster);
+        let what = format!("{dir} has already joined as node {} of cluster {}", known.node, known.cluster);
         (known, what)
     } else {
         runtime.block_on(check_name(&config, &seeds))?;
@@ -62,74 +63,77 @@ pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The cluster of the seeds that answer, which must be one.
+/// Returns the cluster of the seeds that reply. Fails if they belong to different clusters.
 async fn first_contact(seeds: &[String]) -> Result<ClusterId, Failure> {
     let asked = seeds.iter().map(|seed| async move {
-        let hello = Client::new(vec![seed.clone()], SEED_PATIENCE).hello().await;
+        let hello = Client::new(vec![seed.clone()], SEED_TIMEOUT).hello().await;
         (seed, hello)
     });
-    // Together: one that is silent costs no more than the time that each has.
-    let mut answers = stream::iter(asked).buffered(SEEDS_AT_ONCE);
+    // Contact them concurrently, so that the time-outs of unreachable seeds do not add up.
+    let mut answers = stream::iter(asked).buffered(CONCURRENT_SEEDS_MAX);
     let (mut found, mut failed): (Option<(&String, ClusterId)>, Option<Failure>) = (None, None);
     while let Some((seed, answer)) = answers.next().await {
         match (answer, found) {
             (Ok(hello), None) => found = Some((seed, hello.cluster)),
             (Ok(hello), Some((first, cluster))) if hello.cluster != cluster => {
                 let theirs = hello.cluster;
-                let message = format!("the seeds are of two clusters: {first} of {cluster}, and {seed} of {theirs}");
+                let message =
+                    format!("the seeds belong to two clusters: {first} to {cluster}, and {seed} to {theirs}");
                 return Err(Failure::new(message)
                     .exit(CONFLICT)
-                    .hint("name seeds of the cluster that is to be joined only. Nothing was changed"));
+                    .hint("specify only seeds of the cluster to join; nothing was changed"));
             }
             (Ok(_), Some(_)) => {}
             (Err(error), _) => {
                 let mistyped = error.code == Code::Invalid;
                 let failure = Failure::new(format!("--seed {}: {}", seeds.join(","), error.message))
                     .exit(if mistyped { USAGE } else { UNAVAILABLE })
-                    .hint("name a running member's listen.rpc address: --seed HOST:PORT. Nothing was changed");
+                    .hint("pass the listen.rpc address of a running member as --seed HOST:PORT; nothing was changed");
                 failed.get_or_insert(failure);
             }
         }
     }
-    found.map(|(_, cluster)| cluster).ok_or_else(|| failed.unwrap_or_else(|| Failure::new("no seed was named")))
+    found.map(|(_, cluster)| cluster).ok_or_else(|| failed.unwrap_or_else(|| Failure::new("no seed specified")))
 }
 
-/// Whether the cluster began with what the folder's former one knew.
+/// Checks that the seeds' cluster was restored from the data directory's former cluster.
 async fn check_descends(former: &Identity, dir: &Path, seeds: &Client) -> Result<(), Failure> {
     let ancestors = seeds.recovery().await?.map(|recovery| recovery.ancestors).unwrap_or_default();
-    // Or with what one before it knew: who recovered on two nodes brings both to one.
+    // An earlier cluster of this directory also counts, so that two nodes that were both recovered can join one
+    // cluster.
     if clusters(dir).iter().chain([&former.cluster]).any(|cluster| ancestors.contains(cluster)) {
         return Ok(());
     }
-    let message = format!("the cluster of the seeds was not restored from cluster {}", former.cluster);
+    let message = format!("the seeds' cluster was not restored from cluster {}", former.cluster);
     Err(Failure::new(message).exit(CONFLICT).hint(
-        "restore it first: `cairn meta restore`. Or give node.dir an empty folder, and keep this one. Nothing was changed",
+        "run `cairn meta restore` first, or keep this directory and set node.dir to an empty one; nothing was changed",
     ))
 }
 
-/// Whether the cluster has another node of this name, or at this address. Only a first look: the cluster itself
-/// decides.
+/// Checks that no other member has this name or address. This is only a pre-check: the cluster makes the final
+/// decision.
 async fn check_name(config: &Config, seeds: &Client) -> Result<(), Failure> {
-    // A join that began may have been carried out, and then the name is this node's own.
+    // An unfinished join may have succeeded, in which case the name belongs to this node.
     if Joining::of(&config.dir).read()?.is_some() {
         return Ok(());
     }
     let nodes = seeds.nodes().await?;
     if let Some(other) = nodes.iter().find(|node| node.name == config.name) {
-        let message = format!("the cluster has a node {} already: {}, at {}", other.name, other.id, other.endpoint);
+        let message =
+            format!("the cluster already has a node named {}: {}, at {}", other.name, other.id, other.endpoint);
         let hint = format!(
-            "if its disk is lost, and this is the same machine, remove it first: `cairn node remove {}`; else give this \
-             one another node.name",
+            "choose another node.name; or, if this is the same machine and its disk was lost, first run \
+             `cairn node remove {}`",
             other.name
         );
         return Err(Failure::new(message).exit(CONFLICT).hint(hint));
     }
     let [own, ..] = &config.listen.advertised;
     if let Some(other) = nodes.iter().find(|node| node.endpoint == *own && node.state != NodeState::Down) {
-        let message = format!("node {} is at {own} already", other.name);
+        let message = format!("node {} already uses the address {own}", other.name);
         let hint = format!(
-            "set node.advertise to the address under which others reach this machine, or other ports in [listen]; if {0} was \
-             this machine, remove it first: `cairn node remove {0}`",
+            "set node.advertise to the address at which other nodes reach this machine, or choose other ports in \
+             [listen]; if {0} was this machine, first run `cairn node remove {0}`",
             other.name
         );
         return Err(Failure::new(message).exit(CONFLICT).hint(hint));
@@ -137,18 +141,18 @@ async fn check_name(config: &Config, seeds: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A folder that is ready to join, and the life under which it will be known.
+/// A data directory that is ready to join, and its incarnation.
 pub(crate) struct Prepared {
     folder: Folder,
     joining: Joining,
     incarnation: Incarnation,
-    /// Whether no earlier join may have told the cluster of it.
+    /// Whether this is the first attempt, so that no cluster can know the incarnation yet.
     fresh: bool,
 }
 
 impl Prepared {
-    /// Blocks for some hundred fsyncs. The incarnation is durable before anybody is told: a join that is repeated
-    /// after a crash gets the same node id.
+    /// Creates the data directory, blocking for a few hundred fsyncs. The incarnation is durable before it is sent,
+    /// so a join that is repeated after a crash gets the same node id.
     pub(crate) fn make(dir: &Path) -> Result<Self, Failure> {
         check_unused(dir)?;
         let joining = Joining::of(dir);
@@ -156,21 +160,21 @@ impl Prepared {
         let (fresh, incarnation) = (begun.is_none(), begun.unwrap_or_else(|| Incarnation(new_id())));
         let folder = Folder::make(dir, incarnation)?;
         if identity(dir)?.is_some() {
-            return Err(Failure::new(format!("{} was given to another node just now", dir.display())).exit(CONFLICT));
+            return Err(Failure::new(format!("another node has just taken {}", dir.display())).exit(CONFLICT));
         }
         joining.write(incarnation)?;
         Ok(Self { folder, joining, incarnation, fresh })
     }
 }
 
-/// Joins the cluster of `seeds`, and writes down who the node is there.
+/// Joins the cluster of `seeds` and writes the node's identity.
 pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) -> Result<Identity, Failure> {
     let incarnation = prepared.incarnation;
     let joined = match seeds.join(incarnation, config.profile()?).await {
         Ok(joined) => joined,
         Err(error) => {
             if prepared.fresh && error.outcome == Outcome::None {
-                // Nobody knows of it: the folder is free for another join, or an init.
+                // The join certainly had no effect, so the directory is free for another `join` or an `init`.
                 prepared.joining.remove()?;
             }
             return Err(error.into());
@@ -182,14 +186,14 @@ pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) ->
     Ok(identity)
 }
 
-/// The folder has an identity: is it a member of the cluster of `seeds`?
+/// Checks that the existing identity is a member of the seeds' cluster.
 async fn check_member(config: &Config, known: &Identity, theirs: ClusterId, seeds: &Client) -> Result<(), Failure> {
     let dir = config.dir.display();
     if theirs != known.cluster {
-        let message = format!("{dir} holds a node of cluster {}, and the seeds are of {theirs}", known.cluster);
+        let message = format!("{dir} holds a node of cluster {}, but the seeds belong to {theirs}", known.cluster);
         return Err(Failure::new(message).exit(CONFLICT).hint(
-            "name other seeds, or give node.dir an empty folder; if that cluster is lost and this one was restored from it, \
-             join with --adopt",
+            "specify other seeds, or set node.dir to an empty directory; if the seeds' cluster was restored from the \
+             lost one, join with --adopt",
         ));
     }
     let nodes = seeds.nodes().await?;
@@ -197,15 +201,14 @@ async fn check_member(config: &Config, known: &Identity, theirs: ClusterId, seed
         let message = format!("{dir} holds node {}, which was removed from cluster {theirs}", known.node);
         return Err(Failure::new(message)
             .exit(CONFLICT)
-            .hint("it may join as a new node: give node.dir an empty folder"));
+            .hint("set node.dir to an empty directory to join as a new node"));
     };
     if member.name != config.name {
         let (name, file) = (&member.name, config.file.display());
-        let message = format!("{dir} holds node {name}, and {file} is of {}", config.name);
-        return Err(Failure::new(message).exit(CONFLICT).hint(format!(
-            "give {} a node.dir of its own; if it is {name} under a new name, start it",
-            config.name
-        )));
+        let message = format!("{dir} holds node {name}, but {file} configures node {}", config.name);
+        return Err(Failure::new(message)
+            .exit(CONFLICT)
+            .hint(format!("give {} its own node.dir; or, to rename {name}, just start the node", config.name)));
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
-//! What a running node tells, on stderr.
+//! Logging of a running node, to stderr.
 
 use cairn_node::config::{Log, LogFormat, log_filter};
 use tracing::level_filters::LevelFilter;
 
-/// What a plain level leaves alone: libraries that tell every step of theirs.
+/// Filter for verbose libraries, which a plain level does not override.
 const LIBRARIES: &str = "warn,openraft=error,sled=error";
 
-/// Begins to tell. Once in a process.
+/// Sets up logging. Call it once per process.
 pub(crate) fn init(log: &Log) {
-    // A plain level speaks of our own crates; directives are taken as they are.
+    // A plain level applies to Cairn's own crates. Directives are used unchanged.
     let directives = match log.level.parse::<LevelFilter>() {
         Ok(LevelFilter::OFF) => "off".into(),
         Ok(level) => {
@@ -16,9 +16,9 @@ pub(crate) fn init(log: &Log) {
         }
         Err(_) => log.level.clone(),
     };
-    // They were looked at with the rest of the configuration.
+    // The directives were validated with the rest of the configuration.
     let filter = log_filter(&directives).unwrap_or_default();
-    // It would tell of a full disk on that very disk, and panic over it.
+    // Otherwise the subscriber reports a full disk by writing to that same disk, and panics.
     let quiet = tracing_subscriber::fmt().log_internal_errors(false);
     let layer = quiet.with_env_filter(filter).with_writer(std::io::stderr);
     match log.format {

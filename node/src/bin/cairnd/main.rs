@@ -1,16 +1,17 @@
-//! `cairnd`: one node of a cluster, and whole clusters to try out.
+//! `cairnd`: runs one node of a cluster, or a whole local cluster for testing.
 //!
-//! - `args`: what can be typed;
-//! - `init`, `join`, `start`: the life of one node; `folder`: what its folder says of it; `logs`: what it tells;
-//!   `descriptors`: how many files it may open; `spool`: what dead clients left there, and the status of agents;
-//! - `recover`: a new cluster with what a node of a lost one knows; `former`: what stays of the lost one in its folder;
-//! - `dev`, `demo`: a cluster of processes on loopback; `cluster`: how one is planned, started, watched and ended;
-//! - `crash`: where a test lets the process end, in a build that has such places;
-//! - `config`: a configuration, without a node; `fsck`: a node's folder, while it does not run; `man`: the manual;
-//! - `output`: where data goes; `failure`: errors, and the exit codes; `durable`: files that survive a power cut;
-//!   `parent`: processes that end with the one that started them; `signals`: asked to end.
+//! - `args`: the command line;
+//! - `init`, `join`, `start`: set up and run a node; `folder`: its data directory; `logs`: logging; `descriptors`:
+//!   the limit on open files; `spool`: leftovers of dead clients, and the status of agents;
+//! - `recover`: creates a new cluster from a node of a lost one; `former`: the lost cluster's data in the data
+//!   directory;
+//! - `dev`, `demo`: a local cluster on loopback; `cluster`: plans, starts, monitors and stops it;
+//! - `crash`: crash points, in test builds;
+//! - `config`: checks and prints a configuration; `fsck`: checks a stopped node; `man`: manual pages;
+//! - `output`: printing; `failure`: errors and exit codes; `durable`: files that survive a power cut; `parent`: exit
+//!   with the parent process; `signals`: shutdown signals.
 
-// The daemon's own main stands outside the seams: it makes the real ones, and never runs in the simulation.
+// The binary builds the real `Env` and never runs in the simulation, so it may bypass `Env`.
 #![allow(clippy::disallowed_methods)]
 
 mod args;
@@ -18,12 +19,12 @@ mod cluster;
 mod config;
 #[cfg(all(feature = "crash-points", debug_assertions))]
 mod crash;
+mod data_dir;
 mod demo;
 mod descriptors;
 mod dev;
 mod durable;
 mod failure;
-mod folder;
 mod former;
 mod fsck;
 mod init;
@@ -75,8 +76,8 @@ fn run(command: Command, format: Format) -> Result<u8, Failure> {
     }
 }
 
-/// The runtime of everything but `start`. One thread: children get their parent-death signal when the *thread* that
-/// started them ends, and this one lasts as long as the process.
+/// Builds the runtime for every command except `start`. It is single-threaded because a child gets its parent-death
+/// signal when the spawning *thread* exits, and the main thread lasts as long as the process.
 fn small_runtime() -> Result<tokio::runtime::Runtime, Failure> {
     let built = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(16).build();
     built.map_err(|e| Failure::new(format!("cannot start: {e}")))

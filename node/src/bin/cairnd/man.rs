@@ -1,4 +1,4 @@
-//! `cairnd man`: for those who make packages.
+//! `cairnd man`: generates manual pages for packagers.
 
 use std::path::Path;
 
@@ -7,9 +7,9 @@ use clap::CommandFactory;
 use crate::args::Args;
 use crate::failure::Failure;
 
-/// A page for each command that `--help` lists.
+/// Writes a page for each command that `--help` lists.
 pub(crate) fn run(dir: &Path) -> Result<(), Failure> {
-    let doing = format!("cannot write the manual into {}", dir.display());
+    let doing = format!("cannot write the manual pages to {}", dir.display());
     let written = clap_mangen::generate_to(Args::command(), dir);
-    written.map_err(Failure::io(doing)).map_err(|failure| failure.hint("name a folder that exists"))
+    written.map_err(Failure::io(doing)).map_err(|failure| failure.hint("specify an existing directory"))
 }

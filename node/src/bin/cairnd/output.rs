@@ -1,4 +1,4 @@
-//! Where data and errors go: data to stdout, everything else to stderr.
+//! Printing: data goes to stdout, everything else to stderr.
 
 use std::io::{self, Write};
 use std::sync::OnceLock;
@@ -18,43 +18,43 @@ pub(crate) enum Format {
     Jsonl,
 }
 
-/// Data, a line or more.
+/// Prints `text` and a newline to stdout.
 pub(crate) fn line(text: &str) {
     self::text(&format!("{text}\n"));
 }
 
-/// Data, to the letter.
+/// Prints `text` to stdout unchanged.
 pub(crate) fn text(text: &str) {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-        // Who closed the pipe has read enough.
+        // A broken pipe is not an error: the reader has all it needs.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => drop(LOST.set(Failure::from(error).message)),
         _ => {}
     }
 }
 
-/// Why data could not be printed, the first time.
+/// The first error in writing to stdout.
 static LOST: OnceLock<String> = OnceLock::new();
 
-/// Whether all data was printed.
+/// Fails if any write to stdout has failed.
 pub(crate) fn check() -> Result<(), Failure> {
     LOST.get().map_or(Ok(()), |why| Err(Failure::new(format!("cannot print: {why}"))))
 }
 
-/// Something to know.
+/// Prints a line to stderr.
 pub(crate) fn note(text: &str) {
-    // Without a place for notes there is nothing more to say.
+    // If stderr fails, there is nowhere to report that.
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// What a configuration is suspected of. Programs are told of errors only, each as one object.
+/// Prints warnings in table format only. In the JSON formats, stderr carries only errors, one object each.
 pub(crate) fn warn(warnings: &[String], format: Format) {
     if format == Format::Table {
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     }
 }
 
-/// Who a node has become, and what to do next.
+/// Prints the result of `init` or `join`, and the next step.
 pub(crate) fn made(config: &Config, identity: &Identity, what: &str, format: Format) {
     let (dir, file) = (config.dir.display(), config.file.display());
     if format == Format::Table {
@@ -67,7 +67,7 @@ pub(crate) fn made(config: &Config, identity: &Identity, what: &str, format: For
     line(&made.to_string());
 }
 
-/// Why it failed, and what to do.
+/// Prints an error and its hint to stderr.
 pub(crate) fn error(failure: &Failure, format: Format) {
     if format != Format::Table {
         let Failure { message, hint, outcome, .. } = failure;
@@ -82,14 +82,14 @@ pub(crate) fn error(failure: &Failure, format: Format) {
     }
 }
 
-/// Rows under a header, without borders.
+/// Formats a table with a header and no borders.
 pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header);
     for row in rows {
         table.add_row(row);
     }
-    // Without the cells' padding at both ends.
+    // Remove the cell padding at both ends of each line.
     let trimmed = |line: String| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned();
     table.lines().map(trimmed).collect::<Vec<_>>().join("\n")
 }

@@ -1,4 +1,4 @@
-//! `cairnd recover`: a new cluster with what a node of a lost one knows.
+//! `cairnd recover`: creates a new cluster from the state of one node of a lost cluster.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{Duration, UNIX_EPOCH};
@@ -15,37 +15,37 @@ use crate::former::{Former, awaits_restore, left_behind};
 use crate::init::found;
 use crate::output::{self, Format};
 
-/// The first millisecond that has no four-digit year.
+/// Start of the year 10000, which RFC 3339 cannot represent, in milliseconds since the epoch.
 const YEAR_10000_MS: u64 = 253_402_300_800_000;
 
-/// What a node knows, and what became of it.
+/// Output of the command: a summary of the node's state, and the result.
 #[derive(Serialize)]
 struct Document {
     dir: String,
     node: Option<String>,
     /// The lost cluster.
     cluster: ClusterId,
-    /// The term of the last entry that this node has: the node with the highest one knows most. None once it was laid
-    /// aside.
+    /// Term of the node's last entry. The node with the highest term is the most up to date. `None` if the log has
+    /// already been moved aside.
     term: Option<u64>,
-    /// That entry; of one term, the highest knows most. The last ones may never have been agreed on.
+    /// Index of that entry, which ranks nodes with equal terms. The last entries may never have been committed.
     revision: u64,
-    /// The newest change of a segment that it knows.
+    /// Time of the latest known change to a segment.
     modified: Option<String>,
-    /// The members that it knows.
+    /// Names of the known members.
     nodes: Vec<String>,
     segments: u64,
     versions: u64,
-    /// Versions of which this node has a copy itself.
+    /// Number of versions with a copy on this node.
     versions_here: u64,
-    /// Versions that only other nodes may have.
+    /// Number of versions without a copy on this node.
     versions_elsewhere: u64,
-    /// Copies that lie here, and that this log knows nothing of.
+    /// Number of local copies that the log does not know.
     copies_unknown: u64,
     recovered: bool,
     /// The new cluster.
     new_cluster: Option<ClusterId>,
-    /// Where its names, versions and digests are.
+    /// Path of the backup with the names, versions and digests.
     backup: Option<String>,
 }
 
@@ -53,18 +53,18 @@ pub(crate) fn run(args: &RecoverArgs, format: Format) -> Result<(), Failure> {
     let config = Config::read(&args.node.config, &args.node.set)?;
     output::warn(&config.warnings, format);
     let file = config.file.display();
-    let former = Former::of(&config.dir)?.ok_or_else(|| nobody(&config))?;
+    let former = Former::of(&config.dir)?.ok_or_else(|| no_node(&config))?;
     if former.is_new()? {
         return Err(recovered_already(&config, &former));
     }
-    let (backup, term) = former.knowledge()?;
+    let (backup, term) = former.read_metadata()?;
     if awaits_restore(&backup) && left_behind(&config.dir).is_some() {
         return Err(recovered_already(&config, &former));
     }
     if backup.state.phase() == Some(Phase::Loading) {
-        return Err(Failure::new("the node's cluster was being restored itself, and knows a part of it only")
+        return Err(Failure::new("the node's cluster was itself being restored, and its metadata is incomplete")
             .exit(CONFLICT)
-            .hint("begin again with the backup that it was given: `cairnd init --adopt`, and `cairn meta restore`"));
+            .hint("start over from the same backup: run `cairnd init --adopt`, then `cairn meta restore`"));
     }
     let mut document = describe(&config, &former, &backup.state, term)?;
     if args.dry_run {
@@ -84,36 +84,36 @@ pub(crate) fn run(args: &RecoverArgs, format: Format) -> Result<(), Failure> {
     let step = |what: &str, command: String| format!("{what:<30}{command}");
     let next = [
         step("start it:", format!("cairnd start --config {file}")),
-        step("give it what was known:", format!("cairn meta restore {} --yes", path.display())),
-        step("on each other node's machine:", format!("cairnd join --config FILE --seed {own} --adopt")),
-        step("see what was found:", "cairn cluster recovery".into()),
-        step("when all nodes are there:", "cairn cluster recovery --end --yes".into()),
+        step("restore the metadata:", format!("cairn meta restore {} --yes", path.display())),
+        step("on every other node:", format!("cairnd join --config FILE --seed {own} --adopt")),
+        step("check the progress:", "cairn cluster recovery".into()),
+        step("when all nodes have joined:", "cairn cluster recovery --end --yes".into()),
     ];
     print(&document, format, &next)
 }
 
-/// It is the first node of a cluster already, and never ran.
+/// Returns the error for a node that is already the first member of a new cluster.
 fn recovered_already(config: &Config, former: &Former) -> Failure {
     let (dir, file) = (config.dir.display(), config.file.display());
     let restore = left_behind(&config.dir).map(|backup| format!(", then `cairn meta restore {}`", backup.display()));
-    Failure::new(format!("{dir} is the first node of the new cluster {} already", former.identity.cluster))
+    Failure::new(format!("{dir} is already the first node of the new cluster {}", former.identity.cluster))
         .exit(CONFLICT)
         .hint(format!("start it: `cairnd start --config {file}`{}", restore.unwrap_or_default()))
 }
 
-/// There is no node, or none any more.
-fn nobody(config: &Config) -> Failure {
+/// Returns the error for a data directory that holds no node.
+fn no_node(config: &Config) -> Failure {
     let (dir, file) = (config.dir.display(), config.file.display());
     match left_behind(&config.dir) {
-        Some(backup) => Failure::new(format!("{dir} holds no node any more: it was laid aside already"))
+        Some(backup) => Failure::new(format!("{dir} no longer holds a node: its data was already moved aside"))
             .exit(CONFLICT)
             .hint(format!(
-                "go on with `cairnd init --config {file}`, start it, and `cairn meta restore {}`",
+                "run `cairnd init --config {file}`, start the node, then run `cairn meta restore {}`",
                 backup.display()
             )),
         None => Failure::new(format!("{dir} holds no node")).hint(
-            "recover on the node that knows most: of the highest term that `cairnd recover --dry-run` tells, the one with the \
-             highest revision",
+            "recover on the most up-to-date node: run `cairnd recover --dry-run` on each, and pick the highest term, \
+             then the highest revision",
         ),
     }
 }
@@ -144,7 +144,7 @@ fn describe(config: &Config, former: &Former, state: &State, term: Option<u64>) 
     })
 }
 
-/// RFC 3339, UTC; none for what no calendar has.
+/// Formats a time as RFC 3339 in UTC. Returns `None` if it is out of range.
 fn time(at: WallTime) -> Option<String> {
     let at = UNIX_EPOCH.checked_add(Duration::from_millis(at.0)).filter(|_| at.0 < YEAR_10000_MS)?;
     Some(humantime::format_rfc3339_millis(at).to_string())
@@ -166,25 +166,26 @@ fn table(document: &Document) -> Vec<String> {
     let modified = document.modified.as_deref().unwrap_or("never");
     let term = document.term.map_or_else(String::new, |term| format!("term {term}, "));
     let mut lines = vec![
-        format!("{dir}: {node} of cluster {cluster}, with {}", document.nodes.join(", ")),
-        format!("it knows all up to {term}revision {revision}; the newest change of a segment was at {modified}"),
-        format!("{segments} segments, {versions} versions; a copy of {versions_here} of them lies here"),
+        format!("{dir}: {node} of cluster {cluster}, with members {}", document.nodes.join(", ")),
+        format!("its log ends at {term}revision {revision}; last change to a segment: {modified}"),
+        format!("{segments} segments, {versions} versions, {versions_here} of them with a copy on this node"),
     ];
     if document.copies_unknown > 0 {
         lines.push(format!(
-            "{} copies lie here that it knows nothing of: of saves that were not agreed on, or its log is old or damaged",
+            "{} local copies are not in the log: their saves were never committed, or the log is stale or damaged",
             document.copies_unknown
         ));
     }
     match document.new_cluster {
         Some(new) => {
-            lines.push(format!("it is the first node of the new cluster {new} now"));
+            lines.push(format!("it is now the first node of the new cluster {new}"));
             lines.push(String::new());
         }
         None => {
-            lines.push("lost: whatever the others agreed on, and this node never heard".into());
-            lines.push(format!("only on other nodes, which join with --adopt: {versions_elsewhere} versions"));
-            lines.push("a node with a higher term knows more; of one term, the one with the higher revision".into());
+            lines.push("lost: all changes that the cluster committed but this node never received".into());
+            lines
+                .push(format!("{versions_elsewhere} versions are only on other nodes, which must join with --adopt"));
+            lines.push("recover on the node with the highest term; if terms are equal, the highest revision".into());
         }
     }
     lines
@@ -192,14 +193,14 @@ fn table(document: &Document) -> Vec<String> {
 
 fn confirm(document: &Document) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Err(Failure::new("nothing is recovered: there is no terminal to confirm it on")
+        return Err(Failure::new("recovery needs confirmation, but there is no terminal")
             .exit(USAGE)
-            .hint("give --yes to go on without confirmation, or --dry-run to see what would happen"));
+            .hint("pass --yes to continue without confirmation, or --dry-run to see what would happen"));
     }
-    // Data goes to stdout only once it is done.
+    // Print to stderr: stdout is reserved for the result.
     table(document).iter().for_each(|line| output::note(line));
     let ask =
-        "End the old cluster here, and begin a new one? If most of its voters can still come back, do not. [y/N] ";
+        "Abandon the old cluster and create a new one? Answer no if a majority of its voters can return. [y/N] ";
     io::stderr().lock().write_all(ask.as_bytes())?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;

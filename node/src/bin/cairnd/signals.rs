@@ -1,11 +1,11 @@
-//! Asked to end: Ctrl-C, SIGTERM, or a terminal that is closed.
+//! Shutdown signals: Ctrl-C, SIGTERM, and the hang-up of a closed terminal.
 
 use cairn_client::hangup::Hangup;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
 
-/// The signals that ask. From its making on they do not end the process by themselves.
+/// Handlers of the shutdown signals. Once they are installed, these signals no longer terminate the process.
 pub(crate) struct Signals {
     int: Signal,
     term: Signal,
@@ -13,16 +13,16 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Must be called within a runtime.
+    /// Installs the handlers. Must be called within a runtime.
     pub(crate) fn listen() -> Result<Self, Failure> {
         let listen = || {
             let (int, term) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
             Ok(Self { int, term, hup: Hangup::listen()? })
         };
-        listen().map_err(Failure::io("cannot listen to signals"))
+        listen().map_err(Failure::io("cannot install signal handlers"))
     }
 
-    /// The exit code that the next one stands for.
+    /// Waits for the next signal and returns its conventional exit code.
     pub(crate) async fn next(&mut self) -> u8 {
         tokio::select! {
             () = self.hup.recv() => 129,

@@ -1,4 +1,5 @@
-//! The spool of the running node: removes what dead clients left there, and reads the status of failover agents.
+//! Maintenance of the running node's spool: removes the files of dead clients and reads the status of failover
+//! agents.
 
 use std::io;
 use std::sync::Arc;
@@ -10,31 +11,31 @@ use cairn_node::env::Clock;
 use cairn_node::env::real::SystemClock;
 use cairn_store::disk::Disk;
 
-/// Time between two looks at the spool. The file of a dead client fills the disk until then.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Minimum time between two looks, as a multiple of the time that a look took.
+/// Interval between scans of the spool. A dead client's file occupies disk space until the next scan.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between scans, as a multiple of the last scan's duration.
 const REST_FACTOR: u32 = 20;
 
-/// Looks at the spool until the process ends.
+/// Scans the spool periodically until the process exits.
 pub(crate) async fn watch(core: Arc<Core>) {
     let mut logged = None;
     loop {
         let disk = core.env.disk.clone();
-        let look = move || {
+        let scan = move || {
             let begun = Instant::now();
             (tidy(&disk), status::read_all(&disk.spool()), begun.elapsed())
         };
-        let mut rest = LOOK_EVERY;
-        if let Ok((tidied, statuses, took)) = core.env.blocking(look).await {
+        let mut rest = SCAN_INTERVAL;
+        if let Ok((tidied, statuses, took)) = core.env.blocking(scan).await {
             let mut failed = tidied.err();
             match statuses {
                 Ok(statuses) => core.agents.replace(statuses),
                 Err(error) => failed = Some(error),
             }
             let failed = failed.map(|error| error.to_string());
-            // Most errors last until an operator removes the cause: the same error is logged once.
+            // Most errors persist until an operator fixes the cause, so a repeated error is logged only once.
             if let Some(error) = failed.as_ref().filter(|_| failed != logged) {
-                tracing::warn!(%error, "the spool cannot be tidied or read");
+                tracing::warn!(%error, "cannot clean up or read the spool");
             }
             logged = failed;
             rest = rest.max(took * REST_FACTOR);

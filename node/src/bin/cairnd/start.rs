@@ -20,25 +20,25 @@ use sd_notify::NotifyState;
 use crate::args::StartArgs;
 #[cfg(all(feature = "crash-points", debug_assertions))]
 use crate::crash;
+use crate::data_dir::{Folder, advice, is_removed};
 use crate::durable::boot_id;
 use crate::failure::{CONFLICT, Failure};
-use crate::folder::{Folder, advice, is_removed};
 use crate::signals::Signals;
 use crate::{descriptors, logs, parent, spool};
 
-/// Threads that run tasks, at least and at most; between them one a core. Each has allocator memory of its own.
+/// Bounds of the number of worker threads, which is otherwise one per core. Each thread has its own allocator memory.
 const WORKERS_MIN: usize = 2;
 const WORKERS_MAX: usize = 4;
-/// Threads for blocking work: one for each payload in and out, and for each load's own work, and two for each save's, which
-/// hashes its file and makes its copy; and some.
+/// Blocking threads per unit of `limits.transfers`: one for an incoming payload, one for an outgoing payload, one for
+/// a load, and two for a save (hashing and the local copy).
 const BLOCKING_PER_TRANSFER: usize = 5;
 const BLOCKING_SPARE: usize = 64;
-/// How long what still blocks may take in the end.
-const END_PATIENCE: Duration = Duration::from_secs(2);
-/// How often to check that the node's folder is still there.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// What becomes of a machine whose node was removed.
-const JOIN_ANEW: &str = "the machine may join as a new node: give node.dir an empty folder, and run `cairnd join`";
+/// Time that blocking work gets to finish at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between checks that the data directory still exists.
+const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Hint for a node that was removed from its cluster.
+const REJOIN_HINT: &str = "to join as a new node, set node.dir to an empty directory and run `cairnd join`";
 
 pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     if let Some(expected) = args.die_with_parent {
@@ -51,8 +51,8 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         config = crash::arm(config)?;
     }
     if args.die_with_parent.is_none() {
-        // The nodes of `cairnd dev` are there to try things out, often in a temporary folder.
-        config.warnings.extend(config.doubt_dir());
+        // Nodes of `cairnd dev` skip this warning: they are for testing and often use a temporary directory.
+        config.warnings.extend(config.dir_warning());
     }
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     config.limits.connections = descriptors::raise(config.limits.connections);
@@ -66,36 +66,36 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         .build()
         .map_err(Failure::io("cannot start"))?;
     let ended = runtime.block_on(serve(&config, &args.peer));
-    runtime.shutdown_timeout(END_PATIENCE);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     ended
 }
 
 async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
-    // Held to the end: two daemons in one folder would destroy each other's work.
+    // The lock is held until exit: two daemons in one directory would corrupt each other's data.
     let (folder, identity) = Folder::open(&config.dir, &config.file)?;
     let (cluster, id) = (identity.cluster, identity.node);
     if is_removed(&config.dir)? {
-        return Err(Failure::new(format!("node {id} does not start: {}", Fault::Removed))
+        return Err(Failure::new(format!("node {id} cannot start: {}", Fault::Removed))
             .exit(CONFLICT)
-            .hint(JOIN_ANEW));
+            .hint(REJOIN_HINT));
     }
     // The log may need the space.
     if let Err(error) = spool::tidy(&folder.disk) {
-        tracing::warn!(%error, "the spool cannot be tidied");
+        tracing::warn!(%error, "cannot clean up the spool");
     }
     if let Err(error) = folder.disk.drop_snapshot_draft() {
-        tracing::warn!(%error, "a snapshot that was not finished could not be removed");
+        tracing::warn!(%error, "cannot remove an unfinished snapshot");
     }
-    // The log first: on a full disk it gives back the space that it had set aside, and the catalogue needs some too.
+    // Open the log first: on a full disk it releases its ballast, and the catalogue needs some of that space.
     let tuning = LogTuning::default();
     #[cfg(all(feature = "crash-points", debug_assertions))]
     let tuning = crash::tuned(tuning)?;
     let log = WalLog::open(&config.dir.join("log"), tuning).map_err(unusable)?;
     let (catalogue, trust) = SledCatalogue::open(&config.dir.join("catalogue"), &boot_id()).map_err(unusable)?;
-    tracing::debug!(?trust, "the catalogue is open");
+    tracing::debug!(?trust, "opened the catalogue");
     let catalogue = Arc::new(catalogue);
-    // It ends by `close`, or not at all: sled's own end writes, and panics over a disk that fails.
+    // Never drop the catalogue; only `close` shuts it down. sled writes on drop and panics if the disk fails.
     std::mem::forget(catalogue.clone());
     let env = Env {
         clock: Arc::new(SystemClock::default()),
@@ -112,7 +112,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     };
     let listen = &config.listen;
     tracing::info!(node = %config.name, %id, %cluster, rpc = %listen.rpc, data = %listen.data, http = %listen.http, "ready");
-    // A manager that did not ask has no socket for it.
+    // Without a service manager that expects notifications, there is no socket to send to.
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     seek(&node.core, peers);
     tokio::spawn(spool::watch(node.core.clone()));
@@ -120,49 +120,50 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     let ended = tokio::select! {
         ended = node.run() => ended,
         _ = signals.next() => {
-            tracing::info!("asked to end");
+            tracing::info!("shutting down on a signal");
             let _ = sd_notify::notify(&[NotifyState::Stopping]);
             stop.end();
             node.run().await
         }
-        // What it acknowledged would be on no disk.
+        // Without its directory, the node would acknowledge data that is on no disk.
         () = until_gone(&config.dir) => return Err(folder_gone(&config.dir)),
     };
     if let Err(fault) = ended {
-        // Whoever writes there may notice it first.
+        // A failed write may detect the missing directory before the periodic check does.
         let is_gone = matches!(fault, Fault::Local(_)) && is_gone(&config.dir).await;
         return Err(if is_gone { folder_gone(&config.dir) } else { failure(id, &fault) });
     }
-    // After a fault nothing is written any more; the catalogue is checked at the next start.
+    // Not reached after a fault: the node then writes nothing more, and the next start checks the catalogue.
     if let Err(error) = catalogue.close() {
-        tracing::warn!(%error, "the catalogue was not closed: it is checked at the next start");
+        tracing::warn!(%error, "cannot close the catalogue; the next start will check it");
     }
-    tracing::info!("ended");
+    tracing::info!("stopped");
     Ok(())
 }
 
-/// Says what to do about a node that must not go on.
+/// Converts a fault into an error with a hint.
 fn failure(id: NodeId, fault: &Fault) -> Failure {
-    let ends = || Failure::new(format!("node {id} ends: {fault}")).exit(CONFLICT);
-    let must_not_go_on = || Failure::new(format!("the node must not go on: {fault}"));
+    let stopped = || Failure::new(format!("node {id} stopped: {fault}")).exit(CONFLICT);
+    let cannot_continue = || Failure::new(format!("the node cannot continue: {fault}"));
     match fault {
-        Fault::Removed => ends().hint(JOIN_ANEW),
+        Fault::Removed => stopped().hint(REJOIN_HINT),
         Fault::StillVotes => {
-            ends().hint("leave its folder as it is; start it again if the other nodes lack a quorum")
+            stopped().hint("keep its data directory, and restart the node if the other nodes lack a quorum")
         }
-        Fault::Forgotten => must_not_go_on().hint(
-            "`cairn cluster recover --dry-run` tells what it knows; then remove it, and join with an empty folder",
+        Fault::Forgotten => cannot_continue().hint(
+            "run `cairn cluster recover --dry-run` to inspect its state; then remove the node and join with an empty \
+             data directory",
         ),
-        Fault::Local(_) => must_not_go_on().hint(
-            "see the lines above; what is committed is safe on the other nodes. Mend the cause before a restart",
+        Fault::Local(_) => cannot_continue().hint(
+            "see the log above, and fix the cause before restarting; committed data is safe on the other nodes",
         ),
     }
 }
 
-/// Returns once a node's folder is gone.
+/// Returns once the data directory has disappeared.
 async fn until_gone(dir: &Path) {
     while !is_gone(dir).await {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(DIR_CHECK_INTERVAL).await;
     }
 }
 
@@ -171,19 +172,22 @@ async fn is_gone(dir: &Path) -> bool {
 }
 
 fn folder_gone(dir: &Path) -> Failure {
-    Failure::new(format!("the node must not go on: its folder {} is gone", dir.display()))
-        .hint("put it back; or remove the node, and join with an empty folder")
+    Failure::new(format!("the node cannot continue: its data directory {} has disappeared", dir.display()))
+        .hint("restore the directory, or remove the node and join with an empty data directory")
 }
 
-/// Says what to do about what cannot be used.
+/// Converts a start-up error and adds a hint for its kind.
 fn unusable(error: io::Error) -> Failure {
     let hint = match error.kind() {
         io::ErrorKind::InvalidData => Some(
-            "nothing was changed. What a newer cairnd wrote, that one can start; else keep the folder to be looked at, \
-             and let this machine join as a new node, in an empty folder: the other nodes have what was committed",
+            "if a newer cairnd wrote this data, start that release. Otherwise, keep the directory for analysis and \
+             let this machine join as a new node with an empty one. The other nodes have all committed data; \
+             nothing was changed",
         ),
-        io::ErrorKind::AddrInUse => Some("another process has that port: end it, or choose another under [listen]"),
-        io::ErrorKind::AddrNotAvailable => Some("this machine has no such address: see [listen]"),
+        io::ErrorKind::AddrInUse => {
+            Some("stop the process that uses the port, or choose another port under [listen]")
+        }
+        io::ErrorKind::AddrNotAvailable => Some("use an address of this machine under [listen]"),
         kind => advice(kind),
     };
     let failure = Failure::from(error);

@@ -1,4 +1,4 @@
-//! How the last use of the catalogue ended: a record in a file beside sled's.
+//! The marker file next to sled's files, which records how the catalogue was last shut down.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -16,20 +16,20 @@ const NAME: &str = "marker";
 /// The body of the record.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Mark {
-    /// Closed, with so many entries; else in use, or its user is gone without a word.
+    /// Number of entries at a clean close. `None` if the catalogue is in use or its process died.
     closed: Option<u64>,
-    /// Under which boot of the kernel.
+    /// Boot id of the kernel when the marker was written.
     boot_id: String,
 }
 
-/// What the last use left behind.
+/// The state in which the previous process left the catalogue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Left {
-    /// It closed the catalogue with so many entries.
+    /// Closed cleanly with this number of entries.
     Closed(u64),
-    /// It ended without closing, under this boot.
+    /// Left open during the current boot.
     Open,
-    /// Nothing that can be trusted.
+    /// No usable marker: it is missing, unreadable, or was left open during an earlier boot.
     Nothing,
 }
 
@@ -54,7 +54,7 @@ impl Marker {
         self.dir.join(NAME).exists()
     }
 
-    /// What the last use left. A marker that cannot be read proves nothing.
+    /// Reads the marker. An unreadable marker counts as missing.
     pub(super) fn read(&self) -> Left {
         let Ok(bytes) = fs::read(self.dir.join(NAME)) else { return Left::Nothing };
         match record::decode::<Mark>(KIND, &bytes) {
@@ -64,7 +64,7 @@ impl Marker {
         }
     }
 
-    /// From now on nothing is proved. Durable on return.
+    /// Durably removes the marker, which makes the catalogue untrusted.
     pub(super) fn remove(&self) -> io::Result<()> {
         match fs::remove_file(self.dir.join(NAME)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -72,7 +72,7 @@ impl Marker {
         }
     }
 
-    /// Durable on return; `closed` with so many entries, or in use.
+    /// Durably writes the marker. `closed` is the number of entries, or `None` for a catalogue in use.
     pub(super) fn write(&self, closed: Option<u64>) -> io::Result<()> {
         let mark = Mark { closed, boot_id: self.boot_id.clone() };
         let bytes = record::encode(KIND, &mark).map_err(io::Error::other)?;
@@ -91,9 +91,9 @@ impl Marker {
 mod tests {
     use super::*;
 
-    /// Closed, and in use. `UPDATE_FIXTURE=1` writes them again: only for what a release has never written.
+    /// `UPDATE_FIXTURE=1` rewrites the fixtures. Use it only for a format that has not been released.
     #[test]
-    fn the_marker_has_the_bytes_of_its_version() {
+    fn open_and_closed_markers_match_their_fixtures() {
         let dir = tempfile::tempdir().unwrap();
         let marker = Marker::new(dir.path(), "0198c0de-0000-7000-8000-000000000001");
         for (closed, left, fixture) in
@@ -106,7 +106,7 @@ mod tests {
                 fs::write(&path, &written).unwrap();
             }
             let kept = fs::read(&path).unwrap();
-            assert!(kept == written, "bytes on disk changed: that needs a new version");
+            assert!(kept == written, "the on-disk format changed: add a new version");
             fs::write(dir.path().join(NAME), kept).unwrap();
             assert_eq!(marker.read(), left);
         }

@@ -38,7 +38,7 @@ fn open(path: &Path, boot_id: &str) -> (SledCatalogue, Trust) {
 }
 
 #[test]
-fn how_far_the_scrub_is_stays_over_a_restart_and_is_no_copy() {
+fn scrub_position_survives_a_restart_and_is_not_listed_as_a_copy() {
     let (_dir, path) = folder();
     let (catalogue, _) = open(&path, "boot");
     catalogue.replace(&all(1..4)).unwrap();
@@ -49,7 +49,7 @@ fn how_far_the_scrub_is_stays_over_a_restart_and_is_no_copy() {
 
     let (catalogue, trust) = open(&path, "another boot");
     assert_eq!((trust, catalogue.scrubbed().unwrap()), (Trust::Complete, Some(held(2))));
-    // A copy that is gone is as good a place to go on from.
+    // The scrub can resume after a copy that has been removed.
     catalogue.remove(&held(2)).unwrap();
     let after = catalogue.scrubbed().unwrap();
     assert_eq!(catalogue.page(after.as_ref(), 10).unwrap(), [held(3)]);
@@ -58,7 +58,7 @@ fn how_far_the_scrub_is_stays_over_a_restart_and_is_no_copy() {
 }
 
 #[test]
-fn it_holds_what_it_is_told() {
+fn inserts_and_removals_show_in_find_and_page() {
     let (_dir, path) = folder();
     let (catalogue, trust) = open(&path, "boot");
     assert_eq!(trust, Trust::Rebuild);
@@ -80,7 +80,7 @@ fn it_holds_what_it_is_told() {
 }
 
 #[test]
-fn pages_go_on_where_the_last_one_ended() {
+fn each_page_continues_after_the_previous_one() {
     let (_dir, path) = folder();
     let (catalogue, _) = open(&path, "boot");
     catalogue.replace(&all(0..25)).unwrap();
@@ -96,7 +96,7 @@ fn pages_go_on_where_the_last_one_ended() {
 }
 
 #[test]
-fn replace_takes_any_number() {
+fn replace_handles_more_entries_than_one_batch() {
     let (_dir, path) = folder();
     let (catalogue, _) = open(&path, "boot");
     for range in [0..350, 100..950, 949..951, 0..0] {
@@ -119,7 +119,7 @@ fn a_closed_catalogue_is_complete_under_any_boot() {
 }
 
 #[test]
-fn after_an_unclean_end_the_boot_decides() {
+fn unclosed_catalogue_is_kept_only_within_the_same_boot() {
     let (_dir, path) = folder();
     let (catalogue, _) = open(&path, "boot 1");
     catalogue.replace(&[]).unwrap();
@@ -134,7 +134,7 @@ fn after_an_unclean_end_the_boot_decides() {
 }
 
 #[test]
-fn what_was_never_rebuilt_is_never_trusted() {
+fn unfinished_rebuild_is_never_trusted() {
     let (_dir, path) = folder();
     for close in [false, true, false] {
         let (catalogue, trust) = open(&path, "boot");
@@ -148,7 +148,7 @@ fn what_was_never_rebuilt_is_never_trusted() {
 }
 
 #[test]
-fn what_does_not_open_is_made_anew() {
+fn damaged_catalogue_is_cleared_for_a_rebuild() {
     let (_dir, path) = folder();
     for name in ["db", "conf", "marker"] {
         let (catalogue, _) = open(&path, "boot");
@@ -164,7 +164,7 @@ fn what_does_not_open_is_made_anew() {
 }
 
 #[test]
-fn an_interrupted_snapshot_of_sleds_is_no_obstacle() {
+fn interrupted_sled_snapshot_is_removed_on_open() {
     let (_dir, path) = folder();
     let (catalogue, _) = open(&path, "boot");
     catalogue.replace(&[held(1)]).unwrap();
@@ -178,7 +178,7 @@ fn an_interrupted_snapshot_of_sleds_is_no_obstacle() {
 }
 
 #[test]
-fn one_in_use_is_left_alone() {
+fn second_open_fails_and_leaves_the_catalogue_intact() {
     let (_dir, path) = folder();
     let (catalogue, _) = open(&path, "boot 1");
     catalogue.insert(held(1)).unwrap();
@@ -205,7 +205,7 @@ fn an_entry_that_does_not_decode_is_an_error_until_it_is_replaced() {
 
 #[test]
 fn the_encoding_is_frozen() {
-    assert_eq!(encode(&held(1)).unwrap(), HELD_V1, "bytes on disk changed: that needs a new version");
+    assert_eq!(encode(&held(1)).unwrap(), HELD_V1, "the on-disk format changed: add a new version");
     assert_eq!(decode(&key(&held(1)), HELD_V1).unwrap(), held(1));
     let number = |last| [[0; 15].as_slice(), &[last]].concat();
     assert_eq!(key(&held(1)).as_slice(), [number(77), vec![0, 0, 0, 0, 0, 0, 0, 3], number(1)].concat());

@@ -13,18 +13,18 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::names::Names;
 use super::payload;
+use super::resolver::Names;
 use crate::env::{Env, Listener, Net, Pace, PayloadLimits, Progress, ReadAt, Sink, Stream};
 
-/// Connections that wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
 
-/// After so long without a word the other end is asked for one.
+/// Idle time before the first keep-alive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(20);
-/// The pause before it is asked again.
+/// Interval between keep-alive probes.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-/// How often it is asked.
+/// Number of unanswered probes after which the connection is closed.
 const KEEPALIVE_TRIES: u32 = 4;
 
 /// The kernel's sockets.
@@ -37,7 +37,7 @@ pub struct SocketNet {
 impl Net for SocketNet {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         if let Some(path) = address.strip_prefix("unix:") {
-            // A socket that an earlier life left behind, or that another node listens on.
+            // An existing socket is either stale or in use by another node.
             match std::fs::symlink_metadata(path) {
                 Ok(found) if found.file_type().is_socket() => {
                     if UnixStream::connect(path).await.is_ok() {
@@ -46,17 +46,14 @@ impl Net for SocketNet {
                     std::fs::remove_file(path)?;
                 }
                 Ok(_) => {
-                    return Err(io::Error::new(
-                        io::ErrorKind::AlreadyExists,
-                        "something else than a socket is there",
-                    ));
+                    return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket"));
                 }
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) => return Err(e),
             }
             return Ok(Box::new(Unix(UnixListener::bind(path)?, address.to_owned())));
         }
-        let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the address names no host");
+        let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the host name resolves to no address");
         for resolved in tokio::net::lookup_host(address).await? {
             let bound =
                 if resolved.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() };
@@ -83,7 +80,7 @@ impl Net for SocketNet {
     }
 }
 
-/// An idle connection whose other end lost its power ends within a minute.
+/// Sets `TCP_NODELAY` and keep-alive, so that an idle connection to a machine that lost power closes within a minute.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
@@ -120,7 +117,7 @@ impl Listener for Unix {
     }
 }
 
-/// One connection. Its bytes go through tokio, its payloads through blocking threads.
+/// A connection. Messages go through tokio, and payloads through blocking threads.
 pub(super) enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
@@ -166,7 +163,8 @@ impl Stream for Socket {
                     pace.moved(bytes, clock.now())?;
                     let early = pace.early(clock.now());
                     if !early.is_zero() {
-                        // A thread of its own for as long as it lasts; the sender waits for the socket.
+                        // Sleeping is fine: the transfer has its own thread, and the full socket buffer slows the
+                        // sender down.
                         std::thread::sleep(early);
                     }
                     Ok(())
@@ -181,7 +179,7 @@ impl Stream for Socket {
 }
 
 impl Socket {
-    /// Out of tokio, with the kernel's own time-outs.
+    /// Converts the socket to a blocking one with kernel time-outs.
     fn into_blocking(self, limits: PayloadLimits) -> io::Result<payload::Blocking> {
         Ok(match self {
             Self::Tcp(stream) => {
@@ -252,7 +250,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_is_taken_over_from_the_dead_only() {
+    async fn unix_socket_is_replaced_only_if_it_is_stale() {
         let dir = tempfile::tempdir().unwrap();
         let address = format!("unix:{}", dir.path().join("socket").display());
         let first = SocketNet::default().listen(&address).await.unwrap();

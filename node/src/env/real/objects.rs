@@ -1,4 +1,4 @@
-//! Object stores, by the crate `object_store`: S3, Google Cloud Storage, Azure, and folders.
+//! Object stores through the `object_store` crate: S3, Google Cloud Storage, Azure, and directories.
 
 mod threads;
 mod upload;
@@ -32,47 +32,48 @@ use crate::env::{Listed, ObjectError, Objects, Upload};
 use threads::Threads;
 use upload::Broken;
 
-/// How long it is tried to connect.
+/// Time-out for connecting.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// How long one request may take, a part's bytes included.
+/// Time-out of one request, including the transfer of a part.
 const REQUEST_MAX: Duration = Duration::from_secs(60);
-/// How long a request is tried again.
+/// Maximum total time for the retries of a request.
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// After how long for the first time.
+/// Delay before the first retry.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
-/// How often.
+/// Maximum number of retries.
 const RETRIES: usize = 4;
-/// The longest text of an error, in characters: some stores answer with pages.
+/// Maximum length of an error message, in characters. Some stores reply with whole pages.
 const ERROR_CHARS_MAX: usize = 300;
 
-/// What a URL's options must not say: they are shown, and kept in files that many can read.
+/// Words that mark a URL option as secret. Secrets are rejected because URLs are displayed and stored in widely
+/// readable files.
 const SECRETS: [&str; 6] = ["secret", "token", "password", "credential", "key", "sas"];
-/// An option that sounds like one, and is none.
+/// An option that matches `SECRETS` but is not secret.
 const NO_SECRET: &str = "bucket_key";
-/// The variables of this process that name credentials and other options.
+/// Prefixes of the environment variables that hold credentials and other options.
 const VARIABLES: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
 
 /// An object store.
 pub struct StoredObjects {
     store: Arc<dyn ObjectStore>,
-    /// Of stores that take the parts of an object one by one; a folder does not.
+    /// The multipart interface. `None` for a directory.
     parts: Option<Arc<dyn MultipartStore>>,
     prefix: Path,
     address: String,
-    /// Whether it compares the checksum that is sent along with each request.
+    /// Whether the store verifies the checksum that is sent with each request.
     compares: bool,
-    /// Of a store that is one: it is made by hand.
+    /// Root of a directory store, which the operator must create. `None` for other stores.
     folder: Option<PathBuf>,
     broken: Arc<Mutex<Broken>>,
-    /// Where a folder's calls are made; a request needs none.
+    /// Threads for the calls to a directory store. `None` for other stores.
     threads: Option<Arc<Threads>>,
 }
 
 impl StoredObjects {
-    /// The store of a URL, with the options of its query and of these variables.
+    /// Opens the store at `url`, with options from its query and from `variables`.
     ///
     /// # Errors
-    /// What is wrong with the URL or the options, in words. Whether the store is there is not looked at.
+    /// A description of the invalid URL or option. Whether the store exists is not checked.
     pub fn open(url: &str, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, String> {
         let options = Options::read(url, variables)?;
         let (address, prefix, broken) = (options.address.clone(), options.prefix.clone(), Arc::default());
@@ -81,7 +82,7 @@ impl StoredObjects {
             Builder::Folder(folder) => {
                 let store = Arc::new(LocalFileSystem::new().with_fsync(true));
                 let folder = Some(folder);
-                let threads = Threads::new().map_err(|e| format!("its threads cannot be started: {e}"))?;
+                let threads = Threads::new().map_err(|e| format!("cannot start its threads: {e}"))?;
                 let threads = Some(Arc::new(threads));
                 return Ok(Self { store, parts: None, prefix, address, compares: false, folder, broken, threads });
             }
@@ -98,43 +99,44 @@ impl StoredObjects {
                 (store.clone(), store)
             }
         };
-        // The signature of a request to S3 is over a checksum of its bytes; to others no checksum is sent.
+        // A signed S3 request includes a checksum of its body. No checksum is sent to other stores.
         let signed = !options.says("unsigned_payload") && !options.says("skip_signature");
         let compares = matches!(options.scheme, ObjectStoreScheme::AmazonS3) && signed;
         let (parts, folder, threads) = (Some(parts), None, None);
         Ok(Self { store, parts, prefix, address, compares, folder, broken, threads })
     }
 
-    /// Whether a URL can be used, as far as that shows without credentials.
+    /// Validates a URL as far as possible without credentials.
     ///
     /// # Errors
-    /// As of [`StoredObjects::open`].
+    /// See [`StoredObjects::open`].
     pub fn check(url: &str) -> Result<(), String> {
         Options::read(url, Vec::new())?.builder().map(drop)
     }
 
-    /// What is likely to keep a good URL from being of use here.
-    pub fn doubt(url: &str) -> Option<String> {
+    /// Returns a warning if a valid URL is likely to be unusable on this machine.
+    pub fn warning(url: &str) -> Option<String> {
         let options = Options::read(url, Vec::new()).ok()?;
         let plain = |(key, value): &(String, String)| key.ends_with("endpoint") && value.starts_with("http:");
         match options.builder().ok()? {
-            Builder::Folder(folder) if !folder.is_dir() => {
-                Some(format!("the folder {} is not there: make it, or mount what it lies on", folder.display()))
-            }
+            Builder::Folder(folder) if !folder.is_dir() => Some(format!(
+                "the directory {} does not exist: create it, or mount its file system",
+                folder.display()
+            )),
             Builder::S3(_) if options.query.iter().any(plain) && !options.says(ALLOW_HTTP) => {
-                Some(format!("an endpoint without TLS is not used unless the URL says {ALLOW_HTTP}=true"))
+                Some(format!("an endpoint without TLS requires {ALLOW_HTTP}=true in the URL"))
             }
             _ => None,
         }
     }
 
-    /// Where a file system is not mounted, nothing must be written in its place.
+    /// Checks that the directory exists, so that nothing is written in place of an unmounted file system.
     async fn check_folder(&self) -> Result<(), ObjectError> {
         let Some(folder) = self.folder.clone() else { return Ok(()) };
         let there = folder.clone();
         match self.run(async move { Ok(tokio::fs::metadata(there).await.is_ok_and(|found| found.is_dir())) }).await {
             Ok(true) => Ok(()),
-            _ => Err(ObjectError::Failed(format!("the folder {} is not there", folder.display()))),
+            _ => Err(ObjectError::Failed(format!("the directory {} does not exist", folder.display()))),
         }
     }
 
@@ -150,19 +152,19 @@ impl StoredObjects {
     }
 }
 
-/// What a URL and the variables say.
+/// Store options from a URL and the environment.
 struct Options {
     scheme: ObjectStoreScheme,
-    /// Without its query.
+    /// The URL without its query.
     url: Url,
-    /// As it was given, for people.
+    /// The full URL, for display.
     address: String,
     prefix: Path,
     known: Vec<(String, String)>,
     query: Vec<(String, String)>,
 }
 
-/// A store that is not opened yet.
+/// A configured store that has not been opened yet.
 enum Builder {
     Folder(PathBuf),
     S3(AmazonS3Builder),
@@ -172,26 +174,30 @@ enum Builder {
 
 impl Options {
     fn read(url: &str, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, String> {
-        let mut url = Url::parse(url).map_err(|e| format!("it is no URL: {e}"))?;
-        // An Azure account may stand before the `@`.
+        let mut url = Url::parse(url).map_err(|e| format!("not a URL: {e}"))?;
+        // In an Azure URL, the part before `@` is not a credential.
         let account = matches!(url.scheme(), "az" | "abfs" | "abfss");
         if url.password().is_some() || (!url.username().is_empty() && !account) {
-            return Err("credentials do not belong into a URL: set them as variables of the daemon".into());
+            return Err(
+                "credentials are not allowed in a URL: set them as environment variables of the daemon".into()
+            );
         }
         let query: Vec<(String, String)> = url.query_pairs().into_owned().collect();
         if let Some((key, _)) = query.iter().find(|(key, _)| is_secret(key)) {
-            return Err(format!("{key} does not belong into a URL: set it as a variable of the daemon"));
+            return Err(format!("{key} is not allowed in a URL: set it as an environment variable of the daemon"));
         }
         let named =
             |value: &str| Url::parse(value).is_ok_and(|url| url.password().is_some() || !url.username().is_empty());
         // A proxy may be given without its scheme.
         let named = |value: &str| named(value) || named(&format!("http://{value}"));
         if let Some((key, _)) = query.iter().find(|(_, value)| named(value)) {
-            return Err(format!("credentials do not belong into a URL: set {key} as a variable of the daemon"));
+            return Err(format!(
+                "credentials are not allowed in a URL: set {key} as an environment variable of the daemon"
+            ));
         }
         let address = url.to_string();
         url.set_query(None);
-        let forms = "write file:///FOLDER, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+        let forms = "write file:///DIR, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
         let (scheme, prefix) = ObjectStoreScheme::parse(&url).map_err(|_| forms.to_owned())?;
         let known = variables.into_iter().filter(|(key, _)| VARIABLES.iter().any(|known| key.starts_with(known)));
         let known = known.map(|(key, value)| (key.to_lowercase(), value)).collect();
@@ -200,9 +206,9 @@ impl Options {
 
     fn builder(&self) -> Result<Builder, String> {
         match self.scheme {
-            ObjectStoreScheme::Local if !self.query.is_empty() => Err("a folder has no options".into()),
+            ObjectStoreScheme::Local if !self.query.is_empty() => Err("a file:// URL takes no options".into()),
             ObjectStoreScheme::Local => {
-                self.url.to_file_path().map(Builder::Folder).map_err(|()| "it is no folder of this machine".into())
+                self.url.to_file_path().map(Builder::Folder).map_err(|()| "not a local directory".into())
             }
             ObjectStoreScheme::AmazonS3 => {
                 let store = AmazonS3Builder::new().with_url(self.url.as_str());
@@ -219,11 +225,12 @@ impl Options {
                 let store = store.with_client_options(client(self)).with_retry(retry());
                 self.apply(store, MicrosoftAzureBuilder::with_config).map(Builder::Azure)
             }
-            _ => Err(format!("{}:// is no store that is known", self.url.scheme())),
+            _ => Err(format!("{}:// is not a supported store", self.url.scheme())),
         }
     }
 
-    /// The URL's own above the variables; of those, what the store does not know is somebody else's.
+    /// Applies the variables, then the URL's options, which override them. Unknown variables are ignored because they
+    /// may belong to other software.
     fn apply<B, K: std::str::FromStr>(&self, builder: B, with: impl Fn(B, K, String) -> B) -> Result<B, String> {
         let mut builder = builder;
         for (key, value) in &self.known {
@@ -243,7 +250,7 @@ impl Options {
 
     fn says(&self, key: &str) -> bool {
         let all = self.known.iter().chain(&self.query);
-        // As the crate reads it.
+        // The same spellings that `object_store` accepts.
         let yes = |value: &str| ["1", "true", "on", "yes", "y"].contains(&value.to_lowercase().as_str());
         all.rev().find(|(known, _)| known.ends_with(key)).is_some_and(|(_, value)| yes(value))
     }
@@ -254,18 +261,18 @@ fn is_secret(key: &str) -> bool {
     SECRETS.iter().any(|secret| key.contains(secret)) && !key.contains(NO_SECRET)
 }
 
-/// An option of all stores: an `http://` endpoint may be used.
+/// Option of all stores that allows an `http://` endpoint.
 const ALLOW_HTTP: &str = "allow_http";
 
 fn client(options: &Options) -> ClientOptions {
-    // Whoever came first has set it; another provider would do as well.
+    // Fails if a provider is already installed, and any provider will do.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let options = ClientOptions::new().with_allow_http(options.says(ALLOW_HTTP));
     options.with_connect_timeout(CONNECT_MAX).with_timeout(REQUEST_MAX).with_http1_only()
 }
 
 fn retry() -> RetryConfig {
-    // Half a second, one, two and four, more or less: a store that is restarted is waited for.
+    // Delays of roughly 0.5, 1, 2 and 4 s, which cover a restart of the store.
     let backoff = BackoffConfig { init_backoff: RETRY_FIRST, max_backoff: RETRY_MAX / 2, base: 2.0 };
     RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_MAX, backoff }
 }
@@ -280,35 +287,36 @@ fn failed(error: object_store::Error) -> ObjectError {
     }
 }
 
-/// Of a write: what is not found is the place itself.
+/// Converts the error of a write, where "not found" means that the bucket or directory is missing.
 fn not_written(error: object_store::Error) -> ObjectError {
     match failed(error) {
-        ObjectError::Missing => ObjectError::Failed("the bucket or the folder is gone".into()),
+        ObjectError::Missing => ObjectError::Failed("the bucket or directory does not exist".into()),
         error => error,
     }
 }
 
-/// An error with what caused it: some say only that something failed.
+/// Formats an error with its causes, because some top-level messages say only that something failed.
 fn in_full(error: &dyn Error) -> String {
-    let (mut told, mut cause) = (error.to_string(), error.source());
+    let mut text = error.to_string();
+    let mut cause = error.source();
     while let Some(error) = cause {
         let why = error.to_string();
-        if !told.contains(&why) {
-            told = format!("{told}: {why}");
+        if !text.contains(&why) {
+            text = format!("{text}: {why}");
         }
         cause = error.source();
     }
-    told
+    text
 }
 
-/// On one line, and no longer than anybody reads.
+/// Formats an error on one line and shortens it to about `ERROR_CHARS_MAX` characters.
 fn short(error: &dyn Display) -> String {
     let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
     let chars: Vec<char> = text.chars().collect();
     if chars.len() <= ERROR_CHARS_MAX {
         return text;
     }
-    // What was asked for stands first, and why it failed last.
+    // Keep both ends: the request comes first, and the cause last.
     let (first, rest) = chars.split_at(ERROR_CHARS_MAX / 4);
     let last = rest.split_at(rest.len() - rest.len().min(ERROR_CHARS_MAX * 3 / 4)).1;
     format!("{}… …{}", first.iter().collect::<String>(), last.iter().collect::<String>())
@@ -355,7 +363,7 @@ impl Objects for StoredObjects {
         }
         let wanted = range.end - range.start;
         let (store, path) = (self.store.clone(), self.path(key));
-        // What was just put there is read back to see what the disk has, and not what the memory still knows of it.
+        // Drop the page cache, so that reading back an upload verifies the data on disk.
         let file = self.folder.as_ref().filter(|_| range.start == 0).map(|folder| folder.join(key));
         let read = async move {
             if let Some(file) = file.and_then(|file| File::open(file).ok()) {
@@ -367,7 +375,7 @@ impl Objects for StoredObjects {
         if read.len() as u64 == wanted {
             Ok(read)
         } else {
-            Err(ObjectError::Failed(format!("the object ended early: {} of {wanted} bytes came", read.len())))
+            Err(ObjectError::Failed(format!("the object ended early: received {} of {wanted} bytes", read.len())))
         }
     }
 
@@ -411,10 +419,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_store_is_told_in_words() {
-        assert!(refused("tier").contains("it is no URL"));
+    fn invalid_urls_are_refused_with_a_reason() {
+        assert!(refused("tier").contains("not a URL"));
         assert!(refused("ftp://host/x").contains("s3://BUCKET"));
-        assert!(refused("memory:///x").contains("no store that is known"));
+        assert!(refused("memory:///x").contains("not a supported store"));
         assert!(refused("file:///x?fsync=no").contains("no options"));
         assert!(refused("s3://key:secret@bucket/x").contains("variables of the daemon"));
         assert!(refused("s3://bucket/x?secret_access_key=1").contains("variable of the daemon"));
@@ -426,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_compares_only_what_is_signed() {
+    fn only_signed_s3_payloads_count_as_verified() {
         let compares = |url: &str| StoredObjects::open(url, Vec::new()).unwrap().compares();
         assert!(compares("s3://bucket/x?region=eu") && compares("s3://bucket/x?unsigned_payload=off"));
         for option in
@@ -437,23 +445,23 @@ mod tests {
     }
 
     #[test]
-    fn what_a_good_url_lacks_is_told() {
-        let doubt = |url: &str| StoredObjects::doubt(url).unwrap_or_default();
-        assert!(doubt("file:///no/such/folder").contains("/no/such/folder is not there"));
-        assert!(doubt("s3://bucket/x?endpoint=http://127.0.0.1:9").contains("allow_http=true"));
+    fn missing_directory_and_plain_http_produce_warnings() {
+        let warning = |url: &str| StoredObjects::warning(url).unwrap_or_default();
+        assert!(warning("file:///no/such/folder").contains("/no/such/folder does not exist"));
+        assert!(warning("s3://bucket/x?endpoint=http://127.0.0.1:9").contains("allow_http=true"));
         for url in ["file:///", "s3://bucket/x?endpoint=http://127.0.0.1:9&allow_http=true", "s3://bucket/x"] {
-            assert_eq!(doubt(url), "", "{url}");
+            assert_eq!(warning(url), "", "{url}");
         }
     }
 
     #[tokio::test]
-    async fn a_folder_is_a_store_and_nothing_is_written_where_it_is_not() {
+    async fn directory_store_works_only_once_the_directory_exists() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("tier");
         let store = StoredObjects::open(&format!("file://{}", folder.display()), Vec::new()).unwrap();
         let bytes = Bytes::from(vec![7; PART_BYTES + 5]);
         assert!(
-            matches!(store.create("a/b", bytes.clone()).await, Err(ObjectError::Failed(why)) if why.contains("not there"))
+            matches!(store.create("a/b", bytes.clone()).await, Err(ObjectError::Failed(why)) if why.contains("not exist"))
         );
         assert!(store.upload("a/b", 1).await.is_err() && !folder.exists());
         std::fs::create_dir(&folder).unwrap();
@@ -463,8 +471,8 @@ mod tests {
             (Ok(true), Ok(false))
         );
         assert_eq!(store.read("a/b", 0..3).await.unwrap(), "one");
-        assert!(store.read("a/b", 0..4).await.is_err(), "no more than there is");
-        // An upload that is dropped leaves nothing; one of fewer bytes than were told is none.
+        assert!(store.read("a/b", 0..4).await.is_err(), "a read past the end fails");
+        // A dropped, incomplete upload leaves no object.
         let size = bytes.len() as u64;
         let mut dropped = store.upload("c", size).await.unwrap();
         dropped.part(bytes.slice(..PART_BYTES)).await.unwrap();
@@ -486,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_object_goes_in_parts_that_a_store_takes() {
+    fn part_size_keeps_large_objects_within_the_part_limit() {
         for (size, part) in [(0, 8 << 20), (80_000 << 20, 8 << 20), (1 << 40, 105 << 20)] {
             let bytes = upload::part_bytes(size);
             assert_eq!(bytes, part, "{size}");

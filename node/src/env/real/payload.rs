@@ -1,4 +1,4 @@
-//! Payloads on blocking threads: `sendfile` out, one block-sized buffer in.
+//! Payload transfers on blocking threads. Sending uses `sendfile`, and receiving uses one block-sized buffer.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -12,15 +12,15 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::env::{ReadAt, Sink};
 
-/// Of this process: a test must know that payloads went this way.
+/// Process-wide counter, with which tests check that `sendfile` was used.
 static SENDFILE_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// How many bytes this process sent by `sendfile`.
+/// Returns the number of bytes that this process has sent with `sendfile`.
 pub fn sendfile_bytes() -> u64 {
     SENDFILE_BYTES.load(Ordering::Relaxed)
 }
 
-/// Told how many more bytes went through. An error ends the transfer.
+/// Callback that receives the number of newly transferred bytes. An error aborts the transfer.
 pub(super) type Moved<'a> = dyn FnMut(u64) -> io::Result<()> + 'a;
 
 /// A socket outside tokio.
@@ -60,7 +60,7 @@ impl Blocking {
         }
     }
 
-    /// Waits until it takes bytes again.
+    /// Waits until the socket is writable, for at most `idle`.
     fn wait_writable(&self, idle: Duration) -> io::Result<()> {
         let idle = Timespec::try_from(idle).map_err(io::Error::other)?;
         loop {
@@ -74,8 +74,8 @@ impl Blocking {
     }
 }
 
-/// Sends `source` from `offset` to the size that it had when it was opened; a receiver that takes nothing for `idle`
-/// is given up. The socket's own time-out would not do: `sendfile` starts it anew for every few pages.
+/// Sends `source` from `offset` up to the size it had when it was opened. Times out if the receiver accepts nothing
+/// for `idle`. The socket's own time-out is not enough, because `sendfile` restarts it every few pages.
 pub(super) fn send(
     socket: &Blocking,
     source: &dyn ReadAt,
@@ -100,7 +100,7 @@ pub(super) fn send(
                     Err(e) => return Err(e.into()),
                 };
                 if sent == 0 {
-                    return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file became shorter"));
+                    return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated"));
                 }
                 SENDFILE_BYTES.fetch_add(sent as u64, Ordering::Relaxed);
                 moved(sent as u64)?;

@@ -1,4 +1,4 @@
-//! The log's files, looked at before raft-log opens them and afterwards.
+//! Checks and repairs of the log's files before and after raft-log opens them.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -10,19 +10,21 @@ use rustix::fs::{Advice, fadvise};
 
 use super::types::{Wal, invalid};
 
-/// What raft-log's own files end in. Their names sort as they follow each other.
+/// Extension of raft-log's chunk files. Their names sort in log order.
 const WAL: &str = "wal";
-/// Enough of a file to tell whether anything was ever written to it: its first record begins with its kind.
+/// Bytes to read to detect whether a file was ever written: its first record starts with a record kind.
 const BEGIN_BYTES: u64 = 8;
-/// What a disk writes as a whole, at the least.
+/// Smallest unit that a disk writes atomically, in bytes.
 const SECTOR: usize = 512;
 
 /// The files of a log, oldest first, with their lengths.
 pub(super) struct Files(Vec<(PathBuf, u64)>);
 
 impl Files {
-    /// Those in `dir`. An error if one is empty, and another that follows it is not: raft-log would panic over it. It
-    /// writes to a file only once the one before is whole; after a crash the last ones may all be empty, or zeros.
+    /// Lists the chunk files in `dir`. Fails if a written file follows an empty one, which would make raft-log panic.
+    ///
+    /// raft-log writes to a file only after the previous one is complete. After a crash, the last files may all be
+    /// empty or contain only zeros.
     pub(super) fn of(dir: &Path) -> io::Result<Self> {
         let mut files = Vec::new();
         for entry in fs::read_dir(dir)? {
@@ -38,7 +40,7 @@ impl Files {
             match empty {
                 None if *length == 0 => empty = Some(path),
                 Some(empty) if written(path)? => {
-                    return Err(invalid(format!("{} is empty, and {} is not", empty.display(), path.display())));
+                    return Err(invalid(format!("{} is empty, but {} is not", empty.display(), path.display())));
                 }
                 _ => {}
             }
@@ -46,9 +48,9 @@ impl Files {
         Ok(Self(files))
     }
 
-    /// What is read from now on is on the disk. An earlier process may have been killed between a write and its
-    /// fsync; and after an fsync that failed the kernel takes for written what never was, so nothing is left in its
-    /// cache.
+    /// Syncs the files and drops them from the page cache, so that later reads return only durable data. The previous
+    /// process may have been killed between a write and its fsync, and after a failed fsync the kernel treats
+    /// unwritten pages as clean.
     pub(super) fn settle(&self) -> io::Result<()> {
         self.0.iter().try_for_each(|(path, _)| {
             let file = File::open(path)?;
@@ -57,18 +59,19 @@ impl Files {
         })
     }
 
-    /// Cuts off a record of which only the first sectors reached the disk before the power failed; tells whether there was
-    /// one. Such a file has its new length, and zeros in place of the rest. raft-log takes that for damage, unless all of
-    /// the record is zeros.
+    /// Truncates a record of which only the first sectors reached the disk before a power cut. Returns whether there
+    /// was one.
     ///
-    /// Records end with their checksum: one that zeros end was never whole, so never acknowledged. Zeros that something
-    /// follows stay damage: a power cut may leave them too, and nothing tells them from a lost sector.
+    /// Such a file has its new length, with zeros in place of the unwritten sectors. raft-log treats that as damage
+    /// unless the whole record is zeros. A record ends with its checksum, so one that ends in zeros was never
+    /// complete and never acknowledged. Zeros followed by other data still count as damage: a power cut can cause
+    /// them too, but they cannot be distinguished from a lost sector.
     pub(super) fn cut_torn(&self) -> io::Result<bool> {
         let Some((path, _)) = self.0.last() else { return Ok(false) };
         let bytes = fs::read(path)?;
         let Some(begin) = first_bad(&bytes) else { return Ok(false) };
         let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        // Zeros in the last sector that was written may belong to the record.
+        // Zeros in the last written sector may be part of the record.
         let end = written.next_multiple_of(SECTOR);
         let Some(mut begun) = bytes.get(begin..end).filter(|_| end < bytes.len()) else { return Ok(false) };
         if !RaftLogRecord::<Wal>::decode(&mut begun).is_err_and(|e| e.kind() == io::ErrorKind::UnexpectedEof) {
@@ -80,20 +83,20 @@ impl Files {
         Ok(true)
     }
 
-    /// Tells what was cut off when the log was opened.
-    pub(super) fn tell_cut(&self) {
+    /// Logs each file that was truncated while the log was opened.
+    pub(super) fn log_truncations(&self) {
         for (path, length) in &self.0 {
             let left = fs::metadata(path).map_or(0, |found| found.len());
             let cut = length.saturating_sub(left);
             if cut > 0 {
                 let file = path.display();
-                tracing::warn!(%file, cut, "the log ended with a write that never finished; it was cut off");
+                tracing::warn!(%file, cut, "truncated a write that never finished at the end of the log");
             }
         }
     }
 }
 
-/// Where the first record begins that cannot be read.
+/// Returns the offset of the first unreadable record.
 fn first_bad(bytes: &[u8]) -> Option<usize> {
     let mut rest = bytes;
     while !rest.is_empty() {

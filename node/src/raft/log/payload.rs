@@ -1,7 +1,7 @@
-//! What an entry carries, as the log writes it: `length u32 | crc32c of the length u32 | body`, little-endian.
+//! The on-disk format of an entry's payload: `length u32 | crc32c of the length u32 | body`, little-endian.
 //!
-//! raft-log's checksum comes after the body. Without one over the length, a flipped bit there asks for more bytes
-//! than the file has, and that looks like a torn write: acknowledged entries would be cut away in silence.
+//! raft-log's own checksum follows the body. Without a checksum over the length, a flipped bit could point past the
+//! end of the file. That would look like a torn write, and acknowledged entries would be silently truncated.
 //!
 //! The body is bincode: the version, then openraft's payload. The entry's id is raft-log's part of the record.
 //! `node/fixtures` holds a body of each version.
@@ -19,7 +19,7 @@ use crate::raft::types::Types;
 /// Blank, membership, or an application's entry.
 pub(super) type EntryPayload = openraft::type_config::alias::EntryPayloadOf<Types>;
 
-/// Raised when the body changes.
+/// Format version of the body. Increment it when the encoding changes.
 pub(super) const VERSION: u16 = 1;
 
 /// An encoded payload.
@@ -27,18 +27,18 @@ pub(super) const VERSION: u16 = 1;
 pub(super) struct Payload(pub(super) Bytes);
 
 impl Payload {
-    /// How much memory it takes, in bytes.
+    /// Returns the encoded size, in bytes.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Encodes. An error if it is larger than any record may be.
+    /// Encodes a payload. Fails if it exceeds the maximum size of a record.
     pub(super) fn encode_entry(payload: &EntryPayload) -> io::Result<Self> {
         let body = bincode_options().serialize(&(VERSION, payload)).map_err(|e| invalid(e.to_string()))?;
         Ok(Self(body.into()))
     }
 
-    /// Decodes. An error is a defect, not damage: the checksums were right.
+    /// Decodes the payload. The checksums have already matched, so an error indicates a bug, not damage.
     pub(super) fn decode_entry(&self) -> io::Result<EntryPayload> {
         self.check_version()?;
         let (_, payload): (u16, EntryPayload) = bincode_options()
@@ -75,12 +75,14 @@ impl Decode for Payload {
         }
         let length = u32::from_le_bytes(length) as usize;
         if length > BODY_BYTES_MAX {
-            return Err(invalid(format!("a log entry claims {length} bytes, more than any has")));
+            return Err(invalid(format!(
+                "a log entry claims {length} bytes, more than the limit of {BODY_BYTES_MAX}"
+            )));
         }
         let mut body = vec![0; length];
         r.read_exact(&mut body)?;
         let payload = Self(body.into());
-        // At open rather than when the entry is applied.
+        // Fail when the log is opened, not when the entry is applied.
         payload.check_version()?;
         Ok(payload)
     }

@@ -13,10 +13,11 @@ use crate::raft::types::{LogEntry, LogId, Types, Vote};
 
 /// A bounded read stops once it has this many bytes of entries.
 pub(super) const READ_BYTES_MAX: usize = 2 << 20;
-/// One message to a member has so many: it has to get through soon, over a slow network too.
+/// Size limit of the entries in one message to a member, in bytes. The message must arrive quickly even on a slow
+/// network.
 const SEND_BYTES_MAX: usize = 256 << 10;
 
-/// Reads entries and the vote beside the writer.
+/// Reads entries and the vote concurrently with the writer.
 #[derive(Clone)]
 pub struct WalReader {
     shared: Shared,
@@ -33,7 +34,7 @@ impl WalReader {
         Self { shared }
     }
 
-    /// The entries of `from..to` that the log holds, up to `bytes_max` and at least one.
+    /// Returns the stored entries in `from..to`. Stops once `bytes_max` is reached, but not before the first entry.
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         let records = self.records(from, to, bytes_max)?;
         // Decoding needs no lock.
@@ -49,7 +50,7 @@ impl WalReader {
         if from >= to {
             return Ok(records);
         }
-        // Only a log without a purge may begin anywhere.
+        // A log that was never purged may start at any index.
         let mut expected = purged.map(|_| from);
         let mut bytes = 0;
         for record in log.read(from, to) {
@@ -92,7 +93,7 @@ impl RaftLogReader<Types> for WalReader {
         self.read(start, end, SEND_BYTES_MAX)
     }
 
-    /// In bounded steps: after a restart the whole log may be asked for at once.
+    /// Reads in bounded steps, because Raft may request the whole log after a restart.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -122,7 +123,7 @@ impl RaftLogReader<Types> for WalReader {
     }
 }
 
-/// `from..to`.
+/// Converts a range to the half-open `from..to`.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,

@@ -1,10 +1,10 @@
-//! The crash points at the change from one chunk to the next, which raft-log makes within an append.
+//! Crash points at chunk rotation, which raft-log performs within an append.
 
 use raft_log::RaftLog;
 
 use super::types::Wal;
 
-/// Sees whether an append closed a chunk. Nothing in a build without crash points.
+/// Detects whether an append closed a chunk. Does nothing in builds without crash points.
 pub(super) struct Rotation {
     #[cfg(all(feature = "crash-points", debug_assertions))]
     closed: usize,
@@ -19,7 +19,7 @@ impl Rotation {
         Self { closed: log.stat().closed_chunks.len() }
     }
 
-    /// The new chunk's file is there, and nothing in it is durable.
+    /// Passes the crash point at which the new chunk's file exists but holds nothing durable.
     pub(super) fn pass(self, log: &RaftLog<Wal>) {
         if log.stat().closed_chunks.len() != self.closed {
             ROTATED.store(true, std::sync::atomic::Ordering::SeqCst);
@@ -37,7 +37,7 @@ impl Rotation {
     pub(super) fn pass(self, _: &RaftLog<Wal>) {}
 }
 
-/// The first write after the change is durable.
+/// Passes the crash point at which the first write after a rotation is durable.
 pub(super) fn durable() {
     #[cfg(all(feature = "crash-points", debug_assertions))]
     if ROTATED.swap(false, std::sync::atomic::Ordering::SeqCst) {

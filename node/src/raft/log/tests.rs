@@ -18,7 +18,7 @@ use crate::raft::types::{AppEntry, Peer};
 const TICK_V1: &[u8] = include_bytes!("../../../fixtures/log-entry-v1.bin");
 const MEMBERSHIP_V1: &[u8] = include_bytes!("../../../fixtures/log-membership-v1.bin");
 
-/// Small chunks, so that a few entries make several.
+/// Uses small chunks, so that a few entries fill several.
 fn tuning() -> LogTuning {
     LogTuning { chunk_bytes: 600, cache_bytes: 200, ballast_bytes: 4096, ..LogTuning::default() }
 }
@@ -51,7 +51,7 @@ async fn entries(log: &mut WalLog) -> io::Result<Vec<LogEntry>> {
     log.get_log_reader().await.try_get_log_entries(..).await
 }
 
-/// All that a log is asked for at a start.
+/// Everything that Raft reads from a log at start-up.
 #[derive(Debug, PartialEq)]
 struct Content {
     vote: Option<Vote>,
@@ -81,7 +81,7 @@ async fn everything_survives_a_reopen() {
     let mut log = open(&path).unwrap();
     let vote = Vote::new_committed(3, 2);
     log.save_vote(&Vote::new(2, 1)).await.unwrap();
-    // In one term: first for a candidate, then for the one that the others elected.
+    // Two votes in one term: first for a candidate, then for the node that won the election.
     log.save_vote(&Vote::new(3, 7)).await.unwrap();
     log.save_vote(&vote).await.unwrap();
     log.blocking_append(ticks(1, 0..20)).await.unwrap();
@@ -109,7 +109,7 @@ async fn everything_survives_a_reopen() {
 }
 
 #[tokio::test]
-async fn what_raft_log_would_refuse_is_left_out() {
+async fn stale_commits_and_empty_truncations_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
     log.truncate_after(None).await.unwrap();
@@ -192,7 +192,7 @@ async fn a_dropped_callback_is_an_error() {
 }
 
 #[tokio::test]
-async fn the_ballast_is_given_back_before_the_log_opens() {
+async fn ballast_is_released_before_the_log_opens() {
     let dir = tempfile::tempdir().unwrap();
     let ballast = dir.path().join("ballast");
     let log = open(dir.path()).unwrap();
@@ -208,7 +208,7 @@ fn the_encoding_is_frozen() {
     for (fixture, payload) in [(TICK_V1, tick(3, 7).payload), (MEMBERSHIP_V1, membership())] {
         let mut bytes = Vec::new();
         codeq::Encode::encode(&Payload::encode_entry(&payload).unwrap(), &mut bytes).unwrap();
-        assert_eq!(bytes, fixture, "bytes on disk changed: that needs a new version");
+        assert_eq!(bytes, fixture, "the on-disk format changed: add a new version");
         let decoded: Payload = codeq::Decode::decode(fixture).unwrap();
         assert_eq!(decoded.decode_entry().unwrap(), payload);
     }

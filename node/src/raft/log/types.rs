@@ -1,18 +1,18 @@
-//! Ids and votes as the log writes them: `mark u8 | version u8 | fields`, little-endian, of fixed size.
+//! The on-disk format of log ids and votes: `mark u8 | version u8 | fields`, little-endian and of fixed size.
 //!
-//! raft-log's own framing has no lengths: a flipped bit in a record's kind or in an option's flag makes it read one
-//! thing as another. The mark ends that at the first byte, before a longer read meets the end of the file and looks
+//! raft-log's framing has no lengths, so a flipped bit in a record's kind or an option's flag makes it decode the
+//! wrong type. The mark detects this at the first byte, before a longer read reaches the end of the file and looks
 //! like a torn write.
 
 use std::io::{self, Read, Write};
 
 use codeq::{Decode, Encode};
 
-use super::done::Done;
+use super::callback::Done;
 use super::payload::Payload;
 use crate::raft::types::{LogId, Types, Vote};
 
-/// What raft-log is used with.
+/// The type parameters for raft-log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Wal;
 
@@ -39,8 +39,8 @@ pub(super) struct StoredId {
     pub(super) index: u64,
 }
 
-/// A vote. Ordered so that whatever openraft lets follow comes later: in one term the vote for the leader that won
-/// follows the vote for a candidate, whoever they are.
+/// A vote, ordered so that every successor that openraft allows compares greater. Within a term, the vote for the
+/// elected leader follows the vote for any candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StoredVote {
     pub(super) term: u64,
@@ -107,13 +107,13 @@ impl Decode for StoredVote {
         let committed = match committed {
             0 => false,
             1 => true,
-            other => return Err(invalid(format!("a vote is committed or not, it cannot be {other}"))),
+            other => return Err(invalid(format!("a vote's committed flag must be 0 or 1, not {other}"))),
         };
         Ok(Self { term, committed, node })
     }
 }
 
-/// What stands before the fields.
+/// The header that precedes the fields.
 struct Mark {
     mark: u8,
     version: u8,
@@ -130,7 +130,7 @@ impl Mark {
         let Self { mark, version, what } = self;
         let [found] = read_bytes(r)?;
         if found != *mark {
-            return Err(invalid(format!("{what} was expected and byte {found:#04x} found: the record is damaged")));
+            return Err(invalid(format!("expected {what}, found byte {found:#04x}: the record is damaged")));
         }
         let [found] = read_bytes(r)?;
         if found != *version {

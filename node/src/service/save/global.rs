@@ -1,5 +1,4 @@
-//! A save that waits for the global tier: its bytes are there before it is committed, and its manifest before it is
-//! acknowledged.
+//! Saves with `--ack global`: the object is uploaded before the commit, and its manifest before the acknowledgement.
 
 use std::sync::Arc;
 
@@ -20,34 +19,34 @@ use crate::tier::archive::archive;
 use crate::tier::deposit::deposit;
 
 impl Save {
-    /// Looks whether anybody can put things into the tier, before a byte is copied: who asks again and again while it is
-    /// away would leave a copy each time.
+    /// Checks that some node can write to global storage, before any data is copied. Otherwise each retry during an
+    /// outage would leave a copy behind.
     ///
     /// # Errors
-    /// Nobody can.
+    /// No suitable node can.
     pub(super) async fn check_reached(&self, state: &State, wish: &Wish) -> Result<(), Error> {
         let core = &self.core;
         if self.request.ack != Ack::Global {
             return Ok(());
         }
-        core.tier.looked_for(&core.env).await;
+        core.tier.wait_for_first_check(&core.env).await;
         if core.reaches_tier(state, core.me()) || archivist_for(core, state, wish).is_some() {
             return Ok(());
         }
-        Err(self.nobody_reaches("no node that can take a copy reaches it"))
+        Err(self.nobody_reaches("no node that can take a copy can reach it"))
     }
 
-    /// What this node says of its own tier, if it has one, tells more than `why`.
+    /// Builds the error for unreachable global storage. This node's own error, if any, is more specific than `why`.
     fn nobody_reaches(&self, why: &str) -> Error {
         let own = self.core.tier.reached().err().filter(|error| !matches!(error, TierError::Absent));
         let error = own.unwrap_or_else(|| TierError::Unreached(why.into()));
         error.not_reached(&self.request.name)
     }
 
-    /// Has the bytes put into the tier: by this node if it reaches it, else by a holder that does.
+    /// Uploads the version from this node or, if this node cannot reach global storage, from a holder that can.
     ///
     /// # Errors
-    /// Nobody could: nothing is committed.
+    /// The upload failed. Nothing is committed.
     pub(super) async fn deposit(&self, transfer: &mut Transfer) -> Result<Option<ObjectReceipt>, Error> {
         let Self { core, request, meter } = self;
         if request.ack != Ack::Global {
@@ -55,18 +54,18 @@ impl Save {
         }
         let not_reached = |error: TierError| error.not_reached(&request.name);
         let holder = transfer.archivist().await?;
-        let holder = holder.ok_or_else(|| self.nobody_reaches("no node that is up and has a copy reaches it"))?;
-        // However slow the tier is, it holds up no other save.
-        transfer.give_way();
-        tracing::info!(name = %request.name, request = %request.request, by = %core.name_of(holder.node), "goes into the global tier");
+        let holder = holder.ok_or_else(|| self.nobody_reaches("no live holder can reach it"))?;
+        // Slow global storage must not block other saves.
+        transfer.release_permit();
+        tracing::info!(name = %request.name, request = %request.request, by = %core.name_of(holder.node), "uploading to global storage");
         if holder.node == core.me() {
-            let turn = meter.while_queued(&core.env, core.tier.waited.acquire());
-            let _turn = transfer.keep_while(turn).await?;
+            let permit = meter.while_queued(&core.env, core.tier.foreground_uploads.acquire());
+            let _permit = transfer.keep_while(permit).await?;
             let done = transfer.keep_while(deposit(core, holder.copy, core.limits.payload(), meter)).await?;
-            core.tier.note_waited(done.as_ref().map(drop));
+            core.tier.record_upload(done.as_ref().map(drop));
             return done.map(Some).map_err(not_reached);
         }
-        let errand = core.send_on(holder.node, Errand::Deposit { copy: holder.copy });
+        let errand = core.delegate(holder.node, Errand::Deposit { copy: holder.copy });
         match transfer.keep_while(meter.while_queued(&core.env, errand)).await? {
             Ok(Report::Deposited(receipt)) => Ok(Some(receipt)),
             Ok(other) => Err(not_reached(TierError::Unreached(format!("{other:?}")))),
@@ -74,7 +73,7 @@ impl Save {
         }
     }
 
-    /// The command that commits, with what it says of the tier.
+    /// Builds the commit command, including the object's receipt and a changed archive policy.
     pub(super) fn command(
         &self,
         request: Request,
@@ -90,10 +89,10 @@ impl Save {
         }
     }
 
-    /// What was committed, once the tier says so too, if that was waited for.
+    /// Returns `saved`. With `--ack global`, first makes sure that the version is published in global storage.
     ///
     /// # Errors
-    /// The tier does not: the version is there, and the same request may find it archived later.
+    /// The version is committed but not published. A retry of the same request may still succeed.
     pub(super) async fn archived(&self, saved: Saved) -> Result<Saved, Error> {
         if self.request.ack != Ack::Global {
             return Ok(saved);
@@ -110,12 +109,12 @@ impl Save {
             }
             Some(node) => {
                 let errand = Errand::Archive { segment: saved.segment, version: saved.version };
-                let done = meter.while_queued(&core.env, core.send_on(node, errand)).await;
+                let done = meter.while_queued(&core.env, core.delegate(node, errand)).await;
                 done.map(drop).map_err(|error| error.message)
             }
-            // It was let go of meanwhile.
+            // The version has been removed meanwhile.
             None if !is_listed(&state, saved.segment, saved.version) => Ok(()),
-            None => Err("no node that is up and has a copy reaches it".into()),
+            None => Err("no live holder can reach it".into()),
         };
         match done {
             Ok(()) => {
@@ -125,35 +124,35 @@ impl Save {
                 }
                 let Saved { name, version, .. } = &saved;
                 let (why, hint) = if state.segments.contains_key(&saved.segment) {
-                    ("a newer one took its place, which is not there", "save again with --ack global")
+                    ("a newer version replaced it and has not been archived", "save again with --ack global")
                 } else {
-                    ("the name was removed", "a new save registers it anew")
+                    ("the name was removed", "save again to register the name")
                 };
                 let what = format!(
-                    "version {version} of {name} was saved, and the global tier does not have it, or not any more: {why}"
+                    "version {version} of {name} was saved, but is not or no longer in global storage: {why}"
                 );
                 Err(Error::new(Code::Conflict, what).hint(hint).unknown())
             }
             Err(why) => {
                 let Saved { name, version, .. } = &saved;
                 let what =
-                    format!("version {version} of {} is saved, and not published in the global tier: {why}", name);
+                    format!("version {version} of {} is saved, but not published in global storage: {why}", name);
                 let hint =
-                    format!("the same --request-id goes on with it ({}); see `cairn global status`", request.request);
+                    format!("retry with the same --request-id ({}); see `cairn global status`", request.request);
                 Err(Error::unavailable(what).hint(hint).unknown())
             }
         }
     }
 }
 
-/// Who is to have a copy, so that it can be put into the tier.
+/// Chooses a target that can upload its copy to global storage.
 pub(super) fn archivist_for(core: &Core, state: &State, wish: &Wish) -> Option<NodeId> {
     let others = state.members.keys().copied().filter(|node| !core.reaches_tier(state, *node));
     let without = wish.without.iter().copied().chain(others).collect();
     place(&candidates(state), &Wish { count: 1, without, ..wish.clone() }).first().copied()
 }
 
-/// Whether the tier has the version and says so; or a newer one, if the version is gone.
+/// Whether the version is published in global storage or, if it has been removed, a newer version is.
 fn is_archived(state: &State, segment: SegmentId, version: Version) -> bool {
     let newer =
         || state.archive(segment).is_some_and(|archive| archive.objects.range(version..).any(|(_, o)| o.is_whole()));
@@ -165,7 +164,7 @@ fn is_listed(state: &State, segment: SegmentId, version: Version) -> bool {
     state.version(segment, version).is_some()
 }
 
-/// Who finishes what a save began: this node, or a holder that is up and reaches the tier, or anybody who does.
+/// Chooses a node that can reach global storage to finish archiving: this node, else a live holder, else any other.
 fn archivist(core: &Arc<Core>, state: &State, segment: SegmentId, version: Version) -> Option<NodeId> {
     let record = state.version(segment, version)?;
     let reaches = |node: &NodeId| state.stays(*node) && core.reaches_tier(state, *node);

@@ -1,5 +1,5 @@
-//! A first save that was begun through another node, which stopped before the first version was there. The client
-//! continues here, with the same request and the bytes.
+//! Takes over a first save from a node that stopped before it committed the first version. The client retries on this
+//! node with the same request id and data.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use super::{REGISTERS_MAX, Save};
 use crate::service::step::propose_step;
 
 impl Save {
-    /// Frees the name if this very request has registered it through another node, which stopped before the first version
-    /// was there. Then it is registered again, for this node.
+    /// Frees the name if this request registered it through another node that stopped before the first commit. The
+    /// save then registers it again for this node.
     pub(super) async fn inherit(&self, state: State, deadline: Duration) -> Result<State, Error> {
         let Self { core, request, .. } = self;
         let begun = state.by_name(&request.name).filter(|known| known.head == Version::NONE && self.is_own(known));
@@ -21,20 +21,20 @@ impl Save {
             return Ok(state);
         }
         if state.is_up(owner) {
-            let message = format!("node {} works on this save, or has just stopped", core.name_of(owner));
+            let message = format!("node {} is running this save or has only just stopped", core.name_of(owner));
             return Err(Error::unavailable(message));
         }
         let id = segment.id;
         let unregister = |request| Command::Unregister { request, segment: id, scope: Scope::IfEmpty };
         let freed = propose_step(core, &request.name, self.step(&format!("unregister {id}")), deadline, unregister);
         if let Err(refused) = freed.await? {
-            // That node was quicker: the next try finds what became of it.
+            // The other node was faster. The next try finds its result.
             return Err(Error::unavailable(format!("the save continued on another node: {refused}")));
         }
         Ok(core.read(deadline).await?.state)
     }
 
-    /// Whether an earlier try of this very request has taken the name.
+    /// Whether an earlier try of this request registered the segment.
     pub(super) fn is_own(&self, segment: &Segment) -> bool {
         (0..REGISTERS_MAX).any(|nth| segment.registered.request == self.register_step(nth))
     }

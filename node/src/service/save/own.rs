@@ -1,4 +1,4 @@
-//! The owner's own copy: the spool's file becomes it, without being copied where the file system can.
+//! Turns the spool file into the owner's copy, without copying the bytes if the file system allows.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use super::transfer::{Order, source_failed};
 use crate::core::Core;
 use crate::env::Disk;
 
-/// Makes it exist, once the digest is known; not if nobody listens any more.
+/// Publishes the owner's copy once the digest is known, unless the save has ended and closed `listener`.
 pub(super) async fn keep_own<T>(order: Order, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
     let core = order.core.clone();
     let copy = core.env.copy_id();
@@ -32,7 +32,7 @@ async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Resu
     let adopt = move |disk: &Disk| disk.adopt(&source.file, source.opened.as_ref(), copy, spare);
     core.env.on_disk(adopt).await.map_err(|e| failed(&core, &e))?;
     crash_point!("own.adopted");
-    let over = || Error::unavailable("the save is over");
+    let over = || Error::unavailable("the save has ended");
     let known = tokio::select! {
         known = table.wait_for(Option::is_some) => known.ok().and_then(|known| known.clone()),
         () = listener.closed() => return Err(over()),
@@ -64,7 +64,7 @@ async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Resu
 
 fn failed(core: &Core, error: &io::Error) -> Error {
     match error.kind() {
-        // The application's file was taken away, replaced or cut off meanwhile.
+        // The application's file was removed, replaced or truncated meanwhile.
         io::ErrorKind::NotFound
         | io::ErrorKind::InvalidInput
         | io::ErrorKind::InvalidData

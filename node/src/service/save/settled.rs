@@ -1,4 +1,4 @@
-//! What became of a request before: a retry gets the same answer (R6), and a refusal is the last word.
+//! Results of earlier tries of a save: a retry gets the same reply (R6), and a refusal is final.
 
 use cairn_client::api::{Code, Error, Replica, Saved};
 use cairn_store::archive::Object;
@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::{Save, WAIT_MAX, until};
 
 impl Save {
-    /// The result of this request if it was committed, whichever node did it and whatever became of the version since.
+    /// Returns the result of this request if any node committed it, even if the version has since been removed.
     pub(super) fn committed(&self, state: &State) -> Option<Saved> {
         let commit = self.step("commit");
         let name_of = |node: NodeId| state.name_of(node).cloned();
@@ -26,7 +26,8 @@ impl Save {
                     epoch: *epoch,
                     size: *size,
                     digest: *digest,
-                    // Another node may have been asked before, at the same address, and be removed by now.
+                    // An earlier try may have reached another node at this address, which may have been removed
+                    // since.
                     owner: state.committer(commit).and_then(name_of),
                     replicas: Vec::new(),
                     ack: self.request.ack,
@@ -38,18 +39,18 @@ impl Save {
         })
     }
 
-    /// Whether a segment has another name, so that this id was given to two requests.
+    /// Whether `segment` has a different name, which means that two requests used this id.
     fn is_other(&self, state: &State, segment: SegmentId) -> bool {
         state.segments.get(&segment).is_some_and(|segment| segment.name != self.request.name)
     }
 
-    /// The refusal of an earlier try: nothing is moved again for what would be refused again.
+    /// Returns the refusal of an earlier try, so that no data is transferred for a commit that would be rejected.
     pub(super) fn refused(&self, state: &State) -> Option<Error> {
         let name = &self.request.name;
-        // What was done, and is not this save, was another one.
+        // A successful reply here belongs to a different request.
         match state.answer(self.step("commit"))?.as_ref().err().unwrap_or(&Rejection::RequestMismatch) {
-            // What `rule_out` leaves, and why it was refused is not known any more; or its node was removed
-            // meanwhile, which may have been another one at this address. Not as if the name were not there.
+            // Either `rule_out` left this reply and the original reason is lost, or the saving node was removed,
+            // possibly another one at this address. `NotFound` would wrongly suggest that the name does not exist.
             Rejection::NoSuchSegment | Rejection::NoSuchNode(_) => {
                 let message = format!("a save of {name} with this request id was refused before");
                 Some(Error::new(Code::Conflict, message).hint("save with a new request id"))
@@ -62,7 +63,7 @@ impl Save {
         let commit = self.step("commit");
         let (version, record) = segment.versions.iter().find(|(_, v)| v.request == commit)?;
         let name_of = |node: NodeId| state.name_of(node).cloned();
-        // Nodes of a former cluster had the same numbers.
+        // A former cluster used the same node ids for other nodes.
         let restored = state.origin.as_ref().is_some_and(|origin| record.epoch < origin.floor);
         let owner = Some(record.owner).filter(|_| !restored);
         let others = record.copies.iter().filter(|c| Some(c.node) != owner);
@@ -82,17 +83,17 @@ impl Save {
         })
     }
 
-    /// This request was refused for good, so it must not be committed later: the commit of an earlier try may still be
-    /// on its way to the log.
+    /// Makes a refusal final. An earlier try's commit may still be in flight, and must not be applied later.
     ///
-    /// A commit of no copies takes the place of its answer: it is refused, and refusals are remembered. If the other
-    /// one came first, that is the result.
+    /// Proposes an empty commit under the same step id. It is rejected, and the remembered rejection blocks the
+    /// earlier commit. If the earlier commit was applied first, its result is returned.
     ///
-    /// A node that ends has no last word: what failed may have failed by that, and goes well when the node is back.
+    /// A stopping node makes no refusal final: the shutdown may have caused the failure, and a retry may succeed
+    /// after the restart.
     pub(super) async fn rule_out(&self, error: Error) -> Result<Saved, Error> {
         let (core, deadline) = (&self.core, self.deadline());
         let unsettled = |error| Err(Error { retryable: true, ..error }.unknown());
-        // Nor has one without a quorum: what it leaves in a log may be agreed on later, and would be the save's end.
+        // Without a quorum, the empty commit could be committed later and would then fail a retry of the save.
         if core.stop.is_set() || core.read(deadline).await.is_err() {
             return unsettled(error);
         }
@@ -109,11 +110,12 @@ impl Save {
             keep: 1,
             labels: Default::default(),
         };
-        // An earlier try may have waited longer than this one: its commit must not outlive what takes its place.
+        // An earlier try may have had a longer time-out. The rejection must be remembered until its commit has
+        // expired.
         let request = until(core, self.step("commit"), deadline + WAIT_MAX);
         let ruled_out = core.propose(Command::Commit { request, commit: nothing }, deadline).await;
         match ruled_out {
-            // Refused as it should be, or there is an answer of an earlier try.
+            // Rejected as intended, or an earlier try already has a reply.
             Ok(Ok(_) | Err(Rejection::NoSuchSegment | Rejection::RequestMismatch)) => match core.read(deadline).await
             {
                 Ok(view) => match self.committed(&view.state) {
@@ -122,7 +124,7 @@ impl Save {
                 },
                 Err(_) => unsettled(error),
             },
-            // Nothing is remembered of it.
+            // The cluster has not recorded a reply.
             Ok(Err(_)) | Err(_) => unsettled(error),
         }
     }

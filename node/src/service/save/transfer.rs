@@ -1,7 +1,7 @@
-//! The copies of a save on their way: hashed once, kept here, pushed to every target; receipts gathered, targets that
-//! fail replaced.
+//! Makes the copies of a save: hashes the source once, keeps the owner's copy, pushes to every target, collects the
+//! receipts and replaces targets that fail.
 //!
-//! Everything that was begun ends with the [`Transfer`]: its tasks notice that nobody listens any more.
+//! Dropping the [`Transfer`] closes its channel, which cancels all of its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
 use super::global::archivist_for;
 use super::own::keep_own;
-use super::{Target, who_cannot};
+use super::{Target, describe_unable};
 use crate::core::Core;
 use crate::data::digest::table_of;
 use crate::data::push::{PushError, TableWatch, push};
@@ -29,22 +29,22 @@ use crate::planning::candidates;
 use crate::raft::rpc;
 use crate::storage::{RENEW_BEFORE, Renewal};
 
-/// How often a save that waits looks whether receipts run out soon.
+/// Interval at which a waiting save checks for receipts that are about to expire.
 const RENEW_EVERY: Duration = Duration::from_secs(300);
 
-/// How often a busy target is asked before another one is looked for.
+/// Number of pushes to a busy target before it is replaced.
 const BUSY_TRIES: u32 = 4;
-/// The pause before it is asked again, besides the time that it takes to say no.
-const BUSY_PAUSE: Duration = Duration::from_secs(1);
+/// Delay before a busy target is retried, in addition to the time that it takes to refuse.
+const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A file of the spool, opened once; its descriptor is held to the end (R13).
+/// A spool file. It is opened once and held open until the save ends (R13).
 #[derive(Clone)]
 pub(super) struct Source {
     pub(super) file: String,
     pub(super) opened: Arc<dyn ReadAt>,
 }
 
-/// What all copies of one save have in common.
+/// The inputs shared by all copies of one save.
 #[derive(Clone)]
 pub(super) struct Order {
     pub(super) core: Arc<Core>,
@@ -56,7 +56,7 @@ pub(super) struct Order {
 }
 
 impl Order {
-    /// Begins to hash the source.
+    /// Starts hashing the source.
     pub(super) fn new(
         core: &Arc<Core>,
         request: &Arc<SaveRequest>,
@@ -70,11 +70,11 @@ impl Order {
     }
 }
 
-/// What the tasks of one save report.
-enum News {
-    /// The owner's own copy.
+/// A result from one of the save's tasks.
+enum Report {
+    /// The result of the owner's copy.
     Own(Result<Receipt, Error>),
-    /// A target's.
+    /// The result of a push.
     Target(NodeId, Result<Receipt, PushError>),
 }
 
@@ -87,26 +87,34 @@ pub(super) struct Transfer {
     receipts: BTreeMap<NodeId, Receipt>,
     /// Why targets failed.
     reasons: Vec<String>,
-    /// Whether one of them only had too much to do.
+    /// Whether any target failed only because it was busy.
     busy: bool,
-    tell: mpsc::Sender<News>,
-    news: mpsc::Receiver<News>,
-    place: Option<OwnedSemaphorePermit>,
+    sender: mpsc::Sender<Report>,
+    reports: mpsc::Receiver<Report>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Transfer {
-    /// Begins to make all of them. `place` is the save's own, and is held to the end.
-    pub(super) fn begin(order: Order, wish: Wish, place: OwnedSemaphorePermit) -> Self {
-        let (tell, news) = mpsc::channel(usize::from(order.request.replicas) + 1);
-        let (pending, receipts, reasons) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
-        let mut transfer =
-            Self { order, wish, pending, receipts, reasons, tell, news, busy: false, place: Some(place) };
+    /// Starts making all copies. The transfer holds the save's `permit`.
+    pub(super) fn begin(order: Order, wish: Wish, permit: OwnedSemaphorePermit) -> Self {
+        let (sender, reports) = mpsc::channel(usize::from(order.request.replicas) + 1);
+        let mut transfer = Self {
+            order,
+            wish,
+            pending: BTreeSet::new(),
+            receipts: BTreeMap::new(),
+            reasons: Vec::new(),
+            sender,
+            reports,
+            busy: false,
+            permit: Some(permit),
+        };
         transfer.keep_own();
         transfer.push_to_more();
         transfer
     }
 
-    /// Waits until the acknowledgement that was asked for is reached with receipts that last, or can no longer be.
+    /// Waits until enough valid receipts exist for the requested acknowledgement. Fails once that is impossible.
     pub(super) async fn until_enough(&mut self) -> Result<Arc<BlockTable>, Error> {
         let request = self.order.request.clone();
         loop {
@@ -117,7 +125,7 @@ impl Transfer {
                 Verdict::Never => return Err(self.not_reached()),
                 Verdict::Wait => {}
             }
-            self.hear().await?;
+            self.next_report().await?;
         }
         match self.order.table.borrow().as_ref() {
             Some(Ok(table)) => Ok(table.clone()),
@@ -125,78 +133,78 @@ impl Transfer {
         }
     }
 
-    /// Waits for the next report, and sees to it that the receipts last meanwhile.
-    async fn hear(&mut self) -> Result<(), Error> {
+    /// Handles the next report, or renews the receipts if none arrives in time.
+    async fn next_report(&mut self) -> Result<(), Error> {
         let env = self.order.core.env.clone();
-        match env.timeout(RENEW_EVERY, self.news.recv()).await {
-            Some(Some(news)) => drop(self.take(news)?),
+        match env.timeout(RENEW_EVERY, self.reports.recv()).await {
+            Some(Some(report)) => drop(self.take(report)?),
             Some(None) => return Err(self.not_reached()),
             None => drop(self.renew().await?),
         }
         Ok(())
     }
 
-    /// Waits for something else, for hours perhaps, while copies arrive and the receipts last.
+    /// Awaits `work`, which may take hours, while collecting and renewing receipts.
     ///
     /// # Errors
-    /// This node's own copy was lost, or the name was taken over.
+    /// The owner's copy was lost, or the name was taken over.
     pub(super) async fn keep_while<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
-        let hear = async {
+        let collect = async {
             loop {
-                if let Err(error) = self.hear().await {
+                if let Err(error) = self.next_report().await {
                     return error;
                 }
             }
         };
-        // Together: either may wait for what the other one holds.
+        // Poll both: each may wait for something that the other holds.
         tokio::select! {
             biased;
             done = work => Ok(done),
-            error = hear => Err(error),
+            error = collect => Err(error),
         }
     }
 
-    /// As [`keep_while`](Self::keep_while), but no longer than until a copy is on another node that is up and stays.
+    /// Like [`keep_while`](Self::keep_while), but returns as soon as another live, non-draining node has a copy.
     pub(super) async fn keep_while_alone(&mut self, work: impl Future<Output = ()>) -> Result<(), Error> {
-        let hear = async {
+        let collect = async {
             loop {
                 tokio::select! {
                     biased;
                     () = self.until_elsewhere() => return Ok(()),
-                    heard = self.hear() => heard?,
+                    result = self.next_report() => result?,
                 }
             }
         };
         tokio::select! {
             biased;
             () = work => Ok(()),
-            heard = hear => heard,
+            result = collect => result,
         }
     }
 
-    /// Waits until one of the other holders so far is up, and stays.
+    /// Waits until one of the other current holders is up and not draining.
     fn until_elsewhere(&self) -> impl Future<Output = ()> + use<> {
         let (core, mut view) = (&self.order.core, self.order.core.view.clone());
         let others: Vec<NodeId> = self.receipts.keys().copied().filter(|node| *node != core.me()).collect();
         async move {
             if view.wait_for(|view| others.iter().any(|node| view.state.stays(*node))).await.is_err() {
-                // This node is stopping: nothing more will be known.
+                // This node is stopping and will apply no more entries.
                 std::future::pending().await
             }
         }
     }
 
-    /// Lets another save begin: this one waits for something else.
-    pub(super) fn give_way(&mut self) {
-        self.place = None;
+    /// Releases the permit, so that another save can start while this one waits.
+    pub(super) fn release_permit(&mut self) {
+        self.permit = None;
     }
 
-    /// The receipts so far.
+    /// Returns the receipts that have arrived.
     pub(super) fn receipts(&self) -> Vec<Receipt> {
         self.receipts.values().copied().collect()
     }
 
-    /// The other holders so far.
+    /// Returns the other nodes that have issued a receipt.
     pub(super) fn replicas(&self) -> Vec<Replica> {
         let core = &self.order.core;
         let view = core.view.borrow();
@@ -205,8 +213,7 @@ impl Transfer {
         self.receipts.keys().filter(|node| **node != core.me()).filter_map(replica).collect()
     }
 
-    /// A copy from which the bytes can get into the global tier, once there is one: this node's own if it reaches the
-    /// tier; none if there will be none.
+    /// Waits for a copy on a node that can reach global storage, preferably this one. `None` if there will be none.
     pub(super) async fn archivist(&mut self) -> Result<Option<Receipt>, Error> {
         loop {
             let (core, me) = (self.order.core.clone(), self.order.core.me());
@@ -220,11 +227,11 @@ impl Transfer {
             if !self.pending.iter().any(reaches) {
                 return Ok(None);
             }
-            self.hear().await?;
+            self.next_report().await?;
         }
     }
 
-    /// Whether a copy must go to a node that reaches the global tier, because none does or will that has one.
+    /// Whether the save needs another target because no current or pending holder can reach global storage.
     fn lacks_archivist(&self, state: &State) -> bool {
         let core = &self.order.core;
         let reaches = |node: &NodeId| core.reaches_tier(state, *node);
@@ -234,8 +241,8 @@ impl Transfer {
             && !self.others().any(|node| reaches(&node))
     }
 
-    /// Goes on after the commit until all copies that were wanted are there: late receipts become confirmations (R9).
-    pub(super) fn go_on(mut self, version: Version) {
+    /// Finishes the pending pushes in the background after the commit, and confirms their receipts (R9).
+    pub(super) fn finish_in_background(mut self, version: Version) {
         if self.pending.is_empty() {
             return;
         }
@@ -245,45 +252,45 @@ impl Transfer {
             let _pushed = pushed;
             let confirm_all = async {
                 while !self.pending.is_empty() {
-                    let Some(news) = self.news.recv().await else { return };
-                    let (Ok(Some(receipt)), Some(Ok(table))) = (self.take(news), self.order.table.borrow().clone())
+                    let Some(report) = self.reports.recv().await else { return };
+                    let (Ok(Some(receipt)), Some(Ok(table))) = (self.take(report), self.order.table.borrow().clone())
                     else {
                         continue;
                     };
-                    // Without it the copy is a stray.
+                    // A copy whose confirmation fails is orphaned.
                     let _ = core.confirm(segment, version, table.digest(), receipt).await;
                 }
             };
             tokio::select! {
                 biased;
                 () = confirm_all => {}
-                // Nobody wants its copies any more.
-                () = core.until_let_go(segment, version) => {}
+                // The version has been removed and needs no more copies.
+                () = core.until_deleted(segment, version) => {}
             }
         });
     }
 
-    /// What a report changes. Only the owner's own copy cannot be replaced.
-    fn take(&mut self, news: News) -> Result<Option<Receipt>, Error> {
-        match news {
-            News::Own(own) => {
+    /// Applies a report. A failed target is replaced, but a failure of the owner's copy is fatal.
+    fn take(&mut self, report: Report) -> Result<Option<Receipt>, Error> {
+        match report {
+            Report::Own(own) => {
                 let receipt = own?;
                 self.receipts.insert(receipt.node, receipt);
                 Ok(None)
             }
-            News::Target(node, Ok(receipt)) => {
+            Report::Target(node, Ok(receipt)) => {
                 self.pending.remove(&node);
                 self.receipts.insert(node, receipt);
                 Ok(Some(receipt))
             }
-            // Nobody will take it any more.
-            News::Target(node, Err(PushError::Refused(refusal))) if refusal.code == RefusalCode::StaleEpoch => {
+            // Every other target would refuse too.
+            Report::Target(node, Err(PushError::Refused(refusal))) if refusal.code == RefusalCode::StaleEpoch => {
                 self.pending.remove(&node);
                 let name = &self.order.request.name;
                 Err(Error::new(Code::Conflict, format!("{name} was taken over during the save"))
-                    .hint(format!("see `cairn show {name}`; load the newest version before you go on")))
+                    .hint(format!("see `cairn show {name}`; load the newest version before you continue")))
             }
-            News::Target(node, Err(error)) => {
+            Report::Target(node, Err(error)) => {
                 self.pending.remove(&node);
                 self.busy |= error.is_busy();
                 let another = !matches!(error, PushError::Source);
@@ -299,7 +306,7 @@ impl Transfer {
     fn give_up(&mut self, node: NodeId, why: &str) {
         let (core, request) = (&self.order.core, &self.order.request);
         let target = core.name_of(node);
-        tracing::warn!(name = %request.name, request = %request.request, %target, why, "a target failed");
+        tracing::warn!(name = %request.name, request = %request.request, %target, why, "failed to push to a target");
         self.reasons.push(format!("{target}: {why}"));
         self.wish.without.insert(node);
     }
@@ -320,7 +327,7 @@ impl Transfer {
         self.receipts.keys().copied().filter(move |node| *node != me)
     }
 
-    /// Asks for new receipts where the old ones run out soon (R1). False if a holder was lost by that.
+    /// Renews the receipts that are about to expire (R1). Returns `false` if a holder had to be dropped.
     async fn renew(&mut self) -> Result<bool, Error> {
         let core = self.order.core.clone();
         let time = core.now().state.time;
@@ -336,7 +343,7 @@ impl Transfer {
             };
             match renewed {
                 Renewal::Renewed(receipt) => drop(self.receipts.insert(node, receipt)),
-                // The old receipt stands for a while; it is asked again.
+                // The old receipt is still valid. Renewal is retried later.
                 Renewal::NotNow if until >= time => {}
                 Renewal::Gone | Renewal::NotNow if node == core.me() => {
                     let lost = "durability not reached: this node's own copy was lost during the save; nothing was committed";
@@ -354,16 +361,16 @@ impl Transfer {
     }
 
     fn keep_own(&self) {
-        let (order, tell) = (self.order.clone(), self.tell.clone());
+        let (order, sender) = (self.order.clone(), self.sender.clone());
         self.order.core.env.spawn(async move {
             let own = order.meter.clone();
-            let own = own.while_ticking(&order.core.env.clone(), keep_own(order, &tell)).await;
-            // The save may be over.
-            let _ = tell.send(News::Own(own)).await;
+            let own = own.while_ticking(&order.core.env.clone(), keep_own(order, &sender)).await;
+            // The save may have ended.
+            let _ = sender.send(Report::Own(own)).await;
         });
     }
 
-    /// Pushes to as many targets as are lacking, if there are candidates.
+    /// Starts pushes to new targets until there are enough or no candidates remain.
     fn push_to_more(&mut self) {
         let core = self.order.core.clone();
         let state = core.now().state;
@@ -383,7 +390,7 @@ impl Transfer {
     }
 
     fn push_to(&self, node: NodeId) {
-        let (order, tell) = (self.order.clone(), self.tell.clone());
+        let (order, sender) = (self.order.clone(), self.sender.clone());
         let core = order.core.clone();
         core.env.clone().spawn(async move {
             let Order { core, request, target, source, table, meter } = order;
@@ -400,12 +407,12 @@ impl Transfer {
             };
             let pushed = tokio::select! {
                 biased;
-                pushed = push_patiently(&core, node, what, source.opened, table, meter.clone()) => pushed,
+                pushed = push_with_retries(&core, node, what, source.opened, table, meter.clone()) => pushed,
                 () = until_lost(&core, node, &meter) => Err(PushError::Down),
-                // The save is over.
-                () = tell.closed() => return,
+                // The save has ended.
+                () = sender.closed() => return,
             };
-            let _ = tell.send(News::Target(node, pushed)).await;
+            let _ = sender.send(Report::Target(node, pushed)).await;
         });
     }
 
@@ -421,7 +428,7 @@ impl Transfer {
             "durability not reached: {} has durable copies on {others} other nodes, {need} are needed, and {able} could \
              take one{}; nothing was committed",
             request.name,
-            who_cannot(&unable(&nodes, &self.wish))
+            describe_unable(&unable(&nodes, &self.wish))
         );
         if !self.reasons.is_empty() {
             message.push_str(&format!(" ({})", self.reasons.join("; ")));
@@ -429,12 +436,12 @@ impl Transfer {
         if self.busy {
             return Error::unavailable(message).hint("nodes are busy with other transfers: try again later");
         }
-        Error::new(Code::Durability, message).hint("see `cairn node ls`; add nodes, or ask for fewer with --replicas")
+        Error::new(Code::Durability, message).hint("see `cairn node ls`; add nodes, or lower --replicas")
     }
 }
 
-/// Waits until the leader no longer hears a node, and nothing gets there either. That word comes sooner than a silent
-/// connection's time-out; but a transfer that goes on says more than heartbeats that are late.
+/// Waits until a node is marked down and the push to it has stalled. This is faster than the connection's time-out,
+/// but a push that makes progress outweighs late heartbeats.
 async fn until_lost(core: &Core, node: NodeId, meter: &Meter) {
     let (mut done, mut since) = (meter.done(), core.env.clock.now());
     loop {
@@ -450,8 +457,8 @@ async fn until_lost(core: &Core, node: NodeId, meter: &Meter) {
     }
 }
 
-/// Asks a target again that has too much to do: it has no less room for that.
-async fn push_patiently(
+/// Pushes to a target and retries while it is busy, because a busy target still has space.
+async fn push_with_retries(
     core: &Core,
     node: NodeId,
     what: Push,
@@ -463,7 +470,7 @@ async fn push_patiently(
         match push(core, node, what.clone(), source.clone(), table.clone(), meter.clone()).await {
             Err(error) if error.is_busy() => {
                 meter.tick(1);
-                core.env.clock.sleep(BUSY_PAUSE).await;
+                core.env.clock.sleep(BUSY_RETRY_DELAY).await;
             }
             done => return done,
         }
@@ -471,23 +478,23 @@ async fn push_patiently(
     push(core, node, what, source, table, meter).await
 }
 
-/// One pass over the source, beside the pushes: the pages that it reads are those that they send.
+/// Hashes the source concurrently with the pushes, so that they share the page cache.
 fn hash(core: &Arc<Core>, source: Arc<dyn ReadAt>, meter: Arc<Meter>) -> TableWatch {
-    let (tell, table) = watch::channel(None);
+    let (sender, table) = watch::channel(None);
     let env = core.env.clone();
     core.env.spawn(async move {
         let hashed = tokio::select! {
             hashed = table_of(&env, source, meter) => hashed,
-            // The save is over.
-            () = tell.closed() => return,
+            // The save has ended.
+            () = sender.closed() => return,
         };
-        tell.send_replace(Some(hashed.map(Arc::new).map_err(|e| e.to_string())));
+        sender.send_replace(Some(hashed.map(Arc::new).map_err(|e| e.to_string())));
     });
     table
 }
 
-/// The source itself is to blame: no other target will do.
+/// Returns the error for a source that is unreadable or has changed. No other target can help.
 pub(super) fn source_failed(why: &str) -> Error {
     Error::new(Code::Internal, format!("the source cannot be saved: {why}"))
-        .hint("save a file that nobody writes to; nothing was committed")
+        .hint("save a file that is not being written to; nothing was committed")
 }

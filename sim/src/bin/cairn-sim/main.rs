@@ -1,9 +1,9 @@
-//! `cairn-sim`: plays seeds, a process for each.
+//! `cairn-sim`: runs seeds, each in its own process.
 //!
-//! - `fleet`: many seeds at once, and what came of them; `watchdog`: ends one that hangs;
-//! - `shrink`: the smallest plan that still fails; `parts`: the steps and faults that are left of one.
+//! - `batch`: runs seeds concurrently and sums up the results. `watchdog`: kills a run that hangs.
+//! - `shrink`: finds a smaller plan that still fails. `parts`: selects steps and faults of a plan.
 
-mod fleet;
+mod batch;
 mod parts;
 mod shrink;
 mod watchdog;
@@ -22,7 +22,7 @@ use clap::{Parser, Subcommand};
 
 use crate::parts::Parts;
 
-/// Plays random lives of a simulated cluster, and fixed stories. A failure is the same again with the same seed.
+/// Run a simulated cluster through random faults or fixed scenarios. The same seed reproduces the same failure.
 #[derive(Debug, Parser)]
 #[command(name = "cairn-sim", version)]
 struct Args {
@@ -32,97 +32,101 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Plays each of the seeds, and tells what failed and what was met on the way.
+    /// Run a range of seeds, and report failures and coverage.
     ///
-    /// Of a thousand seeds or more, every kind of fault and every refusal must have been met.
+    /// With 1000 or more random runs, every kind of fault and rejection must occur at least once.
     Run {
-        /// FROM..TO, without TO.
+        /// Range of seeds, as FROM..TO. TO is excluded.
         #[arg(long, value_parser = seeds)]
         seeds: Range<u64>,
-        /// So many at a time; one a processor unless given.
+        /// Number of concurrent runs. Defaults to the number of processors.
         #[arg(long)]
         jobs: Option<usize>,
-        /// A story instead of random lives; `all` for all of them.
+        /// Run this scenario instead of random runs, or `all` for every scenario.
         #[arg(long)]
         scenario: Option<String>,
     },
-    /// Plays one seed, in this process.
+    /// Run one seed in this process.
     Replay {
-        /// The seed.
+        /// Seed to run.
         seed: u64,
-        /// A story instead of a random life.
+        /// Run this scenario instead of a random run.
         #[arg(long)]
         scenario: Option<String>,
-        /// Tell every event on stderr.
+        /// Print every event to stderr.
         #[arg(long)]
         trace: bool,
-        /// Only these steps and faults of the plan, such as 3,17-40: what `shrink` found.
+        /// Run only these steps and faults of the plan, as printed by `shrink`. Example: 3,17-40.
         #[arg(long, value_name = "PARTS", conflicts_with = "scenario")]
         only: Option<Parts>,
         /// Print the plan first.
         #[arg(long, conflicts_with = "scenario")]
         plan: bool,
-        /// Print what was counted, as JSON.
+        /// Print the counts of faults, calls and rejections as JSON.
         #[arg(long, conflicts_with = "scenario")]
         tally: bool,
     },
-    /// Leaves out what a failure of a seed does not need, and prints how to replay the rest.
+    /// Reduce a failing seed to the steps and faults that the failure needs, and print the command to replay it.
     Shrink {
-        /// The seed.
+        /// Seed that fails.
         seed: u64,
     },
 }
 
 fn seeds(text: &str) -> anyhow::Result<Range<u64>> {
-    let (from, to) = text.split_once("..").context("write FROM..TO")?;
+    let (from, to) = text.split_once("..").context("expected FROM..TO")?;
     let seeds = from.parse()?..to.parse()?;
-    ensure!(!seeds.is_empty(), "no seed is in it: TO is the first that is not played");
+    ensure!(!seeds.is_empty(), "the range is empty: TO is excluded, so it must be greater than FROM");
     Ok(seeds)
 }
 
 fn named(name: &str) -> anyhow::Result<&'static Play> {
     let names = || ALL.iter().map(|play| play.name).collect::<Vec<_>>().join(", ");
-    ALL.iter().find(|play| play.name == name).with_context(|| format!("no scenario {name}; there are {}", names()))
+    ALL.iter()
+        .find(|play| play.name == name)
+        .with_context(|| format!("unknown scenario {name}; choose one of {}", names()))
 }
 
 fn main() -> anyhow::Result<ExitCode> {
     match Args::parse().command {
         Task::Run { seeds, jobs, scenario } => {
-            let plays = match scenario.as_deref() {
+            let scenarios = match scenario.as_deref() {
                 None => vec![None],
                 Some("all") => ALL.iter().map(|play| Some(play.name)).collect(),
                 Some(name) => vec![Some(named(name)?.name)],
             };
-            fleet::run(&plays, seeds, jobs)
+            batch::run(&scenarios, seeds, jobs)
         }
         Task::Replay { seed, scenario: Some(name), trace, .. } => {
             let (play, trace) = (named(&name)?, Trace::begin(trace)?);
             let outcome = world::run((play.spec)(), seed, &trace, (play.scenario)());
-            tell(&format!("{name} seed {seed}"), &trace, outcome)
+            report(&format!("{name} seed {seed}"), &trace, outcome)
         }
         Task::Replay { seed, trace, only, plan, tally: counted, .. } => {
-            let mut life = Plan::of(seed);
+            let mut planned = Plan::of(seed);
             if let Some(parts) = only {
-                life.keep(|id| parts.contains(id));
+                planned.keep(|id| parts.contains(id));
             }
             let mut out = std::io::stdout();
             if plan {
-                writeln!(out, "{life:#?}")?;
+                writeln!(out, "{planned:#?}")?;
             }
             let (trace, tally) = (Trace::begin(trace)?, Tally::default());
-            let (spec, life, counts) = (life.spec.clone(), Rc::new(life), tally.clone());
-            let outcome = world::run(spec, seed, &trace, chaos::life(life, tally));
+            let spec = planned.spec.clone();
+            let planned = Rc::new(planned);
+            let counts = tally.clone();
+            let outcome = world::run(spec, seed, &trace, chaos::random_run(planned, tally));
             if counted {
                 let span = outcome.as_ref().map_or(0, |span| u64::try_from(span.as_millis()).unwrap_or(0));
                 writeln!(out, "{}", serde_json::to_string(&counts.counts(trace.rejections(), span))?)?;
             }
-            tell(&format!("seed {seed}"), &trace, outcome)
+            report(&format!("seed {seed}"), &trace, outcome)
         }
         Task::Shrink { seed } => shrink::shrink(seed),
     }
 }
 
-fn tell(what: &str, trace: &Trace, outcome: anyhow::Result<std::time::Duration>) -> anyhow::Result<ExitCode> {
+fn report(what: &str, trace: &Trace, outcome: anyhow::Result<std::time::Duration>) -> anyhow::Result<ExitCode> {
     let (hash, mut out) = (trace.hash(), std::io::stdout());
     match outcome {
         Ok(span) => {

@@ -1,15 +1,15 @@
-//! Numbers of a plan's parts, written as ranges.
+//! A selection of a plan's steps and faults, written as ranges of ids.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// A set of numbers: `3,17-40`.
+/// A set of ids, such as `3,17-40`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Parts(BTreeSet<usize>);
 
 impl Parts {
-    /// All numbers below this.
+    /// Returns the set of all ids below `count`.
     pub(crate) fn below(count: usize) -> Self {
         Self((0..count).collect())
     }
@@ -22,7 +22,7 @@ impl Parts {
         self.0.len()
     }
 
-    /// Without those at these places, in the order of numbers.
+    /// Returns the set without the `count` ids that start at position `from`, in ascending order.
     pub(crate) fn without(&self, from: usize, count: usize) -> Self {
         let kept = self.0.iter().enumerate().filter(|(place, _)| *place < from || *place >= from + count);
         Self(kept.map(|(_, number)| *number).collect())
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_read_as_they_are_written() {
+    fn parts_round_trip_through_text() {
         let parts: Parts = "3,17-19,40".parse().unwrap();
         assert_eq!(parts.to_string(), "3,17-19,40");
         assert!(parts.contains(18) && !parts.contains(4));

@@ -1,14 +1,14 @@
-//! One seed in a process of its own, which is ended if it hangs.
+//! Runs one seed in a child process, and kills the process if it hangs.
 
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
 
-/// How long a seed may take, in real time, before it is taken for hung.
+/// Time-out of one seed, in real time.
 pub(crate) const SEED_MAX: Duration = Duration::from_secs(240);
 
-/// Runs a process to its end; tells whether it was ended for it.
+/// Runs a process to completion. Returns its output and whether it was killed for exceeding [`SEED_MAX`].
 pub(crate) fn watched(command: &mut Command) -> anyhow::Result<(Output, bool)> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().context("cannot start a process")?;
@@ -17,7 +17,7 @@ pub(crate) fn watched(command: &mut Command) -> anyhow::Result<(Output, bool)> {
     Ok((output, watchdog.ended()))
 }
 
-/// Ends a child that hangs.
+/// Kills a child process that hangs.
 struct Watchdog {
     done: std::sync::mpsc::Sender<()>,
     thread: std::thread::JoinHandle<bool>,
@@ -37,7 +37,7 @@ impl Watchdog {
         Self { done, thread }
     }
 
-    /// Tells whether it had to.
+    /// Stops the watchdog and returns whether it killed the child.
     fn ended(self) -> bool {
         let _ = self.done.send(());
         self.thread.join().unwrap_or(false)

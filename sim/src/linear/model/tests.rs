@@ -27,39 +27,39 @@ fn call(op: Op, begin: u64, end: Option<(u64, Ret)>) -> Modelled {
     Modelled { op, begin: at(begin), end: end.map(|(ms, ret)| (at(ms), ret)) }
 }
 
-/// Nobody is emptied.
+/// Checks a history in which no node is drained.
 fn is_linearizable(calls: &[Modelled]) -> bool {
     super::is_linearizable(calls, &Arc::default())
 }
 
 #[test]
-fn whoever_is_emptied_may_lose_what_it_owns_and_has_lost_it_then() {
+fn drained_owner_may_lose_its_name_but_cannot_save_afterwards() {
     let first = call(save("n1", b"a"), 0, Some((10, saved(1, 1))));
     let ownerless = Ret::Loaded { version: Version(1), epoch: Epoch(1), digest: Digest::of(b"a"), owner: None };
     let read = call(Op::Load, 20, Some((30, ownerless)));
     let again = call(save("n1", b"b"), 40, Some((50, saved(2, 1))));
-    let emptied = |node: &str| Arc::new(BTreeSet::from([node.to_owned()]));
+    let drained = |node: &str| Arc::new(BTreeSet::from([node.to_owned()]));
     let both = [first.clone(), read.clone()];
-    assert!(super::is_linearizable(&both, &emptied("n1")));
-    assert!(!super::is_linearizable(&both, &emptied("n2")) && !is_linearizable(&both));
-    assert!(super::is_linearizable(&[first.clone(), again.clone()], &emptied("n1")), "it need not");
-    assert!(!super::is_linearizable(&[first, read, again], &emptied("n1")), "who is not the owner saves");
+    assert!(super::is_linearizable(&both, &drained("n1")));
+    assert!(!super::is_linearizable(&both, &drained("n2")) && !is_linearizable(&both));
+    assert!(super::is_linearizable(&[first.clone(), again.clone()], &drained("n1")), "it may stay the owner");
+    assert!(!super::is_linearizable(&[first, read, again], &drained("n1")), "a former owner saves");
 }
 
 #[test]
-fn a_read_that_goes_back_is_found() {
+fn stale_read_is_detected() {
     let first = call(save("n1", b"a"), 0, Some((10, saved(1, 1))));
     let second = call(save("n1", b"b"), 20, Some((30, saved(2, 1))));
     let read =
         |begin, version, bytes: &[u8]| call(Op::Load, begin, Some((begin + 5, loaded(version, 1, bytes, "n1"))));
     assert!(is_linearizable(&[first.clone(), second.clone(), read(40, 2, b"b")]));
-    assert!(is_linearizable(&[first.clone(), second.clone(), read(22, 1, b"a")]), "at the same time");
+    assert!(is_linearizable(&[first.clone(), second.clone(), read(22, 1, b"a")]), "concurrent with the save");
     assert!(!is_linearizable(&[first.clone(), second.clone(), read(40, 1, b"a")]), "an old version");
-    assert!(!is_linearizable(&[first, second, read(40, 2, b"a")]), "other bytes");
+    assert!(!is_linearizable(&[first, second, read(40, 2, b"a")]), "the wrong bytes");
 }
 
 #[test]
-fn a_call_without_an_answer_may_have_happened_or_not() {
+fn call_without_a_reply_may_or_may_not_take_effect() {
     let first = call(save("n1", b"a"), 0, Some((10, saved(1, 1))));
     let open = call(Op::Claim { node: node("n2") }, 20, None);
     let read = |owner, epoch| call(Op::Load, 40, Some((50, loaded(1, epoch, b"a", owner))));
@@ -70,16 +70,16 @@ fn a_call_without_an_answer_may_have_happened_or_not() {
 }
 
 #[test]
-fn a_load_that_takes_over_may_give_what_its_node_saved_since() {
+fn load_with_claim_may_return_a_version_saved_after_the_claim() {
     let (name, digest) = ("job/a".parse::<cairn_store::name::Name>().unwrap(), Digest::of(b"b"));
-    let told = |told| Some((at(60), told));
-    let call = |ask, begin, told: Option<(Moment, Told)>| Call {
+    let reply = |reply| Some((at(60), reply));
+    let call = |ask, begin, reply: Option<(Moment, Reply)>| Call {
         node: "n2".parse().unwrap(),
         request: cairn_client::request::new_id(),
         name: name.clone(),
         ask,
         asked: at(begin),
-        told,
+        reply,
     };
     let save = |bytes: &[u8]| Ask::Save {
         digest: Digest::of(bytes),
@@ -89,7 +89,7 @@ fn a_load_that_takes_over_may_give_what_its_node_saved_since() {
         if_version: None,
         epoch: None,
     };
-    let saved = |version, epoch, bytes: &[u8]| Told::Saved {
+    let saved = |version, epoch, bytes: &[u8]| Reply::Saved {
         segment: cairn_store::id::SegmentId(uuid::Uuid::nil()),
         version: Version(version),
         epoch: Epoch(epoch),
@@ -97,7 +97,7 @@ fn a_load_that_takes_over_may_give_what_its_node_saved_since() {
         owner: Some("n2".parse().unwrap()),
     };
     let first = call(save(b"a"), 0, Some((at(10), saved(1, 1, b"a"))));
-    let loaded = |epoch| Told::Loaded {
+    let loaded = |epoch| Reply::Loaded {
         version: Version(2),
         epoch: Epoch(epoch),
         digest,
@@ -105,15 +105,15 @@ fn a_load_that_takes_over_may_give_what_its_node_saved_since() {
         owner: Some("n2".parse().unwrap()),
         claimed: true,
     };
-    let taken = |epoch| call(Ask::Load { version: None, claim: true, stale: false }, 20, told(loaded(epoch)));
+    let taken = |epoch| call(Ask::Load { version: None, claim: true, stale: false }, 20, reply(loaded(epoch)));
     let second = call(save(b"b"), 30, Some((at(40), saved(2, 2, b"b"))));
-    let judge = |calls: Vec<Call>| search(&History { calls, ..History::default() }).wrong.len();
-    assert_eq!(judge(vec![first.clone(), taken(2), second.clone()]), 0);
-    assert_eq!(judge(vec![first, taken(3), second]), 1, "it took over after the save, so in the epoch of the save");
+    let check = |calls: Vec<Call>| search(&History { calls, ..History::default() }).wrong.len();
+    assert_eq!(check(vec![first.clone(), taken(2), second.clone()]), 0);
+    assert_eq!(check(vec![first, taken(3), second]), 1, "the claim must share the epoch of the save that it returns");
 }
 
 #[test]
-fn two_owners_in_one_epoch_are_found() {
+fn two_owners_in_one_epoch_are_detected() {
     let first = call(save("n1", b"a"), 0, Some((10, saved(1, 1))));
     let claim = |by: &str, epoch| {
         let ret = Ret::Claimed { head: Version(1), epoch: Epoch(epoch) };
@@ -126,7 +126,7 @@ fn two_owners_in_one_epoch_are_found() {
 }
 
 #[test]
-fn a_removed_name_begins_anew_above_its_last_epoch() {
+fn removed_name_restarts_above_its_last_epoch() {
     let first = call(save("n1", b"a"), 0, Some((10, saved(1, 4))));
     let removed = call(Op::Remove, 20, Some((30, Ret::Done)));
     let absent = call(Op::Load, 40, Some((45, Ret::Absent)));

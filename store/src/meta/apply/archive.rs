@@ -1,4 +1,4 @@
-//! The global tier: who reaches it, what lies there, what was found of it.
+//! Commands for global storage: the members' access to it, uploaded objects and lost objects.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use crate::meta::command::{Finding, Outcome, Rejection, Reply, Source};
 use crate::meta::state::{ENDED_MAX, Phase, State};
 use crate::segment::{Ack, CopyState, Version};
 
-/// What a save says of the global tier.
+/// The part of a save that concerns global storage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Filing {
-    /// Which versions go there from now on; none: as before.
+    /// The new archive policy. `None` keeps the current one.
     pub(super) policy: Option<Policy>,
-    /// Where the new version's bytes lie already.
+    /// The receipt for the new version's object, if it has already been uploaded.
     pub(super) object: Option<ObjectReceipt>,
 }
 
@@ -30,7 +30,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// What of it counts: a receipt that is open. An acknowledgement that waits for the tier needs one.
+    /// Validates the policy and drops an expired receipt. `Ack::Global` requires a valid receipt.
     pub(super) fn check_filing(&self, ack: Ack, filing: Filing) -> Result<Filing, Rejection> {
         if !filing.policy.is_none_or(Policy::is_sound) {
             return Err(Rejection::OutOfBounds("which versions go into the global tier".into()));
@@ -42,7 +42,7 @@ impl State {
         Ok(Filing { object, ..filing })
     }
 
-    /// Notes what a save said, of a version that is committed by now.
+    /// Records the policy and the object of a version that has just been committed.
     pub(super) fn file(&mut self, id: SegmentId, version: Version, filing: Filing) {
         let Filing { policy, object } = filing;
         let object = object.and_then(|receipt| self.object(&receipt, false));
@@ -55,7 +55,7 @@ impl State {
         });
     }
 
-    /// A version lies in the tier, and the tier says so.
+    /// Records that a version's object and manifest are in global storage.
     pub(super) fn deposited(
         &mut self,
         id: SegmentId,
@@ -71,7 +71,7 @@ impl State {
         let archive = self.archives.get(&id);
         let known = archive.and_then(|archive| archive.objects.get(&version)).copied();
         if let Some(known) = known.filter(|known| known.id == new.id) {
-            // The same receipt twice is fine; what was lost stays lost.
+            // Repeating a receipt is harmless, but it does not revive a lost object.
             if known.state != CopyState::Durable {
                 return Err(Rejection::CopySpent);
             }
@@ -105,7 +105,7 @@ impl State {
         self.retain_better(id)
     }
 
-    /// An object was found damaged, or not at all. It is referred to until another one takes its place.
+    /// Marks an object as corrupt or missing. It stays referenced until another object replaces it.
     pub(super) fn lose_object(&mut self, id: SegmentId, version: Version, object: CopyId, finding: Finding) -> Reply {
         self.segment(id)?.versions.get(&version).ok_or(Rejection::NoSuchVersion(version))?;
         let state = CopyState::from(finding);
@@ -119,10 +119,10 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// What another cluster had in the tier, of segments that were taken over (R12).
+    /// Restores the archives of segments that were restored from another cluster (R12).
     pub(super) fn refile(&mut self, source: Source, archives: &[(SegmentId, Archive)]) -> Reply {
         if self.origin_of(source)?.phase != Phase::Loading {
-            // A step that was sent twice.
+            // The step is a duplicate.
             return Ok(Outcome::Done);
         }
         let is_sound = |archive: &Archive| archive.policy.is_none_or(Policy::is_sound) && archive.ended.is_empty();
@@ -130,7 +130,7 @@ impl State {
             return Err(Rejection::OutOfBounds("what a segment has in the global tier".into()));
         }
         for (id, archive) in archives {
-            // What was taken over may have been removed again.
+            // The segment may have been removed since it was restored.
             let Some(segment) = self.segments.get(id) else { continue };
             let mut archive = archive.clone();
             archive.retain(|version| segment.versions.contains_key(version));

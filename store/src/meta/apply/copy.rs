@@ -1,4 +1,4 @@
-//! Copies: confirm a new one, lose one, let one go.
+//! Commands for copies: confirm, lose, retire and abandon.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ impl State {
             return Err(Rejection::OtherBytes);
         }
         if let Some(copy) = record.copies.iter().find(|c| c.id == receipt.copy) {
-            // The same receipt twice is fine; a copy that was lost stays lost.
+            // Repeating a receipt is harmless, but it does not revive a lost copy.
             return if copy.state == CopyState::Durable { Ok(Outcome::Done) } else { Err(Rejection::CopySpent) };
         }
         if record.ended.contains(&receipt.copy) {
@@ -34,7 +34,7 @@ impl State {
             return Err(Rejection::TooManyCopies);
         }
         self.change_version(id, version, true, |record| {
-            // A good copy takes the place of a lost one on the same node.
+            // The new copy replaces a lost one on the same node.
             let (replaced, kept) = record.copies.iter().partition::<Vec<Copy>, _>(|c| c.node == receipt.node);
             record.copies = kept;
             replaced.iter().for_each(|c| end(record, c.id));
@@ -46,9 +46,9 @@ impl State {
         let segment = self.segment(id)?;
         let record = segment.versions.get(&version).ok_or(Rejection::NoSuchVersion(version))?;
         let state = CopyState::from(finding);
-        // A corrupt copy is put aside, and whoever looks for it then misses it: that is no news.
-        let news = |c: &Copy| c.id == copy && c.state != state && c.state != CopyState::Corrupt;
-        if !record.copies.iter().any(news) {
+        // A corrupt copy is quarantined and may then be reported as missing. It keeps the state `Corrupt`.
+        let changes = |c: &Copy| c.id == copy && c.state != state && c.state != CopyState::Corrupt;
+        if !record.copies.iter().any(changes) {
             return Ok(Outcome::Done);
         }
         self.change_version(id, version, false, |record| {
@@ -56,8 +56,8 @@ impl State {
         })
     }
 
-    /// Ends a reference. Enough of the copies that stay must be good, on nodes that stay, whatever was known when it
-    /// was planned (R8).
+    /// Ends the reference to a copy. The plan may be stale, so this checks again that enough durable copies remain on
+    /// nodes that are up and not draining (R8).
     pub(super) fn retire(&mut self, id: SegmentId, version: Version, copy: CopyId, stay: &[CopyId]) -> Reply {
         let segment = self.segment(id)?;
         let record = segment.versions.get(&version).ok_or(Rejection::NoSuchVersion(version))?;
@@ -80,17 +80,17 @@ impl State {
         })
     }
 
-    /// Ends a reference on a node that is to be removed, whether or not other copies were made in its place.
+    /// Ends the reference to a copy on a node that is being removed, even if the copy has not been replaced.
     pub(super) fn abandon(&mut self, id: SegmentId, version: Version, copy: CopyId, force: bool) -> Reply {
         let record = self.segment(id)?.versions.get(&version).ok_or(Rejection::NoSuchVersion(version))?;
-        let Some(goes) = record.copies.iter().find(|c| c.id == copy) else {
+        let Some(abandoned) = record.copies.iter().find(|c| c.id == copy) else {
             return Ok(Outcome::Done);
         };
-        let holder = self.member(goes.node)?;
+        let holder = self.member(abandoned.node)?;
         if !holder.draining {
-            return Err(Rejection::NotDraining(goes.node));
+            return Err(Rejection::NotDraining(abandoned.node));
         }
-        let last = goes.state == CopyState::Durable && !record.durable().any(|c| self.stays(c.node));
+        let last = abandoned.state == CopyState::Durable && !record.durable().any(|c| self.stays(c.node));
         let lost_already = force && !holder.up;
         if last && !lost_already {
             return Err(Rejection::LastCopy(version));
@@ -112,7 +112,7 @@ impl State {
         let record = segment.versions.get_mut(&version).ok_or(Rejection::NoSuchVersion(version))?;
         change(Arc::make_mut(record));
         segment.revision = self.revision;
-        // A version that became whole may let go of an older one; one that lost a copy lets go of nothing.
+        // Gaining a copy may release an older version from retention. Losing a copy never does.
         if better {
             self.retain(&mut segment);
         }
@@ -121,7 +121,7 @@ impl State {
     }
 }
 
-/// Remembers that a reference ended, so that a late receipt makes no new one.
+/// Records that a reference has ended, so that a late receipt cannot create it again.
 fn end(record: &mut VersionRecord, copy: CopyId) {
     if record.ended.len() >= ENDED_MAX {
         record.ended.remove(0);

@@ -1,4 +1,4 @@
-//! Members: who belongs to the cluster.
+//! Commands for cluster membership.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ impl State {
     pub(super) fn found(&mut self, cluster: ClusterId, incarnation: Incarnation, profile: &Profile) -> Reply {
         match self.cluster {
             None => {
-                // Half a cluster would never get its first member.
+                // Check first: a cluster that was created without its first member would never get one.
                 self.check_profile(profile, None)?;
                 self.cluster = Some(cluster);
                 self.next_node = 1;
                 self.join(incarnation, profile, self.level)
             }
-            // The founder may crash and ask again.
+            // The first node may crash and retry.
             Some(known) if known == cluster => self.join(incarnation, profile, self.level),
             Some(_) => Err(Rejection::AlreadyFounded),
         }
@@ -30,8 +30,8 @@ impl State {
         if let Some(member) = self.members.values().find(|m| m.incarnation == incarnation) {
             return Ok(Outcome::Joined { node: member.id, cluster });
         }
-        // Its folder says that it is the node that was removed.
-        if let Some((node, _)) = self.removed.iter().find(|(_, life)| **life == incarnation) {
+        // The data directory belongs to a node that was removed.
+        if let Some((node, _)) = self.removed.iter().find(|(_, removed)| **removed == incarnation) {
             return Err(Rejection::NodeRemoved(*node));
         }
         if supports < self.level {
@@ -43,7 +43,8 @@ impl State {
         }
         let id = NodeId(self.next_node);
         self.next_node += 1;
-        // Down until the leader hears it: a node that has joined and was never started gets no copies.
+        // A new member is down until it responds to the leader, so a node that joined but never started gets no
+        // copies.
         let first = id == NodeId(1);
         if !first {
             self.down.insert(id, self.time);
@@ -75,21 +76,21 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// What this state would be if a member were being emptied from now on.
+    /// Returns the state as it would be if `node` started draining.
     ///
     /// # Errors
-    /// As the command would be refused.
-    pub fn foretell_drain(&self, node: NodeId) -> Result<Self, Rejection> {
+    /// The rejection that the command would get.
+    pub fn preview_drain(&self, node: NodeId) -> Result<Self, Rejection> {
         let mut state = self.clone();
         state.drain(node, true)?;
         Ok(state)
     }
 
-    /// What this state would be if these members were marked down.
-    pub fn foretell_down(&self, nodes: impl IntoIterator<Item = NodeId>) -> Self {
+    /// Returns the state as it would be if `nodes` were marked down.
+    pub fn preview_down(&self, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let mut state = self.clone();
         for node in nodes {
-            // Of who is no member nothing is foretold.
+            // Nodes that are not members are ignored.
             let _ = state.mark(node, false);
         }
         state
@@ -97,19 +98,19 @@ impl State {
 
     pub(super) fn drain(&mut self, node: NodeId, draining: bool) -> Reply {
         self.member(node)?;
-        // What it brought along may not be known yet; nor would its copies be made again elsewhere.
+        // During recovery the node may hold copies that are not yet known, and nothing is re-replicated.
         if draining && self.is_recovering() {
             return Err(Rejection::Recovering);
         }
-        // Copies must have somewhere to go.
+        // Another node must remain to take the copies.
         if draining && !self.members.values().any(|m| m.id != node && !m.draining) {
             return Err(Rejection::LastNode);
         }
         self.change_member(node, |member| member.draining = draining)
     }
 
-    /// Whoever is empty has nothing that could be the last of its kind: so a removal loses nothing, whatever was known
-    /// when it was asked for. And somebody stays: the last node is never emptied.
+    /// Removes a drained member. It holds and owns nothing, so the removal loses no data even if the request was
+    /// based on a stale view. The last node is never drained, so one member always remains.
     pub(super) fn remove(&mut self, node: NodeId, incarnation: Incarnation) -> Reply {
         if self.removed.get(&node) == Some(&incarnation) {
             return Ok(Outcome::Done);
@@ -138,7 +139,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// A member that came later was not asked whether its program supports the level.
+    /// Raises the level, unless the members have changed: a new member was not asked whether it supports the level.
     pub(super) fn raise(&mut self, level: Level, asked: &BTreeMap<NodeId, Incarnation>) -> Reply {
         if level <= self.level {
             return Ok(Outcome::Done);

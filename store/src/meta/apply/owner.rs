@@ -1,4 +1,4 @@
-//! Names and their owners: register, claim, renew, release, unregister, expire, lapse.
+//! Commands for names and ownership: register, claim, renew, release, unregister, expire and lapse.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::node::Role;
 use crate::segment::{Epoch, Kind, Registration, Segment, Version};
 use crate::time::WallTime;
 
-/// What a claimant saw (R3).
+/// The state of the segment that the claimant saw (R3).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Seen {
     pub(super) segment: SegmentId,
@@ -38,8 +38,8 @@ impl State {
             if segment.registered.request != request.id {
                 return Err(Rejection::NameTaken { owner: segment.owner });
             }
-            // A retry that comes after its answer was forgotten still gets its own success; and a first save that
-            // lasts says so by it that it still goes on: the registration's time begins anew.
+            // A retry succeeds even after its stored reply has expired. A long first save also uses this as a
+            // keep-alive, which restarts the registration's time-out.
             let (id, epoch) = (segment.id, segment.registered.epoch);
             if segment.versions.is_empty() {
                 let mut segment = Segment::clone(segment);
@@ -48,8 +48,8 @@ impl State {
             }
             return Ok(Outcome::Registered { segment: id, epoch });
         }
-        self.check_heir(owner)?;
-        // An id that was used before would take the place of that segment, or of one whose copies are being deleted.
+        self.check_new_owner(owner)?;
+        // A reused id would replace an existing segment, or one whose copies are still being deleted.
         if self.segments.contains_key(&id) || self.gone.contains_key(&id) {
             return Err(Rejection::OutOfBounds("the segment's id".into()));
         }
@@ -89,7 +89,7 @@ impl State {
         {
             return Ok(Outcome::Claimed { epoch: segment.epoch, head });
         }
-        self.check_heir(node)?;
+        self.check_new_owner(node)?;
         if lease.is_some_and(|span| !(LEASE_MIN..=LEASE_MAX).contains(&span)) {
             return Err(Rejection::OutOfBounds("the lease".into()));
         }
@@ -103,7 +103,7 @@ impl State {
         if segment.head != head {
             return Err(Rejection::HeadMoved { head: segment.head });
         }
-        // What the owner has is never cut short but by a release.
+        // Only a release can shorten the owner's lease.
         let held = self.lease(id).copied();
         let lease = match (lease.map(|span| Lease::given(self.time, span)), held) {
             (Some(new), Some(old)) => Some(Lease { until: new.until.max(old.until), ..new }),
@@ -160,7 +160,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The leader ends what a node owns that is being emptied; a node that stays keeps what it has.
+    /// Ends a draining node's ownership on behalf of the leader. It is rejected for a node that is not draining.
     pub(super) fn disown(&mut self, id: SegmentId, node: NodeId, now: WallTime) -> Reply {
         if !self.member(node)?.draining {
             return Err(Rejection::NotDraining(node));
@@ -174,7 +174,7 @@ impl State {
         self.release(id, epoch, now)
     }
 
-    /// Whether a removal would be carried out now. Changes nothing: the same check comes first when it is applied.
+    /// Checks whether a removal would succeed now, without changing anything. Applying it runs the same check.
     pub fn can_unregister(&self, id: SegmentId, scope: Scope) -> Result<(), Rejection> {
         let segment = self.segment(id)?;
         match scope {
@@ -183,7 +183,8 @@ impl State {
             Scope::Segment => self.check_unleased(segment),
             Scope::IfEmpty => {
                 self.check_unleased(segment)?;
-                // Whoever registered it gives it back; since then another one has claimed it.
+                // Only the registration's own epoch may undo it. A higher epoch means that the name was claimed
+                // since.
                 let current = segment.epoch;
                 if current == segment.registered.epoch { Ok(()) } else { Err(Rejection::StaleEpoch { current }) }
             }
@@ -213,12 +214,12 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The name is free again, above its last epoch; the segment id stays known as gone while receipts may be open.
+    /// Frees the name and remembers its last epoch. The id stays in `gone` until all its receipts have expired.
     fn end(&mut self, id: SegmentId) {
         if let Some(segment) = self.take(id) {
             self.epochs.insert(segment.name.clone(), segment.epoch);
             if self.epochs.len() > EPOCHS_MAX {
-                // All at once: names that are new then begin higher, and nothing else changes.
+                // Fold them all into the floor. The only effect is that new names start at a higher epoch.
                 let highest = self.epochs.values().copied().max();
                 self.floor = highest.map_or(self.floor, |highest| highest.max(self.floor));
                 self.epochs = OrdMap::new();
@@ -229,13 +230,13 @@ impl State {
         }
     }
 
-    /// The highest epoch that a free name may have had (R2).
+    /// Returns the highest epoch that a free name may have had (R2).
     fn last_epoch(&self, name: &Name) -> Epoch {
         let origin = self.origin.as_ref().map(|origin| origin.floor);
         self.epochs.get(name).copied().max(origin).unwrap_or_default().max(self.floor)
     }
 
-    /// Whether nobody has a lease that keeps others off (R5).
+    /// Checks that the segment has no live lease (R5).
     fn check_unleased(&self, segment: &Segment) -> Result<(), Rejection> {
         match (segment.owner, self.lease(segment.id)) {
             (Some(owner), Some(lease)) => Err(Rejection::Leased { owner, until: lease.until }),
@@ -247,8 +248,8 @@ impl State {
         self.segments.get(&id).ok_or(Rejection::NoSuchSegment)
     }
 
-    /// Whether a node may become an owner.
-    fn check_heir(&self, node: NodeId) -> Result<(), Rejection> {
+    /// Checks that a node may become an owner.
+    fn check_new_owner(&self, node: NodeId) -> Result<(), Rejection> {
         self.check_executor(node)?;
         if self.member(node)?.draining { Err(Rejection::Draining(node)) } else { Ok(()) }
     }

@@ -1,4 +1,4 @@
-//! Pins: a pinned version is kept whatever comes after it (R7). Only the segment's own end takes it along.
+//! Pins. Retention never drops a pinned version (R7); it is deleted only together with its segment.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Ends the pin of this version, or of all. What only a pin held goes at once.
+    /// Unpins one version, or all if `only` is `None`. Versions that only a pin retained are dropped immediately.
     pub(super) fn unpin(&mut self, id: SegmentId, only: Option<Version>) -> Reply {
         let segment = self.segment(id)?;
         if let Some(version) = only.filter(|version| !segment.versions.contains_key(version)) {

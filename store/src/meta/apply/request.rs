@@ -1,11 +1,11 @@
-//! Requests of clients: each is applied once, and answered the same whenever it comes again (R6).
+//! Deduplication of client requests: each is applied once, and every retry gets the same reply (R6).
 
 use crate::digest::Digest;
 use crate::id::{NodeId, RequestId, SegmentId};
 use crate::meta::command::{Command, Outcome, Rejection, Reply, Request};
 use crate::meta::state::{Answer, Phase, REQUEST_WINDOW_MAX, REQUESTS_MAX, REQUESTS_RESERVED, State};
 
-/// The request of a client's command; none for the commands of workers, which are idempotent by themselves.
+/// Returns the request of a client's command, or `None` for a worker's command, which is idempotent anyway.
 pub(super) fn of(command: &Command) -> Option<Request> {
     match command {
         Command::Register { request, .. }
@@ -45,7 +45,7 @@ pub(super) fn of(command: &Command) -> Option<Request> {
     }
 }
 
-/// How full the table may be when it comes (R6).
+/// Returns the size of the request table at which this command is rejected (R6).
 pub(super) fn room_for(command: &Command) -> usize {
     match command {
         Command::Claim { .. } | Command::Lease { .. } | Command::Renew { .. } | Command::Release { .. } => {
@@ -55,15 +55,15 @@ pub(super) fn room_for(command: &Command) -> usize {
     }
 }
 
-/// What was asked, without what a retry plans anew: ids of segments and copies that were made for this attempt.
+/// Hashes what a command asks for. Leaves out the segment and copy ids that each attempt generates for itself.
 pub(super) fn fingerprint(command: &Command) -> u64 {
     let text = match command {
         Command::Register { name, owner, kind, .. } => format!("register {name} {owner} {kind:?}"),
-        // The same save may be tried again when a node reaches the tier that did not before.
+        // `Commit` and `Save` hash alike: a save may be retried after its node has gained access to global storage.
         Command::Commit { commit, .. } | Command::Save { commit, .. } => {
             commit_text(commit.segment, commit.owner, commit.digest, commit.size)
         }
-        // A claim is tried again with the head and the epoch that were seen then.
+        // The head and the epoch are left out, because a retry uses the values that it sees then.
         Command::Claim { segment, node, .. } => format!("claim {segment} {node}"),
         Command::Lease { segment, node, span, .. } => format!("lease {segment} {node} {span:?}"),
         Command::Renew { segment, epoch, .. } => format!("renew {segment} {epoch}"),
@@ -110,11 +110,11 @@ impl State {
         if self.answers.len() >= room {
             return Err(Rejection::RequestsFull);
         }
-        // Neither is remembered: it passes, and the same request may come again.
+        // The next two rejections are temporary, so they are not stored and the request can be retried.
         if self.cluster.is_none() {
             return Err(Rejection::NotFounded);
         }
-        // What is taken over must not be changed before all of it is in, and a name may be among what is still to come.
+        // Restored segments must not change until all are loaded, and a name that looks free may still be restored.
         if self.phase() == Some(Phase::Loading) {
             return Err(Rejection::Restoring);
         }
@@ -123,7 +123,7 @@ impl State {
         reply
     }
 
-    /// Who committed, by the remembered answer to a commit: its fingerprint is of one owner.
+    /// Returns the node that made a commit, by matching the stored reply's fingerprint against each member.
     pub fn committer(&self, id: RequestId) -> Option<NodeId> {
         let answer = self.answers.get(&id)?;
         let Ok(Outcome::Committed { segment, digest, size, .. }) = answer.reply else { return None };
@@ -131,7 +131,7 @@ impl State {
         self.members.keys().copied().find(by)
     }
 
-    /// The answer that is remembered for a request, if its time is not over.
+    /// Returns the stored reply to a request, unless it has expired.
     pub fn answer(&self, id: RequestId) -> Option<&Reply> {
         self.answers.get(&id).map(|answer| &answer.reply)
     }

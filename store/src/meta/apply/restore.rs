@@ -1,5 +1,5 @@
-//! A cluster that begins with what another one knew (R12): its segments come without owners and copies, and their
-//! epochs are above all that were given there.
+//! Restoring a new cluster from the state of another (R12). Segments are restored without owners and copies, and with
+//! epochs above all that the source cluster issued.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,12 +11,13 @@ use crate::meta::state::{ANCESTORS_MAX, Origin, Phase, State, VERSIONS_MAX};
 use crate::segment::{Epoch, KEEP_MAX, PINS_MAX, REPLICAS_MAX, SIZE_MAX, Segment, Version, VersionRecord};
 
 impl State {
-    /// How far the cluster has come, if it began with what another one knew.
+    /// Returns the phase of the recovery, or `None` if the cluster was not restored.
     pub fn phase(&self) -> Option<Phase> {
         self.origin.as_ref().map(|origin| origin.phase)
     }
 
-    /// Whether copies may lie on nodes that this state does not know of yet: nothing is deleted or repaired then.
+    /// Returns whether nodes may still hold copies that this state does not know. Nothing is deleted or repaired
+    /// meanwhile.
     pub fn is_recovering(&self) -> bool {
         self.phase().is_some_and(|phase| phase != Phase::Over)
     }
@@ -50,10 +51,10 @@ impl State {
     pub(super) fn readmit(&mut self, source: Source, segments: &[Segment]) -> Reply {
         let origin = self.origin_of(source)?;
         if origin.phase != Phase::Loading {
-            // A step that was sent twice.
+            // The step is a duplicate.
             return Ok(Outcome::Done);
         }
-        // What came before may have been removed again.
+        // A segment from an earlier step may have been removed since.
         let is_new =
             |segment: &&Segment| !self.segments.contains_key(&segment.id) && !self.gone.contains_key(&segment.id);
         let new: Vec<&Segment> = segments.iter().filter(is_new).collect();
@@ -90,7 +91,7 @@ impl State {
         if origin.source == source { Ok(origin) } else { Err(Rejection::OtherSource(origin.source)) }
     }
 
-    /// Phases only follow one another.
+    /// Moves to `phase`. The phase never goes back.
     fn advance(&mut self, phase: Phase) -> Reply {
         if let Some(origin) = &self.origin
             && origin.phase < phase
@@ -100,7 +101,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// What is taken over comes from a file: nothing is believed of it that this state must hold.
+    /// Validates a restored segment. It comes from a file, so it cannot be trusted to satisfy the invariants.
     fn check_readmitted(&self, segment: &Segment, floor: Epoch) -> Result<(), Rejection> {
         let Segment { versions, head, .. } = segment;
         let sound = |(version, record): (&Version, &Arc<VersionRecord>)| {

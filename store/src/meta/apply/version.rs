@@ -63,7 +63,7 @@ impl State {
         Ok(Outcome::Committed { segment, version, epoch, digest, size })
     }
 
-    /// Removes a version that [`check_removable`] let go.
+    /// Removes a version that has passed [`check_removable`].
     pub(super) fn remove_version(&mut self, id: SegmentId, version: Version) -> Reply {
         let mut segment = Segment::clone(self.segment(id)?);
         segment.versions.remove(&version);
@@ -72,20 +72,20 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Drops what need not be kept (R7): all but the newest K, the newest of those that lack the fewest copies, the
-    /// newest that another node has, the newest in the global tier, and pins.
+    /// Applies retention (R7). Keeps the newest K versions, the newest of those that lack the fewest copies, the
+    /// newest with a copy on another node, the newest in global storage, and pinned versions.
     pub(super) fn retain(&self, segment: &mut Segment) {
         let keep = usize::try_from(segment.keep).unwrap_or(usize::MAX);
         let mut kept: BTreeSet<Version> = segment.versions.keys().rev().take(keep).copied().collect();
         kept.extend(fewest_missing(segment));
-        // What is newer may be lost with its owner. A node that is down may never come back, or in a moment; one that is
-        // emptied gives its copies up.
+        // Newer versions could be lost with the owner. A node that is down may return soon or never, so both cases
+        // are covered. A draining node does not count, because it gives up its copies.
         let may_come_back = |node| self.members.get(&node).is_some_and(|member| !member.draining);
         kept.extend(newest_elsewhere(segment, |node| self.stays(node)));
         kept.extend(newest_elsewhere(segment, may_come_back));
         kept.extend(self.newest_archived(segment));
         kept.extend(segment.versions.iter().filter(|(_, record)| record.pinned).map(|(version, _)| version));
-        // Copies of what was restored may lie on nodes that have not joined again (R12).
+        // Restored versions may have copies on nodes that have not rejoined yet (R12).
         let floor = self.origin.as_ref().filter(|_| self.is_recovering()).map(|origin| origin.floor);
         let restored = segment.versions.iter().rev().filter(|(_, record)| Some(record.epoch) < floor);
         let restored = restored.map(|(version, _)| *version).filter(|version| !kept.contains(version));
@@ -94,7 +94,7 @@ impl State {
         segment.versions.retain(|version, _| kept.contains(version));
     }
 
-    /// One of its versions is better off than before, and may let go of an older one.
+    /// Applies retention again after a version became better protected, which may release an older one.
     pub(super) fn retain_better(&mut self, id: SegmentId) -> Reply {
         let mut segment = Segment::clone(self.segment(id)?);
         let before = segment.versions.len();
@@ -106,7 +106,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// What is left if all nodes are lost; of a tier that members still have, or nothing newer would ever come there.
+    /// Returns the newest version that would survive the loss of all nodes. Only storage that members still use
+    /// counts, because no newer version would ever replace one elsewhere.
     fn newest_archived(&self, segment: &Segment) -> Option<Version> {
         let is_used = |tier| self.tiers.values().any(|reach| reach.known() == Some(tier));
         let objects = self.archives.get(&segment.id)?.objects.iter().rev();
@@ -114,7 +115,7 @@ impl State {
         whole.find(|version| segment.versions.contains_key(version))
     }
 
-    /// The copies that count: open receipts of members, one a node (R1).
+    /// Returns the valid copies of a commit: unexpired receipts from members, at most one per node (R1).
     fn countable(&self, commit: &Commit) -> Vec<Copy> {
         let (mut nodes, mut ids) = (BTreeSet::new(), BTreeSet::new());
         let counts = |receipt: &&crate::segment::Receipt| {
@@ -129,7 +130,7 @@ impl State {
     }
 }
 
-/// Whether the version is there and nothing holds it (R7).
+/// Checks that the version exists and is protected neither by a pin nor by retention (R7).
 pub(super) fn check_removable(segment: &Segment, version: Version) -> Result<(), Rejection> {
     let record = segment.versions.get(&version).ok_or(Rejection::NoSuchVersion(version))?;
     if record.pinned {
@@ -141,7 +142,7 @@ pub(super) fn check_removable(segment: &Segment, version: Version) -> Result<(),
     Ok(())
 }
 
-/// Whether the owner's own copy and enough others are there (R9).
+/// Checks that the owner's copy and enough replicas are present (R9).
 fn check_enough(commit: &Commit, copies: &[Copy]) -> Result<(), Rejection> {
     let others = copies.iter().filter(|c| c.node != commit.owner).count();
     if others == copies.len() {
@@ -172,14 +173,14 @@ pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Reje
     Ok(())
 }
 
-/// The newest version of which another node than the owner has a copy, of those that count.
+/// Returns the newest version with a replica on a node that `counts` accepts.
 fn newest_elsewhere(segment: &Segment, counts: impl Fn(NodeId) -> bool) -> Option<Version> {
     let elsewhere = |record: &VersionRecord| record.is_elsewhere(segment.last_owner(), &counts);
     segment.versions.iter().rev().find(|(_, record)| elsewhere(record)).map(|(version, _)| *version)
 }
 
-/// The newest of the versions that lack the fewest copies: the newest whole one, if there is one. One without any good
-/// copy lacks more than all others, however few it was to have.
+/// Returns the newest of the versions that lack the fewest copies: the newest fully replicated one, if any. A version
+/// without a durable copy ranks last, however few copies were requested.
 fn fewest_missing(segment: &Segment) -> Option<Version> {
     let missing = |v: &VersionRecord| match v.durable().count() {
         0 => usize::MAX,

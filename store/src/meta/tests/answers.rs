@@ -1,4 +1,4 @@
-//! Every answer that the state machine can keep, in a snapshot as each version of the format writes it.
+//! Snapshot fixtures with every reply that the state machine can store, for each version of the format.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::meta::state::{Answer, State};
 use crate::segment::{Epoch, Version};
 use crate::time::LogTime;
 
-/// `UPDATE_FIXTURE=1` writes it again: only for what a release has never written.
+/// `UPDATE_FIXTURE=1` rewrites the fixture. Use it only for a format that has not been released.
 #[test]
-fn every_answer_has_the_bytes_of_its_version() {
+fn every_reply_matches_the_fixture_of_each_version() {
     let mut state = State::default();
     for (number, reply) in (0..).zip(replies()) {
         let answer = Answer { until: LogTime(60_000 + number), fingerprint: number, reply };
@@ -25,8 +25,8 @@ fn every_answer_has_the_bytes_of_its_version() {
     }
     let kept = std::fs::read(&path).unwrap();
     assert_eq!(State::read(&mut &kept[..]).unwrap().answers, state.answers);
-    assert!(kept == written, "the same answers are written as other bytes");
-    // Most versions have kinds of refusals that the one before had not.
+    assert!(kept == written, "the encoding of the replies has changed");
+    // Most versions added new rejections.
     let older = [
         ("answers-v6.bin", 0),
         ("answers-v5.bin", 2),
@@ -59,7 +59,7 @@ fn replies() -> Vec<Reply> {
         },
         Outcome::Claimed { epoch: Epoch(6), head: Version(5) },
     ];
-    // Since version 5: behind the refusals, so that those keep their numbers.
+    // Since version 5. It comes after the rejections, so that they keep their numbers.
     let later = [Outcome::Renewed { span: Duration::from_millis(2500) }];
     let refused = [
         R::AlreadyFounded,
@@ -116,7 +116,7 @@ fn replies() -> Vec<Reply> {
     before.chain(newest.into_iter().map(Err)).collect()
 }
 
-/// A new one does not compile here until it is added above.
+/// The match is exhaustive, so that a new outcome fails to compile until it is added here and to `replies`.
 fn outcome(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Done => 0,
@@ -128,7 +128,7 @@ fn outcome(outcome: &Outcome) -> usize {
     }
 }
 
-/// Likewise.
+/// The match is exhaustive, so that a new rejection fails to compile until it is added here and to `replies`.
 fn rejection(rejection: &Rejection) -> usize {
     match rejection {
         Rejection::AlreadyFounded => 0,
@@ -177,7 +177,7 @@ fn rejection(rejection: &Rejection) -> usize {
         Rejection::NotLapsed => 43,
         Rejection::NoObject => 44,
         Rejection::Archived => 45,
-        // Of no client's request: they are never kept.
+        // These never reply to a client's request, so they are never stored.
         Rejection::TooOld(_) => 46,
         Rejection::MembersChanged => 47,
     }

@@ -1,4 +1,4 @@
-//! The tables that may fill up.
+//! Tests of the tables that can fill up.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ fn commit(number: u64, after: u64, receipts: Vec<Receipt>, labels: BTreeMap<Stri
     Command::Commit { request: request(number), commit }
 }
 
-/// A cluster with as many nodes, and a segment that node 1 owns.
+/// Returns a cluster with the given number of nodes, and a segment that node 1 owns.
 fn cluster(nodes: u64) -> State {
     let mut state = State::default();
     let (incarnation, profile) = (ids::incarnation(1), script::profile(1, Role::Executor));
@@ -70,7 +70,7 @@ fn cluster(nodes: u64) -> State {
 }
 
 #[test]
-fn a_full_table_of_requests_refuses_and_evicts_nothing() {
+fn full_request_table_rejects_new_requests_and_evicts_nothing() {
     let mut state = cluster(1);
     let fill = |state: &mut State, most: usize| {
         for number in state.answers.len() + 1..=most {
@@ -85,16 +85,16 @@ fn a_full_table_of_requests_refuses_and_evicts_nothing() {
     };
     fill(&mut state, REQUESTS_MAX - REQUESTS_RESERVED);
     assert_eq!(apply(&mut state, 0, register(next)), Err(Rejection::RequestsFull));
-    assert!(apply(&mut state, 0, claim(next, 1)).is_ok(), "there is room for owners");
+    assert!(apply(&mut state, 0, claim(next, 1)).is_ok(), "claims can use the reserved entries");
     fill(&mut state, REQUESTS_MAX);
     assert_eq!(apply(&mut state, 0, claim(next + 1, 2)), Err(Rejection::RequestsFull));
-    assert_eq!(state.answers.len(), REQUESTS_MAX, "the refusal is not kept");
-    assert!(apply(&mut state, 0, register(1)).is_ok(), "what is remembered is still answered");
-    assert!(apply(&mut state, 0, join(2)).is_ok(), "workers go on");
+    assert_eq!(state.answers.len(), REQUESTS_MAX, "the rejection is not stored");
+    assert!(apply(&mut state, 0, register(1)).is_ok(), "a stored reply is still returned");
+    assert!(apply(&mut state, 0, join(2)).is_ok(), "worker commands still succeed");
     let next = next + 2;
     assert_eq!(apply(&mut state, UNTIL.0, register(next)), Err(Rejection::RequestsFull));
 
-    // All run out at once.
+    // All replies expire at the same time.
     let late = Request { id: ids::request(next), until: LogTime(2000) };
     let Command::Register { name, segment, owner, kind, .. } = register(next) else { unreachable!() };
     let command = Command::Register { request: late, name, segment, owner, kind };
@@ -104,7 +104,7 @@ fn a_full_table_of_requests_refuses_and_evicts_nothing() {
 }
 
 #[test]
-fn a_full_cluster_refuses_others_and_knows_its_own() {
+fn full_cluster_rejects_new_nodes_and_accepts_repeated_joins() {
     let mut state = cluster(NODES_MAX.into());
     let refused = Err(Rejection::TooManyNodes(NODES_MAX));
     assert_eq!(apply(&mut state, 0, join(u64::from(NODES_MAX) + 1)), refused);
@@ -113,7 +113,7 @@ fn a_full_cluster_refuses_others_and_knows_its_own() {
 }
 
 #[test]
-fn labels_are_bounded_together_with_those_before() {
+fn label_limit_includes_existing_labels() {
     let mut state = cluster(1);
     let label = |key: usize, value: usize| (format!("{key:0>3}"), "v".repeat(value));
     let refused = Err(Rejection::OutOfBounds("the labels".into()));
@@ -158,7 +158,11 @@ fn copies_of_a_version_are_bounded() {
         assert_eq!(apply(&mut state, 0, confirm(receipt(number))), Ok(Outcome::Done));
     }
     assert_eq!(apply(&mut state, 0, confirm(receipt(most + 1))), Err(Rejection::TooManyCopies));
-    assert_eq!(apply(&mut state, 0, confirm(receipt(most))), Ok(Outcome::Done), "what is listed is confirmed again");
+    assert_eq!(
+        apply(&mut state, 0, confirm(receipt(most))),
+        Ok(Outcome::Done),
+        "a listed copy can be confirmed again"
+    );
 }
 
 #[test]
@@ -177,7 +181,7 @@ fn a_full_list_of_copies_can_still_be_repaired() {
     }
     let lose = Command::Lose { segment, version, copy: ids::copy(2), finding: Finding::Corrupt };
     apply(&mut state, 0, lose).unwrap();
-    // The new copy takes the lost one's place on node 2: the list does not grow.
+    // The new copy replaces the lost one on node 2, so the list does not grow.
     let receipt = Receipt { copy: ids::copy(most + 1), ..receipt(2) };
     assert_eq!(
         apply(&mut state, 0, Command::Confirm { segment, version, digest: Digest::of(b"x"), receipt }),
@@ -205,7 +209,7 @@ fn ended_copies_of_a_version_are_bounded_and_the_newest_remembered() {
     };
     let last = 101 + ENDED_MAX as u64;
     for number in 101..=last {
-        assert_eq!(confirm(number), Ok(Outcome::Done), "there is always room for a good copy");
+        assert_eq!(confirm(number), Ok(Outcome::Done), "a durable copy can always be added");
     }
     for number in last - ENDED_MAX as u64..last {
         assert_eq!(confirm(number), Err(Rejection::CopySpent));
@@ -214,13 +218,13 @@ fn ended_copies_of_a_version_are_bounded_and_the_newest_remembered() {
 }
 
 #[test]
-fn epochs_of_free_names_are_bounded_and_never_given_again() {
+fn epochs_of_free_names_are_bounded_and_never_reused() {
     let mut state = cluster(1);
     let take_and_free = |state: &mut State, number: u64, claims: u64| {
         let (segment, node) = (ids::segment(number), ids::node(1));
         let Command::Register { name, owner, kind, .. } = register(number) else { unreachable!() };
         let request = |step: u64| Request { id: ids::request(number * 10 + step), until: LogTime(number) };
-        // Each in a moment of its own, so that no answers pile up.
+        // Advance the time for each name, so that stored replies do not accumulate.
         let given = apply(state, number, Command::Register { request: request(0), name, segment, owner, kind });
         let Ok(Outcome::Registered { epoch, .. }) = given else { panic!("{given:?}") };
         for nth in 0..claims {
@@ -241,13 +245,13 @@ fn epochs_of_free_names_are_bounded_and_never_given_again() {
     take_and_free(&mut state, most + 2, 0);
     assert_eq!((state.epochs.len(), state.floor), (0, Epoch(7)));
     assert_eq!(crate::meta::invariant::broken_since(&before, &state), Vec::<String>::new());
-    // Whatever name it is.
+    // This holds for any name.
     assert_eq!(take_and_free(&mut state, most + 3, 0), Epoch(8));
     assert_eq!(violations(&state), Vec::<String>::new());
 }
 
 #[test]
-fn pins_of_a_segment_are_bounded_and_one_that_ends_makes_room() {
+fn pins_are_bounded_and_an_unpin_makes_room() {
     let mut state = cluster(1);
     let most = PINS_MAX as u64;
     let segment = ids::segment(1);
@@ -258,7 +262,7 @@ fn pins_of_a_segment_are_bounded_and_one_that_ends_makes_room() {
         assert_eq!(apply(&mut state, 0, pin), expected);
     }
     let pin = |by, number| Command::Pin { request: request(by), segment, version: Version(number) };
-    assert_eq!(apply(&mut state, 0, pin(2000, 1)), Ok(Outcome::Done), "what is pinned is pinned again");
+    assert_eq!(apply(&mut state, 0, pin(2000, 1)), Ok(Outcome::Done), "pinning a pinned version succeeds");
     let unpin = Command::Unpin { request: request(2001), segment, version: Some(Version(1)) };
     apply(&mut state, 0, unpin).unwrap();
     assert_eq!(apply(&mut state, 0, pin(2002, most + 1)), Ok(Outcome::Done));

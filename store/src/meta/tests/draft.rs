@@ -1,5 +1,5 @@
-//! Random logs that mean something: a draft says what kind of command comes and how far it is off the mark; the
-//! state that it meets makes a command of it.
+//! Generates plausible random logs. A draft selects the kind of command and how far it deviates from a valid one. It
+//! is turned into a command using the current state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,25 +19,25 @@ use crate::node::Role;
 use crate::segment::{Ack, Epoch, Kind, Receipt, Segment, Version};
 use crate::time::{LogTime, WallTime};
 
-/// The most entries of a random log.
+/// Maximum number of entries in a random log.
 const ENTRIES_MAX: usize = 80;
 const MINUTE: u64 = 60_000;
 
-/// One entry to be.
+/// The random choices for one entry.
 #[derive(Clone, Debug)]
 struct Draft {
-    /// How far the stamp's clock is ahead; far steps make answers and registrations run out.
+    /// Step of the stamp's clock. Large steps make stored replies and registrations expire.
     ahead: u64,
-    /// Whether the stamp is of the entry's term.
+    /// Whether the stamp has the entry's term.
     own_term: bool,
-    /// Raises the term.
+    /// Whether the entry starts a new term.
     elected: bool,
-    /// A request id that others use too; else a new one.
+    /// A request id that other entries may use too. `None` generates a new one.
     by: Option<u64>,
-    /// How long the request lasts; negative if it is over.
+    /// Time until the request's deadline. Negative if it has passed.
     lasts: i64,
     what: What,
-    /// Numbers for whatever is to be chosen.
+    /// Random numbers for all other choices.
     dice: [u8; 32],
 }
 
@@ -70,7 +70,7 @@ enum What {
     LoseObject,
 }
 
-/// A log, printed with an entry a line.
+/// A log that prints one entry per line.
 #[derive(Clone)]
 pub(super) struct Log(pub(super) Vec<(Position, Entry)>);
 
@@ -80,7 +80,7 @@ impl fmt::Debug for Log {
     }
 }
 
-/// Logs of a small cluster, which begin with its founding.
+/// Generates logs of a small cluster, starting with its creation.
 pub(super) fn logs() -> impl Strategy<Value = Log> {
     prop::collection::vec(draft(), 1..ENTRIES_MAX).prop_map(|drafts| {
         let mut writer = Writer::new();
@@ -106,7 +106,7 @@ fn draft() -> impl Strategy<Value = Draft> {
     )
 }
 
-/// Writes a log, and applies it to aim at what is there.
+/// Builds a log and applies it along the way, so that commands can refer to existing items.
 struct Writer {
     state: State,
     term: u64,
@@ -261,14 +261,17 @@ impl Writer {
             }
             What::Remove => {
                 let node = self.node(dice);
-                let life = self.state.members.get(&node).map(|member| member.incarnation);
-                let life = life.filter(|_| !dice.one_in(8));
-                Command::Remove { node, incarnation: life.unwrap_or_else(|| ids::incarnation(1 + dice.below(7))) }
+                let incarnation = self.state.members.get(&node).map(|member| member.incarnation);
+                let incarnation = incarnation.filter(|_| !dice.one_in(8));
+                Command::Remove {
+                    node,
+                    incarnation: incarnation.unwrap_or_else(|| ids::incarnation(1 + dice.below(7))),
+                }
             }
             What::Reach => {
                 let node = self.node(dice);
-                let life = self.state.members.get(&node).map(|member| member.incarnation);
-                let incarnation = life.filter(|_| !dice.one_in(8)).unwrap_or_else(|| ids::incarnation(9));
+                let incarnation = self.state.members.get(&node).map(|member| member.incarnation);
+                let incarnation = incarnation.filter(|_| !dice.one_in(8)).unwrap_or_else(|| ids::incarnation(9));
                 let reach = [
                     None,
                     Some(Reach::Down(None)),
@@ -306,7 +309,7 @@ impl Writer {
         }
     }
 
-    /// An earlier command once more: the same to the letter, or planned anew with more time.
+    /// Repeats an earlier command, either unchanged or planned again with a later deadline.
     fn again(&mut self, dice: &mut Dice<'_>, later: LogTime) -> Command {
         let at = self.log.len() - 1 - dice.below(self.log.len().min(12) as u64) as usize;
         let mut command = self.log[at].1.command.clone();
@@ -352,7 +355,8 @@ impl Writer {
         }
     }
 
-    /// Mostly a new copy, sometimes one that was named before; mostly open, by a millisecond at the least.
+    /// Returns a receipt, usually for a new copy and sometimes for an earlier one. It has usually not yet
+    /// expired.
     fn receipt(&mut self, dice: &mut Dice<'_>) -> Receipt {
         let copy = if dice.one_in(6) { 1 + dice.below(self.copies + 1) } else { self.copies + 1 };
         self.copies = self.copies.max(copy);
@@ -361,13 +365,13 @@ impl Writer {
         Receipt { copy: ids::copy(copy), node: self.node(dice), until: LogTime(until) }
     }
 
-    /// As of a copy.
+    /// Returns a receipt for an object, chosen like one for a copy.
     fn object(&mut self, dice: &mut Dice<'_>) -> ObjectReceipt {
         let Receipt { copy, until, .. } = self.receipt(dice);
         ObjectReceipt { object: copy, tier: ids::tier(1 + dice.below(2)), until }
     }
 
-    /// Mostly new; sometimes one that is registered, or that was and is still known to be gone at `clock`.
+    /// Returns a segment id: usually a new one, sometimes one that is registered or is still in `gone` at `clock`.
     fn new_segment(&mut self, dice: &mut Dice<'_>, clock: LogTime) -> SegmentId {
         let gone = self.state.gone.iter().filter(|(_, until)| **until >= clock).map(|(id, _)| *id);
         let used: Vec<_> = self.state.segments.keys().copied().chain(gone).collect();
@@ -382,7 +386,7 @@ impl Writer {
         ids::segment(self.segments)
     }
 
-    /// Mostly one that is registered.
+    /// Picks a segment, usually a registered one.
     fn segment(&self, dice: &mut Dice<'_>) -> (SegmentId, Option<&Segment>) {
         let registered: Vec<_> = self.state.segments.values().collect();
         if registered.is_empty() || dice.one_in(16) {
@@ -397,7 +401,7 @@ impl Writer {
     }
 }
 
-/// Bytes that were drawn before, used one by one; when they are used up, all that follow are ones.
+/// Random bytes that are consumed one at a time. Once they are used up, every further byte is 1.
 struct Dice<'a>(std::slice::Iter<'a, u8>);
 
 impl Dice<'_> {
@@ -409,7 +413,7 @@ impl Dice<'_> {
         self.below(chances) == 0
     }
 
-    /// The number, or sometimes one beside it.
+    /// Returns the number, or sometimes an adjacent one.
     fn near(&mut self, number: u64) -> u64 {
         match self.below(24) {
             0 => number + 1,
@@ -418,13 +422,13 @@ impl Dice<'_> {
         }
     }
 
-    /// The head, or sometimes one beside it.
+    /// Returns the head, or sometimes an adjacent version.
     fn version(&mut self, segment: Option<&Segment>) -> Version {
         let head = segment.map_or(1, |segment| segment.head.0);
         Version([head, head, head.saturating_sub(1), head.saturating_sub(2), head + 1][self.below(5) as usize])
     }
 
-    /// An object that the version has, or had.
+    /// Picks a current or ended object of the version.
     fn known_object(&mut self, state: &State, segment: SegmentId, version: Version) -> Option<CopyId> {
         let archive = state.archive(segment)?;
         let ended = archive.ended.get(&version).into_iter().flatten().copied();
@@ -432,7 +436,7 @@ impl Dice<'_> {
         known.get(self.below(known.len() as u64 + 1) as usize).copied()
     }
 
-    /// A copy that the version lists, or remembers.
+    /// Picks a referenced or ended copy of the version.
     fn known_copy(&mut self, segment: Option<&Segment>, version: Version) -> Option<CopyId> {
         let record = segment?.versions.get(&version)?;
         let known: Vec<_> = record.copies.iter().map(|copy| copy.id).chain(record.ended.iter().copied()).collect();

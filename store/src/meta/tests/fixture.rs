@@ -1,4 +1,4 @@
-//! A snapshot as each version of the format writes it. Later releases must read them, for ever.
+//! Snapshot fixtures for each version of the format. All later releases must be able to read them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,16 +18,17 @@ use crate::node::Role;
 use crate::segment::{Ack, CopyState, Epoch, Kind, Receipt, Version};
 use crate::time::{LogTime, WallTime};
 
-/// `UPDATE_FIXTURE=1` writes it again. After a release that needs a new version of the format, and a migration.
+/// `UPDATE_FIXTURE=1` rewrites the fixture. After a release, a change needs a new format version and a migration
+/// instead.
 #[test]
 fn the_snapshot_of_version_7_is_written_and_read() {
     assert_written_as("snapshot-v7.bin", &state());
-    // A node that can only read the global tier came later, and changed nothing else.
+    // Read-only access to global storage was added later, without any other change to the format.
     let tiers = [(ids::node(4), Reach::Readable(ids::tier(1)))].into_iter().collect();
     assert_written_as("snapshot-v7-readable.bin", &State { tiers, ..State::default() });
 }
 
-/// Since 0.2.0, once the cluster's level was raised.
+/// Written since 0.2.0, once the cluster's level has been raised.
 #[test]
 fn the_snapshot_of_version_8_is_written_and_read() {
     assert_written_as("snapshot-v8.bin", &State { level: Level(3), ..state() });
@@ -50,45 +51,45 @@ fn assert_written_as(fixture: &str, state: &State) {
     }
     let kept = std::fs::read(&path).unwrap();
     assert_eq!(State::read(&mut &kept[..]).unwrap(), *state);
-    assert!(kept == written, "the same state is written as other bytes");
+    assert!(kept == written, "the encoding of the state has changed");
 }
 
-/// It does not say how high the epochs of forgotten names were.
+/// This version has no epoch floor for forgotten names.
 #[test]
 fn the_snapshot_of_version_6_is_read() {
     let kept = std::fs::read(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/snapshot-v6.bin")).unwrap();
     assert_eq!(State::read(&mut &kept[..]).unwrap(), before_floors());
 }
 
-/// It has nothing of the global tier.
+/// This version has no records for global storage.
 #[test]
 fn the_snapshot_of_version_5_is_read() {
     let kept = std::fs::read(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/snapshot-v5.bin")).unwrap();
     assert_eq!(State::read(&mut &kept[..]).unwrap(), before_tiers());
 }
 
-/// Nor leases.
+/// This version has no leases.
 #[test]
 fn the_snapshot_of_version_4_is_read() {
     let kept = std::fs::read(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/snapshot-v4.bin")).unwrap();
     assert_eq!(State::read(&mut &kept[..]).unwrap(), before_leases());
 }
 
-/// Nor does it say where the cluster comes from.
+/// This version has no origin.
 #[test]
 fn the_snapshot_of_version_3_is_read() {
     let kept = std::fs::read(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/snapshot-v3.bin")).unwrap();
     assert_eq!(State::read(&mut &kept[..]).unwrap(), before_origins());
 }
 
-/// Nor who was removed.
+/// This version has no removed members.
 #[test]
 fn the_snapshot_of_version_2_is_read() {
     let kept = std::fs::read(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/snapshot-v2.bin")).unwrap();
     assert_eq!(State::read(&mut &kept[..]).unwrap(), before_removals());
 }
 
-/// Nor does it say since when members are down.
+/// This version has no down-since times.
 #[test]
 fn the_snapshot_of_version_1_is_read() {
     let kept = std::fs::read(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/snapshot-v1.bin")).unwrap();
@@ -99,7 +100,7 @@ fn the_snapshot_of_version_1_is_read() {
 }
 
 #[test]
-fn a_snapshot_that_says_something_twice_is_refused() {
+fn snapshot_with_a_duplicate_record_is_rejected() {
     let records: Vec<_> = state().records().map(Result::unwrap).collect();
     let (end, items) = records.split_last().unwrap();
     assert!(State::read(&mut &records.concat()[..]).is_ok());
@@ -109,7 +110,7 @@ fn a_snapshot_that_says_something_twice_is_refused() {
     }
 }
 
-/// Every kind of record, and most of what can be in one.
+/// Returns a state with every kind of record and most of their possible contents.
 pub(super) fn state() -> State {
     State { floor: Epoch(5), ..before_floors() }
 }
@@ -150,7 +151,7 @@ pub(super) fn before_leases() -> State {
     let mut state = before_origins();
     let source = Source { cluster: ids::cluster(7), revision: 70_000 };
     let (ancestors, floor) = ([source.cluster, ids::cluster(6)].into(), Epoch(1 << 32));
-    // No log can lead there: the other records are of a cluster that began with nothing.
+    // No log can produce this state: the other records belong to a cluster that was not restored.
     let origin = Origin { source, ancestors, floor, since: LogTime(5), phase: Phase::Over };
     state.origin = Some(Arc::new(origin));
     state
@@ -169,7 +170,7 @@ fn before_origins() -> State {
     state
 }
 
-/// The same, but for what the versions before the present one could not write.
+/// Returns the sample state without the items that older versions of the format cannot hold.
 fn before_removals() -> State {
     applied(log())
 }

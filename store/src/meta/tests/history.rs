@@ -1,4 +1,4 @@
-//! What watchers are told, and for how long.
+//! Tests of the events for watchers and of their retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +16,12 @@ use crate::node::Role;
 use crate::segment::{Kind, Version};
 use crate::time::{LogTime, WallTime};
 
-fn told(history: &History, from: u64) -> Option<Vec<u64>> {
+fn revisions(history: &History, from: u64) -> Option<Vec<u64>> {
     let entries = history.since(from)?;
     Some(entries.flat_map(|events| events.iter().map(|event| event.revision)).collect())
 }
 
-/// What is remembered of `names` registrations; the first has revision 3.
+/// Returns the history after `names` registrations. The first has revision 3.
 fn registered(names: u64, bound: usize) -> History {
     let (mut state, mut history) = (State::default(), History::bounded(0, bound));
     let mut apply = |command| {
@@ -46,26 +46,26 @@ fn registered(names: u64, bound: usize) -> History {
 }
 
 #[test]
-fn the_oldest_is_forgotten_and_that_is_told() {
+fn oldest_events_are_dropped_and_the_gap_is_reported() {
     let history = registered(5, 3);
-    assert_eq!(told(&history, 5), Some(vec![5, 6, 7]));
-    assert_eq!(told(&history, 7), Some(vec![7]));
-    assert_eq!(told(&history, 8), Some(vec![]));
-    assert_eq!(told(&history, 4), None);
+    assert_eq!(revisions(&history, 5), Some(vec![5, 6, 7]));
+    assert_eq!(revisions(&history, 7), Some(vec![7]));
+    assert_eq!(revisions(&history, 8), Some(vec![]));
+    assert_eq!(revisions(&history, 4), None);
 }
 
 #[test]
-fn what_changes_no_segment_is_known_and_no_news() {
-    assert_eq!(told(&registered(1, 3), 1), Some(vec![3]));
-    assert_eq!(told(&History::after(9), 10), Some(vec![]));
-    assert_eq!(told(&History::after(9), 9), None);
+fn entry_that_changes_no_segment_causes_no_event_and_no_gap() {
+    assert_eq!(revisions(&registered(1, 3), 1), Some(vec![3]));
+    assert_eq!(revisions(&History::after(9), 10), Some(vec![]));
+    assert_eq!(revisions(&History::after(9), 9), None);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn who_follows_the_changes_knows_names_owners_and_versions(log in logs()) {
+    fn events_reproduce_names_owners_and_versions(log in logs()) {
         let (mut state, mut followed) = (State::default(), BTreeMap::new());
         for (at, entry) in log.0 {
             let before = Watched::of(&state);
@@ -85,10 +85,10 @@ proptest! {
                             (Change::Version, Some(version)) => prop_assert!(versions.insert(version)),
                             (Change::Removed, Some(version)) => prop_assert!(versions.remove(&version)),
                             (Change::Owner, _) => *known = ownership,
-                            (Change::Lapsed, _) => prop_assert!(ownership.1.is_some(), "it is owned still"),
+                            (Change::Lapsed, _) => prop_assert!(ownership.1.is_some(), "the segment still has an owner"),
                             (_, version) => prop_assert!(version.is_some_and(|v| versions.contains(&v))),
                         }
-                        prop_assert_eq!(*known, ownership, "no change of owner goes untold");
+                        prop_assert_eq!(*known, ownership, "every change of owner causes an event");
                     }
                 }
             }

@@ -32,13 +32,13 @@ pub(super) fn node(number: u64) -> NodeId {
     NodeId(number)
 }
 
-/// The number behind the letter.
+/// Parses the number after the letter.
 pub(super) fn number(letter: char, text: &str) -> u64 {
     let number = text.strip_prefix(letter).and_then(|number| number.parse().ok());
     number.unwrap_or_else(|| panic!("{text:?} should be {letter}1, {letter}2…"))
 }
 
-/// The short form of an id.
+/// Returns the short form of an id.
 pub(super) fn short(id: Uuid) -> String {
     let (letter, number) = id.as_u64_pair();
     let letter = u32::try_from(letter).ok().and_then(char::from_u32).unwrap_or('?');

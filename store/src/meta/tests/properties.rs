@@ -1,4 +1,4 @@
-//! What must hold of every log.
+//! Properties that every log must satisfy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::name::Name;
 use crate::segment::{CopyState, Epoch, Segment, Standing, Version};
 use crate::time::LogTime;
 
-/// Failures are not written to files: a defect that was found gets a golden script of its own.
+/// Failures are not persisted to files. Add a golden script for each bug that is found.
 fn config() -> ProptestConfig {
     ProptestConfig { failure_persistence: None, ..ProptestConfig::default() }
 }
@@ -53,7 +53,7 @@ proptest! {
     }
 
     #[test]
-    fn a_snapshot_at_any_place_goes_on_as_the_state_does(log in logs(), cut in any::<prop::sample::Index>()) {
+    fn state_restored_from_any_snapshot_behaves_like_the_original(log in logs(), cut in any::<prop::sample::Index>()) {
         let (first, second) = log.0.split_at(cut.index(log.0.len()));
         let (mut state, _) = applied(first);
         let snapshot = bytes(&state);
@@ -67,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn a_snapshot_arrives_in_pieces_of_any_length(log in logs(), each in 1..400usize) {
+    fn snapshot_loads_from_chunks_of_any_length(log in logs(), each in 1..400usize) {
         let (state, _) = applied(&log.0);
         let mut loader = Loader::default();
         for piece in bytes(&state).chunks(each) {
@@ -85,7 +85,7 @@ proptest! {
         prop_assert!(State::read(&mut &snapshot[..]).is_err(), "bit {bit} of byte {at}");
         snapshot[at] ^= 1 << bit;
         snapshot.push(bit);
-        prop_assert!(State::read(&mut &snapshot[..]).is_err(), "something follows it");
+        prop_assert!(State::read(&mut &snapshot[..]).is_err(), "trailing bytes");
     }
 
     #[test]
@@ -96,19 +96,19 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_no_snapshot(garbage: Vec<u8>) {
+    fn garbage_is_rejected_as_a_snapshot(garbage: Vec<u8>) {
         prop_assert!(State::read(&mut &garbage[..]).is_err());
     }
 
     #[test]
-    fn an_entry_that_comes_twice_changes_nothing(log in logs()) {
+    fn duplicate_entry_changes_nothing(log in logs()) {
         let mut state = State::default();
         for (at, entry) in log.0 {
             let reply = state.apply(at, &entry);
             let mut twice = state.clone();
             let second = twice.apply(at, &entry);
             prop_assert_eq!(&twice, &state, "{:?}", entry);
-            // What expired is not there any more; nor is a version that retention let go of at its own confirmation.
+            // An expired segment no longer exists. Neither does a version that retention dropped on its confirmation.
             let over = match entry.command {
                 Command::Expire { .. } => second == Err(Rejection::NoSuchSegment),
                 Command::Confirm { version, .. } | Command::Deposited { version, .. } => {
@@ -121,12 +121,12 @@ proptest! {
     }
 
     #[test]
-    fn a_removal_is_refused_as_it_was_foretold(log in logs()) {
+    fn can_unregister_predicts_the_reply(log in logs()) {
         let mut state = State::default();
         for (at, entry) in log.0 {
-            let foretold = match &entry.command {
+            let predicted = match &entry.command {
                 Command::Unregister { request, segment, scope } if state.answer(request.id).is_none() => {
-                    // At the entry's own time: a lease may be over by then.
+                    // Predict at the entry's own time, because a lease may have expired by then.
                     let time = if entry.stamp.term == at.term { entry.stamp.clock } else { state.time };
                     let then = State { time: state.time.max(time), ..state.clone() };
                     Some(then.can_unregister(*segment, *scope))
@@ -134,16 +134,16 @@ proptest! {
                 _ => None,
             };
             let reply = state.apply(at, &entry);
-            // What is wrong with the request itself is another matter.
+            // Rejections of the request itself are not predicted.
             let other = [Rejection::NotFounded, Rejection::RequestExpired, Rejection::OutOfBounds("the request's time".into())];
-            if let Some(foretold) = foretold && !reply.as_ref().is_err_and(|why| other.contains(why)) {
-                prop_assert_eq!(reply.map(drop), foretold, "{:?}", entry);
+            if let Some(predicted) = predicted && !reply.as_ref().is_err_and(|why| other.contains(why)) {
+                prop_assert_eq!(reply.map(drop), predicted, "{:?}", entry);
             }
         }
     }
 
     #[test]
-    fn a_request_has_one_answer_while_its_time_lasts(log in logs()) {
+    fn request_gets_the_same_reply_until_its_deadline(log in logs()) {
         let mut state = State::default();
         let mut answers: BTreeMap<RequestId, (LogTime, Reply)> = BTreeMap::new();
         for (at, entry) in log.0 {
@@ -163,12 +163,12 @@ proptest! {
                     answers.insert(id, (until, reply));
                 }
             }
-            prop_assert!(state.answers.keys().eq(answers.keys()), "kept until their time, not longer");
+            prop_assert!(state.answers.keys().eq(answers.keys()), "replies are kept until their deadline and no longer");
         }
     }
 
     #[test]
-    fn a_late_retry_gets_its_own_success_or_none(log in logs()) {
+    fn late_retry_gets_its_original_outcome_or_a_rejection(log in logs()) {
         let mut state = State::default();
         let mut registered: BTreeMap<(RequestId, SegmentId), Reply> = BTreeMap::new();
         let mut committed: BTreeMap<(RequestId, SegmentId, Version), Reply> = BTreeMap::new();
@@ -188,7 +188,7 @@ proptest! {
     }
 
     #[test]
-    fn versions_count_and_are_never_reused(log in logs()) {
+    fn versions_are_consecutive_and_never_reused(log in logs()) {
         let mut state = State::default();
         let mut seen: BTreeMap<(SegmentId, Version), Made> = BTreeMap::new();
         let mut heads: BTreeMap<SegmentId, Version> = BTreeMap::new();
@@ -207,7 +207,7 @@ proptest! {
     }
 
     #[test]
-    fn the_epoch_of_a_name_never_falls(log in logs()) {
+    fn epoch_of_a_name_never_decreases(log in logs()) {
         let mut state = State::default();
         let mut epochs: BTreeMap<Name, Epoch> = BTreeMap::new();
         let mut owners = BTreeMap::new();
@@ -229,7 +229,7 @@ proptest! {
     }
 
     #[test]
-    fn what_may_be_unlinked_is_never_referred_to_again(log in logs()) {
+    fn deletable_copy_is_never_referenced_again(log in logs()) {
         let mut state = State::default();
         let mut named: BTreeSet<(SegmentId, Version, CopyId)> = BTreeSet::new();
         let mut ended = BTreeSet::new();
@@ -247,7 +247,7 @@ proptest! {
     }
 
     #[test]
-    fn retention_keeps_what_it_promised(log in logs()) {
+    fn retention_keeps_all_protected_versions(log in logs()) {
         let mut state = State::default();
         for (at, entry) in log.0 {
             let before = state.clone();
@@ -294,7 +294,7 @@ proptest! {
             prop_assert_eq!(ids.len(), record.copies.len(), "a copy counts once");
             let others = record.durable().filter(|copy| copy.node != commit.owner).count();
             prop_assert!(others >= usize::from(commit.ack.needed(commit.wanted)));
-            prop_assert_eq!(others + 1, record.copies.len(), "the owner's own is there");
+            prop_assert_eq!(others + 1, record.copies.len(), "the owner's copy is present");
             for copy in &record.copies {
                 let open = |r: &&crate::segment::Receipt| r.copy == copy.id && r.node == copy.node && r.until >= state.time;
                 prop_assert!(commit.receipts.iter().any(|r| open(&r)) && state.members.contains_key(&copy.node));
@@ -324,7 +324,7 @@ proptest! {
     }
 
     #[test]
-    fn pages_of_a_listing_are_the_listing(log in logs(), prefix in prop::sample::select(vec!["", "a", "b", "b/", "c"]), limit in 1..3usize) {
+    fn pages_add_up_to_the_full_listing(log in logs(), prefix in prop::sample::select(vec!["", "a", "b", "b/", "c"]), limit in 1..3usize) {
         let (state, _) = applied(&log.0);
         let names = |segments: Vec<&Segment>| segments.iter().map(|s| s.name.clone()).collect::<Vec<_>>();
         let all: Vec<Name> = state.names.keys().filter(|name| name.as_str().starts_with(prefix)).cloned().collect();
@@ -341,7 +341,7 @@ proptest! {
     }
 }
 
-/// What a version is made of, and never loses.
+/// The immutable fields of a version.
 type Made = (RequestId, Epoch, crate::digest::Digest, u64);
 
 fn request(command: &Command) -> Option<(RequestId, LogTime)> {
@@ -360,7 +360,7 @@ fn request(command: &Command) -> Option<(RequestId, LogTime)> {
     }
 }
 
-/// The copies that a command could make the state refer to.
+/// Returns the copies that a command could make referenced.
 fn copies_of(command: &Command) -> Vec<(SegmentId, Version, CopyId)> {
     match command {
         Command::Commit { commit, .. } | Command::Save { commit, .. } => {
@@ -376,9 +376,9 @@ fn newest_whole(segment: &Segment) -> Option<Version> {
     versions.find(|(_, record)| record.durable().count() > usize::from(record.wanted)).map(|(version, _)| *version)
 }
 
-/// The random logs are worth something only if most kinds of replies come up in them.
+/// Random logs are useful only if they produce most kinds of replies.
 #[test]
-fn random_logs_reach_every_corner() {
+fn random_logs_produce_all_expected_replies() {
     let mut runner = TestRunner::deterministic();
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for _ in 0..600 {

@@ -1,6 +1,6 @@
-//! Histories of release 0.1.0, applied again: every rule of that release still gives the same replies and the same states.
+//! Replays histories of release 0.1.0, which must still produce the same replies and the same states.
 //!
-//! A rule changes only behind the cluster's [level](crate::level), so these stay as they are for ever.
+//! A rule changes only together with the cluster's [level](crate::level), so these histories stay valid permanently.
 
 use std::path::PathBuf;
 
@@ -21,14 +21,14 @@ const HISTORIES: usize = 40;
 /// Shortest history that is kept, in entries.
 const ENTRIES_MIN: usize = 40;
 
-/// A log, and what it led to.
+/// A log and its results.
 #[derive(Debug, Serialize, Deserialize)]
 struct History {
     /// Term and command of each entry, in order.
     entries: Vec<(u64, Entry)>,
-    /// Of all replies.
+    /// Digest of all replies.
     replies: Digest,
-    /// Of the snapshot after the last entry.
+    /// Digest of the snapshot after the last entry.
     state: Digest,
 }
 
@@ -44,7 +44,7 @@ impl History {
     }
 }
 
-/// `UPDATE_FIXTURE=1` writes them again: only for what no release has written.
+/// `UPDATE_FIXTURE=1` rewrites the histories. Use it only for behaviour that has not been released.
 #[test]
 fn histories_of_0_1_0_lead_to_the_same_states() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/histories-0.1.0.bin");
@@ -59,7 +59,7 @@ fn histories_of_0_1_0_lead_to_the_same_states() {
         assert_eq!(again.replies, history.replies, "the replies of history {count}");
         assert_eq!(again.state, history.state, "the state after history {count}");
         let encoded = record::encode(KIND, &again).unwrap();
-        assert!(rest.starts_with(&encoded), "the entries of history {count} have other bytes");
+        assert!(rest.starts_with(&encoded), "the encoding of the entries of history {count} has changed");
         (rest, count) = (after, count + 1);
     }
     assert_eq!(count, HISTORIES);

@@ -1,4 +1,4 @@
-//! Backups, and clusters that begin with one.
+//! Tests of backups and of clusters restored from them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ fn apply(state: &mut State, command: Command) -> Reply {
     reply
 }
 
-/// A cluster that has only just been founded.
+/// Returns a newly created cluster.
 fn new_cluster() -> State {
     let mut state = State::default();
     let (incarnation, profile) = (ids::incarnation(50), script::profile(50, Role::Executor));
@@ -41,7 +41,7 @@ fn new_cluster() -> State {
     state
 }
 
-/// With records of snapshots of version 4, which has no leases, 5, which has nothing of the global tier, and 6.
+/// The backups hold snapshots of version 4 (no leases), 5 (no global storage) and 6.
 #[test]
 fn the_backup_of_version_1_with_older_records_is_read() {
     let older = [
@@ -56,7 +56,7 @@ fn the_backup_of_version_1_with_older_records_is_read() {
     }
 }
 
-/// `UPDATE_FIXTURE=1` writes it again, as of snapshots.
+/// `UPDATE_FIXTURE=1` rewrites the fixture, under the same rules as for snapshots.
 #[test]
 fn the_backup_of_version_1_is_written_and_read() {
     let backup = Backup { taken: WallTime(1_700_000_000_000), state: fixture::state() };
@@ -66,11 +66,11 @@ fn the_backup_of_version_1_is_written_and_read() {
     }
     let kept = std::fs::read(&path).unwrap();
     assert_eq!(Backup::read(&mut &kept[..]).unwrap(), backup);
-    assert!(kept == bytes(&backup), "the same backup is written as other bytes");
+    assert!(kept == bytes(&backup), "the encoding of the backup has changed");
 }
 
 #[test]
-fn what_is_no_backup_is_told_from_what_is_damaged_or_newer() {
+fn foreign_damaged_and_newer_files_get_distinct_errors() {
     let read = |bytes: &[u8]| Backup::read(&mut &bytes[..]).unwrap_err();
     let good = bytes(&Backup { taken: WallTime(1), state: fixture::state() });
     let snapshot: Vec<u8> = fixture::state().records().flat_map(Result::unwrap).collect();
@@ -88,7 +88,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_cluster_begins_with_all_that_was_known_and_with_no_node_of_the_old_one(log in logs(), twice: bool) {
+    fn restored_cluster_has_all_segments_and_none_of_the_old_nodes(log in logs(), twice: bool) {
         let mut old = State::default();
         log.0.iter().for_each(|(at, entry)| drop(old.apply(*at, entry)));
         let backup = Backup { taken: WallTime(1), state: old.clone() };
@@ -138,9 +138,9 @@ proptest! {
     }
 }
 
-/// What no cluster could have written, though its checksum is right.
+/// These segments have valid checksums, but no cluster could have written them.
 #[test]
-fn segments_that_make_no_sense_are_refused() {
+fn invalid_segments_are_rejected() {
     let backup = Backup { taken: WallTime(1), state: fixture::state() };
     let mut steps: Vec<RestoreStep> = backup.steps().unwrap().collect();
     let Some(RestoreStep::Segments { source, segments }) = steps.drain(1..2).next() else { panic!("no segments") };
@@ -183,7 +183,7 @@ fn segments_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn what_makes_no_sense_in_the_tier_is_refused() {
+fn invalid_archives_are_rejected() {
     let backup = Backup { taken: WallTime(1), state: fixture::state() };
     let mut state = new_cluster();
     let (mut refiled, mut objects) = (0, 0);
@@ -199,7 +199,7 @@ fn what_makes_no_sense_in_the_tier_is_refused() {
                 let reply = apply(&mut state, Command::Refile { source: *source, archives: bad });
                 assert!(matches!(reply, Err(Rejection::OutOfBounds(_))), "{reply:?}");
             }
-            // A segment that did not come has nothing there either.
+            // A segment that was not restored gets no archive either.
             let strange = vec![(ids::segment(900), Archive::default())];
             apply(&mut state, Command::Refile { source: *source, archives: strange }).unwrap();
             assert!(state.archives.is_empty());
@@ -212,7 +212,7 @@ fn what_makes_no_sense_in_the_tier_is_refused() {
 }
 
 #[test]
-fn a_cluster_does_not_begin_with_itself() {
+fn cluster_cannot_be_restored_from_its_own_backup() {
     let state = fixture::state();
     let backup = Backup { taken: WallTime(1), state: state.clone() };
     let begin = backup.steps().unwrap().next().unwrap();
@@ -227,7 +227,7 @@ fn a_cluster_does_not_begin_with_itself() {
 }
 
 #[test]
-fn many_segments_go_in_steps_of_bounded_size() {
+fn many_segments_are_restored_in_steps_of_bounded_size() {
     let mut state = fixture::state();
     let some = state.segments.values().find(|segment| segment.versions.len() > 1).unwrap().clone();
     for number in 0..2_000 {

@@ -54,9 +54,9 @@ struct Script {
     state: State,
     history: History,
     printer: Printer,
-    /// The number of the cluster that it is about.
+    /// The number of the current cluster.
     cluster: u64,
-    /// What the one before it knew.
+    /// The backup of the previous cluster.
     backup: Option<Backup>,
 }
 
@@ -68,7 +68,7 @@ impl Default for Script {
 }
 
 impl Script {
-    /// The script with what it prints now.
+    /// Runs the script and returns it with the actual output.
     fn run(mut self, script: &str) -> String {
         let mut printed = String::new();
         for line in script.lines().filter(|line| !line.starts_with(' ')) {
@@ -104,7 +104,7 @@ impl Script {
         }
     }
 
-    /// `> CLOCK[@TERM] COMMAND KEY=VALUE…`. The term is 1 if it is not given, and `stamp=` is another one.
+    /// `> CLOCK[@TERM] COMMAND KEY=VALUE…`. The term defaults to 1, and `stamp=` gives the stamp a different term.
     fn step(&mut self, mut words: Words<'_>) -> Vec<String> {
         let at = words.first();
         let (clock, term) = at.split_once('@').unwrap_or((at, "1"));
@@ -119,7 +119,7 @@ impl Script {
         output
     }
 
-    /// `cluster executors=3 storage=1`: the members of most scripts, all up, at log time 0.
+    /// `cluster executors=3 storage=1`: creates the members for most scripts, all up, at log time 0.
     fn set_up(&mut self, mut words: Words<'_>) -> Vec<String> {
         let executors: u64 = words.or("executors", "3").parse().unwrap();
         let storage: u64 = words.or("storage", "0").parse().unwrap();
@@ -137,7 +137,7 @@ impl Script {
         Vec::new()
     }
 
-    /// `another cluster=k2 executors=2`: a new cluster, which has what this one knew as a backup.
+    /// `another cluster=k2 executors=2`: creates a new cluster, and keeps the current state as its backup.
     fn found_another(&mut self, mut words: Words<'_>) -> Vec<String> {
         let backup = Backup { taken: WallTime(7), state: self.state.clone() };
         let bytes: Vec<u8> = backup.records().flat_map(Result::unwrap).collect();
@@ -149,7 +149,7 @@ impl Script {
         self.set_up(words)
     }
 
-    /// Goes through a snapshot, as a node does that starts again.
+    /// Writes and reloads a snapshot, as a restarting node does.
     fn restart(&mut self) -> Vec<String> {
         let bytes: Vec<u8> = self.state.records().flat_map(Result::unwrap).collect();
         let restored = State::read(&mut &bytes[..]).unwrap();
@@ -169,7 +169,7 @@ impl Script {
     }
 }
 
-/// The log time, for people: hours, minutes, seconds and milliseconds.
+/// Formats a log time as hours, minutes, seconds and milliseconds.
 fn clock(time: LogTime) -> String {
     let mut left = time.0;
     let mut parts = Vec::new();

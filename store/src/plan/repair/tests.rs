@@ -15,7 +15,7 @@ fn site(node: u64, zone: &str) -> Site {
     Site { candidate, gone: false, tier: None }
 }
 
-/// Five nodes, each in a zone of its own.
+/// Returns five nodes, each in its own zone.
 fn sites() -> Vec<Site> {
     (1..=5).map(|node| site(node, &format!("z{node}"))).collect()
 }
@@ -24,7 +24,7 @@ fn copy(node: u64) -> Copy {
     Copy { id: CopyId(Uuid::from_u128(100 + u128::from(node))), node: NodeId(node), state: CopyState::Durable }
 }
 
-/// One version with these copies, owned by node 1.
+/// Returns a segment that node 1 owns, with one version that has these copies.
 fn segment(number: u128, wanted: u8, copies: Vec<Copy>) -> Segment {
     let request = RequestId(Uuid::nil());
     let record = VersionRecord {
@@ -77,7 +77,7 @@ fn retired_from(plan: &Plan) -> Vec<u64> {
 }
 
 #[test]
-fn what_nobody_holds_comes_from_the_tier_to_who_reaches_it() {
+fn version_without_holders_is_repaired_on_a_node_that_reaches_global_storage() {
     let tier = TierId(Uuid::from_u128(1));
     let object = |state| {
         let (id, cluster) = (CopyId(Uuid::from_u128(7)), crate::id::ClusterId(Uuid::from_u128(2)));
@@ -92,11 +92,11 @@ fn what_nobody_holds_comes_from_the_tier_to_who_reaches_it() {
     assert_eq!(
         made_on(&plan(&sites, [&lost], &of(Version(1), CopyState::Durable))),
         Vec::<u64>::new(),
-        "nobody reaches it"
+        "no node reaches global storage"
     );
     sites[3].tier = Some(tier);
     assert_eq!(made_on(&plan(&sites, [&lost], &of(Version(1), CopyState::Durable))), [4]);
-    // One that a node holds goes anywhere.
+    // A version that still has a holder can be repaired on any node.
     let anywhere = made_on(&plan(&sites, [&held], &of(Version(1), CopyState::Durable)));
     assert_eq!(anywhere, made_on(&plan(&sites, [&held], &rule())));
     for rule in [of(Version(2), CopyState::Durable), of(Version(1), CopyState::Corrupt)] {
@@ -107,13 +107,13 @@ fn what_nobody_holds_comes_from_the_tier_to_who_reaches_it() {
 }
 
 #[test]
-fn a_whole_version_needs_nothing() {
+fn fully_replicated_version_needs_no_step() {
     let whole = segment(1, 2, vec![copy(1), copy(2), copy(3)]);
     assert_eq!(plan(&sites(), [&whole], &rule()), Plan::default());
 }
 
 #[test]
-fn a_node_that_is_down_for_a_moment_costs_nothing() {
+fn briefly_down_node_causes_no_repair() {
     let mut sites = sites();
     let whole = segment(1, 2, vec![copy(1), copy(2), copy(3)]);
     sites[2].candidate.up = false;
@@ -125,7 +125,7 @@ fn a_node_that_is_down_for_a_moment_costs_nothing() {
 }
 
 #[test]
-fn a_node_that_misses_its_copy_takes_the_new_one_and_one_that_damaged_it_does_not() {
+fn repair_prefers_a_node_with_a_missing_copy_and_avoids_one_with_a_corrupt_copy() {
     let poor = |state| segment(1, 2, vec![copy(1), copy(2), Copy { state, ..copy(3) }]);
     let missing = poor(CopyState::Missing);
     assert_eq!(made_on(&plan(&sites(), [&missing], &rule())), [3]);
@@ -135,14 +135,14 @@ fn a_node_that_misses_its_copy_takes_the_new_one_and_one_that_damaged_it_does_no
     let corrupt = poor(CopyState::Corrupt);
     let elsewhere = plan(&sites(), [&corrupt], &rule());
     assert!(matches!(made_on(&elsewhere)[..], [4 | 5]), "{elsewhere:?}");
-    assert_eq!(made_on(&plan(&sites()[..3], [&corrupt], &rule())), [3], "there is no other");
+    assert_eq!(made_on(&plan(&sites()[..3], [&corrupt], &rule())), [3], "there is no other node");
     let mut crowded = sites();
     crowded.iter_mut().filter(|site| site.candidate.node != NodeId(3)).for_each(|s| s.candidate.zone = "a".into());
     assert_eq!(made_on(&plan(&crowded, [&corrupt], &rule())), [3], "it is alone in its zone");
 }
 
 #[test]
-fn copies_that_may_go_are_not_kept_back_by_those_that_are_lacking() {
+fn pending_repairs_do_not_block_releases() {
     let lacking: Vec<Segment> = (1..=5).map(|number| segment(number, 2, vec![copy(1)])).collect();
     let too_many = segment(9, 1, vec![copy(1), copy(2), copy(4)]);
     let found = plan(&sites(), lacking.iter().chain([&too_many]), &Rule { most: 2, ..rule() });
@@ -150,7 +150,7 @@ fn copies_that_may_go_are_not_kept_back_by_those_that_are_lacking() {
 }
 
 #[test]
-fn the_poorest_come_first_and_only_so_many() {
+fn least_replicated_versions_come_first_up_to_the_limit() {
     let mut sites = sites();
     (sites[2].gone, sites[2].candidate.up) = (true, false);
     let poor = segment(1, 2, vec![copy(1), copy(2), copy(3)]);
@@ -162,31 +162,31 @@ fn the_poorest_come_first_and_only_so_many() {
     let found = plan(&sites, all, &Rule { busy: busy.clone(), ..rule() });
     let order: Vec<SegmentId> = found.steps.iter().map(|step| step.case().segment).collect();
     assert_eq!(order, [poorer.id, poor.id, too_many.id]);
-    assert_eq!((found.lacking, found.bytes), (3, 10 + 20 + 40), "what is busy is counted");
+    assert_eq!((found.lacking, found.bytes), (3, 10 + 20 + 40), "busy versions are counted");
     let first = plan(&sites, all, &Rule { busy, most: 1, ..rule() });
     assert_eq!(first.steps, [found.steps[0].clone(), found.steps[2].clone()], "one of each kind");
 }
 
 #[test]
-fn what_cannot_be_mended_is_told() {
+fn versions_that_cannot_be_repaired_are_reported() {
     let mut sites = sites();
     for site in &mut sites[..2] {
         (site.gone, site.candidate.up) = (true, false);
     }
     let lonely = segment(1, 2, vec![copy(1), copy(2)]);
     let large = segment(2, 4, vec![copy(3), copy(4), copy(5)]);
-    let told = plan(&sites, [&lonely, &large], &rule());
-    let why: Vec<(SegmentId, Why)> = told.stuck.iter().map(|stuck| (stuck.of.segment, stuck.why)).collect();
+    let found = plan(&sites, [&lonely, &large], &rule());
+    let why: Vec<(SegmentId, Why)> = found.stuck.iter().map(|stuck| (stuck.of.segment, stuck.why)).collect();
     assert_eq!(why, [(lonely.id, Why::NoSource), (large.id, Why::NoTarget)]);
-    assert!(told.steps.is_empty());
-    assert_eq!((told.lacking, told.bytes), (2, 30 + 20));
+    assert!(found.steps.is_empty());
+    assert_eq!((found.lacking, found.bytes), (2, 30 + 20));
     sites[2].candidate.capacity = 5;
     let small = segment(3, 2, vec![copy(4), copy(5)]);
     assert_eq!(plan(&sites, [&small], &rule()).stuck.len(), 1, "no room is left on node 3");
 }
 
 #[test]
-fn what_is_on_its_way_to_a_node_takes_room_there() {
+fn bytes_in_transit_count_against_capacity() {
     let mut sites = sites();
     sites[3].candidate.capacity = 15;
     sites[4].candidate.capacity = 15;
@@ -199,7 +199,7 @@ fn what_is_on_its_way_to_a_node_takes_room_there() {
 }
 
 #[test]
-fn room_that_is_scarce_is_for_the_poorest() {
+fn scarce_space_goes_to_the_least_replicated_version() {
     let mut sites = sites();
     sites.truncate(4);
     sites[3].candidate.capacity = 15;
@@ -210,42 +210,42 @@ fn room_that_is_scarce_is_for_the_poorest() {
     let found = plan(&sites, [&poor, &poorer], &Rule { failed: failed.clone(), ..rule() });
     assert_eq!(found.steps.iter().map(|step| step.case().segment).collect::<Vec<_>>(), [poorer.id]);
     assert_eq!(found.stuck.iter().map(|stuck| stuck.of.segment).collect::<Vec<_>>(), [poor.id]);
-    // Whoever is chosen and finds no room is no reason to forget the others.
+    // Without the more urgent version, the other one gets the space.
     poorer.versions.clear();
     assert_eq!(made_on(&plan(&sites, [&poor, &poorer], &Rule { failed, ..rule() })), [4]);
 }
 
 #[test]
-fn what_is_not_needed_goes_only_once_all_that_is_wanted_stays() {
+fn unneeded_copies_are_released_only_at_full_replication() {
     let mut sites = sites();
     let lost = Copy { state: CopyState::Missing, ..copy(5) };
     let whole = segment(1, 2, vec![copy(1), copy(2), copy(3), lost]);
     assert_eq!(retired_from(&plan(&sites, [&whole], &rule())), [5]);
-    // An emptied node's copy, once it was made elsewhere.
+    // A draining node's copy is released once it has been replaced.
     sites[2].candidate.draining = true;
     let draining = segment(1, 2, vec![copy(1), copy(2), copy(3)]);
     assert!(matches!(made_on(&plan(&sites, [&draining], &rule()))[..], [4 | 5]));
     let moved = segment(1, 2, vec![copy(1), copy(2), copy(3), copy(4)]);
     assert_eq!(retired_from(&plan(&sites, [&moved], &rule())), [3]);
-    // Nobody who is down now can be verified.
+    // A copy on a node that is down cannot be verified.
     sites[3].candidate.up = false;
     assert_eq!(plan(&sites, [&moved], &rule()), Plan::default());
 }
 
 #[test]
-fn one_too_many_goes_from_the_crowded_zone_and_never_from_the_owner() {
+fn surplus_copy_is_released_from_the_most_crowded_zone_and_never_from_the_owner() {
     let mut sites = sites();
     let many = segment(1, 2, vec![copy(1), copy(2), copy(3), copy(4)]);
     sites[0].candidate.zone = "z3".into();
     assert_eq!(retired_from(&plan(&sites, [&many], &rule())), [3]);
     let failed = BTreeSet::from([(many.id, Version(1), NodeId(3))]);
-    assert_eq!(plan(&sites, [&many], &Rule { failed, ..rule() }), Plan::default(), "not again at once");
+    assert_eq!(plan(&sites, [&many], &Rule { failed, ..rule() }), Plan::default(), "no immediate retry");
     sites[0].candidate.zone = "z1".into();
     sites[1].candidate.bytes = 500;
     assert_eq!(retired_from(&plan(&sites, [&many], &rule())), [2], "the fullest");
 }
 
-/// A small cluster, and versions with any copies.
+/// A small cluster and versions with arbitrary copies.
 #[derive(Clone, Debug)]
 struct World {
     sites: Vec<Site>,
@@ -281,15 +281,15 @@ impl World {
         Arc::make_mut(segment.versions.get_mut(&of.version).unwrap())
     }
 
-    /// Carries a step out, and looks whether it was a sensible one.
-    fn obey(&mut self, step: &Step, round: u64) {
+    /// Executes a step and checks that it is valid.
+    fn execute(&mut self, step: &Step, round: u64) {
         let of = *step.case();
         match step {
             Step::Make { to, .. } => {
                 let target = self.site(*to).clone();
                 assert!(target.up && !target.draining && target.bytes + of.size <= target.capacity, "{target:?}");
                 let record = self.record(&of);
-                assert!(record.durable().all(|copy| copy.node != *to), "it has one");
+                assert!(record.durable().all(|copy| copy.node != *to), "the target already has a copy");
                 record.copies.retain(|copy| copy.node != *to);
                 let id = CopyId(Uuid::from_u128(u128::from(1000 * round + to.0)));
                 record.copies.push(Copy { id, node: *to, state: CopyState::Durable });
@@ -298,7 +298,7 @@ impl World {
                 assert!(stay.iter().all(|(node, _)| self.site(*node).up && !self.site(*node).draining));
                 let record = self.record(&of);
                 let good = record.durable().filter(|c| c.id != *copy && stay.contains(&(c.node, c.id))).count();
-                assert!(good >= record.copies_wanted(), "too few would stay");
+                assert!(good >= record.copies_wanted(), "too few copies would remain");
                 assert!(record.copies.iter().any(|c| c.id == *copy && c.node == *node));
                 record.copies.retain(|c| c.id != *copy);
             }
@@ -310,7 +310,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whoever_obeys_ends_with_all_that_is_possible_and_nothing_more(world in worlds(), most in 1..4usize) {
+    fn executing_plans_converges_on_all_possible_copies_and_no_surplus(world in worlds(), most in 1..4usize) {
         let mut world = world;
         let rule = Rule { most, ..Rule::default() };
         for round in 1.. {
@@ -320,8 +320,8 @@ proptest! {
                 prop_assert!((found.lacking == 0) == found.stuck.is_empty(), "{:?}", found);
                 break;
             }
-            prop_assert!(round < 200, "it never ends: {:?}", found);
-            found.steps.iter().for_each(|step| world.obey(step, round));
+            prop_assert!(round < 200, "the plans do not converge: {:?}", found);
+            found.steps.iter().for_each(|step| world.execute(step, round));
         }
         for segment in &world.segments {
             for record in segment.versions.values() {
@@ -330,7 +330,7 @@ proptest! {
                 let down = record.durable().any(|c| !world.site(c.node).up);
                 prop_assert!(staying <= record.copies_wanted() || down, "{:?}", record.copies);
                 let rest = record.copies.len() > staying && staying >= record.copies_wanted();
-                prop_assert!(!rest || down, "something that is not needed stays: {:?}", record.copies);
+                prop_assert!(!rest || down, "an unneeded copy remains: {:?}", record.copies);
             }
         }
     }

@@ -1,9 +1,11 @@
-//! The messages of release 0.1.0, byte for byte: its clients and members understand every later release, and are understood.
+//! Pins the messages of release 0.1.0 byte for byte, so that its clients and members interoperate with every later
+//! release.
 //!
-//! `tests/released/0.1.0/messages/` has one message a line: its name, its bytes, and what they mean. Lines are never changed.
-//! `UPDATE_FIXTURE=1` writes the files: only for messages that no release has sent.
+//! The files in `tests/released/0.1.0/messages/` have one message per line: its name, its bytes, and its `Debug`
+//! text. Existing lines must never change. `UPDATE_FIXTURE=1` rewrites the files. Use it only for messages that no
+//! release has sent.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test that panics has failed, as it should")]
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
 mod sample;
 
@@ -21,7 +23,7 @@ use cairn_node::raft::rpc::{PeerRequest, PeerResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Requests and replies with types of openraft: their names may change, their bytes may not.
+/// Requests and replies that contain openraft types. Their `Debug` text may change, but their bytes must not.
 const RAFT_REQUESTS: [&str; 4] = ["Append", "Vote", "PreVote", "Transfer"];
 const RAFT_REPLIES: [&str; 6] = ["Append", "Vote", "PreVote", "Transfer", "Propose", "ReadIndex"];
 
@@ -37,7 +39,7 @@ fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
 }
 
-/// A message as a line of text.
+/// Formats a message as a fixture line.
 fn line(name: &str, bytes: &[u8], meaning: &str) -> String {
     format!("{name} {} {meaning}", hex(bytes)).trim_end().to_owned() + "\n"
 }
@@ -46,7 +48,7 @@ fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("released/0.1.0/messages").join(file)
 }
 
-/// Compares each line of a file with what `again` makes of its name and bytes.
+/// Asserts that `again` reproduces each line of `file` from the line's name and bytes.
 fn compare(file: &str, write: impl Fn() -> Vec<String>, again: impl Fn(&str, &[u8]) -> String) {
     if std::env::var_os("UPDATE_FIXTURE").is_some() {
         let mut lines = write();
@@ -62,7 +64,7 @@ fn compare(file: &str, write: impl Fn() -> Vec<String>, again: impl Fn(&str, &[u
     }
 }
 
-/// A request or a reply as a line. Those in `opaque` have no meaning there.
+/// Formats a request or reply as a fixture line. Messages named in `opaque` get no `Debug` text.
 fn call<T: Serialize + Debug>(message: &T, opaque: &[&str]) -> String {
     let meaning = format!("{message:?}");
     let name = meaning.split(|c: char| !c.is_alphanumeric()).next().unwrap().to_owned();
@@ -75,28 +77,28 @@ fn assert_calls<T: Serialize + DeserializeOwned + Debug>(file: &str, opaque: &[&
     let write = || sample::samples::<T>().iter().map(|message| call(message, opaque)).collect();
     let again = |name: &str, bytes: &[u8]| match options().deserialize::<T>(bytes) {
         Ok(message) => call(&message, opaque),
-        Err(error) => panic!("{file}: {name} is not understood: {error}"),
+        Err(error) => panic!("{file}: cannot decode {name}: {error}"),
     };
     compare(file, write, again);
 }
 
 #[test]
-fn clients_ask_with_these_bytes() {
+fn client_requests_match_the_released_bytes() {
     assert_calls::<CairnRequest>("requests.txt", &[]);
 }
 
 #[test]
-fn clients_are_answered_with_these_bytes() {
+fn client_replies_match_the_released_bytes() {
     assert_calls::<CairnResponse>("replies.txt", &[]);
 }
 
 #[test]
-fn members_ask_with_these_bytes() {
+fn member_requests_match_the_released_bytes() {
     assert_calls::<PeerRequest>("member-requests.txt", &RAFT_REQUESTS);
 }
 
 #[test]
-fn members_are_answered_with_these_bytes() {
+fn member_replies_match_the_released_bytes() {
     assert_calls::<PeerResponse>("member-replies.txt", &RAFT_REPLIES);
 }
 
@@ -115,11 +117,11 @@ fn framed_again<B: Body + Debug>(bytes: &[u8]) -> String {
 macro_rules! frames {
     ($($body:ident),*) => {
         #[test]
-        fn frames_have_these_bytes() {
+        fn frames_match_the_released_bytes() {
             let write = || [$(sample::samples::<$body>().iter().map(frame).collect::<Vec<_>>()),*].concat();
             let again = |name: &str, bytes: &[u8]| match name {
                 $(stringify!($body) => framed_again::<$body>(bytes),)*
-                _ => panic!("{name} is no frame"),
+                _ => panic!("unknown frame {name}"),
             };
             compare("frames.txt", write, again);
         }

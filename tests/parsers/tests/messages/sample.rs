@@ -1,4 +1,4 @@
-//! Values of any type that can be deserialized: enough of them that every variant of every enum in it comes up.
+//! Generates sample values of any deserializable type, covering every variant of every enum in it.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-/// Number of values that are tried for one variant of the outermost enum.
+/// Number of values generated for each variant of the outermost enum.
 const ROUNDS: usize = 400;
 
 type Names = &'static [&'static str];
 
-/// Returns values of `T`: for each variant, if it is an enum, one with `Some` and items everywhere, one with `None` and no
-/// items, and one for each further variant of an enum inside.
+/// Returns samples of `T`. For each variant of `T` there is one with every option and collection filled, one with all
+/// of them empty, and one for each further variant of a nested enum.
 pub(crate) fn samples<T: DeserializeOwned>() -> Vec<T> {
     let (mut all, mut variant) = (Vec::new(), 0);
     loop {
@@ -32,14 +32,14 @@ pub(crate) fn samples<T: DeserializeOwned>() -> Vec<T> {
     }
 }
 
-/// Answers a type's questions about its content with made-up data.
+/// A deserializer that produces synthetic data.
 #[derive(Default)]
 struct Sampler {
-    /// The variant of the outermost enum.
+    /// Variant to generate for the outermost enum.
     root: usize,
-    /// Number of variants of the outermost enum; 0 if that is no enum.
+    /// Number of variants of the outermost enum, or 0 if the type is not an enum.
     roots: usize,
-    /// How often each enum came up, by its name and variants.
+    /// Number of times each enum was visited, by its name and variants.
     met: BTreeMap<(&'static str, Names), usize>,
     round: usize,
     /// Whether the value has a variant that no earlier value had.
@@ -55,13 +55,13 @@ impl Sampler {
         T::deserialize(self).ok()
     }
 
-    /// A small number, never 0.
+    /// Returns a number from 1 to 120.
     fn next(&mut self) -> u8 {
         self.number = self.number % 120 + 1;
         self.number
     }
 
-    /// Number of items in a list of any length.
+    /// Returns the length of variable-length collections in this round: 0 or 1.
     fn length(&self) -> usize {
         (self.round + 1) % 2
     }
@@ -90,7 +90,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
-        Err(Error::custom("bincode cannot carry a type that describes itself"))
+        Err(Error::custom("bincode does not support self-describing types"))
     }
 
     fn deserialize_i8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -103,7 +103,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         visitor.visit_bool((self.round + number).is_multiple_of(2))
     }
 
-    /// A valid name of a segment and of a node.
+    /// Produces a string that is valid as both a segment name and a node name.
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let number = self.next();
         visitor.visit_string(format!("a{number}"))
@@ -113,7 +113,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         self.deserialize_string(visitor)
     }
 
-    /// A UUID.
+    /// Produces the bytes of a UUID.
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_bytes(&[self.next(); 16])
     }

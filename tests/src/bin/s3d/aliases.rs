@@ -1,7 +1,8 @@
-//! Short names for the long parts of keys: `s3s-fs` puts a whole key, in base64, into the name of a file.
+//! Short aliases for long key components. They are needed because `s3s-fs` puts the whole key, in base64, into a file
+//! name.
 //!
-//! A part of more than 64 bytes is stored as its first 21, a `~`, and 16 digits of its SHA-256. What an alias stands
-//! for is kept in a file, a line for each, which is written before an object is stored and never rewritten.
+//! A component of more than 64 bytes is stored as its first 21 bytes, a `~`, and 16 hex digits of its SHA-256. An
+//! append-only file maps aliases to components, one per line. The line is written before the object is stored.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -12,27 +13,28 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use s3s::crypto::{Checksum, Sha256};
 use s3s::{S3Error, S3Result, s3_error};
 
-/// The longest part of a key that is stored as it is.
+/// Longest key component that is stored unchanged, in bytes.
 const PART_BYTES_MAX: usize = 64;
 
-/// What an alias has of the part that it stands for.
+/// Bytes of the original component at the start of an alias.
 const HEAD_BYTES: usize = 21;
 
-/// Digits of a hash in an alias.
+/// Hex digits of the hash in an alias.
 const DIGITS: usize = 16;
 
-/// All aliases there ever were.
+/// All aliases that were ever created.
 pub(crate) struct Aliases(Mutex<Kept>);
 
-/// What the file says.
+/// The alias file and its contents.
 struct Kept {
     file: File,
-    /// The parts, by their aliases.
+    /// Original components, by alias.
     parts: HashMap<String, String>,
 }
 
 impl Aliases {
-    /// Reads the aliases at `path`. A last line without its end is one of a server that was killed: no object needs it.
+    /// Reads the aliases at `path`. Drops an incomplete last line: the server was killed while writing it, so no
+    /// object uses that alias.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let mut file = File::options().create(true).read(true).append(true).open(path)?;
         let mut text = Vec::new();
@@ -43,19 +45,19 @@ impl Aliases {
         Ok(Self(Mutex::new(Kept { file, parts })))
     }
 
-    /// What `key` is called where it is stored.
+    /// Returns `key` with its long components replaced by aliases.
     pub(crate) fn short(&self, key: &str) -> S3Result<String> {
         let kept = self.kept();
         Ok(key.split('/').map(|part| kept.short(part)).collect::<S3Result<Vec<_>>>()?.join("/"))
     }
 
-    /// As `short`, for a key that is about to be stored.
+    /// Like `short`, but also records new aliases. Call it before storing an object.
     pub(crate) fn keep(&self, key: &str) -> S3Result<String> {
         let mut kept = self.kept();
         Ok(key.split('/').map(|part| kept.keep(part)).collect::<S3Result<Vec<_>>>()?.join("/"))
     }
 
-    /// The key that is called `short` where it is stored.
+    /// Returns the original key for the stored key `short`.
     pub(crate) fn long(&self, short: &str) -> String {
         let kept = self.kept();
         let parts = short.split('/').map(|part| kept.parts.get(part).map_or(part, String::as_str));
@@ -68,11 +70,11 @@ impl Aliases {
 }
 
 impl Kept {
-    /// A part, or its alias. Never one that something else has.
+    /// Returns `part`, or its alias if it is too long. Fails if the result could collide with another component.
     fn short(&self, part: &str) -> S3Result<String> {
         if part.len() <= PART_BYTES_MAX {
             return if is_alias(part) {
-                Err(s3_error!(NotImplemented, "a name that looks like the alias of a longer one"))
+                Err(s3_error!(NotImplemented, "the key component looks like an alias"))
             } else {
                 Ok(part.to_owned())
             };
@@ -81,12 +83,14 @@ impl Kept {
         let hash = Sha256::checksum(part.as_bytes()).first_chunk().copied().map_or(0, u64::from_be_bytes);
         let alias = format!("{head}~{hash:0DIGITS$x}");
         match self.parts.get(&alias) {
-            Some(other) if other != part => Err(s3_error!(NotImplemented, "a name with the alias of another one")),
+            Some(other) if other != part => {
+                Err(s3_error!(NotImplemented, "the alias of the key component is already in use"))
+            }
             _ => Ok(alias),
         }
     }
 
-    /// As `short`; an alias that is new is written down.
+    /// Like `short`, but appends a new alias to the file.
     fn keep(&mut self, part: &str) -> S3Result<String> {
         let short = self.short(part)?;
         if short != part && !self.parts.contains_key(&short) {
@@ -99,7 +103,7 @@ impl Kept {
     }
 }
 
-/// Whether a short part could be taken for an alias.
+/// Returns whether a short component could be mistaken for an alias.
 fn is_alias(part: &str) -> bool {
     part.rsplit_once('~').is_some_and(|(head, hash)| {
         head.len() <= HEAD_BYTES && hash.len() == DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit())

@@ -1,4 +1,4 @@
-//! What goes wrong, as a file says. It is read anew at each request; write it elsewhere and rename it into place.
+//! Fault injection, configured by a JSON file. The file is read for every request, so replace it by a rename.
 
 use std::io::ErrorKind;
 use std::num::NonZeroU64;
@@ -8,48 +8,48 @@ use std::sync::{Mutex, PoisonError};
 use hyper::{Method, Uri};
 use serde::Deserialize;
 
-/// The file, and how many requests it was asked about.
+/// The fault file and its request counter.
 pub(crate) struct Faults {
     path: Option<PathBuf>,
     seen: Mutex<Seen>,
 }
 
-/// Requests that a text of the file was meant for. Another text is counted from 0.
+/// Number of requests that matched the current contents of the file. The count restarts when the contents change.
 #[derive(Default)]
 struct Seen {
     text: String,
     requests: u64,
 }
 
-/// What the file can say. What is not said does not happen.
+/// Contents of the fault file. An omitted field injects no fault.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Fault {
-    /// Milliseconds before a request is looked at.
+    /// Delay before a request is handled, in milliseconds.
     pub(crate) delay_ms: u64,
-    /// Bytes a second of each body, there and back.
+    /// Rate limit for each request and reply body, in bytes per second.
     pub(crate) rate: Option<NonZeroU64>,
-    /// The status of the reply; the request is read, and not done.
+    /// HTTP status to reply with. The request is read but not executed.
     pub(crate) status: Option<u16>,
-    /// Bytes of a body after which the connection is dropped. A body that is not longer is left alone.
+    /// Number of body bytes after which the connection is dropped. Bodies up to this size are not affected.
     pub(crate) cut: Option<u64>,
-    /// The request is done, and the connection is dropped in place of a reply.
+    /// Execute the request, then drop the connection instead of replying.
     pub(crate) lost: bool,
-    /// `status`, `cut` and `lost` hold for each such one of the requests meant: 3 is the third, the sixth, ….
+    /// Apply `status`, `cut` and `lost` only to every nth matching request: 3 means the third, the sixth, and so on.
     every: Option<NonZeroU64>,
-    /// Only requests of this method are meant.
+    /// Match only requests with this HTTP method.
     only: Option<String>,
-    /// Only requests are meant with this in their path and query, as they are sent: `partNumber=2` finds a part.
+    /// Match only requests whose raw path and query contain this text. For example, `partNumber=2` matches one part.
     key_contains: Option<String>,
 }
 
 impl Faults {
-    /// Faults as `path` says; never any without.
+    /// Reads faults from `path`. With `None`, no faults are injected.
     pub(crate) fn new(path: Option<PathBuf>) -> Self {
         Self { path, seen: Mutex::default() }
     }
 
-    /// What happens to a request. An error is about the file.
+    /// Returns the fault to inject into a request. Fails if the file is unreadable or invalid.
     pub(crate) async fn of(&self, method: &Method, uri: &Uri) -> Result<Fault, String> {
         let Some(path) = &self.path else { return Ok(Fault::default()) };
         let text = match tokio::fs::read_to_string(path).await {
@@ -58,7 +58,7 @@ impl Faults {
             Err(error) => return Err(format!("{}: {error}", path.display())),
         };
         let fault: Fault = serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
-        if !fault.means(method, uri) {
+        if !fault.matches(method, uri) {
             return Ok(Fault::default());
         }
         let nth = self.count(text);
@@ -68,7 +68,7 @@ impl Faults {
         }
     }
 
-    /// The number of a request among those that this text was meant for, from 1.
+    /// Counts a request that matched the file contents `text`, and returns its number, starting at 1.
     fn count(&self, text: String) -> u64 {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         if seen.text != text {
@@ -80,13 +80,13 @@ impl Faults {
 }
 
 impl Fault {
-    fn means(&self, method: &Method, uri: &Uri) -> bool {
+    fn matches(&self, method: &Method, uri: &Uri) -> bool {
         let sent = uri.path_and_query().map_or(uri.path(), |both| both.as_str());
         self.only.as_ref().is_none_or(|only| only == method.as_str())
             && self.key_contains.as_ref().is_none_or(|part| sent.contains(part.as_str()))
     }
 
-    /// Slow as before, and it succeeds.
+    /// Keeps the delay and the rate limit, but lets the request succeed.
     fn without_failure(self) -> Self {
         Self { status: None, cut: None, lost: false, ..self }
     }

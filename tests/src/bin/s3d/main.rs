@@ -1,12 +1,12 @@
-//! `s3d`: an S3 server for tests, over a folder. Buckets are folders in it, objects are files in these.
+//! `s3d`: an S3 server for tests, backed by a directory. Buckets are subdirectories and objects are files.
 //!
-//! - `faults`: what goes wrong, read anew from a file at each request;
-//! - `paced`: a body that is slow, or ends too early;
-//! - `strict`: `s3s-fs`, and what a store must do that it does not;
-//! - `aliases`: the short names under which `strict` stores long ones.
+//! - `faults`: fault injection, configured by a file that is read for every request;
+//! - `paced`: rate-limited or truncated bodies;
+//! - `strict`: a wrapper that adds the S3 guarantees that `s3s-fs` lacks;
+//! - `aliases`: short aliases under which `strict` stores long keys.
 //!
-//! A request goes through `answer`: its fault is looked up, its body is paced, `s3s` checks its signature, `strict`
-//! does it, and the body of the reply is paced as well. Only one `s3d` may serve a folder.
+//! `handle` looks up a request's fault and paces its body. `s3s` then checks the signature, `strict` executes the
+//! request, and the reply body is paced too. Only one `s3d` may serve a directory.
 
 mod aliases;
 mod faults;
@@ -38,28 +38,28 @@ use faults::Faults;
 use paced::{Cut, Paced};
 use strict::Strict;
 
-/// How long a failed `accept` is waited for: the files that are open may become fewer.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(20);
+/// Delay after a failed `accept`, during which file descriptors may become available.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// An S3 server for tests.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Where buckets lie, each a folder
+    /// Root directory, with one subdirectory per bucket
     #[arg(long)]
     dir: PathBuf,
-    /// Where to listen on 127.0.0.1; 0 is a free port
+    /// Port to listen on at 127.0.0.1; 0 picks a free port
     #[arg(long, default_value_t = 0)]
     port: u16,
-    /// The access key that is let in
+    /// Access key to accept
     #[arg(long)]
     key: String,
-    /// Its secret
+    /// Secret for the access key
     #[arg(long)]
     secret: String,
-    /// A file of faults, read at each request; none if it is not there
+    /// Fault file, read for every request; no faults are injected while it is missing
     #[arg(long)]
     faults: Option<PathBuf>,
-    /// Serve what `s3s-fs` does by itself, with its faults
+    /// Serve plain `s3s-fs`, without the fixes for its deviations from S3
     #[arg(long)]
     raw: bool,
 }
@@ -69,14 +69,14 @@ async fn main() -> ExitCode {
     match serve(Args::parse()).await {
         Ok(never) => match never {},
         Err(error) => {
-            // Nobody else is left who could be told.
+            // There is nowhere to report a failed write to stderr.
             let _ = writeln!(std::io::stderr(), "s3d: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Serves until the process is ended.
+/// Serves requests until the process is killed.
 async fn serve(args: Args) -> Result<Infallible, StdError> {
     let files = FileSystem::new(&args.dir).map_err(|error| format!("{}: {error:?}", args.dir.display()))?;
     let mut builder = if args.raw {
@@ -95,21 +95,21 @@ async fn serve(args: Args) -> Result<Infallible, StdError> {
 
     loop {
         let Ok((socket, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_AGAIN).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let _ = socket.set_nodelay(true);
         let (store, faults) = (store.clone(), Arc::clone(&faults));
-        let service = service_fn(move |request| answer(store.clone(), Arc::clone(&faults), request));
+        let service = service_fn(move |request| handle(store.clone(), Arc::clone(&faults), request));
         tokio::spawn(async move {
-            // That a client went away, or was cut off, is its own affair.
+            // Clients may disconnect, and faults drop connections on purpose.
             let _ = http1::Builder::new().serve_connection(TokioIo::new(socket), service).await;
         });
     }
 }
 
-/// The reply to one request. An error drops the connection.
-async fn answer(
+/// Handles one request. Returning an error drops the connection.
+async fn handle(
     store: S3Service,
     faults: Arc<Faults>,
     request: Request<Incoming>,
@@ -128,12 +128,13 @@ async fn answer(
     }
     let response = store.call(request.map(Body::http_body_unsync)).await.map_err(StdError::from)?;
     if cut.happened() || fault.lost {
-        return Err("cut off, as wished".into());
+        return Err("connection dropped by an injected fault".into());
     }
     Ok(if is_head { response } else { response.map(|body| Body::http_body_unsync(Paced::new(body, &fault, &cut))) })
 }
 
-/// Reads to the end: who is refused while it still sends may see a broken pipe and not the reply.
+/// Reads the body to its end. A client that is rejected while it is still sending may see a broken pipe instead of
+/// the reply.
 async fn drain(mut body: Paced) -> Result<(), StdError> {
     while let Some(frame) = body.frame().await {
         frame?;
@@ -141,7 +142,7 @@ async fn drain(mut body: Paced) -> Result<(), StdError> {
     Ok(())
 }
 
-/// What S3 says with a status.
+/// Builds the S3 error reply for `status`.
 fn refusal(status: StatusCode, why: Option<String>) -> Result<Response<Body>, StdError> {
     let code = match status {
         StatusCode::SERVICE_UNAVAILABLE => S3ErrorCode::SlowDown,
@@ -151,7 +152,7 @@ fn refusal(status: StatusCode, why: Option<String>) -> Result<Response<Body>, St
         StatusCode::PRECONDITION_FAILED => S3ErrorCode::PreconditionFailed,
         other => S3ErrorCode::Custom(other.canonical_reason().unwrap_or("Fault").replace(' ', "").into()),
     };
-    let mut error = S3Error::with_message(code, why.unwrap_or_else(|| "a fault that was wished for".to_owned()));
+    let mut error = S3Error::with_message(code, why.unwrap_or_else(|| "injected fault".to_owned()));
     error.set_status_code(status);
     Ok(error.to_http_response()?)
 }

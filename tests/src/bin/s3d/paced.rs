@@ -1,4 +1,4 @@
-//! A body that goes at a given rate, or breaks off.
+//! HTTP bodies that are rate-limited or truncated.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,32 +15,32 @@ use tokio::time::Instant;
 
 use crate::faults::Fault;
 
-/// Bytes that are let through at once where there is a rate: a slow body trickles.
+/// Chunk size of a rate-limited body, in bytes. Small chunks keep the flow steady.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Time for what went before a cut to be sent.
+/// Delay before a cut, so that the preceding bytes are sent.
 const BEFORE_CUT: Duration = Duration::from_millis(20);
 
-/// Whether a body of the request or of its reply was cut.
+/// Shared flag that is set when the request body or the reply body is cut.
 #[derive(Clone, Default)]
 pub(crate) struct Cut(Arc<AtomicBool>);
 
 impl Cut {
-    /// Whether it was.
+    /// Returns whether a body was cut.
     pub(crate) fn happened(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
 }
 
-/// A body, paced.
+/// A body with a fault's rate limit and cut applied.
 pub(crate) struct Paced {
     frames: BoxStream<'static, Result<Frame<Bytes>, StdError>>,
-    /// As it was at first: the length that is announced must not depend on the fault.
+    /// Size of the original body. The announced length must not depend on the fault.
     size: SizeHint,
 }
 
 impl Paced {
-    /// `body`, as `fault` says.
+    /// Wraps `body` as `fault` specifies.
     pub(crate) fn new<B>(body: B, fault: &Fault, cut: &Cut) -> Self
     where
         B: Body<Data = Bytes> + Send + Unpin + 'static,
@@ -82,15 +82,15 @@ impl Body for Paced {
     }
 }
 
-/// How far a body is.
+/// Progress of a paced body.
 struct Flow<B> {
     body: B,
-    /// What has come and is not let through.
+    /// Bytes that were received but not yet forwarded.
     rest: Bytes,
     passed: u64,
     since: Instant,
     rate: Option<u64>,
-    /// Bytes after which it breaks off.
+    /// Number of bytes after which the body is cut.
     end: Option<u64>,
     cut: Cut,
 }
@@ -100,7 +100,7 @@ where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<StdError>,
 {
-    /// The next frame, when it is due.
+    /// Returns the next frame once the rate limit allows it.
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, StdError> {
         while self.rest.is_empty() {
             let Some(frame) = self.body.frame().await else { return Ok(None) };
@@ -113,7 +113,7 @@ where
         if left == 0 {
             self.cut.0.store(true, Ordering::Release);
             tokio::time::sleep(BEFORE_CUT).await;
-            return Err("cut off, as wished".into());
+            return Err("connection dropped by an injected fault".into());
         }
         let most = self.rate.map_or(usize::MAX, |_| PIECE_BYTES).min(usize::try_from(left).unwrap_or(usize::MAX));
         let piece = self.rest.split_to(self.rest.len().min(most));

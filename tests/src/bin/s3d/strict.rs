@@ -1,14 +1,16 @@
-//! `s3s-fs`, and what a store must do that it does not (0.14.1):
+//! A wrapper that adds the S3 guarantees that `s3s-fs` 0.14.1 lacks:
 //!
-//! - a body whose checksum is wrong is refused *before* it can be seen, and the checksums of parts are looked at;
-//! - of two creations of a key at the same time only one succeeds; a bucket must be there to be written to;
-//! - who reads while another writes gets the bytes and the ETag of the same object;
-//! - an upload that is not there is `NoSuchUpload`; one that cannot be completed as asked is not lost by asking;
-//! - what an upload makes does not inherit the checksums of what it replaces;
-//! - long parts of keys are stored under aliases; a key that is too long even so is refused before it can be seen;
-//! - a list does not fail over what was just deleted.
+//! - a body with a wrong checksum is rejected *before* it becomes visible, and the checksums of parts are verified;
+//! - only one of two concurrent creations of a key succeeds, and writing requires an existing bucket;
+//! - a read during a write returns the bytes and the ETag of the same object;
+//! - an unknown upload yields `NoSuchUpload`, and an upload survives a failed attempt to complete it;
+//! - an uploaded object does not inherit the checksums of the object that it replaces;
+//! - long key components are stored under aliases, and a key that is still too long is rejected before it becomes
+//!   visible;
+//! - a listing does not fail because of a concurrent deletion.
 //!
-//! What is written is checked when all of it was read: a client hears of a refusal, not of a broken pipe.
+//! Writes are checked after the whole body has been read, so that the client gets an error reply instead of a broken
+//! pipe.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -36,34 +38,35 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::aliases::Aliases;
 
-/// Locks for keys. Two keys may share one: they only wait for each other.
+/// Number of key locks. Two keys may share a lock, which only makes them wait for each other.
 const LOCKS: usize = 64;
 
-/// How often a list is tried: it fails if an object goes while it is looked at.
-const LISTS: usize = 20;
+/// Attempts per listing. A listing fails if an object is deleted while it runs.
+const LIST_ATTEMPTS: usize = 20;
 
-/// Names in a list that does not say how many it wants.
-const LIST_NAMES: i32 = 1000;
+/// Default for a listing's `max-keys`.
+const DEFAULT_MAX_KEYS: i32 = 1000;
 
-/// Where aliases are kept, in the folder.
+/// Name of the alias file in the root directory.
 const ALIASES: &str = ".aliases";
 
-/// The key of all uploads. `s3s-fs` only names a file after it, whose name would be too long before others are.
+/// Placeholder key for all multipart uploads. `s3s-fs` uses the key only in a file name, which would exceed the
+/// length limit sooner than its other file names.
 const UPLOAD: &str = "upload";
 
-/// The longest name of a file.
+/// Longest file name, in bytes.
 const NAME_BYTES_MAX: usize = 255;
 
-/// What is beside an object: its ETag and its checksums.
+/// Suffix of the sidecar file with an object's ETag and checksums.
 const INFO: &str = ".internal.json";
 
-/// What is beside an object: its content type, and so on.
+/// Suffix of the sidecar file with an object's content type and other attributes.
 const ATTRIBUTES: &str = ".metadata.json";
 
-/// The smallest part but the last, as S3 has it.
+/// S3's minimum size for every part except the last, in bytes.
 const PART_BYTES_MIN: i64 = 5 << 20;
 
-/// A store over a folder.
+/// An object store backed by a directory.
 pub(crate) struct Strict {
     files: FileSystem,
     root: PathBuf,
@@ -71,10 +74,10 @@ pub(crate) struct Strict {
     locks: Vec<Arc<tokio::sync::Mutex<()>>>,
 }
 
-/// A lock of a key.
+/// Guard of a key lock.
 type Held = OwnedMutexGuard<()>;
 
-/// The store itself: what is listed is done as `s3s-fs` does it.
+/// Implements `S3` for `Strict`. The listed methods are forwarded unchanged to `s3s-fs`.
 macro_rules! store {
     ($($name:ident $input:ident $output:ident;)*) => {
         #[async_trait::async_trait]
@@ -187,7 +190,7 @@ store! {
 }
 
 impl Strict {
-    /// `root` is the folder of `files`, as an absolute path.
+    /// Wraps `files`, whose directory is the absolute path `root`.
     pub(crate) fn new(files: FileSystem, root: PathBuf) -> io::Result<Self> {
         let aliases = Aliases::open(&root.join(ALIASES))?;
         Ok(Self { files, root, aliases, locks: std::iter::repeat_with(Arc::default).take(LOCKS).collect() })
@@ -203,7 +206,7 @@ impl Strict {
             checksum_sha256: input.checksum_sha256.clone(),
             ..Checksum::default()
         };
-        // Taken away: otherwise it would be looked at before the body is read, and without the lock.
+        // Remove the condition, or `s3s-fs` would check it before reading the body and without the lock.
         let is_create = input.if_none_match.take_if(|condition| condition.is_any()).is_some();
         let (key, object) = self.place(&input.bucket, &input.key)?;
         input.key = key;
@@ -251,7 +254,8 @@ impl Strict {
         Ok(created.map_output(|output| CreateMultipartUploadOutput { key: Some(key), ..output }))
     }
 
-    /// `s3s-fs` forgets the upload before it looks at its parts, so they are looked at here.
+    /// Completes an upload. The parts are validated here, because `s3s-fs` discards the upload before it validates
+    /// them.
     async fn complete(
         &self,
         mut req: S3Request<CompleteMultipartUploadInput>,
@@ -259,10 +263,10 @@ impl Strict {
         let (short, object) = self.place(&req.input.bucket, &req.input.key)?;
         let key = std::mem::replace(&mut req.input.key, short);
         let input = &req.input;
-        let beside = |key: &str, what: &str| self.root.join(beside(&input.bucket, key, what));
-        let info = beside(&input.key, INFO);
-        let attributes = beside(UPLOAD, &format!(".upload-{}{ATTRIBUTES}", input.upload_id));
-        let attributes_then = beside(&input.key, ATTRIBUTES);
+        let sidecar = |key: &str, what: &str| self.root.join(sidecar(&input.bucket, key, what));
+        let info = sidecar(&input.key, INFO);
+        let attributes = sidecar(UPLOAD, &format!(".upload-{}{ATTRIBUTES}", input.upload_id));
+        let attributes_then = sidecar(&input.key, ATTRIBUTES);
         let _held = self.lock(&input.bucket, &input.key).lock_owned().await;
         let list = ListPartsInput {
             bucket: input.bucket.clone(),
@@ -274,14 +278,14 @@ impl Strict {
         let asked = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref()).unwrap_or_default();
         for (index, part) in asked.iter().enumerate() {
             let Some(found) = there.iter().find(|found| found.part_number == part.part_number) else {
-                // None at all: then the upload itself is not there, and that is what is said.
+                // No parts at all means that the upload does not exist, which is reported below.
                 if there.is_empty() {
                     break;
                 }
                 return Err(s3_error!(InvalidPart));
             };
             if found.part_number != i32::try_from(index + 1).ok() {
-                return Err(s3_error!(InvalidPartOrder, "here parts are 1, 2, 3 and so on"));
+                return Err(s3_error!(InvalidPartOrder, "parts must be numbered consecutively from 1"));
             }
             if index + 1 < asked.len() && found.size.unwrap_or_default() < PART_BYTES_MIN {
                 return Err(s3_error!(EntityTooSmall));
@@ -290,7 +294,7 @@ impl Strict {
         let is_condition = input.if_none_match.is_some() || input.if_match.is_some();
         let is_checked_later = is_condition && object.is_file();
         if !there.is_empty() && !is_checked_later {
-            // It would be kept, with what it says of an object before.
+            // Otherwise the sidecar would keep the checksums of the previous object.
             let _ = tokio::fs::remove_file(info).await;
         }
         let mut response = self.files.complete_multipart_upload(req).await.map_err(no_upload)?;
@@ -333,7 +337,8 @@ impl Strict {
         }))
     }
 
-    /// `s3s-fs` finds the objects; what is asked of them is looked at here: aliases are sorted otherwise than keys.
+    /// Lists objects. Filtering and paging are done here and not in `s3s-fs`, because aliases sort differently from
+    /// keys.
     async fn list(&self, req: S3Request<ListObjectsV2Input>) -> S3Result<S3Response<ListObjectsV2Output>> {
         let input = req.input.clone();
         let prefix = input.prefix.as_deref().unwrap_or_default();
@@ -352,7 +357,7 @@ impl Strict {
         }
         let after = input.start_after.as_deref().max(input.continuation_token.as_deref()).unwrap_or_default();
         names.retain(|name, _| name.as_str() > after);
-        let max_keys = input.max_keys.unwrap_or(LIST_NAMES);
+        let max_keys = input.max_keys.unwrap_or(DEFAULT_MAX_KEYS);
         let most = usize::try_from(max_keys).unwrap_or_default();
         let is_truncated = most > 0 && names.len() > most;
         let (mut contents, mut common_prefixes, mut last) = (Vec::new(), Vec::new(), None);
@@ -380,7 +385,7 @@ impl Strict {
         }))
     }
 
-    /// All objects in the folder that a prefix names, by the names that they have here.
+    /// Returns all objects in the directory that `prefix` names, with their stored keys.
     async fn objects<T>(&self, req: S3Request<T>, bucket: String, prefix: &str) -> S3Result<Vec<Object>> {
         let folder = prefix.rsplit_once('/').map(|(folder, _)| self.aliases.short(folder)).transpose()?;
         let all = ListObjectsV2Input {
@@ -390,7 +395,7 @@ impl Strict {
             ..ListObjectsV2Input::default()
         };
         let req = req.map_input(|_| all);
-        for _ in 1..LISTS {
+        for _ in 1..LIST_ATTEMPTS {
             match self.files.list_objects_v2(req.clone()).await {
                 Err(error) if *error.code() == S3ErrorCode::InternalError => {}
                 done => return Ok(done?.output.contents.unwrap_or_default()),
@@ -399,13 +404,13 @@ impl Strict {
         Ok(self.files.list_objects_v2(req).await?.output.contents.unwrap_or_default())
     }
 
-    /// What an object is called here, and where it lies. Keys that `s3s-fs` would take for other ones are refused.
+    /// Returns the stored key and the path of an object. Rejects keys that `s3s-fs` would confuse with other keys.
     fn place(&self, bucket: &str, key: &str) -> S3Result<(String, PathBuf)> {
         let is_plain = Path::new(key).components().all(|part| matches!(part, Component::Normal(_)));
         if !is_plain || key.contains("//") || key.contains("/./") || key.ends_with("/.") {
-            return Err(s3_error!(NotImplemented, "a key that is no plain path"));
+            return Err(s3_error!(NotImplemented, "the key is not a plain path"));
         }
-        if beside(bucket, &self.aliases.short(key)?, INFO).len() > NAME_BYTES_MAX {
+        if sidecar(bucket, &self.aliases.short(key)?, INFO).len() > NAME_BYTES_MAX {
             return Err(s3_error!(KeyTooLongError));
         }
         let short = self.aliases.keep(key)?;
@@ -413,7 +418,7 @@ impl Strict {
         Ok((short, object))
     }
 
-    /// What is copied, by the name that it has here.
+    /// Replaces the source key of a copy request with its stored key.
     fn source(&self, source: &mut CopySource) -> S3Result<()> {
         if let CopySource::Bucket { key, .. } = source {
             *key = self.aliases.short(key)?.into();
@@ -429,18 +434,18 @@ impl Strict {
     }
 }
 
-/// The name of a file in which `s3s-fs` has more of an object.
-fn beside(bucket: &str, key: &str, what: &str) -> String {
+/// Returns the name of an object's sidecar file in `s3s-fs`.
+fn sidecar(bucket: &str, key: &str, what: &str) -> String {
     let encode = |name: &str| base64_simd::URL_SAFE_NO_PAD.encode_to_string(name);
     format!(".bucket-{}.object-{}{what}", encode(bucket), encode(key))
 }
 
-/// What `s3s-fs` calls forbidden is an upload that it does not have.
+/// Maps `AccessDenied`, which `s3s-fs` returns for an unknown upload, to `NoSuchUpload`.
 fn no_upload(error: S3Error) -> S3Error {
     if *error.code() == S3ErrorCode::AccessDenied { s3_error!(NoSuchUpload) } else { error }
 }
 
-/// What must hold when an object is about to be seen.
+/// Preconditions that are checked just before an object becomes visible.
 struct Gate {
     bucket: PathBuf,
     object: PathBuf,
@@ -449,7 +454,7 @@ struct Gate {
 }
 
 impl Gate {
-    /// The lock of the key, if it may be written.
+    /// Locks the key and checks the preconditions. Returns the guard if the write may proceed.
     async fn pass(self) -> Result<Held, S3Error> {
         let held = self.lock.lock_owned().await;
         if !self.bucket.is_dir() {
@@ -462,7 +467,7 @@ impl Gate {
     }
 }
 
-/// How the body of a request ended. It keeps the lock of its key until the request is done.
+/// Result of reading a request body. On success it holds the key lock until the request is complete.
 #[derive(Clone, Default)]
 struct Outcome(Arc<Mutex<Option<Result<Held, S3Error>>>>);
 
@@ -471,7 +476,7 @@ impl Outcome {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(ended);
     }
 
-    /// Why the body was refused; if it was not, what `s3s-fs` says, and the lock is given back.
+    /// Returns the error if the body was rejected, and otherwise `done`. Releases the key lock.
     fn or<T>(self, done: S3Result<T>) -> S3Result<T> {
         match self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
             Some(Err(refused)) => Err(refused),
@@ -480,7 +485,7 @@ impl Outcome {
     }
 }
 
-/// A body that fails where it would end if it is not what was announced, or may not be written.
+/// Wraps `body` so that it fails at its end if the checksum is wrong or `gate` rejects the write.
 fn checked(body: StreamingBlob, wanted: Checksum, gate: Option<Gate>, outcome: &Outcome) -> StreamingBlob {
     let hasher = ChecksumHasher {
         crc32: wanted.checksum_crc32.as_ref().map(|_| Default::default()),
@@ -493,7 +498,7 @@ fn checked(body: StreamingBlob, wanted: Checksum, gate: Option<Gate>, outcome: &
     StreamingBlob::wrap(futures::stream::try_unfold(reading, Reading::next))
 }
 
-/// How far a body is.
+/// State of a body that is being checked.
 struct Reading {
     body: StreamingBlob,
     hasher: ChecksumHasher,
@@ -521,7 +526,7 @@ impl Reading {
             None => {
                 let Some(gate) = self.gate else { return Ok(None) };
                 let passed = gate.pass().await;
-                let ended = if passed.is_ok() { Ok(None) } else { Err(io::Error::other("it may not be written")) };
+                let ended = if passed.is_ok() { Ok(None) } else { Err(io::Error::other("a precondition failed")) };
                 self.outcome.set(passed);
                 ended
             }
@@ -529,7 +534,7 @@ impl Reading {
     }
 }
 
-/// A body that did not come as its signature says.
+/// Returns the S3 error for a body that is incomplete or does not match its signed hash.
 fn broken(error: &StdError) -> S3Error {
     if !error.to_string().contains("Sha256Mismatch") {
         return s3_error!(IncompleteBody);

@@ -1,69 +1,71 @@
-//! What can be typed.
+//! Command-line arguments of `soak`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-/// Puts a cluster of real processes into trouble, and checks that nothing acknowledged is lost.
+/// Inject faults into a cluster of real processes and check that no acknowledged data is lost.
 ///
-/// Exit 0 if nothing is wrong, 1 if anything is, 77 if it could not be tried here.
+/// Exits with 0 if all checks pass, 1 if any fails, and 77 if the soak cannot run on this machine.
 #[derive(Debug, Parser)]
 #[command(name = "soak", max_term_width = 100, disable_help_subcommand = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    pub(crate) trouble: Trouble,
-    /// What is drawn: the same seed tries the same things, though not at the same moments.
+    pub(crate) trouble: FaultKind,
+    /// Random seed. The same seed injects the same faults, but not with the same timing.
     #[arg(long, global = true, value_name = "N")]
     pub(crate) seed: Option<u64>,
-    /// How the result is printed.
+    /// Output format.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
     pub(crate) output: Format,
-    /// Where the nodes' folders lie; a temporary folder unless given. It stays if anything is wrong.
+    /// Parent directory for the nodes' data directories, which are kept if a check fails. Defaults to the temporary
+    /// directory.
     #[arg(long, global = true)]
     pub(crate) dir: Option<PathBuf>,
-    /// Use the programs in this folder as they are; else they are built.
+    /// Use the executables in DIR instead of building them.
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) programs: Option<PathBuf>,
 }
 
-/// Whether the time that somebody gave is over. Without one a soak ends when all was done that was asked for.
+/// Returns whether the `--seconds` limit has been reached. Without a limit, a soak runs until it has done all
+/// requested work.
 pub(crate) fn is_over(seconds: Option<u64>, spent: Duration) -> bool {
     seconds.is_some_and(|seconds| spent.as_secs() >= seconds)
 }
 
-/// How to print.
+/// Output format of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable table.
     Table,
     /// One JSON document.
     Json,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Trouble {
-    /// Kill nodes of a `cairnd dev` cluster, one or more at once, and start them again.
+pub(crate) enum FaultKind {
+    /// Kill one or more nodes of a `cairnd dev` cluster at a time, and restart them.
     Kill(KillArgs),
-    /// End nodes at every step of their work, with a build that has crash points.
+    /// Crash nodes at every crash point. Needs a build with crash points.
     Crash(CrashArgs),
-    /// Cut the power: shut the nodes' file systems down without their logs, on ext4 or XFS images. Needs root.
+    /// Simulate power cuts: shut down the nodes' ext4 or XFS images without flushing the journal. Needs root.
     Power(PowerArgs),
-    /// Kill the node that runs an application, with it, and measure how long nobody answers.
+    /// Kill an application together with its node, and measure the downtime.
     Failover(FailoverArgs),
-    /// Fill the disks of nodes, and give the space back. Needs root.
+    /// Fill the disks of nodes, then free the space. Needs root.
     Full(RoundArgs),
-    /// Let system calls of nodes fail. Needs strace.
+    /// Make system calls of nodes fail. Needs strace.
     Eio(RoundArgs),
-    /// Let each fsync of nodes take long. Needs strace.
+    /// Delay every fsync of some nodes. Needs strace.
     Slow(RoundArgs),
-    /// Stop nodes for longer than an election takes, and let them go on.
+    /// Suspend nodes for longer than an election takes, then resume them.
     Stall(RoundArgs),
-    /// Cut nodes off from each other, in one direction or both. Needs root.
+    /// Partition the network between nodes, in one direction or both. Needs root.
     Partition(RoundArgs),
 }
 
-impl Trouble {
+impl FaultKind {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Kill(_) => "kill",
@@ -79,64 +81,64 @@ impl Trouble {
     }
 }
 
-/// How much.
+/// Arguments of `soak kill`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct KillArgs {
-    /// End after so many kills.
+    /// Stop after N kills.
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) kills: u64,
-    /// End after so many seconds, audits not counted, whatever was done by then.
+    /// Stop after at most N seconds, not counting audits.
     #[arg(long, value_name = "N")]
     pub(crate) seconds: Option<u64>,
-    /// Audit everything after so many kills.
+    /// Run a full audit every N kills.
     #[arg(long, value_name = "N", default_value_t = 50)]
     pub(crate) audit_every: u64,
 }
 
-/// How much.
+/// Arguments of `soak crash`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CrashArgs {
-    /// End when each point was hit so often.
+    /// Stop when every crash point has been hit N times.
     #[arg(long, value_name = "N", default_value_t = 50)]
     pub(crate) hits: u64,
-    /// End after so many seconds, audits and the recovery not counted, whatever was hit by then.
+    /// Stop after at most N seconds, not counting audits and the recovery test.
     #[arg(long, value_name = "N")]
     pub(crate) seconds: Option<u64>,
-    /// Only so many points, which the seed draws; all unless given.
+    /// Use only N crash points, chosen by the seed. Defaults to all.
     #[arg(long, value_name = "N")]
     pub(crate) sample: Option<usize>,
-    /// Audit everything after so many hits.
+    /// Run a full audit every N hits.
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) audit_every: u64,
 }
 
-/// How much.
+/// Arguments of `soak power`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PowerArgs {
-    /// End after so many cuts.
+    /// Stop after N power cuts.
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub(crate) rounds: u64,
-    /// End after so many seconds, whatever was done by then.
+    /// Stop after at most N seconds.
     #[arg(long, value_name = "N")]
     pub(crate) seconds: Option<u64>,
-    /// On which file system; half of the rounds on each unless given.
+    /// File system to test. By default, half of the rounds run on each.
     #[arg(long, value_enum)]
     pub(crate) fs: Option<FileSystem>,
 }
 
-/// How much.
+/// Arguments of `soak failover`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct FailoverArgs {
-    /// End after so many rounds.
+    /// Stop after N rounds.
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub(crate) rounds: u64,
-    /// End after so many seconds, whatever was done by then.
+    /// Stop after at most N seconds.
     #[arg(long, value_name = "N")]
     pub(crate) seconds: Option<u64>,
-    /// The agents' lease.
+    /// Lease duration of the agents.
     #[arg(long, value_name = "TIME", default_value = "2s")]
     pub(crate) lease: String,
-    /// With a state of so many MiB, which is only there: until the command is started, instead of until it answers.
+    /// Use a static state of N MiB, and measure the time until the command starts instead of until it replies.
     #[arg(long, value_name = "N")]
     pub(crate) mib: Option<u64>,
 }
@@ -159,16 +161,16 @@ impl FileSystem {
     }
 }
 
-/// How much.
+/// Arguments of the soaks that run in rounds.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RoundArgs {
-    /// End after so many rounds.
+    /// Stop after N rounds.
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) rounds: u64,
-    /// End after so many seconds, whatever was done by then.
+    /// Stop after at most N seconds.
     #[arg(long, value_name = "N")]
     pub(crate) seconds: Option<u64>,
-    /// Audit everything after so many rounds.
+    /// Run a full audit every N rounds.
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub(crate) audit_every: u64,
 }

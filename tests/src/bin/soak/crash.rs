@@ -1,17 +1,17 @@
-//! Crash points: nodes end at a step of their work, each step in turn, and start again.
+//! `soak crash`: nodes abort at each crash point in turn and are restarted.
 //!
-//! A point counts only when the process really ended there: by SIGABRT, after the line that names it.
+//! A hit counts only if the process logged the name of the crash point and then died of SIGABRT.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use cairn_sim::history::Told;
+use cairn_sim::history::Reply;
 use cairn_store::node::{NodeName, Role};
 use cairn_tests::bins;
-use cairn_tests::load::Wish;
-use cairn_tests::site::{Host, PATIENCE, Site};
+use cairn_tests::load::Workload;
+use cairn_tests::site::{Host, SETTLE_TIMEOUT, Site};
 use cairn_tests::store::url_of;
 use cairn_tests::wait::within;
 use rustix::process::Signal;
@@ -21,112 +21,119 @@ use crate::ground::{Ground, SMALL_LOG};
 use crate::recover;
 use crate::report::note;
 
-/// Snapshots are made often, as the log is small, so that their points are come by.
+/// Node settings. Frequent snapshots, like the small log, make nodes reach the snapshot crash points.
 const SETTINGS: [(&str, &str); 7] = [
     ("raft.snapshot_every", "30"),
-    // A leader ends every few seconds: its absence must not take longer than everything else.
+    // A leader crashes every few seconds, so elections must not dominate the run time.
     ("raft.heartbeat", "60ms"),
     ("raft.election_min", "300ms"),
     ("raft.election_max", "600ms"),
     ("limits.down_after", "1s"),
-    // What nothing refers to goes from the global tier, and the metadata go there, all the time.
+    // Sweep unreferenced objects from global storage and back up the metadata continuously.
     ("global.sweep_every", "1s"),
     ("global.backup_every", "1s"),
 ];
-/// Nodes that wait for their end at the same time.
+/// Maximum number of nodes that are armed with a crash point at the same time.
 const ARMED_MAX: usize = 3;
-/// How long a point may take to be come by.
-const TRY: Duration = Duration::from_secs(6);
-/// How often at most a node comes by a point before it ends there.
+/// Time for an armed node to reach its crash point.
+const HIT_TIMEOUT: Duration = Duration::from_secs(6);
+/// Maximum number of times that a node passes a crash point before it aborts there.
 const PASSES_MAX: u64 = 256;
-/// For how many calls of clients a node stays away that is to be behind; more entries than stay in the log.
-const AWAY_CALLS: usize = 120;
-/// And for how long at most.
-const AWAY: Duration = Duration::from_secs(20);
-/// How often a leader is ended for points that need an election.
-const NUDGE: Duration = Duration::from_secs(2);
-/// How often, in a hundred, the folder of a node that ended is checked.
+/// Number of client calls for which a node stays down to fall behind. They add more entries than the log retains.
+const DOWNTIME_CALLS: usize = 120;
+/// Longest time that a node stays down to fall behind.
+const DOWNTIME_MAX: Duration = Duration::from_secs(20);
+/// Interval at which the leader is killed for crash points that need an election.
+const ELECTION_INTERVAL: Duration = Duration::from_secs(2);
+/// Percentage of crashes after which the node's data directory is checked.
 const FSCK_PERCENT: u64 = 4;
-const LOOK: Duration = Duration::from_millis(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
-/// One point, as the daemon lists it.
+/// A crash point, as listed by `cairnd crash-points`.
 struct Point {
     name: String,
     way: String,
     hits: u64,
-    /// How often a node may come by before it ends there: more after each hit, less after each miss.
+    /// Limit on the passes before a node aborts here. It grows after a hit and shrinks after a miss.
     passes: u64,
-    /// Tries without a hit, one after the other.
+    /// Consecutive attempts without a hit.
     missed: u64,
 }
 
-/// A node that is to end.
+/// A node that is set to abort at a crash point.
 struct Armed {
     host: usize,
     point: usize,
     nth: u64,
-    /// How many calls were made when it is started, if it was not yet.
+    /// Number of client calls at which the node is started. `None` once it is running.
     start: Option<usize>,
     since: Instant,
     nudged: Instant,
     asked: bool,
 }
 
-pub(crate) fn run(ground: &mut Ground, wish: &CrashArgs) -> anyhow::Result<()> {
-    let points = list(ground, wish.sample)?;
+pub(crate) fn run(ground: &mut Ground, args: &CrashArgs) -> anyhow::Result<()> {
+    let points = list(ground, args.sample)?;
     if points.is_empty() {
-        ground.skip("this build of cairnd has no crash points: it takes a debug build with the feature crash-points");
+        ground.skip("this build of cairnd has no crash points: use a debug build with the crash-points feature");
         return Ok(());
     }
-    // A cluster that recovers is another story.
+    // The crash points of a recovery need their own scenario.
     let (recover, mut points): (Vec<Point>, Vec<Point>) =
         points.into_iter().partition(|point| point.way == "recover");
     if !recover.is_empty() {
         let names: Vec<String> = recover.into_iter().map(|point| point.name).collect();
-        recover::run(ground, &names, wish.hits)?;
+        recover::run(ground, &names, args.hits)?;
     }
     let mut hosts = Site::plan(&ground.root(), 3, 1, &SETTINGS, ".")?;
     let tier = ground.root().join("tier");
     std::fs::create_dir(&tier)?;
     for host in &mut hosts {
         host.env.extend(SMALL_LOG.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        // Work there falls to nodes that only store, if they have it; most points are tried on others.
+        // Storage-only nodes with access to global storage would do all the uploads, but most crash points are armed
+        // on executors.
         if host.role == Role::Executor {
             host.env.push(("CAIRN_GLOBAL_URL".to_owned(), url_of(&tier)));
         }
     }
     let mut site = Site::found(hosts)?;
-    let load = ground.load(&site, Wish { large: 2, sparse_percent: 60, ..Wish::default() })?;
-    within(PATIENCE, "a save is acknowledged", || {
+    let load = ground.load(&site, Workload { large: 2, sparse_percent: 60, ..Workload::default() })?;
+    within(SETTLE_TIMEOUT, "a save is acknowledged", || {
         let history = ground.book.history();
-        Ok(history.calls.iter().any(|call| matches!(call.answer(), Told::Saved { .. })).then_some(()))
+        Ok(history.calls.iter().any(|call| matches!(call.result(), Reply::Saved { .. })).then_some(()))
     })?;
-    let (begun, mut auditing, mut hits, mut audited) = (Instant::now(), Duration::ZERO, 0, 0);
+    let begun = Instant::now();
+    let mut auditing = Duration::ZERO;
+    let mut hits = 0;
+    let mut audited = 0;
     let mut armed: Vec<Armed> = Vec::new();
     loop {
-        let open = points.iter().any(|point| point.hits < wish.hits);
-        let over = is_over(wish.seconds, begun.elapsed().saturating_sub(auditing));
-        if !open || over || hits - audited >= wish.audit_every {
-            // Whoever still waits for its end is started anew without it.
+        let open = points.iter().any(|point| point.hits < args.hits);
+        let over = is_over(args.seconds, begun.elapsed().saturating_sub(auditing));
+        if !open || over || hits - audited >= args.audit_every {
+            // Kill the nodes that are still armed. The audit restarts them without a crash point.
             armed.drain(..).for_each(|armed| site.hosts[armed.host].kill());
             audited = hits;
             if !open || over {
                 break;
             }
-            note(&format!("{hits} hits, the fewest {}", points.iter().map(|point| point.hits).min().unwrap_or(0)));
+            note(&format!(
+                "{hits} hits, at least {} per crash point",
+                points.iter().map(|point| point.hits).min().unwrap_or(0)
+            ));
             let start = Instant::now();
             ground.audit(&mut site, &load)?;
             auditing += start.elapsed();
         }
-        arm(ground, &mut site, &mut points, &mut armed, wish.hits)?;
-        hits += look(ground, &mut site, &mut points, &mut armed, wish.hits)?;
+        arm(ground, &mut site, &mut points, &mut armed, args.hits)?;
+        hits += poll_armed(ground, &mut site, &mut points, &mut armed, args.hits)?;
         nudge(&mut site, &points, &mut armed)?;
-        cairn_tests::wait::pause(LOOK)?;
+        cairn_tests::wait::pause(POLL_INTERVAL)?;
     }
     for point in &points {
         ground.count(&format!("hits of {}", point.name), point.hits);
-        if point.hits < wish.hits && wish.seconds.is_none() {
-            ground.judge.wrong.push(format!("{} was hit {} times, of {}", point.name, point.hits, wish.hits));
+        if point.hits < args.hits && args.seconds.is_none() {
+            ground.checker.wrong.push(format!("{} was hit {} times, expected {}", point.name, point.hits, args.hits));
         }
     }
     ground.finish(&mut site, load)
@@ -150,7 +157,7 @@ fn list(ground: &mut Ground, sample: Option<usize>) -> anyhow::Result<Vec<Point>
     Ok(points)
 }
 
-/// Gives nodes a point, as long as there are nodes and points for it.
+/// Arms nodes with crash points while both are available.
 fn arm(
     ground: &mut Ground,
     site: &mut Site,
@@ -163,27 +170,28 @@ fn arm(
         let Some(fewest) = open.iter().map(|index| points[*index].hits).min() else { return Ok(()) };
         let next: Vec<usize> = open.into_iter().filter(|index| points[*index].hits <= fewest + 1).collect();
         let point = *ground.chance.one(&next);
-        // A node that has just ended; else whoever is drawn. What is stored only comes by fewer points.
-        let away = (0..site.hosts.len()).find(|index| !site.hosts[*index].runs() && !is_armed(armed, *index));
+        // Prefer a node that has just crashed, or else pick a random one. Storage-only nodes reach fewer crash
+        // points, so they are picked less often.
+        let crashed = (0..site.hosts.len()).find(|index| !site.hosts[*index].runs() && !is_armed(armed, *index));
         let drawn = if ground.chance.percent(12) { site.hosts.len() } else { site.executors().len() } as u64;
-        let host = away.unwrap_or(usize::try_from(ground.chance.below(drawn))?);
+        let host = crashed.unwrap_or(usize::try_from(ground.chance.below(drawn))?);
         if is_armed(armed, host) {
             continue;
         }
         site.hosts[host].kill();
         let nth = match points[point].way.as_str() {
-            // Not only what comes first after a start, or an election.
+            // Also crash on later passes, not only on the first after a start or an election.
             "load" | "lead" if ground.chance.percent(60) => ground.chance.between(1, points[point].passes),
             _ => 1,
         };
         let now = Instant::now();
-        let start = ground.book.len() + if points[point].way == "behind" { AWAY_CALLS } else { 0 };
+        let start = ground.book.len() + if points[point].way == "behind" { DOWNTIME_CALLS } else { 0 };
         armed.push(Armed { host, point, nth, start: Some(start), since: now, nudged: now, asked: false });
     }
     Ok(())
 }
 
-/// Points that are to be hit yet, and that no node has.
+/// Returns the crash points that need more hits and are not armed on any node.
 fn free(points: &[Point], armed: &[Armed], wanted: u64) -> Vec<usize> {
     let is_given = |index: &usize| armed.iter().any(|armed| armed.point == *index);
     (0..points.len()).filter(|index| points[*index].hits < wanted && !is_given(index)).collect()
@@ -193,22 +201,24 @@ fn is_armed(armed: &[Armed], host: usize) -> bool {
     armed.iter().any(|armed| armed.host == host)
 }
 
-/// Starts those whose time has come, and sees who has ended. Tells how many points were hit.
-fn look(
+/// Starts the armed nodes that are due and checks which have crashed. Returns the number of hits.
+fn poll_armed(
     ground: &mut Ground,
     site: &mut Site,
     points: &mut [Point],
     armed: &mut Vec<Armed>,
     wanted: u64,
 ) -> anyhow::Result<u64> {
-    let (mut hits, mut behind, now) = (0, false, Instant::now());
+    let mut hits = 0;
+    let mut behind = false;
+    let now = Instant::now();
     let mut left = Vec::new();
     for mut one in armed.drain(..) {
         let (host, point) = (&mut site.hosts[one.host], &mut points[one.point]);
         if let Some(start) = one.start {
-            if ground.book.len() >= start || one.since.elapsed() >= AWAY {
+            if ground.book.len() >= start || one.since.elapsed() >= DOWNTIME_MAX {
                 if point.way == "behind" {
-                    // A leader keeps what somebody lacks; another one does not.
+                    // The current leader retains the entries that a follower lacks. A new leader does not.
                     behind = true;
                 }
                 let spec = format!("{}:{}", point.name, one.nth);
@@ -226,33 +236,33 @@ fn look(
                 point.missed = 0;
                 hits += 1;
                 if ground.chance.percent(FSCK_PERCENT) {
-                    ground.judge.check_folder(site, one.host)?;
-                    ground.count("folders checked after a crash", 1);
+                    ground.checker.check_data_dir(site, one.host)?;
+                    ground.count("data directories checked after a crash", 1);
                 }
             }
-            None if one.since.elapsed() >= TRY => {
-                // Another node may be the one that comes by: this one is not to be the next.
+            None if one.since.elapsed() >= HIT_TIMEOUT => {
+                // Perhaps only another node reaches this point. Restart this one, so that it is not preferred next.
                 host.kill();
                 host.spawn(&[])?;
                 point.passes = (point.passes / 4).max(1);
                 point.missed += 1;
-                ground.count("tries without a hit", 1);
-                note(&format!("  nobody came by {}:{}", point.name, one.nth));
-                ensure!(point.missed < 40, "nothing ever comes by {}", point.name);
+                ground.count("attempts without a hit", 1);
+                note(&format!("  no node reached {}:{}", point.name, one.nth));
+                ensure!(point.missed < 40, "no node reached {} in 40 attempts", point.name);
             }
             None => left.push(one),
         }
     }
     armed.extend(left);
     if behind {
-        end_leader(site, armed)?;
+        restart_leader(site, armed)?;
     }
-    // Who has ended gets a point of its own next, unless there is none for it.
+    // A crashed node stays down until it is armed again, unless no crash point can be assigned to it.
     let all_given = armed.len() >= ARMED_MAX || free(points, armed, wanted).is_empty();
-    // Nobody else may end.
+    // A node that is not armed must not exit.
     for (index, host) in site.hosts.iter_mut().enumerate() {
         if let Some(status) = host.ended().filter(|_| !is_armed(armed, index)) {
-            bail!("{} ended by itself: {status}; {}", host.name, host.last_words());
+            bail!("{} exited unexpectedly: {status}; {}", host.name, host.log_tail());
         }
         if !host.runs() && !is_armed(armed, index) && all_given {
             host.spawn(&[])?;
@@ -261,7 +271,8 @@ fn look(
     Ok(hits)
 }
 
-/// Insists that it ended at its point, and counts what it did by the ways that no simulation runs.
+/// Checks that the node aborted at its crash point, and counts the bytes that took the IO paths that the simulation
+/// does not cover.
 pub(crate) fn count_hit(
     ground: &mut Ground,
     host: &Host,
@@ -270,11 +281,11 @@ pub(crate) fn count_hit(
     status: ExitStatus,
 ) -> anyhow::Result<()> {
     let wanted = format!("crash point {name}:{nth} ");
-    let words = host.words();
-    let line = words.lines().rev().find_map(|line| line.split_once(&wanted).map(|(_, rest)| rest.to_owned()));
+    let output = host.output();
+    let line = output.lines().rev().find_map(|line| line.split_once(&wanted).map(|(_, rest)| rest.to_owned()));
     let aborted = status.signal() == Some(Signal::ABORT.as_raw());
     let Some(line) = line.filter(|_| aborted) else {
-        bail!("{} was to end at {name}:{nth}, and ended otherwise: {status}; {}", host.name, host.last_words());
+        bail!("{} should have aborted at {name}:{nth}, but exited with {status}; {}", host.name, host.log_tail());
     };
     for (key, what) in [("sendfile=", "MiB by sendfile"), ("direct=", "MiB by O_DIRECT")] {
         let value =
@@ -284,7 +295,8 @@ pub(crate) fn count_hit(
     Ok(())
 }
 
-/// Does what load alone does not: ends a leader, so that another is elected; asks a node to end.
+/// Triggers crash points that client load does not reach: kills the leader to force an election, or sends SIGTERM to
+/// a node.
 fn nudge(site: &mut Site, points: &[Point], armed: &mut Vec<Armed>) -> anyhow::Result<()> {
     let mut leaders = Vec::new();
     for one in armed.iter_mut().filter(|one| one.start.is_none()) {
@@ -292,14 +304,14 @@ fn nudge(site: &mut Site, points: &[Point], armed: &mut Vec<Armed>) -> anyhow::R
         let host = &site.hosts[one.host];
         match way {
             "end" if !one.asked => {
-                // Not before it listens to signals, which it does when it answers.
+                // Wait until the node replies, which shows that its signal handlers are installed.
                 let client = host.client(Duration::from_millis(200));
                 if site.wait(client.hello()).is_ok() {
                     host.signal(Signal::TERM);
                     one.asked = true;
                 }
             }
-            "lead" | "elect" if one.nudged.elapsed() >= NUDGE => {
+            "lead" | "elect" if one.nudged.elapsed() >= ELECTION_INTERVAL => {
                 one.nudged = Instant::now();
                 let client = host.client(Duration::from_millis(500));
                 if let Ok(status) = site.wait(client.status())
@@ -317,8 +329,8 @@ fn nudge(site: &mut Site, points: &[Point], armed: &mut Vec<Armed>) -> anyhow::R
     Ok(())
 }
 
-/// Ends whoever leads.
-fn end_leader(site: &mut Site, armed: &mut Vec<Armed>) -> anyhow::Result<()> {
+/// Kills and restarts the current leader.
+fn restart_leader(site: &mut Site, armed: &mut Vec<Armed>) -> anyhow::Result<()> {
     let client = site.client(Duration::from_millis(500));
     match site.wait(client.status()) {
         Ok(status) => status.leader.map_or(Ok(()), |leader| restart(site, armed, &leader)),
@@ -326,7 +338,7 @@ fn end_leader(site: &mut Site, armed: &mut Vec<Armed>) -> anyhow::Result<()> {
     }
 }
 
-/// If it waits for an end of its own, it does so no more.
+/// Kills a node and restarts it without a crash point.
 fn restart(site: &mut Site, armed: &mut Vec<Armed>, name: &NodeName) -> anyhow::Result<()> {
     let index = site.index(name)?;
     armed.retain(|armed| armed.host != index);

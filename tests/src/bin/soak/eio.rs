@@ -1,15 +1,15 @@
-//! EIO: system calls of a running node fail, through `strace`'s injection. Whatever was to be durable and failed
-//! stops the node; nothing is tried again.
+//! `soak eio`: `strace` makes system calls of a running node fail. A failed durable write must stop the node and is
+//! never retried.
 
-use cairn_tests::site::{PATIENCE, Site};
+use cairn_tests::site::{SETTLE_TIMEOUT, Site};
 use cairn_tests::wait::within;
 
 use crate::args::RoundArgs;
-use crate::ground::{Ground, SNAPSHOT_EVERY, STOPS};
+use crate::ground::{Ground, LOCAL_FAULT_MESSAGE, SNAPSHOT_EVERY};
 use crate::rounds::Rounds;
-use crate::tracer::{Tracer, lacking};
+use crate::tracer::{Tracer, skip_reason};
 
-/// What fails, and how.
+/// System calls to fail, each with the error to inject.
 const FAULTS: [(&str, &str); 7] = [
     ("fsync,fdatasync", "EIO"),
     ("fsync,fdatasync", "EIO"),
@@ -20,24 +20,24 @@ const FAULTS: [(&str, &str); 7] = [
     ("fallocate", "ENOSPC"),
 ];
 
-pub(crate) fn run(ground: &mut Ground, wish: &RoundArgs) -> anyhow::Result<()> {
-    if let Some(why) = lacking() {
+pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
+    if let Some(why) = skip_reason() {
         ground.skip(why);
         return Ok(());
     }
     let hosts = Site::plan(&ground.root(), 3, 1, &[SNAPSHOT_EVERY], ".")?;
-    // What cannot be read is a copy that the disk took away after it was acknowledged.
-    ground.judge.disks_lose = true;
-    ground.judge.spooled_max = u64::MAX;
+    // An injected read error looks like a copy that the disk lost after it was acknowledged.
+    ground.checker.disks_lose = true;
+    ground.checker.spooled_max = u64::MAX;
     let site = Site::found(hosts)?;
-    Rounds::begin(ground, site)?.run(wish, round)
+    Rounds::begin(ground, site)?.run(args, round)
 }
 
 fn round(rounds: &mut Rounds<'_>) -> anyhow::Result<()> {
     let index = rounds.victim()?;
     let (calls, error) = *rounds.ground.chance.one(&FAULTS);
     rounds.ground.count(&format!("{error} of {calls}"), 1);
-    // From the first to the tenth on; once, or from then on.
+    // Fail one of the first ten calls, and half of the time all later calls too.
     let first = rounds.ground.chance.between(1, 10);
     let when = if rounds.ground.chance.percent(50) { format!("{first}") } else { format!("{first}+") };
     let host = &rounds.site.hosts[index];
@@ -48,9 +48,9 @@ fn round(rounds: &mut Rounds<'_>) -> anyhow::Result<()> {
     rounds.ground.count("  calls that failed", failed);
     if failed > 0 && calls.contains("fsync") {
         let host = &rounds.site.hosts[index];
-        within(PATIENCE, &format!("{name} stops, for {failed} of its fsyncs failed"), || {
-            Ok(host.words().contains(STOPS).then_some(()))
+        within(SETTLE_TIMEOUT, &format!("{name} stops after {failed} failed fsyncs"), || {
+            Ok(host.output().contains(LOCAL_FAULT_MESSAGE).then_some(()))
         })?;
     }
-    rounds.ground.mend(&mut rounds.site, index)
+    rounds.ground.restart_if_stopped(&mut rounds.site, index)
 }

@@ -1,8 +1,8 @@
-//! The node that runs an application is lost with it, and another one goes on: again and again, while a client counts.
+//! `soak failover`: repeatedly kills an application together with its node while a client increments a counter.
 //!
-//! `client/examples/counter.rs` serves under `cairn run` on two of four nodes. In each round the one that serves, its
-//! agent, its guard and its application are killed at once; the client notes when the next answer comes, from whom,
-//! and in which epoch. Then all of it comes back as the standby.
+//! `client/examples/counter.rs` runs under `cairn run` on two of four nodes. Each round kills the active node, its
+//! agent, its guard and its application at the same time. The client records the time, server and epoch of every
+//! reply. The killed side then restarts as the standby.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -25,35 +25,35 @@ use crate::ground::Ground;
 use crate::report::note;
 
 const NAME: &str = "app/counter";
-/// How long a takeover may take before it is given up.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long the client waits for a connection, and for an answer.
-const CONNECT_MAX: Duration = Duration::from_millis(200);
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How often the lead is handed over, so that the right node gets it.
+/// Time-out of a takeover.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The client's time-outs for connecting and for a reply.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of leadership handovers to make the active node the leader.
 const HANDOVERS_MAX: u32 = 6;
-/// The pause between two tries.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Delay before the client tries the next server.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-pub(crate) fn run(ground: &mut Ground, wish: &FailoverArgs) -> anyhow::Result<()> {
+pub(crate) fn run(ground: &mut Ground, args: &FailoverArgs) -> anyhow::Result<()> {
     let site = Site::dev(&ground.root(), 4, 0, &[])?;
-    let mut scene = Scene::open(ground.root(), site, wish)?;
+    let mut scenario = Scenario::open(ground.root(), site, args)?;
     let begun = Instant::now();
     let mut spans: [Vec<Duration>; 2] = Default::default();
-    for round in 1..=wish.rounds {
-        if is_over(wish.seconds, begun.elapsed()) {
+    for round in 1..=args.rounds {
+        if is_over(args.seconds, begun.elapsed()) {
             break;
         }
         ground.pause(200, 1200)?;
-        if wish.mib.is_none() && ground.chance.percent(50) {
-            scene.lead_where_it_serves()?;
-            // An election that takes longer than two thirds of the lease ends the application, and the other one
-            // takes over.
-            if scene.settle()? {
+        if args.mib.is_none() && ground.chance.percent(50) {
+            scenario.make_active_node_leader()?;
+            // An election that takes longer than two thirds of the lease stops the application, and the standby takes
+            // over.
+            if scenario.settle()? {
                 ground.count("takeovers because of an election", 1);
             }
         }
-        let (led, span) = scene.round()?;
+        let (led, span) = scenario.round()?;
         ground.count(
             if led { "rounds in which the leader was lost" } else { "rounds in which a follower was lost" },
             1,
@@ -61,9 +61,9 @@ pub(crate) fn run(ground: &mut Ground, wish: &FailoverArgs) -> anyhow::Result<()
         spans[usize::from(led)].push(span);
         note(&format!("round {round}: {span:?}{}", if led { ", the leader" } else { "" }));
     }
-    let (answers, wrong) = scene.client.end();
-    ground.count("answers to the client", answers);
-    ground.judge.wrong.extend(wrong);
+    let (replies, wrong) = scenario.client.end();
+    ground.count("answers to the client", replies);
+    ground.checker.wrong.extend(wrong);
     for (what, spans) in ["a follower", "the leader"].iter().zip(&mut spans) {
         spans.sort();
         for (share, name) in [(50, "median"), (99, "99th percentile"), (100, "longest")] {
@@ -73,73 +73,73 @@ pub(crate) fn run(ground: &mut Ground, wish: &FailoverArgs) -> anyhow::Result<()
             }
         }
     }
-    ensure!(ground.judge.wrong.is_empty(), "it ends here, because something is wrong");
+    ensure!(ground.checker.wrong.is_empty(), "stopped because a check failed");
     Ok(())
 }
 
-/// A node that may serve: its agent, and where its application listens.
-struct Place {
+/// One side of the failover pair: its node, its agent, and the address of its application.
+struct Side {
     host: usize,
     address: SocketAddr,
     agent: Option<Agent>,
 }
 
-struct Scene {
+struct Scenario {
     root: PathBuf,
     site: Site,
-    wish: FailoverArgs,
-    places: Vec<Place>,
-    /// Which of them serves.
+    args: FailoverArgs,
+    sides: Vec<Side>,
+    /// Index of the active side.
     serving: usize,
     client: Client,
 }
 
-impl Scene {
-    fn open(root: PathBuf, site: Site, wish: &FailoverArgs) -> anyhow::Result<Self> {
+impl Scenario {
+    fn open(root: PathBuf, site: Site, args: &FailoverArgs) -> anyhow::Result<Self> {
         let mut ports = prepared::free_ports(2);
-        let mut place = |host| -> anyhow::Result<Place> {
+        let mut side = |host| -> anyhow::Result<Side> {
             let port = ports.next().context("two ports")?;
-            Ok(Place { host, address: SocketAddr::from(([127, 0, 0, 1], port)), agent: None })
+            Ok(Side { host, address: SocketAddr::from(([127, 0, 0, 1], port)), agent: None })
         };
-        let places = vec![place(0)?, place(1)?];
-        let client = Client::start(places.iter().map(|place| place.address).collect());
-        let mut scene = Self { root, site, wish: wish.clone(), places, serving: 0, client };
-        if let Some(mib) = wish.mib {
-            let first = scene.state(0)?;
-            let folder = first.parent().context("a folder")?;
+        let sides = vec![side(0)?, side(1)?];
+        let client = Client::start(sides.iter().map(|side| side.address).collect());
+        let mut scenario = Self { root, site, args: args.clone(), sides, serving: 0, client };
+        if let Some(mib) = args.mib {
+            let first = scenario.state(0)?;
+            let folder = first.parent().context("the state has a parent directory")?;
             files::random(folder, "bulk", mib << 20, 1);
             std::fs::rename(folder.join("bulk"), first)?;
         }
-        scene.agent(0)?.until("started");
-        scene.stand_by(1)?;
-        Ok(scene)
+        scenario.agent(0)?.until("started");
+        scenario.stand_by(1)?;
+        Ok(scenario)
     }
 
-    fn state(&self, place: usize) -> anyhow::Result<PathBuf> {
-        let folder = self.root.join(format!("place-{place}"));
+    fn state(&self, side: usize) -> anyhow::Result<PathBuf> {
+        let folder = self.root.join(format!("place-{side}"));
         std::fs::create_dir_all(&folder)?;
         Ok(folder.join("state"))
     }
 
-    /// Starts the agent of a place.
-    fn agent(&mut self, place: usize) -> anyhow::Result<&mut Agent> {
-        let state = self.state(place)?;
-        let Place { host, address, .. } = &self.places[place];
+    /// Starts the agent of one side.
+    fn agent(&mut self, side: usize) -> anyhow::Result<&mut Agent> {
+        let state = self.state(side)?;
+        let Side { host, address, .. } = &self.sides[side];
         let endpoint = self.site.hosts[*host].addresses.rpc.clone();
         let mut command =
             cairn_tests::run::cairn(&endpoint, ["run", NAME, "--standby", "--every", "never", "--lease"]);
-        command.arg(&self.wish.lease).arg("--state").arg(state).arg("--");
-        // A state that large is not saved for each answer: it is only there.
-        match self.wish.mib {
+        command.arg(&self.args.lease).arg("--state").arg(state).arg("--");
+        // A large state is static. It is not saved for every reply.
+        match self.args.mib {
             Some(_) => command.args(["sh", "-c", "while :; do sleep 1; done"]),
             None => command.arg(bins::example("counter")).args(["serve", &address.to_string()]),
         };
-        Ok(self.places[place].agent.insert(Agent::start(command)))
+        Ok(self.sides[side].agent.insert(Agent::start(command)))
     }
 
-    /// Starts the agent of a place, and waits until it has the newest version at hand.
-    fn stand_by(&mut self, place: usize) -> anyhow::Result<()> {
-        let agent = self.agent(place)?;
+    /// Starts the agent of one side and waits until it has the newest version.
+    fn stand_by(&mut self, side: usize) -> anyhow::Result<()> {
+        let agent = self.agent(side)?;
         agent.until("standing_by");
         if agent.count("applied") == 0 {
             agent.until("applied");
@@ -147,9 +147,9 @@ impl Scene {
         Ok(())
     }
 
-    /// Has the node lead that serves, as far as may be: whoever leads is stopped, and hands over to somebody.
-    fn lead_where_it_serves(&mut self) -> anyhow::Result<()> {
-        let serving = self.places[self.serving].host;
+    /// Tries to make the active node the leader, by stopping each other leader so that it hands over.
+    fn make_active_node_leader(&mut self) -> anyhow::Result<()> {
+        let serving = self.sides[self.serving].host;
         for _ in 0..HANDOVERS_MAX {
             let leader = self.leader()?;
             let leader = self.site.index(&leader)?;
@@ -163,30 +163,33 @@ impl Scene {
         Ok(())
     }
 
-    /// Sees who serves by now, the other one standing by; whether that is another one than before.
+    /// Determines which side is active and waits until the other is on standby. Returns whether the active side
+    /// changed.
     fn settle(&mut self) -> anyhow::Result<bool> {
-        let answered = self.client.count();
-        self.client.until_answered(answered)?;
-        let (before, now) = (self.serving, self.client.server().context("it was answered")?);
+        let reply_count = self.client.count();
+        self.client.until_reply(reply_count)?;
+        let before = self.serving;
+        let now = self.client.server().context("the client has no reply")?;
         self.serving = now;
         if before != now {
-            let other = self.places[before].agent.as_mut().context("it stands by")?;
+            let other = self.sides[before].agent.as_mut().context("the previously active side has no agent")?;
             other.until("lost");
             other.until("standing_by");
         }
         Ok(before != now)
     }
 
-    /// Loses the one that serves; whether its node led, and how long nobody answered. Then it comes back.
+    /// Kills the active side and restarts it as the standby. Returns whether its node was the leader, and the
+    /// downtime.
     fn round(&mut self) -> anyhow::Result<(bool, Duration)> {
         let (lost, next) = (self.serving, 1 - self.serving);
         let leader = self.leader()?;
-        let led = self.site.hosts[self.places[lost].host].name == leader;
-        let before = if self.wish.mib.is_none() { self.client.until_answered(self.client.count())? } else { 0 };
-        let agent = self.places[lost].agent.take().context("it serves")?;
-        let begun = self.kill(agent, self.places[lost].host)?;
-        let standby = self.places[next].agent.as_mut().context("it stands by")?;
-        let span = match self.wish.mib {
+        let led = self.site.hosts[self.sides[lost].host].name == leader;
+        let before = if self.args.mib.is_none() { self.client.until_reply(self.client.count())? } else { 0 };
+        let agent = self.sides[lost].agent.take().context("the active side has no agent")?;
+        let begun = self.kill(agent, self.sides[lost].host)?;
+        let standby = self.sides[next].agent.as_mut().context("the standby side has no agent")?;
+        let span = match self.args.mib {
             None => self.client.first_after(before)?.saturating_duration_since(begun),
             Some(_) => {
                 standby.until("started");
@@ -194,13 +197,14 @@ impl Scene {
             }
         };
         self.serving = next;
-        self.site.start(self.places[lost].host)?;
+        self.site.start(self.sides[lost].host)?;
         self.site.until_whole()?;
         self.stand_by(lost)?;
         Ok((led, span))
     }
 
-    /// The whole machine goes at once: node, agent, guard and application.
+    /// Kills the node, agent, guard and application together, as if the machine had failed. Returns the time of the
+    /// kill.
     fn kill(&mut self, mut agent: Agent, host: usize) -> anyhow::Result<Instant> {
         let guard = agent.guard();
         let path = format!("/proc/{0}/task/{0}/children", guard.as_raw_nonzero());
@@ -212,95 +216,96 @@ impl Scene {
         }
         agent.kill();
         self.site.hosts[host].kill();
-        within(PATIENCE, "its application is gone", || Ok(is_gone(application).then_some(())))?;
+        within(TAKEOVER_TIMEOUT, "the application has exited", || Ok(is_gone(application).then_some(())))?;
         Ok(begun)
     }
 
     fn leader(&self) -> anyhow::Result<NodeName> {
-        let client = self.site.client(PATIENCE);
-        within(PATIENCE, "there is a leader", || {
+        let client = self.site.client(TAKEOVER_TIMEOUT);
+        within(TAKEOVER_TIMEOUT, "there is a leader", || {
             Ok(self.site.wait(client.status()).ok().and_then(|status| status.leader))
         })
     }
 }
 
-/// One answer.
+/// A reply from the application.
 #[derive(Clone, Copy, Debug)]
-struct Answer {
+struct Reply {
     at: Instant,
     count: u64,
     epoch: u64,
     server: usize,
 }
 
-/// Asks one server after the other to count, for ever, and notes every answer.
+/// A client that sends increments in a loop, switches servers after an error, and records every reply.
 struct Client {
-    answers: Arc<Mutex<Vec<Answer>>>,
+    replies: Arc<Mutex<Vec<Reply>>>,
     end: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Client {
     fn start(servers: Vec<SocketAddr>) -> Self {
-        let (answers, end) = (Arc::<Mutex<Vec<Answer>>>::default(), Arc::<AtomicBool>::default());
-        let (noted, ended) = (Arc::clone(&answers), Arc::clone(&end));
+        let (replies, end) = (Arc::<Mutex<Vec<Reply>>>::default(), Arc::<AtomicBool>::default());
+        let (recorded, ended) = (Arc::clone(&replies), Arc::clone(&end));
         let thread = std::thread::spawn(move || {
             let mut number = 1;
             let mut server = 0;
             while !ended.load(Ordering::Relaxed) {
                 match ask(servers[server], number) {
                     Ok((count, epoch)) => {
-                        let answer = Answer { at: Instant::now(), count, epoch, server };
-                        noted.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
+                        let reply = Reply { at: Instant::now(), count, epoch, server };
+                        recorded.lock().unwrap_or_else(PoisonError::into_inner).push(reply);
                         number += 1;
                     }
                     Err(_) => {
                         server = (server + 1) % servers.len();
-                        std::thread::sleep(PAUSE);
+                        std::thread::sleep(RETRY_DELAY);
                     }
                 }
             }
         });
-        Self { answers, end, thread: Some(thread) }
+        Self { replies, end, thread: Some(thread) }
     }
 
-    /// How many answers came.
+    /// Returns the number of replies.
     fn count(&self) -> usize {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.replies.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Who gave the newest one.
+    /// Returns the server that sent the latest reply.
     fn server(&self) -> Option<usize> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).last().map(|answer| answer.server)
+        self.replies.lock().unwrap_or_else(PoisonError::into_inner).last().map(|reply| reply.server)
     }
 
-    /// Waits until more than so many answers came; how many there are.
-    fn until_answered(&self, before: usize) -> anyhow::Result<usize> {
-        within(PATIENCE, "the client is answered", || {
-            let count = self.answers.lock().unwrap_or_else(PoisonError::into_inner).len();
+    /// Waits until there are more than `before` replies, and returns their number.
+    fn until_reply(&self, before: usize) -> anyhow::Result<usize> {
+        within(TAKEOVER_TIMEOUT, "the client gets a reply", || {
+            let count = self.replies.lock().unwrap_or_else(PoisonError::into_inner).len();
             Ok((count > before).then_some(count))
         })
     }
 
-    /// When the first answer of another epoch came than the one before the loss.
+    /// Waits for the first reply with a higher epoch than the last of the first `before` replies, and returns its
+    /// time.
     fn first_after(&self, before: usize) -> anyhow::Result<Instant> {
-        within(PATIENCE, "the next one answers", || {
-            let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-            let epoch = answers[before - 1].epoch;
-            Ok(answers[before..].iter().find(|answer| answer.epoch > epoch).map(|answer| answer.at))
+        within(TAKEOVER_TIMEOUT, "the new owner replies", || {
+            let replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
+            let epoch = replies[before - 1].epoch;
+            Ok(replies[before..].iter().find(|reply| reply.epoch > epoch).map(|reply| reply.at))
         })
     }
 
-    /// How many answers came, and what is wrong with them.
+    /// Stops the client. Returns the number of replies and the violations among them.
     fn end(&mut self) -> (u64, Vec<String>) {
         self.end.store(true, Ordering::Relaxed);
         self.thread.take().map(JoinHandle::join);
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
         let mut wrong = Vec::new();
-        for pair in answers.windows(2) {
+        for pair in replies.windows(2) {
             let (one, next) = (pair[0], pair[1]);
-            // There is one client: each answer is one more than the one before, or an acknowledged count was lost or
-            // made twice.
+            // With a single client, each count must be the previous one plus 1. Otherwise an acknowledged increment
+            // was lost or applied twice.
             if next.count != one.count + 1 {
                 wrong.push(format!("A: {next:?} follows {one:?}"));
             }
@@ -308,16 +313,16 @@ impl Client {
                 wrong.push(format!("B: {next:?} follows {one:?}"));
             }
         }
-        (answers.len() as u64, wrong)
+        (replies.len() as u64, wrong)
     }
 }
 
 fn ask(server: SocketAddr, number: u64) -> anyhow::Result<(u64, u64)> {
-    let mut stream = TcpStream::connect_timeout(&server, CONNECT_MAX)?;
-    stream.set_read_timeout(Some(ANSWER_MAX))?;
+    let mut stream = TcpStream::connect_timeout(&server, CONNECT_TIMEOUT)?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     stream.write_all(format!("client {number}\n").as_bytes())?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
-    let (count, epoch) = line.trim().split_once(' ').context("an answer is COUNT EPOCH")?;
+    let (count, epoch) = line.trim().split_once(' ').context("expected a reply of the form COUNT EPOCH")?;
     Ok((count.parse()?, epoch.parse()?))
 }

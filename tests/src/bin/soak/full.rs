@@ -1,4 +1,4 @@
-//! A full disk: each node's folder is on a small file system, which something else fills and leaves again.
+//! `soak full`: each data directory is on a small file system, which a filler file fills temporarily.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -8,18 +8,18 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::args::{FileSystem, RoundArgs};
 use crate::ground::{Ground, SNAPSHOT_EVERY};
-use crate::image::{Image, lacking};
+use crate::image::{Image, skip_reason};
 use crate::report::note;
 use crate::rounds::Rounds;
 
-/// The file system of a node, in bytes. XFS needs 300 MiB.
+/// Size of each node's file system, in bytes. XFS needs at least 300 MiB.
 const BYTES: u64 = 700 << 20;
-/// What is left free, at most, in KiB: a part of the reserve, or next to nothing.
+/// Ranges of space to leave free, in KiB: from almost nothing to a part of the node's reserve.
 const LEFT_KIB: [(u64, u64); 3] = [(0, 64), (64, 2048), (2048, 60 << 10)];
 
-pub(crate) fn run(ground: &mut Ground, wish: &RoundArgs) -> anyhow::Result<()> {
+pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
     let fs = *ground.chance.one(&[FileSystem::Ext4, FileSystem::Xfs]);
-    if let Some(why) = lacking(fs) {
+    if let Some(why) = skip_reason(fs) {
         ground.skip(why);
         return Ok(());
     }
@@ -32,22 +32,22 @@ pub(crate) fn run(ground: &mut Ground, wish: &RoundArgs) -> anyhow::Result<()> {
         match Image::make(root.join(format!("{}.img", host.name)), at, fs, Some(BYTES)) {
             Ok(image) => images.push(image),
             Err(error) if images.is_empty() => {
-                ground.skip(format!("no {} on a loop device here: {error:#}", fs.name()));
+                ground.skip(format!("cannot mount {} on a loop device: {error:#}", fs.name()));
                 return Ok(());
             }
             Err(error) => return Err(error),
         }
     }
-    // On a full disk a client cannot always take away what it put there half.
-    ground.judge.spooled_max = u64::MAX;
+    // On a full disk, a client cannot always remove its partial file from the spool.
+    ground.checker.spooled_max = u64::MAX;
     let site = Site::found(hosts)?;
-    Rounds::begin(ground, site)?.run(wish, round)
+    Rounds::begin(ground, site)?.run(args, round)
 }
 
 fn round(rounds: &mut Rounds<'_>) -> anyhow::Result<()> {
     let first = rounds.victim()?;
     let all = rounds.site.hosts.len();
-    // Mostly one; sometimes a majority, or everybody.
+    // Usually one node, sometimes two or all.
     let count = *rounds.ground.chance.one(&[1, 1, 1, 2, all]);
     let victims: Vec<usize> = (0..count).map(|nth| (first + nth) % all).collect();
     rounds.ground.count("disks filled", victims.len() as u64);
@@ -61,11 +61,11 @@ fn round(rounds: &mut Rounds<'_>) -> anyhow::Result<()> {
         rounds.work(500, 2000)?;
     }
     fillers.into_iter().try_for_each(std::fs::remove_file)?;
-    // With its disk full to the last byte a node may have to stop; with room it must start.
-    victims.into_iter().try_for_each(|index| rounds.ground.mend(&mut rounds.site, index))
+    // A node may stop when its disk is completely full, but it must start again once there is space.
+    victims.into_iter().try_for_each(|index| rounds.ground.restart_if_stopped(&mut rounds.site, index))
 }
 
-/// Takes the space, in one file.
+/// Fills a node's disk with one file, and returns the file's path.
 fn fill(rounds: &mut Rounds<'_>, index: usize) -> anyhow::Result<PathBuf> {
     let (least, most) = *rounds.ground.chance.one(&LEFT_KIB);
     let left = rounds.ground.chance.between(least, most) << 10;

@@ -1,36 +1,36 @@
-//! What every kind of trouble has: a folder, a seed, a history, a judge; and the steps that all take.
+//! State and steps shared by all soaks: the directory, the random generator, the history and the checker.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use cairn_sim::history::{Call, History, Told};
+use cairn_sim::history::{Call, History, Reply};
 use cairn_store::name::Name;
-use cairn_tests::book::Book;
 use cairn_tests::chance::Chance;
-use cairn_tests::judge::Judge;
-use cairn_tests::load::{Load, Wish};
-use cairn_tests::site::{PATIENCE, Site, Sort};
+use cairn_tests::checker::Checker;
+use cairn_tests::load::{Load, Workload};
+use cairn_tests::recorder::Book;
+use cairn_tests::site::{Counter, SETTLE_TIMEOUT, Site};
 use cairn_tests::wait::within;
 use tempfile::TempDir;
 
 use crate::report::{Report, note};
 
-/// A snapshot after so many entries: several in any soak.
+/// Setting for the number of log entries between snapshots. It is low enough that every soak takes several.
 pub(crate) const SNAPSHOT_EVERY: (&str, &str) = ("raft.snapshot_every", "300");
-/// For builds with crash points: small chunks of the log, of which little stays behind a snapshot.
+/// Variables for builds with crash points: small log chunks, and few entries retained behind a snapshot.
 pub(crate) const SMALL_LOG: [(&str, &str); 2] = [("CAIRN_CRASH_CHUNK", "8000"), ("CAIRN_CRASH_KEPT", "40")];
 
-/// What a node says first that met a fault of its own.
-pub(crate) const STOPS: &str = "local fault: the node stops";
+/// First log message of a node that stops because of a local fault.
+pub(crate) const LOCAL_FAULT_MESSAGE: &str = "local fault: the node stops";
 
 pub(crate) struct Ground {
     pub(crate) chance: Chance,
     pub(crate) book: Arc<Book>,
-    pub(crate) judge: Judge,
+    pub(crate) checker: Checker,
     report: Report,
-    /// Of clusters before this one.
+    /// Calls made to earlier clusters of this soak.
     earlier: Vec<Call>,
     dir: TempDir,
 }
@@ -47,134 +47,139 @@ impl Ground {
             }
             None => builder.tempdir()?,
         };
-        let (book, judge) = (Arc::default(), Judge::default());
+        let book = Arc::default();
+        let checker = Checker::default();
         let report = Report::new(name, seed);
-        Ok(Self { chance: Chance::new(seed), book, judge, report, earlier: Vec::new(), dir })
+        Ok(Self { chance: Chance::new(seed), book, checker, report, earlier: Vec::new(), dir })
     }
 
-    /// What follows is of another cluster.
-    pub(crate) fn begin_anew(&mut self) {
+    /// Resets the history and the checker for a new cluster.
+    pub(crate) fn reset_for_new_cluster(&mut self) {
         self.earlier.extend(std::mem::take(&mut self.book).history().calls);
-        self.judge.begin_anew();
+        self.checker.reset_for_new_cluster();
     }
 
-    /// A folder of this soak.
+    /// Returns the root directory of this soak.
     pub(crate) fn root(&self) -> PathBuf {
         self.dir.path().to_owned()
     }
 
-    /// Adds to a line of the report.
+    /// Adds `count` to the counter `what` in the report.
     pub(crate) fn count(&mut self, what: &str, count: u64) {
         self.report.add(what, count);
     }
 
-    /// Nothing was tried.
+    /// Marks the soak as skipped.
     pub(crate) fn skip(&mut self, why: impl Into<String>) {
         self.report.skipped = Some(why.into());
     }
 
-    /// Lets clients work on a cluster.
-    pub(crate) fn load(&mut self, site: &Site, wish: Wish) -> anyhow::Result<Load> {
-        let wish = Wish { seed: self.chance.draw(), ..wish };
-        Load::start(site, &self.book, &self.dir.path().join("clients"), wish)
+    /// Starts the client workload on `site`.
+    pub(crate) fn load(&mut self, site: &Site, workload: Workload) -> anyhow::Result<Load> {
+        let workload = Workload { seed: self.chance.draw(), ..workload };
+        Load::start(site, &self.book, &self.dir.path().join("clients"), workload)
     }
 
-    /// Lets time pass, drawn from a range of milliseconds.
+    /// Sleeps for a random time between `least` and `most` milliseconds.
     pub(crate) fn pause(&mut self, least: u64, most: u64) -> anyhow::Result<()> {
         cairn_tests::wait::pause(Duration::from_millis(self.chance.between(least, most)))
     }
 
-    /// Counts what a node sent and wrote by the ways that no simulation runs, before it dies.
+    /// Counts the bytes that a node moved on the IO paths that the simulation does not cover. Call it before killing
+    /// the node.
     pub(crate) fn gather(&mut self, site: &Site, index: usize) {
-        for (sort, what) in [(Sort::Sendfile, "MiB by sendfile"), (Sort::Direct, "MiB by O_DIRECT")] {
-            self.count(what, site.hosts[index].counted(sort) >> 20);
+        for (counter, what) in [(Counter::Sendfile, "MiB by sendfile"), (Counter::Direct, "MiB by O_DIRECT")] {
+            self.count(what, site.hosts[index].counted(counter) >> 20);
         }
     }
 
-    /// The fault is over. A node may have stopped by itself: with an exit code of its own, and words that say why.
-    /// Then it is started again.
-    pub(crate) fn mend(&mut self, site: &mut Site, index: usize) -> anyhow::Result<()> {
+    /// Restarts a node if a fault made it stop. Checks that it exited with a non-zero code and an error message, and
+    /// did not panic.
+    pub(crate) fn restart_if_stopped(&mut self, site: &mut Site, index: usize) -> anyhow::Result<()> {
         let host = &mut site.hosts[index];
         let name = host.name.clone();
-        let status = within(PATIENCE, &format!("{name} has ended, or goes on"), || {
+        let status = within(SETTLE_TIMEOUT, &format!("{name} has exited or has no fault"), || {
             let ended = host.ended();
-            // From the fault to the end of the process it takes a moment.
-            let ends = host.words().contains(STOPS);
+            // The process exits shortly after it logs the fault.
+            let ends = host.output().contains(LOCAL_FAULT_MESSAGE);
             Ok(if ended.is_none() && ends { None } else { Some(ended) })
         })?;
         let Some(status) = status else { return Ok(()) };
-        let words = host.words();
-        let end = host.last_words();
-        ensure!(status.code().is_some_and(|code| code != 0), "{name} ended with {status}: {end}");
-        ensure!(words.lines().any(|line| line.starts_with("error: ")), "{name} does not say why: {end}");
-        ensure!(!words.contains("panicked"), "{name} panicked: {end}");
-        self.count("nodes that stopped by themselves, and said why", 1);
+        let output = host.output();
+        let end = host.log_tail();
+        ensure!(status.code().is_some_and(|code| code != 0), "{name} exited with {status}: {end}");
+        ensure!(
+            output.lines().any(|line| line.starts_with("error: ")),
+            "{name} exited without an error message: {end}"
+        );
+        ensure!(!output.contains("panicked"), "{name} panicked: {end}");
+        self.count("nodes that stopped with an error message", 1);
         site.start(index)
     }
 
-    /// Halts the clients, audits everything that was not audited and closed before, and lets them go on.
+    /// Pauses the clients, audits all names that earlier audits have not removed, and resumes the clients.
     pub(crate) fn audit(&mut self, site: &mut Site, load: &Load) -> anyhow::Result<()> {
         let begun = Instant::now();
         load.halt()?;
         site.start_all()?;
         let done = load.take_done();
         let all: Vec<Name> = done.iter().cloned().chain(load.active()).collect();
-        self.judge.audit(site, &self.book.history(), &all, self.chance.draw())?;
-        self.judge.close(site, &done)?;
-        load.go_on();
+        self.checker.audit(site, &self.book.history(), &all, self.chance.draw())?;
+        self.checker.close(site, &done)?;
+        load.resume();
         self.count("audits", 1);
-        let (loaded, wrong) = (self.judge.loaded, self.judge.wrong.len());
+        let (loaded, wrong) = (self.checker.loaded, self.checker.wrong.len());
         note(&format!(
-            "  audit of {} names in {:?}: {loaded} loads so far, {wrong} wrong",
+            "  audit of {} names in {:?}: {loaded} loads so far, {wrong} violations",
             all.len(),
             begun.elapsed()
         ));
-        self.stop_if_wrong()
+        self.fail_on_violation()
     }
 
-    /// The last audit: everything once more, that the cluster goes on, and each folder once its node has ended.
+    /// Runs the final checks: a last audit, a save to each active name, and `fsck` on each node after stopping it.
     pub(crate) fn finish(&mut self, site: &mut Site, load: Load) -> anyhow::Result<()> {
         self.audit(site, &load)?;
         load.halt()?;
         let active = load.active();
         drop(load);
-        self.judge.progress(site, &active)?;
+        self.checker.progress(site, &active)?;
         for index in 0..site.hosts.len() {
             self.gather(site, index);
         }
         site.stop_all()?;
         for index in 0..site.hosts.len() {
-            self.judge.check_folder(site, index)?;
+            self.checker.check_data_dir(site, index)?;
         }
         let history = self.book.history();
-        self.judge.read(&history);
-        self.stop_if_wrong()
+        self.checker.read(&history);
+        self.fail_on_violation()
     }
 
-    /// With something wrong already, more trouble would only bury the traces.
-    fn stop_if_wrong(&self) -> anyhow::Result<()> {
-        anyhow::ensure!(self.judge.wrong.is_empty(), "it ends here, because something is wrong");
+    /// Fails if a check has failed, because further faults would destroy the evidence.
+    fn fail_on_violation(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(self.checker.wrong.is_empty(), "stopped because a check failed");
         Ok(())
     }
 
-    /// What it came to. The folder stays if anything is wrong.
+    /// Builds the report. Keeps the directory if a check failed.
     pub(crate) fn report(mut self) -> Report {
-        self.begin_anew();
+        self.reset_for_new_cluster();
         let history = History { calls: std::mem::take(&mut self.earlier), ..History::default() };
-        let answered = |is: fn(&Told) -> bool| history.calls.iter().filter(|call| is(call.answer())).count() as u64;
+        let answered = |is: fn(&Reply) -> bool| history.calls.iter().filter(|call| is(call.result())).count() as u64;
         let lines = [
             ("calls", history.calls.len() as u64),
-            ("  saves acknowledged", answered(|told| matches!(told, Told::Saved { .. }))),
-            ("  loads answered", answered(|told| matches!(told, Told::Loaded { .. }))),
-            ("  claims acknowledged", answered(|told| matches!(told, Told::Claimed { .. }))),
-            ("  refused, or absent", answered(|told| matches!(told, Told::Refused(_) | Told::Absent))),
-            ("  unknown", answered(|told| *told == Told::Unknown)),
-            ("loads of acknowledged versions", self.judge.loaded),
-            ("copies compared on disks", self.judge.copies),
-            ("names searched for an order", self.judge.searched as u64),
+            ("  saves acknowledged", answered(|told| matches!(told, Reply::Saved { .. }))),
+            ("  loads answered", answered(|told| matches!(told, Reply::Loaded { .. }))),
+            ("  claims acknowledged", answered(|told| matches!(told, Reply::Claimed { .. }))),
+            ("  refused or absent", answered(|told| matches!(told, Reply::Refused(_) | Reply::Absent))),
+            ("  unknown", answered(|told| *told == Reply::Unknown)),
+            ("loads of acknowledged versions", self.checker.loaded),
+            ("copies compared on disks", self.checker.copies),
+            ("names checked for linearizability", self.checker.searched as u64),
         ];
         lines.into_iter().for_each(|(what, count)| self.report.add(what, count));
-        self.report.wrong = self.judge.wrong;
+        self.report.wrong = self.checker.wrong;
         self.report.end();
         if !self.report.wrong.is_empty() && self.report.skipped.is_none() {
             let write = |call: &Call| format!("{call:?}\n");

@@ -1,4 +1,5 @@
-//! File systems in files: made, mounted, shut down, mounted again. In this program's own mounts, which go with it.
+//! File system images that can be mounted, shut down and remounted. The mounts are in the soak's private namespace
+//! and disappear with it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,13 +10,13 @@ use cairn_tests::wait::within;
 
 use crate::args::FileSystem;
 
-/// The smallest that XFS allows, and some. The file is sparse.
+/// Default image size in bytes, well above the minimum for XFS. The file is sparse.
 const BYTES: u64 = 2 << 30;
 
-/// How long somebody may still use a mount that goes.
-const BUSY: Duration = Duration::from_secs(20);
+/// Time to wait for a busy mount to become unused.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One file system.
+/// A file system in an image file.
 pub(crate) struct Image {
     file: PathBuf,
     at: PathBuf,
@@ -23,7 +24,7 @@ pub(crate) struct Image {
 }
 
 impl Image {
-    /// Makes one, and mounts it.
+    /// Creates an image and mounts it at `at`.
     pub(crate) fn make(file: PathBuf, at: &Path, fs: FileSystem, bytes: Option<u64>) -> anyhow::Result<Self> {
         std::fs::File::create(&file)?.set_len(bytes.unwrap_or(BYTES))?;
         std::fs::create_dir_all(at)?;
@@ -34,18 +35,18 @@ impl Image {
         Ok(image)
     }
 
-    /// Mounts it; what its log holds is done then. The loop device goes with the mount.
+    /// Mounts the image, which replays its journal. The loop device is released on unmount.
     pub(crate) fn mount(&mut self) -> anyhow::Result<()> {
         run(Command::new("mount").args(["-o", "loop"]).arg(&self.file).arg(&self.at))?;
         self.mounted = true;
         Ok(())
     }
 
-    /// Takes the mount away. Nobody may use it any more.
+    /// Unmounts the image. Fails if it stays busy.
     pub(crate) fn unmount(&mut self) -> anyhow::Result<()> {
         let mut why = None;
-        // A client may still have a file of the spool open for a moment.
-        let gone = within(BUSY, "it is not busy", || {
+        // A client may briefly keep a spool file open.
+        let gone = within(UNMOUNT_TIMEOUT, "the mount is no longer busy", || {
             why = run(Command::new("umount").arg(&self.at)).err();
             Ok(why.is_none().then_some(()))
         });
@@ -54,9 +55,10 @@ impl Image {
         Ok(())
     }
 
-    /// From now on nothing reaches the disk, not even what the file system's log holds in memory.
+    /// Shuts the file system down. Nothing more reaches the disk, not even the journal entries that are in memory.
     pub(crate) fn shut_down(&self) -> anyhow::Result<()> {
-        // The same ioctl for both: EXT4_IOC_SHUTDOWN is XFS_IOC_GOINGDOWN, and without -f the log is not flushed.
+        // One ioctl serves both file systems: EXT4_IOC_SHUTDOWN equals XFS_IOC_GOINGDOWN. Without -f, the journal is
+        // not flushed.
         run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.at))
     }
 }
@@ -64,18 +66,18 @@ impl Image {
 impl Drop for Image {
     fn drop(&mut self) {
         if self.mounted {
-            // Lazily: it goes when nobody uses it any more.
+            // A lazy unmount completes when the last user is gone.
             let _ = Command::new("umount").arg("-l").arg(&self.at).status();
         }
     }
 }
 
-/// What it takes, of Debian's packages.
-pub(crate) fn lacking(fs: FileSystem) -> Option<String> {
+/// Returns the reason to skip the soak if a tool for `fs` is missing.
+pub(crate) fn skip_reason(fs: FileSystem) -> Option<String> {
     let tools = [format!("mkfs.{}", fs.name()), "xfs_io".into(), "mount".into()];
     let found = |tool: &String| Command::new(tool).arg("-V").output().is_ok();
-    let lacking: Vec<String> = tools.into_iter().filter(|tool| !found(tool)).collect();
-    (!lacking.is_empty()).then(|| format!("{} not found: apt-get install e2fsprogs xfsprogs", lacking.join(", ")))
+    let missing: Vec<String> = tools.into_iter().filter(|tool| !found(tool)).collect();
+    (!missing.is_empty()).then(|| format!("{} not found: apt-get install e2fsprogs xfsprogs", missing.join(", ")))
 }
 
 pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {

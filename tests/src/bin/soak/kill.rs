@@ -1,34 +1,33 @@
-//! SIGKILL: nodes of a `cairnd dev` cluster are killed, one or several at once, in the middle of their work and of
-//! their starts.
+//! `soak kill`: sends SIGKILL to one or more nodes of a `cairnd dev` cluster, under load and during start-up.
 
 use std::time::{Duration, Instant};
 
-use cairn_tests::load::Wish;
+use cairn_tests::load::Workload;
 use cairn_tests::site::Site;
 
 use crate::args::{KillArgs, is_over};
 use crate::ground::{Ground, SNAPSHOT_EVERY};
 use crate::report::note;
 
-/// How often, in a hundred, the folder of a node that was killed is checked.
+/// Percentage of rounds in which a killed node's data directory is checked.
 const FSCK_PERCENT: u64 = 8;
-/// How often a node is killed again while it starts.
+/// Percentage of rounds in which a node is killed again during start-up.
 const AGAIN_PERCENT: u64 = 15;
 
-pub(crate) fn run(ground: &mut Ground, wish: &KillArgs) -> anyhow::Result<()> {
+pub(crate) fn run(ground: &mut Ground, args: &KillArgs) -> anyhow::Result<()> {
     let mut site = Site::dev(&ground.root(), 3, 1, &[SNAPSHOT_EVERY])?;
-    let load = ground.load(&site, Wish::default())?;
+    let load = ground.load(&site, Workload::default())?;
     let (mut kills, mut audited) = (0, 0);
     let (begun, mut auditing) = (Instant::now(), Duration::ZERO);
-    while kills < wish.kills && !is_over(wish.seconds, begun.elapsed().saturating_sub(auditing)) {
+    while kills < args.kills && !is_over(args.seconds, begun.elapsed().saturating_sub(auditing)) {
         ground.pause(50, 1500)?;
         let victims = draw(ground, &site);
         victims.iter().for_each(|index| ground.gather(&site, *index));
         kills += kill(ground, &mut site, &victims);
         if ground.chance.percent(FSCK_PERCENT) {
             let index = *ground.chance.one(&victims);
-            ground.judge.check_folder(&site, index)?;
-            ground.count("folders checked after a kill", 1);
+            ground.checker.check_data_dir(&site, index)?;
+            ground.count("data directories checked after a kill", 1);
         }
         ground.pause(0, 700)?;
         for index in &victims {
@@ -38,11 +37,11 @@ pub(crate) fn run(ground: &mut Ground, wish: &KillArgs) -> anyhow::Result<()> {
             ground.pause(1, 150)?;
             let index = *ground.chance.one(&victims);
             kills += kill(ground, &mut site, &[index]);
-            ground.count("  of them during a start", 1);
+            ground.count("  kills during start-up", 1);
             site.hosts[index].spawn(&[])?;
         }
         victims.iter().try_for_each(|index| site.until_answers(*index))?;
-        if kills - audited >= wish.audit_every {
+        if kills - audited >= args.audit_every {
             audited = kills;
             let start = Instant::now();
             note(&format!("{kills} kills"));
@@ -53,7 +52,7 @@ pub(crate) fn run(ground: &mut Ground, wish: &KillArgs) -> anyhow::Result<()> {
     ground.finish(&mut site, load)
 }
 
-/// Mostly one; sometimes two, or all.
+/// Picks the nodes to kill: usually one, sometimes two or all.
 fn draw(ground: &mut Ground, site: &Site) -> Vec<usize> {
     let all = site.hosts.len() as u64;
     let count = match ground.chance.below(100) {
@@ -66,7 +65,7 @@ fn draw(ground: &mut Ground, site: &Site) -> Vec<usize> {
 }
 
 fn kill(ground: &mut Ground, site: &mut Site, victims: &[usize]) -> u64 {
-    // All at once, then each is waited for.
+    // Signal all nodes first, then wait for each.
     victims.iter().for_each(|index| site.hosts[*index].signal(rustix::process::Signal::KILL));
     victims.iter().for_each(|index| site.hosts[*index].kill());
     ground.count("kills", victims.len() as u64);

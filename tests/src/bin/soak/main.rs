@@ -1,24 +1,23 @@
-//! `soak`: a cluster of real processes on real disks, in trouble for as long as is wanted; and whether it kept what it
-//! had acknowledged.
+//! `soak`: injects faults into a cluster of real processes on real disks, and checks that no acknowledged data is
+//! lost.
 //!
-//! - `args`: what can be typed; `report`: what is said in the end;
-//! - `apart`: mounts and networks of its own; `image`: file systems in files;
-//! - `ground`: what every kind has: a folder, a seed, a history, a judge;
-//! - `terms`: who led when; `rounds`: trouble that comes and goes; `tracer`: system calls that fail; `network`: a
-//!   router that drops packets;
+//! - `args`: the command line; `report`: the final report;
+//! - `namespaces`: private mount and network namespaces; `image`: file system images;
+//! - `ground`: state shared by all soaks: the directory, the random generator, the history and the checker;
+//! - `terms`: the leader of each term; `rounds`: the loop for temporary faults; `tracer`: system call fault
+//!   injection; `network`: a router that drops packets;
 //! - `recover`: the crash points of a recovery;
-//! - one file for each kind of trouble.
+//! - the remaining modules: one kind of fault each.
 //!
-//! Whatever happens, and however this ends, its processes, mounts and networks go with it.
+//! The soak's processes, mounts and networks are removed however it exits.
 
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    reason = "a failed expectation is told as a failed soak"
+    reason = "a panic is reported as a failed soak"
 )]
 
-mod apart;
 mod args;
 mod crash;
 mod eio;
@@ -27,6 +26,7 @@ mod full;
 mod ground;
 mod image;
 mod kill;
+mod namespaces;
 mod network;
 mod partition;
 mod power;
@@ -43,33 +43,33 @@ use std::process::ExitCode;
 use cairn_tests::{bins, wait};
 use clap::Parser;
 
-use args::{Args, Trouble};
+use args::{Args, FaultKind};
 use ground::Ground;
 use report::Report;
 
-/// What a program says that could not do its work here. Not 0: nothing was shown.
+/// Exit code if the soak cannot run on this machine. It is not 0, because nothing was verified.
 const SKIPPED: u8 = 77;
 
 fn main() -> ExitCode {
-    // Before anything is built: what is built takes this program's place, and its path leads nowhere.
-    let own = std::env::current_exe().expect("a program knows its own path");
+    // Read the path before building: the build may replace this executable, which invalidates the path.
+    let own = std::env::current_exe().expect("the path of this executable is known");
     let args = Args::parse();
     if let Some(programs) = &args.programs {
         bins::take_from(programs);
     }
     if let Err(error) = listen() {
-        report::note(&format!("signals cannot be listened to: {error}"));
+        report::note(&format!("cannot install signal handlers: {error}"));
     }
     let seed = args.seed.unwrap_or_else(|| uuid::Uuid::now_v7().as_u128() as u64 % 1_000_000_000);
-    // Power cuts need small logs, as only that build has them.
-    if matches!(args.trouble, Trouble::Crash(_) | Trouble::Power(_)) && args.programs.is_none() {
+    // Power cuts need small logs, which only a build with crash points supports.
+    if matches!(args.trouble, FaultKind::Crash(_) | FaultKind::Power(_)) && args.programs.is_none() {
         bins::with_crash_points();
     }
     let programs = bins::folder();
-    match apart::enter(&args.trouble, &own) {
-        apart::Entered::Here => {}
-        apart::Entered::Done(code) => return code,
-        apart::Entered::Impossible(why) => {
+    match namespaces::enter(&args.trouble, &own) {
+        namespaces::Entered::Here => {}
+        namespaces::Entered::Done(code) => return code,
+        namespaces::Entered::Impossible(why) => {
             let mut report = Report::new(args.trouble.name(), seed);
             report.skipped = Some(why);
             report.print(args.output);
@@ -95,27 +95,27 @@ fn run(args: &Args, seed: u64) -> Report {
             return Report { wrong, ..Report::new(name, seed) };
         }
     };
-    // A failed expectation of the harness must not keep what was found from being told.
+    // A panic in the harness must not suppress the violations found so far.
     let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| match &args.trouble {
-        Trouble::Kill(wish) => kill::run(&mut ground, wish),
-        Trouble::Crash(wish) => crash::run(&mut ground, wish),
-        Trouble::Power(wish) => power::run(&mut ground, wish),
-        Trouble::Failover(wish) => failover::run(&mut ground, wish),
-        Trouble::Full(wish) => full::run(&mut ground, wish),
-        Trouble::Eio(wish) => eio::run(&mut ground, wish),
-        Trouble::Slow(wish) => slow::run(&mut ground, wish),
-        Trouble::Stall(wish) => stall::run(&mut ground, wish),
-        Trouble::Partition(wish) => partition::run(&mut ground, wish),
+        FaultKind::Kill(options) => kill::run(&mut ground, options),
+        FaultKind::Crash(options) => crash::run(&mut ground, options),
+        FaultKind::Power(options) => power::run(&mut ground, options),
+        FaultKind::Failover(options) => failover::run(&mut ground, options),
+        FaultKind::Full(options) => full::run(&mut ground, options),
+        FaultKind::Eio(options) => eio::run(&mut ground, options),
+        FaultKind::Slow(options) => slow::run(&mut ground, options),
+        FaultKind::Stall(options) => stall::run(&mut ground, options),
+        FaultKind::Partition(options) => partition::run(&mut ground, options),
     }));
     match done {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => ground.judge.wrong.push(format!("{error:#}")),
-        Err(_) => ground.judge.wrong.push("the harness gave up: see above".into()),
+        Ok(Err(error)) => ground.checker.wrong.push(format!("{error:#}")),
+        Err(_) => ground.checker.wrong.push("the harness panicked: see above".into()),
     }
     ground.report()
 }
 
-/// Somebody who asks us to end, or a terminal that goes, interrupts whatever waits.
+/// Makes SIGINT, SIGTERM and SIGHUP interrupt all waits.
 fn listen() -> std::io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -1,4 +1,4 @@
-//! Network namespaces around a router, which is this process's own network.
+//! One network namespace per node. The soak's own namespace is the router between them.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -8,22 +8,22 @@ use anyhow::Context;
 
 use crate::image::run;
 
-/// The rules' place, before all others.
+/// Priority of the routing rules that drop packets. They precede the routing tables.
 const PRIORITY: &str = "100";
 
-/// As long as it lives, so does the network; and no longer than this process.
+/// The network between the nodes. It disappears with this process at the latest.
 pub(crate) struct Network {
     dropped: BTreeSet<(usize, usize)>,
 }
 
 impl Network {
-    /// One namespace for each node. Whoever calls this has a network and mounts of its own.
+    /// Creates one namespace per node. The caller must be in private network and mount namespaces.
     pub(crate) fn make(nodes: usize) -> anyhow::Result<Self> {
-        // Names of namespaces are mounts: in a folder that nobody else sees.
+        // Named namespaces are mounts under /run/netns. A private tmpfs hides them from other processes.
         std::fs::create_dir_all("/run/netns")?;
         run(Command::new("mount").args(["-t", "tmpfs", "none", "/run/netns"]))?;
         ip(&["link", "set", "lo", "up"])?;
-        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("this network cannot forward")?;
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("cannot enable IP forwarding")?;
         for number in 0..nodes {
             let (name, port) = (name(number), format!("port{number}"));
             ip(&["netns", "add", &name])?;
@@ -38,17 +38,17 @@ impl Network {
         Ok(Self { dropped: BTreeSet::new() })
     }
 
-    /// A node's address.
+    /// Returns the IP address of a node.
     pub(crate) fn address(number: usize) -> String {
         format!("10.78.{number}.2")
     }
 
-    /// What stands before a program that runs there.
+    /// Returns the command prefix that runs a program in a node's namespace.
     pub(crate) fn before(number: usize) -> Vec<OsString> {
         ["ip", "netns", "exec", &name(number)].map(OsString::from).to_vec()
     }
 
-    /// Loses every packet from the one to the other, of each of these pairs.
+    /// Drops all packets for each `(from, to)` pair.
     pub(crate) fn drop_packets(&mut self, pairs: &BTreeSet<(usize, usize)>) -> anyhow::Result<()> {
         for pair in pairs {
             rule("add", *pair)?;
@@ -57,7 +57,7 @@ impl Network {
         Ok(())
     }
 
-    /// Loses nothing any more.
+    /// Stops dropping packets.
     pub(crate) fn heal(&mut self) -> anyhow::Result<()> {
         std::mem::take(&mut self.dropped).into_iter().try_for_each(|pair| rule("del", pair))
     }

@@ -1,5 +1,5 @@
-//! Partitions: each node has a network of its own, and a router between them drops what it is told to, packet by
-//! packet, in one direction or both. Connections stay open and silent, as with a broken cable.
+//! `soak partition`: each node has its own network, and a router drops packets between them in one direction or both.
+//! Connections stay open but silent, as with a broken cable.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +10,15 @@ use crate::ground::{Ground, SNAPSHOT_EVERY};
 use crate::network::Network;
 use crate::rounds::Rounds;
 
-/// How long it lasts, in milliseconds: from less than an election to more than a node takes to be marked down.
+/// Range of a partition's duration in milliseconds: from less than an election to more than the time to mark a node
+/// down.
 const LASTS_MS: (u64, u64) = (500, 8000);
 
-pub(crate) fn run(ground: &mut Ground, wish: &RoundArgs) -> anyhow::Result<()> {
+pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
     let mut network = match Network::make(4) {
         Ok(network) => network,
         Err(error) => {
-            ground.skip(format!("no network namespaces here: {error:#}"));
+            ground.skip(format!("cannot create network namespaces: {error:#}"));
             return Ok(());
         }
     };
@@ -27,7 +28,7 @@ pub(crate) fn run(ground: &mut Ground, wish: &RoundArgs) -> anyhow::Result<()> {
         hosts.push(Host::apart(&ground.root(), name.parse()?, role, &address, before, &[SNAPSHOT_EVERY])?);
     }
     let site = Site::found(hosts)?;
-    Rounds::begin(ground, site)?.run(wish, |rounds| {
+    Rounds::begin(ground, site)?.run(args, |rounds| {
         let (what, lost) = draw(rounds)?;
         rounds.ground.count(what, 1);
         network.drop_packets(&lost)?;
@@ -37,7 +38,7 @@ pub(crate) fn run(ground: &mut Ground, wish: &RoundArgs) -> anyhow::Result<()> {
     })
 }
 
-/// From whom to whom nothing arrives.
+/// `(from, to)` pairs of nodes whose packets are dropped.
 type Lost = BTreeSet<(usize, usize)>;
 
 fn draw(rounds: &mut Rounds<'_>) -> anyhow::Result<(&'static str, Lost)> {
@@ -46,17 +47,17 @@ fn draw(rounds: &mut Rounds<'_>) -> anyhow::Result<(&'static str, Lost)> {
     let others = || (0..all).filter(|other| *other != one);
     let other = *rounds.ground.chance.one(&others().collect::<Vec<_>>());
     Ok(match rounds.ground.chance.below(6) {
-        0 => ("cut: one against all", others().flat_map(|other| [(one, other), (other, one)]).collect()),
+        0 => ("cut: one node isolated", others().flat_map(|other| [(one, other), (other, one)]).collect()),
         1 => {
-            // One voter keeps to it: two voters against one, or one against two.
+            // Split the nodes in half, which leaves two voters on one side and one on the other.
             let side = |node: usize| node == one || node == other;
             let pairs = (0..all).flat_map(|from| (0..all).map(move |to| (from, to)));
             ("cut: two against two", pairs.filter(|(from, to)| side(*from) != side(*to)).collect())
         }
-        2 => ("cut: one is not heard", others().map(|other| (one, other)).collect()),
-        3 => ("cut: one hears nobody", others().map(|other| (other, one)).collect()),
+        2 => ("cut: one node cannot send", others().map(|other| (one, other)).collect()),
+        3 => ("cut: one node cannot receive", others().map(|other| (other, one)).collect()),
         4 => ("cut: one pair, one direction", [(one, other)].into()),
-        _ => ("cut: everybody alone", {
+        _ => ("cut: all nodes isolated", {
             let pairs = (0..all).flat_map(|from| (0..all).map(move |to| (from, to)));
             pairs.filter(|(from, to)| from != to).collect()
         }),

@@ -1,44 +1,44 @@
-//! Power cuts: file systems are shut down without their logs while everybody works.
+//! `soak power`: simulates power cuts under load by shutting file systems down without flushing their journals.
 //!
-//! - *The room*: all nodes' folders lie on one file system, and one ioctl cuts it. An fsync that races it can seem to
-//!   succeed: so what was acknowledged is listed before, and what is told later is not believed. (On file systems of
-//!   their own that are cut one after the other, such an fsync of the first would be counted on by those that are
-//!   still up, which no real power cut does: a leader committed by it, and a follower wrote that down.)
-//! - *Machines*: each node's folder lies on a file system of its own. Of one, some or all, the process is stopped
-//!   first, so that every fsync that has begun ends truly; then the file system is shut down. The others go on, and
-//!   all that is told is believed.
+//! - *Whole room*: all data directories are on one file system, which one ioctl shuts down. An fsync that races with
+//!   the shutdown can falsely report success, so the history is frozen first and later replies are ignored. Separate
+//!   file systems would have to be shut down one after another. The nodes that are still up could then rely on such
+//!   an fsync: a leader would commit an entry and a follower would persist that. No real power cut does this.
+//! - *Single machines*: each data directory is on its own file system. One, some or all nodes are suspended first, so
+//!   that every fsync in progress really completes, and then their file systems are shut down. The other nodes keep
+//!   running, and all replies are trusted.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_tests::load::Wish;
+use cairn_tests::load::Workload;
 use cairn_tests::site::{Host, Site};
 use rustix::process::Signal;
 
 use crate::args::{FileSystem, PowerArgs, is_over};
 use crate::ground::{Ground, SMALL_LOG};
-use crate::image::{Image, lacking, run as tool};
+use crate::image::{Image, run as tool, skip_reason};
 use crate::report::note;
 use crate::terms::Terms;
 
-/// Where the kernel tells its boot: another one after each cut, as it would be.
+/// Path of the kernel's boot id. The soak replaces the id after each cut, as a reboot would.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// Cuts between two audits of everything; after each cut what matters most is looked at.
+/// Maximum number of cuts between two full audits. The data directories are checked after every cut.
 const AUDIT_EVERY: u64 = 5;
-/// How often, in a hundred, a node is killed before a cut, and starts again on what only the kernel has.
+/// Percentage of cuts before which a node is killed and restarted on data that is only in the page cache.
 const KILL_PERCENT: u64 = 30;
 
-pub(crate) fn run(ground: &mut Ground, wish: &PowerArgs) -> anyhow::Result<()> {
+pub(crate) fn run(ground: &mut Ground, args: &PowerArgs) -> anyhow::Result<()> {
     let both = [FileSystem::Ext4, FileSystem::Xfs];
-    let kinds = wish.fs.map_or(both.to_vec(), |fs| vec![fs]);
-    if let Some(why) = kinds.iter().find_map(|fs| lacking(*fs)) {
+    let kinds = args.fs.map_or(both.to_vec(), |fs| vec![fs]);
+    if let Some(why) = kinds.iter().find_map(|fs| skip_reason(*fs)) {
         ground.skip(why);
         return Ok(());
     }
     let clusters: Vec<_> = kinds.iter().flat_map(|fs| [(*fs, Layout::Together), (*fs, Layout::Apart)]).collect();
-    let share = wish.rounds.div_ceil(clusters.len() as u64);
-    let seconds = wish.seconds.map(|seconds| seconds / clusters.len() as u64);
+    let share = args.rounds.div_ceil(clusters.len() as u64);
+    let seconds = args.seconds.map(|seconds| seconds / clusters.len() as u64);
     for (fs, layout) in clusters {
         if !cut_on(ground, fs, layout, share, seconds)? {
             return Ok(());
@@ -47,16 +47,16 @@ pub(crate) fn run(ground: &mut Ground, wish: &PowerArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Which folders lie on one file system.
+/// How the data directories are distributed over file systems.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Layout {
-    /// All.
+    /// All nodes share one file system.
     Together,
-    /// Each has one of its own.
+    /// Each node has its own file system.
     Apart,
 }
 
-/// Many cuts of one cluster. False if there can be no such file systems here.
+/// Runs `rounds` power cuts on one cluster. Returns false if the file system cannot be mounted on this machine.
 fn cut_on(
     ground: &mut Ground,
     fs: FileSystem,
@@ -67,20 +67,20 @@ fn cut_on(
     let root = ground.root().join(format!("{}-{layout:?}", fs.name()).to_lowercase());
     std::fs::create_dir_all(&root)?;
     let mut hosts = Site::plan(&root, 3, 1, &[("raft.snapshot_every", "100")], "disk/node")?;
-    // What a snapshot has is nowhere else.
+    // Use a small log, so that older entries exist only in snapshots.
     hosts.iter_mut().for_each(|host| host.env.extend(SMALL_LOG.map(|(key, value)| (key.into(), value.into()))));
     let mut images = match mount(&root, fs, layout, &hosts) {
         Ok(images) => images,
         Err(error) => {
-            ground.skip(format!("no {} on a loop device here: {error:#}", fs.name()));
+            ground.skip(format!("cannot mount {} on a loop device: {error:#}", fs.name()));
             return Ok(false);
         }
     };
     boot(ground)?;
-    // A cut undoes what was not fsynced: that a client took its file away is that.
-    ground.judge.spooled_max = u64::MAX;
+    // A cut can undo a client's deletion of its spool file, which is not fsynced.
+    ground.checker.spooled_max = u64::MAX;
     let mut site = Site::found(hosts)?;
-    let load = ground.load(&site, Wish::default())?;
+    let load = ground.load(&site, Workload::default())?;
     let mut terms = Terms::default();
     let begun = Instant::now();
     for round in 1..=rounds {
@@ -110,14 +110,14 @@ fn cut_on(
         }
     }
     ground.finish(&mut site, load)?;
-    ground.begin_anew();
-    ground.judge.wrong.extend(terms.wrong);
+    ground.reset_for_new_cluster();
+    ground.checker.wrong.extend(terms.wrong);
     drop(site);
     images.into_iter().try_for_each(|mut image| image.unmount())?;
     Ok(true)
 }
 
-/// The file systems, where the hosts expect their folders.
+/// Creates and mounts the file systems for the data directories of `hosts`.
 fn mount(root: &Path, fs: FileSystem, layout: Layout, hosts: &[Host]) -> anyhow::Result<Vec<Image>> {
     let places = hosts.iter().map(|host| host.dir.parent().unwrap_or(&host.dir));
     if layout == Layout::Apart {
@@ -135,7 +135,7 @@ fn mount(root: &Path, fs: FileSystem, layout: Layout, hosts: &[Host]) -> anyhow:
     Ok(vec![image])
 }
 
-/// One node ends without its machine, and goes on with what it had not synced.
+/// Kills and restarts one node without a power cut, so that it continues with data that it has not synced.
 fn kill(ground: &mut Ground, site: &mut Site) -> anyhow::Result<()> {
     let index = usize::try_from(ground.chance.below(site.hosts.len() as u64))?;
     ground.gather(site, index);
@@ -145,22 +145,22 @@ fn kill(ground: &mut Ground, site: &mut Site) -> anyhow::Result<()> {
     ground.pause(0, 300)
 }
 
-/// Everything loses its power, in one moment.
+/// Cuts the power of all nodes at the same instant.
 fn room(ground: &mut Ground, site: &mut Site, images: &mut [Image]) -> anyhow::Result<()> {
     (0..site.hosts.len()).for_each(|index| ground.gather(site, index));
-    // The list, before.
+    // Freeze the history before the cut.
     ground.book.freeze();
     images.iter().try_for_each(Image::shut_down)?;
     site.hosts.iter().for_each(|host| host.signal(Signal::KILL));
     site.hosts.iter_mut().for_each(Host::kill);
-    ground.count("cuts of the room", 1);
+    ground.count("cuts of the whole room", 1);
     let all: Vec<usize> = (0..site.hosts.len()).collect();
     power_up(ground, site, images, &all)?;
     ground.book.thaw();
     Ok(())
 }
 
-/// One machine loses its power, or some, or all; the others go on.
+/// Cuts the power of one, some or all machines. The others keep running.
 fn machines(ground: &mut Ground, site: &mut Site, images: &mut [Image]) -> anyhow::Result<()> {
     let all = site.hosts.len();
     let count = *ground.chance.one(&[1, 1, 2, 3, all]);
@@ -181,8 +181,8 @@ fn machines(ground: &mut Ground, site: &mut Site, images: &mut [Image]) -> anyho
     power_up(ground, site, own, &victims)
 }
 
-/// The file systems are mounted again, and the nodes started; before that each folder is checked: what the cluster counts
-/// on is there, without any repair.
+/// Remounts the file systems and restarts the nodes. Checks each data directory first: everything that the cluster
+/// relies on must be present without repair.
 fn power_up<'a>(
     ground: &mut Ground,
     site: &mut Site,
@@ -195,10 +195,9 @@ fn power_up<'a>(
     })?;
     boot(ground)?;
     for index in hosts {
-        ground.judge.check_folder(site, *index)?;
-        ground.count("folders checked after a cut", 1);
-        ground
-            .count("  of them with a log that begins behind a snapshot", u64::from(site.hosts[*index].has_purged()));
+        ground.checker.check_data_dir(site, *index)?;
+        ground.count("data directories checked after a cut", 1);
+        ground.count("  of these, with a purged log", u64::from(site.hosts[*index].has_purged()));
     }
     if hosts.len() < site.hosts.len() {
         ground.pause(0, 1500)?;
@@ -206,7 +205,7 @@ fn power_up<'a>(
     site.start_all()
 }
 
-/// The kernel was started anew, as far as programs can tell.
+/// Changes the boot id, so that programs see a reboot.
 fn boot(ground: &Ground) -> anyhow::Result<()> {
     let file = ground.root().join("boot_id");
     std::fs::write(&file, format!("{}\n", uuid::Uuid::now_v7()))?;

@@ -1,11 +1,11 @@
-//! Crash points of a recovery: a node that brings its old copies to a new cluster ends at a step of taking one over,
-//! again and again; in the end every version is there.
+//! Crash points of a recovery. A node joins a new cluster with its old copies and repeatedly crashes while adopting
+//! them. Every version must survive.
 
 use std::path::Path;
 
 use anyhow::Context;
 use cairn_tests::run::cairn;
-use cairn_tests::site::{Host, PATIENCE, Site};
+use cairn_tests::site::{Host, SETTLE_TIMEOUT, Site};
 use cairn_tests::wait::within;
 use cairn_tests::{Run, files};
 use serde_json::Value;
@@ -14,9 +14,9 @@ use crate::crash::count_hit;
 use crate::ground::Ground;
 use crate::report::note;
 
-/// Copies that are left to be taken over once all points were hit.
+/// Extra copies, so that some are left to adopt after all crash points have been hit.
 const SPARE: u64 = 5;
-/// How large each is.
+/// Size of each copy, in bytes.
 const BYTES: u64 = 20_000;
 
 pub(crate) fn run(ground: &mut Ground, points: &[String], hits: u64) -> anyhow::Result<()> {
@@ -41,7 +41,7 @@ pub(crate) fn run(ground: &mut Ground, points: &[String], hits: u64) -> anyhow::
         for _ in 0..hits {
             let host = &mut site.hosts[1];
             host.spawn(&[("CAIRN_CRASH_POINT", &format!("{point}:1"))])?;
-            let status = within(PATIENCE, &format!("{point} is hit"), || Ok(host.ended()))?;
+            let status = within(SETTLE_TIMEOUT, &format!("{point} is hit"), || Ok(host.ended()))?;
             count_hit(ground, host, point, 1, status)?;
         }
         ground.count(&format!("hits of {point}"), hits);
@@ -49,9 +49,9 @@ pub(crate) fn run(ground: &mut Ground, points: &[String], hits: u64) -> anyhow::
     }
 
     site.start(1)?;
-    within(PATIENCE, "all that was brought along is taken over", || {
-        let told = ask(&site.hosts[0], &["cluster", "recovery"]);
-        let nodes = told["nodes"].as_array().context("nodes")?;
+    within(SETTLE_TIMEOUT, "all old copies are adopted", || {
+        let output = ask(&site.hosts[0], &["cluster", "recovery"]);
+        let nodes = output["nodes"].as_array().context("nodes")?;
         Ok((nodes.len() == 2 && nodes.iter().all(|node| node["waiting"] == 0)).then_some(()))
     })?;
     ask(&site.hosts[0], &["cluster", "recovery", "--end", "--yes"]);
@@ -60,7 +60,7 @@ pub(crate) fn run(ground: &mut Ground, points: &[String], hits: u64) -> anyhow::
         ask(&site.hosts[1], &["load", &name(*seed), "--force", "--out", text(&out)?]);
         files::same(&out, &files::random(&root, "state", BYTES, *seed));
     }
-    ground.count("versions that outlived the recovery", seeds.len() as u64);
+    ground.count("versions that survived the recovery", seeds.len() as u64);
     site.stop_all()
 }
 
@@ -69,10 +69,10 @@ fn name(seed: u64) -> String {
 }
 
 fn text(path: &Path) -> anyhow::Result<&str> {
-    path.to_str().context("a path of UTF-8")
+    path.to_str().context("the path is not valid UTF-8")
 }
 
-/// What `cairn` says at a node.
+/// Runs `cairn` against a node and returns its JSON output.
 fn ask(at: &Host, args: &[&str]) -> Value {
     Run::of(&mut cairn(&at.addresses.rpc, args)).expect(0).json()
 }

@@ -1,4 +1,4 @@
-//! What is said in the end.
+//! The final report of a soak.
 
 use std::time::Instant;
 
@@ -7,33 +7,33 @@ use serde::Serialize;
 
 use crate::args::Format;
 
-/// What was tried, counted, and found wrong.
+/// Parameters, counters and violations of a soak.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
-    /// Which kind of trouble.
+    /// Kind of fault.
     pub(crate) soak: &'static str,
-    /// What was drawn from.
+    /// Random seed.
     pub(crate) seed: u64,
-    /// How long it took.
+    /// Duration in seconds.
     pub(crate) seconds: u64,
-    /// Why it was not tried.
+    /// Reason why the soak was skipped. `None` if it ran.
     pub(crate) skipped: Option<String>,
-    /// Everything that was counted, in words.
+    /// Counters, in order of first use.
     pub(crate) counts: Vec<Count>,
-    /// Everything that is wrong.
+    /// Violations that were found.
     pub(crate) wrong: Vec<String>,
-    /// Where the nodes' folders are, if they stay.
+    /// Path of the soak's directory. `None` if it was deleted.
     pub(crate) kept: Option<std::path::PathBuf>,
     #[serde(skip)]
     pub(crate) begun: Instant,
 }
 
-/// One line.
+/// A counter in the report.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Count {
-    /// Of what.
+    /// Label.
     pub(crate) what: String,
-    /// How many.
+    /// Value.
     pub(crate) count: u64,
 }
 
@@ -43,7 +43,7 @@ impl Report {
         Self { soak, seed, seconds: 0, skipped: None, counts, wrong, kept: None, begun: Instant::now() }
     }
 
-    /// Adds to a count, which keeps its place.
+    /// Adds `count` to the counter `what`. A new counter is appended.
     pub(crate) fn add(&mut self, what: &str, count: u64) {
         match self.counts.iter_mut().find(|known| known.what == what) {
             Some(known) => known.count += count,
@@ -55,7 +55,7 @@ impl Report {
         self.seconds = self.begun.elapsed().as_secs();
     }
 
-    #[allow(clippy::print_stdout, reason = "this is what the program is asked for")]
+    #[allow(clippy::print_stdout, reason = "the report is the program's output")]
     pub(crate) fn print(&self, format: Format) {
         if format == Format::Json {
             println!("{}", serde_json::to_string_pretty(self).unwrap_or_else(|error| error.to_string()));
@@ -72,17 +72,17 @@ impl Report {
         }
         println!("soak {}, seed {}, {} s\n{table}", self.soak, self.seed, self.seconds);
         for wrong in &self.wrong {
-            println!("WRONG: {wrong}");
+            println!("VIOLATION: {wrong}");
         }
         if let Some(kept) = &self.kept {
-            println!("the nodes' folders stay in {}", kept.display());
+            println!("the data directories are kept in {}", kept.display());
         }
-        println!("{}", if self.wrong.is_empty() { "nothing is wrong" } else { "THIS IS WRONG" });
+        println!("{}", if self.wrong.is_empty() { "all checks passed" } else { "FAILED" });
     }
 }
 
-/// Tells what goes on.
-#[allow(clippy::print_stderr, reason = "progress is for people")]
+/// Prints a progress message to stderr.
+#[allow(clippy::print_stderr, reason = "progress messages go to stderr")]
 pub(crate) fn note(text: &str) {
     eprintln!("{text}");
 }

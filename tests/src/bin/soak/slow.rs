@@ -1,4 +1,4 @@
-//! A slow disk: each fsync of a node, or of all, takes a while longer, through `strace`'s injection.
+//! `soak slow`: `strace` delays every fsync of one or more nodes.
 
 use anyhow::ensure;
 use cairn_tests::site::Site;
@@ -6,20 +6,20 @@ use cairn_tests::site::Site;
 use crate::args::RoundArgs;
 use crate::ground::{Ground, SNAPSHOT_EVERY};
 use crate::rounds::Rounds;
-use crate::tracer::{Tracer, lacking};
+use crate::tracer::{Tracer, skip_reason};
 
-/// How much longer, in milliseconds.
+/// Range of the delay, in milliseconds.
 const DELAY_MS: (u64, u64) = (20, 1500);
 
-pub(crate) fn run(ground: &mut Ground, wish: &RoundArgs) -> anyhow::Result<()> {
-    if let Some(why) = lacking() {
+pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
+    if let Some(why) = skip_reason() {
         ground.skip(why);
         return Ok(());
     }
     let hosts = Site::plan(&ground.root(), 3, 1, &[SNAPSHOT_EVERY], ".")?;
     let site = Site::found(hosts)?;
     let mut held_back = 0;
-    Rounds::begin(ground, site)?.run(wish, |rounds| {
+    Rounds::begin(ground, site)?.run(args, |rounds| {
         let first = rounds.victim()?;
         let all = rounds.site.hosts.len();
         let count = *rounds.ground.chance.one(&[1, 1, 2, all]);
@@ -33,10 +33,10 @@ pub(crate) fn run(ground: &mut Ground, wish: &RoundArgs) -> anyhow::Result<()> {
         for tracer in tracers {
             let count = tracer.detach()?;
             held_back += count;
-            rounds.ground.count("  fsyncs that took longer", count);
+            rounds.ground.count("  fsyncs delayed", count);
         }
         Ok(())
     })?;
-    ensure!(held_back > 0, "no fsync took longer: the disks were not slow");
+    ensure!(held_back > 0, "no fsync was delayed, so the soak tested nothing");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Who led in each term: a vote that was lost, or given twice, shows there.
+//! Records the leader of each Raft term. Two leaders in one term reveal a vote that was lost or cast twice.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use cairn_tests::site::Site;
 
 use crate::ground::Ground;
 
-/// How long one question may take. Nobody waits for a node that hangs.
-const ASK: Duration = Duration::from_millis(500);
+/// Time-out of a status request. It is short, so that a hung node does not block the soak.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What nodes said, from the first to the last.
+/// The leaders that nodes have reported during the soak.
 #[derive(Default)]
 pub(crate) struct Terms {
     leaders: BTreeMap<u64, NodeName>,
@@ -20,9 +20,9 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Asks whoever answers.
-    pub(crate) fn look(&mut self, site: &Site) -> anyhow::Result<Option<NodeName>> {
-        let client = site.client(ASK);
+    /// Queries any reachable node and records the leader, which it returns.
+    pub(crate) fn poll_leader(&mut self, site: &Site) -> anyhow::Result<Option<NodeName>> {
+        let client = site.client(REQUEST_TIMEOUT);
         let Ok(status) = site.wait(client.status()) else { return Ok(None) };
         if let Some(leader) = &status.leader {
             let known = self.leaders.entry(status.term).or_insert_with(|| leader.clone());
@@ -34,11 +34,11 @@ impl Terms {
         Ok(status.leader)
     }
 
-    /// Lets time pass, and looks.
+    /// Polls the leader for the duration `span`.
     pub(crate) fn watch(&mut self, ground: &mut Ground, site: &Site, span: Duration) -> anyhow::Result<()> {
         let end = Instant::now() + span;
         while Instant::now() < end {
-            self.look(site)?;
+            self.poll_leader(site)?;
             ground.pause(10, 150)?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The failover agent, and warm standbys.
+//! Arguments of `cairn run`, its helper processes, and `cairn follow`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -10,112 +10,114 @@ use cairn_store::name::Name;
 use super::CopiesArgs;
 use super::ownership::lease;
 
-/// The shortest and the longest interval at which an agent saves.
+/// Bounds of the interval between saves.
 const EVERY_MIN: Duration = Duration::from_millis(100);
 const EVERY_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The most restarts in a row that can be asked for.
+/// Largest value of `--restarts`.
 const RESTARTS_MAX: u32 = 1000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
-    /// The segment. It is registered if there is none: with what is at PATH, if anything is.
+    /// Name of the segment. If it does not exist, it is registered, and an existing PATH becomes version 1.
     pub(crate) name: Name,
-    /// Where the command has its state: a file or a folder. With a slash at its end it is a folder, and made if it is
-    /// not there.
+    /// File or directory that holds the command's state. A trailing slash means a directory, which is created if it
+    /// is missing.
     #[arg(long, value_name = "PATH")]
     pub(crate) state: PathBuf,
-    /// How often the state is saved, if it changed; 100ms to 24h, or never.
+    /// Interval between saves: 100ms to 24h, or never. An unchanged state is not saved.
     #[arg(long, value_name = "TIME|never", default_value = "10s")]
     pub(crate) every: Every,
-    /// Lease duration: other nodes cannot take over before it ends; 1s to 1h. The agent renews it.
+    /// Lease duration, 1s to 1h. The agent renews the lease. Other nodes cannot take over until it expires.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = lease)]
     pub(crate) lease: Duration,
-    /// Wait while another node has the lease, keep the newest version here, and take over when the lease ends.
+    /// While another node holds the lease, keep the newest version on this node. Take over when the lease expires or
+    /// is released.
     #[arg(long)]
     pub(crate) standby: bool,
     #[command(flatten)]
     pub(crate) copies: CopiesArgs,
-    /// How long the command may take to end when this agent is asked to, or its lease was not renewed in time; then it
-    /// is killed.
+    /// Time the command gets to exit before it is killed, when the agent is stopped or cannot renew its lease in
+    /// time.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = grace)]
     pub(crate) grace: Duration,
-    /// How often in a row the command is started again when it fails; then the lease is given up.
+    /// Number of consecutive restarts of a failing command before the agent releases the lease.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(..=i64::from(RESTARTS_MAX)))]
     pub(crate) restarts: u32,
     /// Command to run before each save. If it fails, nothing is saved.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) before_save: Option<String>,
-    /// Command to run after each save, also after a failed one. CAIRN_SAVED is the saved version, or empty.
+    /// Command to run after each save, even a failed one. CAIRN_SAVED holds the saved version, or is empty.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) after_save: Option<String>,
-    /// Command that writes the state to the path in CAIRN_SNAPSHOT while the application runs. That is saved instead of a
-    /// copy of PATH.
+    /// Command that writes the running application's state to the path in CAIRN_SNAPSHOT. This snapshot is saved
+    /// instead of a copy of PATH.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) snapshot: Option<String>,
-    /// Command that tests whether the application answers. After --health-failures failures in a row the application is
-    /// stopped and started again. Failures count from the first success on, or after a minute.
+    /// Command that checks whether the application responds. After --health-failures consecutive failures, the
+    /// application is restarted. Failures are ignored until the first success, for at most a minute.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) health: Option<String>,
-    /// Interval between two health checks, and time limit of one; 100ms to 24h.
+    /// Interval between health checks, and time-out of each check: 100ms to 24h.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = interval)]
     pub(crate) health_every: Duration,
-    /// Number of failed health checks in a row after which the application counts as crashed.
+    /// Number of consecutive failed health checks after which the application counts as crashed.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) health_failures: u32,
-    /// Use the state at PATH although it was saved under another name.
+    /// Use the state at PATH even if it was saved under another name.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Command to run, in the foreground, with CAIRN_NAME, CAIRN_EPOCH, CAIRN_VERSION, CAIRN_STATE and CAIRN_ENDPOINTS.
+    /// Command to run. It must stay in the foreground, and receives CAIRN_NAME, CAIRN_EPOCH, CAIRN_VERSION,
+    /// CAIRN_STATE and CAIRN_ENDPOINTS.
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FollowArgs {
-    /// The segment; it may come to be later.
+    /// Name of the segment. It does not have to exist yet.
     pub(crate) name: Name,
-    /// Bring each version to this path too; a tree as a folder, which holds nothing else.
+    /// Also write each version to PATH. A saved directory replaces the whole directory at PATH.
     #[arg(long, value_name = "PATH")]
     pub(crate) out: Option<PathBuf>,
-    /// Replace what is at PATH now.
+    /// Replace an existing PATH.
     #[arg(long, requires = "out")]
     pub(crate) force: bool,
 }
 
-/// The agent's other half.
+/// Arguments of the guard, the process that supervises the command for the agent.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GuardArgs {
-    /// The guard locks this file: there is one guard of a name on each node.
+    /// File to lock, so that each node runs at most one guard per name.
     #[arg(long)]
     pub(crate) lock: PathBuf,
-    /// The command.
+    /// Command to run.
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
 }
 
-/// The process that the guard starts, which becomes the command.
+/// Arguments of the ward, the process that the guard starts and that executes the command.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WardArgs {
-    /// The process with which it ends.
+    /// Process id of the guard. The command is killed when this process exits.
     #[arg(long)]
     pub(crate) parent: i32,
-    /// The command.
+    /// Command to run.
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
 }
 
-/// How long a command may take to end.
+/// Parses `--grace`.
 fn grace(text: &str) -> Result<Duration, String> {
     let span = humantime::parse_duration(text).map_err(|e| e.to_string())?;
-    if span <= EVERY_MAX { Ok(span) } else { Err("at most 24h".into()) }
+    if span <= EVERY_MAX { Ok(span) } else { Err("the grace period must be at most 24h".into()) }
 }
 
-/// An interval.
+/// Parses an interval that cannot be `never`.
 fn interval(text: &str) -> Result<Duration, String> {
-    text.parse::<Every>()?.0.ok_or_else(|| "an interval is a time".into())
+    text.parse::<Every>()?.0.ok_or_else(|| "expected a duration, such as 10s".into())
 }
 
-/// How often.
+/// The interval between saves, or `None` for `never`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Every(pub(crate) Option<Duration>);
 
@@ -131,6 +133,6 @@ impl FromStr for Every {
             return Ok(Self(Some(span)));
         }
         let [least, most] = [EVERY_MIN, EVERY_MAX].map(humantime::format_duration);
-        Err(format!("an interval lasts {least} to {most}; or say never"))
+        Err(format!("the interval must be between {least} and {most}, or `never`"))
     }
 }

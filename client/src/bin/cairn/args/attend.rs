@@ -1,4 +1,4 @@
-//! The agent under a cluster manager, and orders to it. The resource agent for Pacemaker uses both.
+//! Arguments of `cairn attend` and `cairn order`, which the Pacemaker resource agent uses.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,31 +18,32 @@ pub(crate) struct AttendArgs {
     /// Path of the application's state. PATH.epoch holds the epoch while the agent is promoted.
     #[arg(long, value_name = "PATH")]
     pub(crate) state: PathBuf,
-    /// Socket to create for `cairn order`, in a folder that only this user can enter.
+    /// Socket to create for `cairn order`, in a directory that only this user can access.
     #[arg(long, value_name = "SOCKET")]
     pub(crate) control: PathBuf,
-    /// Interval between two saves.
+    /// Interval between saves.
     #[arg(long, value_name = "TIME|never", default_value = "10s")]
     pub(crate) every: Every,
-    /// Lease duration. Without it the name is owned without a lease.
+    /// Lease duration. Default: own the name without a lease.
     #[arg(long, value_name = "TIME", value_parser = lease)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
     pub(crate) copies: CopiesArgs,
-    /// Claim the name again and save the state, after an agent was killed while it was promoted.
+    /// Claim the name again and save the state. Use this after a promoted agent was killed.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Only check the arguments. Exits with 2 if they are wrong, and with another code if they are wrong on this machine.
+    /// Only check the arguments. Exits with 2 if they are invalid, and with another non-zero code if they do not work
+    /// on this machine.
     #[arg(long)]
     pub(crate) check: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OrderArgs {
-    /// Order to the agent.
+    /// Order to send to the agent.
     #[arg(value_enum)]
     pub(crate) order: OrderArg,
-    /// Socket of the agent.
+    /// Control socket of the agent.
     pub(crate) control: PathBuf,
 }
 

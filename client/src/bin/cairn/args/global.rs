@@ -1,4 +1,4 @@
-//! The global tier.
+//! Arguments of `cairn global`.
 
 use std::path::PathBuf;
 
@@ -7,40 +7,40 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GlobalCommand {
-    /// Show which nodes reach the global tier, what lies there, and what waits to be put there.
+    /// Show which nodes can reach global storage, what it holds, and pending uploads.
     Status,
-    /// Fetch the newest backup of a cluster's metadata, for `cairn meta restore`.
+    /// Download the newest backup of a cluster's metadata, for `cairn meta restore`.
     ///
-    /// With what the cluster's manifests tell of the time since.
+    /// Later changes that the cluster's manifests record are added to the backup.
     Backup(StoredArgs),
-    /// Begin a new cluster with what another one's manifests there tell.
+    /// Restore a new cluster from another cluster's manifests in global storage.
     ///
-    /// It has no segments yet. May be repeated. Where there is a backup, `cairn global backup` and `cairn meta
-    /// restore` know more: pins, and versions that are not archived.
+    /// The new cluster must have no segments. Safe to repeat. If a metadata backup exists, prefer `cairn global
+    /// backup` and `cairn meta restore`: they also restore pins and versions that are not archived.
     Adopt(AdoptArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StoredArgs {
-    /// The file to write; - is the standard output.
+    /// File to write, or - for standard output.
     pub(crate) file: PathBuf,
-    /// Whose; needed if there is more than one other cluster.
+    /// Cluster whose backup to download. Required if global storage holds more than one other cluster.
     #[arg(long, value_name = "ID")]
     pub(crate) cluster: Option<ClusterId>,
-    /// Replace what is there.
+    /// Overwrite FILE if it exists.
     #[arg(long)]
     pub(crate) force: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdoptArgs {
-    /// Whose; needed if there is more than one other cluster.
+    /// Cluster whose manifests to adopt. Required if global storage holds more than one other cluster.
     #[arg(long, value_name = "ID")]
     pub(crate) cluster: Option<ClusterId>,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Say what would be taken over, and change nothing.
+    /// Show what would be restored, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

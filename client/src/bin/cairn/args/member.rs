@@ -1,4 +1,4 @@
-//! Nodes.
+//! Arguments of `cairn node`.
 
 use cairn_client::api::NodeState;
 use cairn_store::node::NodeName;
@@ -8,72 +8,72 @@ use clap::{Subcommand, ValueEnum};
 pub(crate) enum NodeCommand {
     /// List the nodes.
     Ls(NodeLsArgs),
-    /// Show everything about a node.
+    /// Show the details of a node.
     Show(NodeNameArgs),
-    /// Empty a node: its copies are made again elsewhere.
+    /// Move all copies and ownership off a node.
     ///
-    /// What it owns has no owner any more; the next claim takes it over. Waits until nothing is left on it, and says
-    /// what is in the way. It goes on if nobody waits.
+    /// The node's segments have no owner until they are claimed again. The command waits until the node is empty, and
+    /// reports anything that blocks the drain. The drain continues if the command is interrupted.
     Drain(DrainArgs),
-    /// End the emptying of a node: it takes copies again.
+    /// Stop draining a node, so that it accepts copies again.
     Undrain(NodeNameArgs),
-    /// Remove a node from the cluster, for good.
+    /// Remove a node from the cluster permanently.
     ///
-    /// Its machine may join again as another node, with an empty folder. Refused while the last good copy of
-    /// something is on it, or the voters that are up would be too few.
+    /// Its machine can join again as a new node, with an empty data directory. The removal is refused if the node
+    /// holds the last good copy of a version, or if too few voters would be up afterwards.
     Remove(NodeRemoveArgs),
-    /// Exit with 0 if a node may be stopped now, else with 1 and the reasons.
+    /// Exit with 0 if a node can be stopped now; otherwise print the reasons and exit with 1.
     Check(NodeCheckArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeLsArgs {
-    /// Only nodes in this state.
+    /// List only nodes in this state.
     #[arg(long, value_enum)]
     pub(crate) state: Option<StateArg>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeNameArgs {
-    /// The node.
+    /// Name of the node.
     pub(crate) node: NodeName,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DrainArgs {
-    /// The node.
+    /// Node to drain.
     pub(crate) node: NodeName,
-    /// Do not wait.
+    /// Start the drain and return without waiting.
     #[arg(long)]
     pub(crate) detach: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Say what would be to do, and change nothing.
+    /// Show what would be moved, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeRemoveArgs {
-    /// The node.
+    /// Node to remove.
     pub(crate) node: NodeName,
-    /// Also with the last copies on it, if it is down: what only it had is lost.
+    /// Remove a node that is down even if it holds the last copy of a version. Such versions are lost.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Say what would be lost, and change nothing.
+    /// Show what would be lost, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeCheckArgs {
-    /// The node.
+    /// Node to check.
     pub(crate) node: NodeName,
-    /// Whether it may be stopped for a while: what is checked unless something else is asked for.
+    /// Check whether the node can be stopped temporarily. This is the default.
     #[arg(long)]
     maintenance: bool,
 }

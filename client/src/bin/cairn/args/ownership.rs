@@ -1,4 +1,4 @@
-//! Ownership without bytes, and leases.
+//! Arguments of `cairn claim`, `cairn renew` and `cairn release`.
 
 use std::time::Duration;
 
@@ -12,43 +12,43 @@ use super::epoch;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClaimArgs {
-    /// The segment.
+    /// Name of the segment.
     pub(crate) name: Name,
-    /// Nobody else takes over for so long, if it is not renewed; 1s to 1h.
+    /// Lease duration, 1s to 1h. Other nodes cannot claim the name until the lease expires.
     #[arg(long, value_name = "TIME", value_parser = lease)]
     pub(crate) lease: Option<Duration>,
-    /// Only if this is still the epoch: of several nodes that saw the same one, the first gets the name.
+    /// Claim only if E is the current epoch. If several nodes pass the same epoch, only the first succeeds.
     #[arg(long, allow_negative_numbers = true, value_name = "E", value_parser = epoch)]
     pub(crate) if_epoch: Option<Epoch>,
-    /// A UUID, or a text of up to 255 bytes: the same id gets the same result, if an answer was lost.
+    /// Request id: a UUID or a text of at most 255 bytes. A retry with the same id returns the same result.
     #[arg(long, value_name = "ID", value_parser = request::id_of)]
     pub(crate) request_id: Option<RequestId>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RenewArgs {
-    /// The segment.
+    /// Name of the segment.
     pub(crate) name: Name,
-    /// The epoch of the ownership.
+    /// Epoch in which the lease is held.
     #[arg(long, allow_negative_numbers = true, value_name = "E", value_parser = epoch)]
     pub(crate) epoch: Epoch,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReleaseArgs {
-    /// The segment.
+    /// Name of the segment.
     pub(crate) name: Name,
-    /// The epoch that is given up.
+    /// Epoch of the ownership to give up.
     #[arg(long, allow_negative_numbers = true, value_name = "E", value_parser = epoch)]
     pub(crate) epoch: Epoch,
 }
 
-/// How long a lease lasts.
+/// Parses a lease duration.
 pub(super) fn lease(text: &str) -> Result<Duration, String> {
     let span = humantime::parse_duration(text).map_err(|e| e.to_string())?;
     if (LEASE_MIN..=LEASE_MAX).contains(&span) {
         return Ok(span);
     }
     let [least, most] = [LEASE_MIN, LEASE_MAX].map(humantime::format_duration);
-    Err(format!("a lease lasts {least} to {most}"))
+    Err(format!("the lease duration must be between {least} and {most}"))
 }

@@ -1,4 +1,4 @@
-//! Backups of what a cluster knows, and clusters that begin with one.
+//! Arguments of `cairn meta`, `cairn cluster recover` and `cairn cluster recovery`.
 
 use std::path::PathBuf;
 
@@ -6,69 +6,69 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MetaCommand {
-    /// Write all names, versions and digests to a file, but no bytes of any copy.
+    /// Write all names, versions and digests to a file. Segment data is not included.
     Backup(BackupArgs),
-    /// Show what a backup holds, and whether it is whole.
+    /// Verify a backup and show what it contains.
     Inspect(InspectArgs),
-    /// Begin a new cluster, which has no segments yet, with what a backup holds. May be repeated.
+    /// Restore a backup into a new cluster that has no segments. Safe to repeat.
     ///
-    /// Nodes that join with their old folders (`cairnd join --adopt`) bring the copies along. Nobody owns anything at
-    /// first: `cairn claim` takes over, in an epoch above all that there were.
+    /// Nodes that join with their old data directories (`cairnd join --adopt`) supply the copies. Restored segments
+    /// have no owner. `cairn claim` gives them one, in an epoch higher than any before.
     Restore(RestoreArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverArgs {
-    /// The configuration of the node, in TOML.
+    /// Configuration file of the node, in TOML.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Set a key of the configuration, above the file and the variables. May be repeated.
+    /// Set a configuration key, overriding the file and the environment. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Say what is known here and what may be lost, and change nothing.
+    /// Show which metadata this node has and what may be lost, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoveryArgs {
-    /// End it: what no segment refers to is deleted again in time, and what lacks copies is repaired.
+    /// End the recovery. The cluster resumes deleting orphaned copies and repairing under-replicated versions.
     #[arg(long)]
     pub(crate) end: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, requires = "end")]
     pub(crate) yes: bool,
-    /// Say how far it is, and end nothing.
+    /// Show the progress of the recovery without ending it.
     #[arg(long, requires = "end")]
     pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BackupArgs {
-    /// The file to write; - is the standard output.
+    /// File to write, or - for standard output.
     pub(crate) file: PathBuf,
-    /// Replace what is there.
+    /// Overwrite FILE if it exists.
     #[arg(long)]
     pub(crate) force: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct InspectArgs {
-    /// The backup; - is the standard input.
+    /// Backup file, or - for standard input.
     pub(crate) file: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup.
+    /// Backup file to restore.
     pub(crate) file: PathBuf,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,
-    /// Say what would be restored, and change nothing.
+    /// Show what would be restored, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

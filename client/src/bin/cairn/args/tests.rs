@@ -12,7 +12,7 @@ fn words(text: &str) -> Vec<OsString> {
 }
 
 #[test]
-fn the_command_line_is_consistent() {
+fn clap_definition_is_consistent() {
     Args::command().debug_assert();
 }
 
@@ -32,15 +32,15 @@ fn global_options_are_valid_before_and_after_the_command() {
 }
 
 #[test]
-fn an_empty_endpoint_is_said_to_be_none() {
+fn empty_endpoint_is_a_usage_error() {
     for line in ["cairn --endpoint= ls", "cairn ls --endpoint=a:1,", "cairn --endpoint=, ls"] {
         let report = Report::usage(&parsed(line).unwrap_err());
-        assert!(report.exit == 2 && report.message.contains("an endpoint is HOST:PORT or unix:PATH"), "{report:?}");
+        assert!(report.exit == 2 && report.message.contains("expected HOST:PORT or unix:PATH"), "{report:?}");
     }
 }
 
 #[test]
-fn a_number_below_zero_is_a_value_and_a_wrong_one() {
+fn negative_number_is_reported_as_an_invalid_value() {
     for line in ["cairn save a f --replicas -1", "cairn save a f --keep -2", "cairn pin a --version -1"] {
         let report = Report::usage(&parsed(line).unwrap_err());
         let text = format!("{} {}", report.message, report.hint.unwrap_or_default());
@@ -49,14 +49,14 @@ fn a_number_below_zero_is_a_value_and_a_wrong_one() {
 }
 
 #[test]
-fn a_save_has_the_defaults_of_the_contract() {
+fn save_has_the_documented_defaults() {
     let Command::Save(save) = parsed("cairn save db/main f").unwrap().command else { panic!("not a save") };
     assert_eq!((save.copies.replicas, save.copies.keep, save.copies.ack), (2, 2, AckArg::All));
     assert_eq!((save.if_version, save.request_id, save.take), (None, None, false));
 }
 
 #[test]
-fn copies_that_were_requested_are_told_from_the_default() {
+fn explicit_ack_or_replicas_is_distinguished_from_the_default() {
     for (more, is_typed) in [("", false), (" --keep 3", false), (" --ack all", true), (" --replicas 2", true)] {
         let Command::Save(save) = parse(words(&format!("cairn save a f{more}"))).unwrap().command else { panic!() };
         assert_eq!(save.copies.is_typed, is_typed, "save{more}");
@@ -67,7 +67,7 @@ fn copies_that_were_requested_are_told_from_the_default() {
 }
 
 #[test]
-fn a_save_takes_all_its_options() {
+fn save_parses_all_its_options() {
     let line =
         "cairn save a f --replicas 0 --ack quorum --keep 1 --if-version 0 --epoch 7 --label a=b=c --label d= --move";
     let Command::Save(save) = parsed(line).unwrap().command else { panic!("not a save") };
@@ -76,7 +76,7 @@ fn a_save_takes_all_its_options() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_arguments_exit_with_2() {
     for line in [
         "cairn save ../x f",
         "cairn save a f --replicas 17",
@@ -103,7 +103,7 @@ fn what_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn the_format_is_found_in_words_that_do_not_parse() {
+fn output_format_is_found_in_an_invalid_command_line() {
     for line in ["cairn nope -o json", "cairn --output=json nope", "cairn nope -ojson", "cairn -o=json nope"] {
         assert_eq!(format_of(&words(line)), Format::Json, "{line}");
     }
@@ -111,7 +111,7 @@ fn the_format_is_found_in_words_that_do_not_parse() {
 }
 
 #[test]
-fn the_usage_is_that_of_the_command_that_was_meant() {
+fn usage_line_matches_the_subcommand() {
     for (line, usage) in [
         ("cairn save --epoch 1 a", "Usage: cairn save [OPTIONS] <NAME> <FILE|DIR|->"),
         ("cairn --endpoint a:1 node ls --state x", "Usage: cairn node ls [OPTIONS]"),
@@ -122,7 +122,7 @@ fn the_usage_is_that_of_the_command_that_was_meant() {
 }
 
 #[test]
-fn a_usage_error_names_the_word() {
+fn usage_error_quotes_the_invalid_argument() {
     let report = Report::usage(&parsed("cairn save ../x f").unwrap_err());
     assert_eq!((report.code.as_str(), report.exit), ("invalid", 2));
     assert!(report.message.contains("../x") && !report.message.contains('\n'), "{}", report.message);

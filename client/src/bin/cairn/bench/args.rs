@@ -1,4 +1,4 @@
-//! What can be typed after `cairn bench`.
+//! Arguments of `cairn bench`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,63 +7,63 @@ use clap::Subcommand;
 
 use super::size::{rate_of, size_of};
 
-/// Fewer runs than this give no result worth keeping.
+/// Minimum number of runs for a result to be marked `worth_keeping`.
 pub(super) const RUNS_WORTH_KEEPING: u32 = 5;
-/// The most runs of one measurement.
+/// Largest value of `--runs`.
 const RUNS_MAX: i64 = 1000;
-/// The most clients at once; each has a connection of its own.
+/// Largest value of `--clients`. Each client has its own connection.
 const CLIENTS_MAX: i64 = 1024;
-/// The most nodes that one save goes to.
+/// Largest value of `--replicas`.
 const REPLICAS_MAX: i64 = 8;
-/// The most segments that are registered.
+/// Largest value of `--segments` for `many`.
 const SEGMENTS_MAX: u64 = 10_000_000;
-/// The most segments that are lost with a node; each has its bytes.
+/// Largest value of `--segments` for `repair`, where each segment has real data.
 const LOST_MAX: u64 = 100_000;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
-    /// Save one large file to other nodes, beside the machine's limit and rsync --fsync.
+    /// Save one large file, compared with the machine's limit and rsync --fsync.
     ///
-    /// The file is moved (--move), and lies in memory and on the disk before. The limit sends it with sendfile to as
-    /// many receivers, which write it past the page cache and fdatasync.
+    /// The file is saved with --move, and is already on disk and in the page cache. The limit is measured by sending
+    /// it with sendfile to the same number of receivers, which write it with direct IO and call fdatasync.
     Save(SaveArgs),
-    /// Load one large file on a node without a copy, beside the machine's limit and rsync --fsync.
+    /// Load one large file, compared with the machine's limit and rsync --fsync.
     ///
-    /// Into the node's local storage, without --out, from a disk and not from memory, for every contestant.
+    /// The file is loaded into the storage of a node that has no copy, without --out. In all three cases it is read
+    /// from disk, not from the page cache.
     Load(TransferArgs),
-    /// The same as `save` over links of a given rate, such as a network of 1 Gbit/s has.
+    /// Run `save` over a rate-limited link, such as a 1 Gbit/s network.
     ///
-    /// The nodes, the limit and rsync are started in a network of their own, whose one link takes no more bytes a second
-    /// than --rate, in both directions together. It goes with them. Needs unshare, ip and tc; without root also a kernel
-    /// that gives users namespaces.
+    /// The nodes, the limit and rsync run in a temporary network namespace whose single link carries at most --rate
+    /// bytes per second, in both directions combined. Requires unshare, ip and tc, and either root or a kernel that
+    /// allows user namespaces.
     #[command(mut_arg("size", |size| size.default_value("256MiB")))]
     Shaped(ShapedArgs),
-    /// Save small files again and again, each client under its own name, beside the limit.
+    /// Save small files from concurrent clients, compared with the machine's limit.
     #[command(mut_arg("runs", |runs| runs.default_value("1")))]
     Small(SmallArgs),
-    /// Change metadata only, with one client and with many, beside etcd with three members.
+    /// Commit metadata changes from one client and from many, compared with a 3-member etcd.
     ///
-    /// One operation is one claim of a name: one entry, written to the logs of a majority and applied; through a node
-    /// that does not lead, a look-up with the word of a majority comes before. An operation of etcd is one put of 1 KiB
-    /// over gRPC.
+    /// A Cairn operation is one claim: a log entry that is written by a majority and applied. On a node that is not
+    /// the leader, a linearizable look-up precedes it. An etcd operation is one put of 1 KiB over gRPC.
     #[command(mut_arg("runs", |runs| runs.default_value("1")))]
     Meta(MetaArgs),
-    /// The most memory that each node ever used, after a save and a load of one large file.
+    /// Measure each node's peak memory use after saving and loading one large file.
     Memory(MemoryArgs),
-    /// Register very many segments, in a cluster of its own.
+    /// Register a large number of segments in a temporary cluster.
     ///
-    /// Tells the memory of the nodes, how many linearizable look-ups a second they answer, and how long a backup of
-    /// the metadata, a node that was killed, and a node that joins take.
+    /// Reports the nodes' memory use, linearizable look-ups per second, and the time to back up the metadata, to
+    /// restart a killed node and to add a new node.
     Many(ManyArgs),
-    /// Lose a node, until its copies are there again.
+    /// Kill a node and measure how long its copies take to be re-replicated.
     ///
-    /// One of five, in a cluster of its own. It has all the segments, and each has one other copy. Small files are
-    /// saved before and meanwhile, unless the repair is unthrottled.
+    /// Uses a temporary cluster of five nodes. The killed node holds every segment, and each segment has one other
+    /// copy. Small files are saved before and during the repair, unless it is unthrottled.
     Repair(RepairArgs),
-    /// Kill a leader, and have one hand over.
+    /// Measure the outage when the leader is killed, and when it hands over.
     ///
-    /// In a cluster of its own, and again and again. After the kill a small file is saved through another node. While
-    /// a leader hands over names are claimed through another node: the longest claim counts.
+    /// Uses a temporary cluster. After each kill, measures a small save through another node. During each handover,
+    /// claims a name repeatedly through another node and reports the slowest claim.
     Lead(LeadArgs),
 }
 
@@ -83,30 +83,31 @@ impl BenchCommand {
     }
 }
 
-/// What all measurements have. Without --endpoint and CAIRN_ENDPOINTS each starts three nodes of its own.
+/// Options of all benchmarks. Without `--endpoint` or `CAIRN_ENDPOINTS`, a benchmark starts its own cluster, by
+/// default of three nodes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Common {
-    /// Where to put a folder for what is written on the way; by default beside the node's spool, or among the temporary
-    /// files if the nodes are started. Best on the file system of the nodes.
+    /// Where to create the scratch directory, ideally on the nodes' file system. Default: next to the node's spool,
+    /// or the system's temporary directory if the benchmark starts its own nodes.
     #[arg(long)]
     pub(super) dir: Option<PathBuf>,
-    /// Measure without the programs that it is compared with.
+    /// Skip the comparison with rsync or etcd.
     #[arg(long)]
     pub(super) without_peers: bool,
 }
 
-/// How often.
+/// The `--runs` option.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Runs {
-    /// How often each contestant runs, in turn; fewer than 5 are only a look.
+    /// Number of runs of each program, interleaved. Fewer than 5 give only a rough estimate.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = RUNS_WORTH_KEEPING, value_parser = clap::value_parser!(u32).range(1..=RUNS_MAX))]
     pub(super) runs: u32,
 }
 
-/// How long one run lasts.
+/// The `--seconds` option.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Span {
-    /// How long one run lasts, in seconds.
+    /// Duration of one run, in seconds.
     #[arg(long = "seconds", allow_negative_numbers = true, value_name = "S", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub(super) seconds: u32,
 }
@@ -119,7 +120,7 @@ impl Span {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SaveArgs {
-    /// Copies on so many other nodes.
+    /// Number of other nodes that receive a copy.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=REPLICAS_MAX))]
     pub(super) replicas: u8,
     #[command(flatten)]
@@ -128,7 +129,7 @@ pub(crate) struct SaveArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShapedArgs {
-    /// What the link takes: bytes a second, or a number with KiB, MiB or GiB; 1MiB at least. By default 1 Gbit/s.
+    /// Link rate in bytes per second, optionally with KiB, MiB or GiB; at least 1MiB. The default is 1 Gbit/s.
     #[arg(long, value_name = "SIZE", default_value = "125000000", value_parser = rate_of)]
     pub(super) rate: u64,
     #[command(flatten)]
@@ -137,7 +138,7 @@ pub(crate) struct ShapedArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TransferArgs {
-    /// How large the file is: bytes, or a number with KiB, MiB or GiB.
+    /// File size in bytes, optionally with KiB, MiB or GiB.
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = size_of)]
     pub(super) size: u64,
     #[command(flatten)]
@@ -148,13 +149,13 @@ pub(crate) struct TransferArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SmallArgs {
-    /// How large each file is: bytes, or a number with KiB, MiB or GiB.
+    /// Size of each file in bytes, optionally with KiB, MiB or GiB.
     #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = size_of)]
     pub(super) size: u64,
-    /// How many clients save at once.
+    /// Number of concurrent clients. Each saves under its own name.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
-    /// Copies on so many other nodes.
+    /// Number of other nodes that receive a copy.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=REPLICAS_MAX))]
     pub(super) replicas: u8,
     #[command(flatten)]
@@ -167,7 +168,7 @@ pub(crate) struct SmallArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct MetaArgs {
-    /// How many clients there are at once, beside the measurement with one.
+    /// Number of concurrent clients. A single client is always measured as well.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
     #[command(flatten)]
@@ -180,7 +181,7 @@ pub(crate) struct MetaArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct MemoryArgs {
-    /// How large the file is: bytes, or a number with KiB, MiB or GiB.
+    /// File size in bytes, optionally with KiB, MiB or GiB.
     #[arg(long, value_name = "SIZE", default_value = "8GiB", value_parser = size_of)]
     pub(super) size: u64,
     #[command(flatten)]
@@ -189,10 +190,10 @@ pub(crate) struct MemoryArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ManyArgs {
-    /// How many segments.
+    /// Number of segments to register.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=SEGMENTS_MAX))]
     pub(super) segments: u64,
-    /// How many clients look segments up at once.
+    /// Number of concurrent clients that look up segments.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
     #[command(flatten)]
@@ -203,19 +204,19 @@ pub(crate) struct ManyArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RepairArgs {
-    /// How many segments the lost node has.
+    /// Number of segments on the killed node.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=LOST_MAX))]
     pub(super) segments: u64,
-    /// How large each is: bytes, or a number with KiB, MiB or GiB.
+    /// Size of each segment in bytes, optionally with KiB, MiB or GiB.
     #[arg(long, value_name = "SIZE", default_value = "10MiB", value_parser = size_of)]
     pub(super) size: u64,
-    /// Repair as fast as it goes, instead of within the default repair.rate and repair.transfers.
+    /// Repair at full speed, ignoring the default repair.rate and repair.transfers.
     #[arg(long)]
     pub(super) unthrottled: bool,
-    /// The repair.rate of each node: bytes a second, or a number with KiB, MiB or GiB; by default as it is configured.
+    /// Each node's repair.rate in bytes per second, optionally with KiB, MiB or GiB. Default: the configured rate.
     #[arg(long, value_name = "SIZE", conflicts_with = "unthrottled", value_parser = size_of)]
     pub(super) rate: Option<u64>,
-    /// How many clients save small files before and meanwhile.
+    /// Number of clients that save small files before and during the repair.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 8, conflicts_with = "unthrottled", value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
     #[command(flatten)]

@@ -1,19 +1,19 @@
-//! Clients that do the same again and again, each as soon as its last time is over.
+//! Closed-loop clients: each starts its next operation as soon as the previous one completes.
 
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::spread::{millis, percentile};
+use super::stats::{millis, percentile};
 use crate::report::Report;
 
-/// One who does the same again and again.
+/// A client that repeats one operation.
 pub(super) trait Repeat: Send + 'static {
-    /// Once.
+    /// Performs the operation once.
     fn once(&mut self) -> impl Future<Output = Result<(), Report>> + Send;
 }
 
-/// How often it was done, and how long it took.
+/// Throughput and latency of one run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tally {
     pub(super) per_second: f64,
@@ -22,18 +22,18 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Of all clients' times within `span`.
+    /// Summarises the latencies of all operations that completed within `span`.
     pub(super) fn of(mut took: Vec<Duration>, span: Duration) -> Result<Self, Report> {
         took.sort();
         let at = |share| percentile(&took, share).map(millis);
         let (Some(p50_ms), Some(p99_ms)) = (at(0.5), at(0.99)) else {
-            return Err(Report::internal("nothing was done within a run: give more --seconds"));
+            return Err(Report::internal("no operation completed within a run: increase --seconds"));
         };
         Ok(Self { per_second: took.len() as f64 / span.as_secs_f64(), p50_ms, p99_ms })
     }
 }
 
-/// Has all of `clients` repeat what they do, for `span`; they can be used again.
+/// Runs all `clients` concurrently for `span`, and puts them back for reuse.
 pub(super) async fn repeat<C: Repeat>(clients: &mut Vec<C>, span: Duration) -> Result<Tally, Report> {
     let begun = Instant::now();
     let deadline = begun + span;
@@ -55,6 +55,6 @@ pub(super) async fn repeat<C: Repeat>(clients: &mut Vec<C>, span: Duration) -> R
         clients.push(client);
         all.extend(took);
     }
-    // The last ones end a little later.
+    // Use the actual duration, because the last operations complete after the deadline.
     Tally::of(all, begun.elapsed())
 }

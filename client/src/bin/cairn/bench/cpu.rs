@@ -1,14 +1,15 @@
-//! What the kernel says of processes: their time on the processors, the most memory they had, and their children.
+//! Reads the CPU time, peak memory and children of processes from `/proc`.
 
 use std::fs;
 use std::time::Duration;
 
-/// Of `/proc/PID/stat`; the same on every Linux that we run on (`USER_HZ`).
+/// Unit of the times in `/proc/PID/stat` (`USER_HZ`), which is the same on all supported platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// The 14th to the 17th field: user and system time, and those of children that have ended. The 2nd ends with `)`.
+/// Positions of fields 14 to 17, counted from the `)` that ends field 2. They hold the user and system time of the
+/// process and of its reaped children.
 const FIELDS_AFTER_NAME: std::ops::Range<usize> = 11..15;
 
-/// What this process, its children that have ended, and `others` have used so far; none if one of them is gone.
+/// Returns the total CPU time of this process, its reaped children and `others`, or `None` if one of them has exited.
 pub(super) fn used(others: &[u32]) -> Option<Duration> {
     let others = others.iter().map(|pid| of(&pid.to_string()));
     others.chain([of("self")]).sum()
@@ -21,14 +22,14 @@ fn of(process: &str) -> Option<Duration> {
     Some(Duration::from_secs_f64(ticks as f64 / TICKS_PER_SECOND))
 }
 
-/// Whether a process of one thread has children that have not ended, or not been missed yet; none if the kernel does
-/// not tell.
+/// Returns whether a single-threaded process has running or unreaped children, or `None` if the kernel does not
+/// report it.
 pub(super) fn has_children(pid: u32) -> Option<bool> {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
     Some(!children.trim().is_empty())
 }
 
-/// The most memory that a process ever had, in bytes; none if it is gone.
+/// Returns the peak resident memory of a process in bytes, or `None` if it has exited.
 pub(super) fn peak_bytes(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -41,17 +42,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_knows_its_own_use() {
+    fn own_cpu_time_and_peak_memory_are_available() {
         assert!(used(&[]).is_some());
         assert_eq!(used(&[u32::MAX]), None);
         assert!(peak_bytes(std::process::id()).is_some_and(|peak| peak > 100_000));
     }
 
     #[test]
-    fn a_process_has_children_until_they_have_ended() {
+    fn has_children_is_true_until_they_exit() {
         use std::process::{Command, Stdio};
         let mut shell = Command::new("sh").args(["-c", "cat; exit 0"]).stdin(Stdio::piped()).spawn().unwrap();
-        // A kernel that does not tell ends both.
+        // Both loops also end if the kernel does not report children.
         while has_children(shell.id()) == Some(false) {
             std::thread::yield_now();
         }

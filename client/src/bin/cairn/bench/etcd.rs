@@ -1,4 +1,4 @@
-//! The peer for metadata: three members of etcd, and clients that put over gRPC.
+//! The peer for metadata benchmarks: a three-member etcd cluster, and clients that put keys over gRPC.
 
 mod put;
 
@@ -11,36 +11,36 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 pub(super) use self::put::Put;
-use super::ground::Ground;
 use super::program::{Running, free_ports, tied};
+use super::scratch::Ground;
 use crate::daemon::on_path;
 use crate::report::Report;
 
 const MEMBERS: usize = 3;
-/// How long the members may take to have a leader.
-const START_PATIENCE: Duration = Duration::from_secs(30);
-/// The pause between two looks.
-const LOOK: Duration = Duration::from_millis(100);
-/// How long one look may take.
-const LOOK_MAX: Duration = Duration::from_secs(2);
+/// Time-out for the members to elect a leader.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between checks for a leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time-out of one check.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The program; an error says where to get it.
+/// Finds the `etcd` program. The error explains how to install it.
 pub(super) fn find() -> Result<Box<Path>, Report> {
     on_path("etcd").ok_or_else(|| {
-        let hint = "install it (Debian: apt-get install etcd-server), or measure with --without-peers";
-        Report { hint: Some(hint.into()), ..Report::internal("there is no etcd to compare with") }
+        let hint = "install it (Debian: apt-get install etcd-server), or pass --without-peers";
+        Report { hint: Some(hint.into()), ..Report::internal("cannot find etcd on PATH") }
     })
 }
 
-/// Three members. Dropped, they end.
+/// A three-member etcd cluster, which is stopped on drop.
 pub(super) struct Etcd {
     _members: Vec<Running>,
-    /// `HOST:PORT`, the leader's first.
+    /// Client endpoints as `HOST:PORT`, with the leader first.
     endpoints: Vec<String>,
 }
 
 impl Etcd {
-    /// Starts them, with their data in the folder, and waits for a leader.
+    /// Starts the members with their data in the scratch directory, and waits for a leader.
     pub(super) async fn start(program: &Path, ground: &Ground) -> Result<Self, Report> {
         let addresses = free_ports::<{ 2 * MEMBERS }>()?.map(|port| format!("127.0.0.1:{port}"));
         let (clients, peers) = addresses.split_at(MEMBERS);
@@ -50,7 +50,7 @@ impl Etcd {
         for (nth, (client, peer)) in clients.iter().zip(peers).enumerate() {
             let (name, client, peer) = (format!("m{nth}"), format!("http://{client}"), format!("http://{peer}"));
             let mut member = tied(program);
-            // It would take settings from the environment too.
+            // Clear the environment, from which etcd would also read settings.
             member.env_clear().stdout(Stdio::null()).stderr(Stdio::null());
             member.args(["--name", &name]).arg("--data-dir").arg(dir.join(&name));
             member.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
@@ -58,30 +58,30 @@ impl Etcd {
             member.args(["--initial-cluster", &all.join(","), "--initial-cluster-state", "new"]);
             members.push(Running::spawn(&mut member)?);
         }
-        let deadline = Instant::now() + START_PATIENCE;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Some(leader) = clients.iter().position(|endpoint| leads(endpoint)) {
                 let (before, from) = clients.split_at(leader);
                 return Ok(Self { _members: members, endpoints: [from, before].concat() });
             }
             if members.iter_mut().any(Running::has_ended) || Instant::now() >= deadline {
-                return Err(Report::internal("the members of etcd found no leader"));
+                return Err(Report::internal("etcd did not elect a leader"));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Members in turn, the leader first.
+    /// Returns the endpoint for client `nth`, round-robin from the leader.
     pub(super) fn endpoint(&self, nth: usize) -> &str {
         self.endpoints.get(nth % MEMBERS).map_or("", String::as_str)
     }
 }
 
-/// Whether a member says of itself that it leads.
+/// Returns whether the member at `endpoint` reports itself as the leader.
 fn leads(endpoint: &str) -> bool {
     let ask = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(endpoint)?;
-        stream.set_read_timeout(Some(LOOK_MAX))?;
+        stream.set_read_timeout(Some(POLL_TIMEOUT))?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;

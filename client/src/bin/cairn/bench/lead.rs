@@ -1,4 +1,4 @@
-//! `cairn bench lead`: how long a cluster decides nothing when its leader is killed, and when it hands over.
+//! `cairn bench lead`: how long the cluster cannot commit when its leader is killed, and when it hands over.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,29 +10,28 @@ use tokio::time::sleep;
 
 use super::args::LeadArgs;
 use super::clients::Repeat;
-use super::ground::Ground;
 use super::machine::Machine;
 use super::meta::Claimant;
 use super::program::Running;
-use super::sheet::Sheet;
+use super::results::Sheet;
+use super::scratch::Ground;
 use super::site::{NodeProcess, Site};
 use super::small::Application;
-use super::spread::{Spread, millis};
-use super::stage::Stage;
+use super::stats::{Spread, millis};
+use super::status_line::Stage;
 use crate::report::Report;
 
-/// How large the file is that is saved, in bytes.
+/// Size of the saved file, in bytes.
 const SAVE_BYTES: usize = 4 << 10;
-/// How long a leader may take to hand over: it waits for a while after the last time that it did.
+/// Time-out of a handover. It allows for the leader's minimum interval between handovers.
 const HAND_OVER_MAX: Duration = Duration::from_secs(20);
-/// So long names are claimed on once another one leads.
+/// How long claims continue after the new leader has taken over.
 const AFTER: Duration = Duration::from_secs(1);
-/// How long a cluster may take to be whole again.
-const WHOLE_MAX: Duration = Duration::from_secs(60);
-/// The pause between two looks.
-const LOOK: Duration = Duration::from_millis(50);
+/// Time-out for all nodes to be up again.
+const ALL_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The nodes, and those of them that were started again.
+/// The cluster's nodes, and the processes of those that were restarted.
 struct Nodes<'a> {
     site: &'a Site,
     all: Vec<NodeProcess>,
@@ -40,14 +39,14 @@ struct Nodes<'a> {
 }
 
 pub(super) async fn run(args: &LeadArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
-    site.must_be_own("leaders are only killed")?;
-    let (machine, runs) = (Machine::look(ground.dir()), args.runs.runs);
+    site.must_be_own("leaders can be killed only")?;
+    let (machine, runs) = (Machine::sample(ground.dir()), args.runs.runs);
     let mut nodes = Nodes { site, all: site.nodes().to_vec(), again: Vec::new() };
     let (mut killed, mut handed) = (Vec::new(), Vec::new());
     for turn in 0..runs {
-        stage.run(turn, runs, "a leader is killed");
+        stage.run(turn, runs, "killing the leader");
         killed.push(millis(nodes.kill_leader(turn).await?));
-        stage.run(turn, runs, "a leader hands over");
+        stage.run(turn, runs, "handing over leadership");
         handed.push(millis(nodes.hand_over(turn).await?));
     }
     Ok(Sheet::new("lead", machine, Vec::new())
@@ -57,9 +56,9 @@ pub(super) async fn run(args: &LeadArgs, site: &Site, ground: &Ground, stage: &S
 }
 
 impl Nodes<'_> {
-    /// From the moment at which the leader is killed until a save through another node is done.
+    /// Kills the leader, and returns the time until a save through another node completes.
     async fn kill_leader(&mut self, turn: u32) -> Result<Duration, Report> {
-        let leader = self.whole().await?;
+        let leader = self.wait_until_all_up().await?;
         let client = self.other(&leader)?;
         let (name, bytes) = (self.site.name(&format!("lead/saved-{turn}"))?, Arc::from(vec![7; SAVE_BYTES]));
         let mut application = Application::new(self.site, client, name, 1, bytes).await?;
@@ -71,14 +70,14 @@ impl Nodes<'_> {
         application.once().await?;
         let took = begun.elapsed();
         self.again.push(node.start()?);
-        // It may not be marked down before it is back: it has to answer itself.
+        // The node may never have been marked as down, so wait for a reply from the node itself.
         self.site.client_of(&node.endpoint).status().await?;
         Ok(took)
     }
 
-    /// The longest that a claim through another node takes while the leader hands over.
+    /// Makes the leader hand over, and returns the duration of the slowest claim through another node.
     async fn hand_over(&mut self, turn: u32) -> Result<Duration, Report> {
-        let leader = self.whole().await?;
+        let leader = self.wait_until_all_up().await?;
         let client = self.other(&leader)?;
         let mut claimant = Claimant::new(&client, self.site.name(&format!("lead/claimed-{turn}"))?).await?;
         client.drain(&leader, true).await?;
@@ -91,7 +90,7 @@ impl Nodes<'_> {
                 biased;
                 over = &mut handed_over => {
                     over?;
-                    // One that is under way counts as well.
+                    // Count the pending claim too.
                     let longest = longest.max(asked.elapsed());
                     client.drain(&leader, false).await?;
                     return Ok(longest);
@@ -102,16 +101,16 @@ impl Nodes<'_> {
         }
     }
 
-    /// A client of a node that does not lead.
+    /// Returns a client of a node other than the leader.
     fn other(&self, leader: &NodeName) -> Result<Client, Report> {
         let other = self.all.iter().find(|node| node.name != *leader);
         let other = other.ok_or_else(|| Report::internal("there is no other node"))?;
         Ok(self.site.client_of(&other.endpoint))
     }
 
-    /// Waits until all nodes are up, and tells who leads.
-    async fn whole(&self) -> Result<NodeName, Report> {
-        let give_up = Instant::now() + WHOLE_MAX;
+    /// Waits until all nodes are up, and returns the leader.
+    async fn wait_until_all_up(&self) -> Result<NodeName, Report> {
+        let give_up = Instant::now() + ALL_UP_TIMEOUT;
         loop {
             let nodes = self.site.client.nodes().await?;
             let up = nodes.iter().all(|node| node.state == NodeState::Up);
@@ -119,21 +118,21 @@ impl Nodes<'_> {
                 return Ok(leader.name.clone());
             }
             if Instant::now() >= give_up {
-                return Err(Report::internal("the cluster is not whole again"));
+                return Err(Report::internal("not all nodes came back up in time"));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Waits until another node has led for a while.
+/// Waits until another node has been the leader for [`AFTER`].
 async fn handed_over(client: &Client, leader: &NodeName) -> Result<(), Report> {
     let give_up = Instant::now() + HAND_OVER_MAX;
     while client.status().await?.leader.is_none_or(|now| now == *leader) {
         if Instant::now() >= give_up {
-            return Err(Report::internal(format!("{leader} does not hand over")));
+            return Err(Report::internal(format!("{leader} did not hand over in time")));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     sleep(AFTER).await;
     Ok(())

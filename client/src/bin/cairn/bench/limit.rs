@@ -1,4 +1,5 @@
-//! The machine's limit: the same work without a store around it. File → TCP → receivers, each its own file, durable.
+//! The machine's limit: the same IO without Cairn. A file is sent over TCP to receivers that each write and sync a
+//! copy.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -10,18 +11,18 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl, sendfile};
 
-use super::ground::Stop;
+use super::scratch::Stop;
 
-/// One write, in bytes.
+/// Size of one write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
-/// Memory and length of a direct write are multiples of this.
+/// Alignment of the address and length of a direct write, in bytes.
 const ALIGN_BYTES: usize = 4096;
-/// Smaller files go through the page cache, as anybody would write them.
+/// Smallest file that is written with direct IO. Smaller ones go through the page cache, as is usual.
 const DIRECT_BYTES_MIN: u64 = 4 << 20;
-/// One entry of a log, in bytes.
+/// Size of one log entry, in bytes.
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// Sends a file to each of `to` at once, and returns when all are durable.
+/// Sends `file` to all paths in `to` concurrently, and returns when all copies are durable.
 pub(super) fn send(file: &Path, to: &[PathBuf], stop: &Stop) -> io::Result<()> {
     let size = fs::metadata(file)?.len();
     thread::scope(|scope| {
@@ -59,7 +60,7 @@ fn receive(mut stream: TcpStream, path: &Path, size: u64) -> io::Result<()> {
         let part = buffer.get_mut(start..start + now).ok_or(io::ErrorKind::OutOfMemory)?;
         stream.read_exact(part)?;
         if now % ALIGN_BYTES != 0 {
-            // The rest at the end of the file is no whole block.
+            // The tail of the file is not a whole block, so it cannot use direct IO.
             fcntl_setfl(&file, fcntl_getfl(&file)? - OFlags::DIRECT)?;
         }
         file.write_all(part)?;
@@ -68,7 +69,7 @@ fn receive(mut stream: TcpStream, path: &Path, size: u64) -> io::Result<()> {
     file.sync_data()
 }
 
-/// File systems without `O_DIRECT` get ordinary writes.
+/// Creates a file, with `O_DIRECT` if `direct` is set and the file system supports it.
 fn create(path: &Path, direct: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
@@ -79,8 +80,7 @@ fn create(path: &Path, direct: bool) -> io::Result<File> {
     }
 }
 
-/// [`send`] again and again for `span`, by so many clients at once, each with files of its own in `dir`: how long each
-/// time took.
+/// Repeats [`send`] for `span` from `clients` threads, each with its own files in `dir`. Returns all latencies.
 pub(super) fn send_again(
     file: &Path,
     dir: &Path,
@@ -106,7 +106,7 @@ pub(super) fn send_again(
     })
 }
 
-/// Adds entries to a log, one at a time and each durable, for `span`: how long each took.
+/// Appends and syncs one log entry at a time for `span`. Returns all latencies.
 pub(super) fn append_again(path: &Path, span: Duration, stop: &Stop) -> io::Result<Vec<Duration>> {
     let (mut file, deadline, entry) = (File::create(path)?, Instant::now() + span, [7; ENTRY_BYTES]);
     let mut took = Vec::new();

@@ -1,4 +1,4 @@
-//! Where it was measured: without that no figure means anything.
+//! Describes the machine that a benchmark ran on, which is needed to interpret its figures.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,7 +7,7 @@ use std::thread::available_parallelism;
 
 use serde::Serialize;
 
-/// The machine, as the kernel describes it; what it does not say is `null`.
+/// The machine as the kernel reports it. Unavailable values are `null`.
 #[derive(Debug, Serialize)]
 pub(super) struct Machine {
     cpu: Option<String>,
@@ -15,29 +15,29 @@ pub(super) struct Machine {
     memory_bytes: Option<u64>,
     kernel: Option<String>,
     file_system: Option<String>,
-    /// Processes that wanted to run, on average over a minute, before and after: others share the machine.
+    /// One-minute load average before the benchmark. It reveals other work on the machine.
     load_average_before: Option<f64>,
     load_average_after: Option<f64>,
-    /// Which part of the processors' time other virtual machines took meanwhile, 0 to 1.
+    /// Share of CPU time stolen by other virtual machines during the benchmark, from 0 to 1.
     stolen_share: Option<f64>,
     #[serde(skip)]
     before: Option<Ticks>,
 }
 
-/// Time of all processors since the machine started, in ticks.
+/// Time of all CPUs since boot, in ticks.
 #[derive(Clone, Copy, Debug)]
 struct Ticks {
     all: u64,
     stolen: u64,
 }
 
-/// Which number of `/proc/stat`'s first line is the time that was stolen, and after how many all are in it: what
-/// follows is part of the others.
+/// Index of the steal time in the first line of `/proc/stat`, and the number of fields that make up the total. Later
+/// fields are already included in these.
 const STOLEN_FIELD: usize = 7;
 const FIELDS: usize = 8;
 
 impl Ticks {
-    fn look() -> Option<Self> {
+    fn sample() -> Option<Self> {
         let line = line_of("/proc/stat", "cpu ")?;
         let fields: Option<Vec<u64>> = line.split_whitespace().take(FIELDS).map(|field| field.parse().ok()).collect();
         let fields = fields?;
@@ -52,8 +52,8 @@ impl Ticks {
 }
 
 impl Machine {
-    /// Before the measurement; `dir` is on the file system that is written to.
-    pub(super) fn look(dir: &Path) -> Self {
+    /// Describes the machine before the benchmark. `dir` is on the file system under test.
+    pub(super) fn sample(dir: &Path) -> Self {
         let cpu = line_of("/proc/cpuinfo", "model name").map(|line| line.trim_start_matches(':').trim().to_owned());
         let memory = line_of("/proc/meminfo", "MemTotal:");
         let kib = memory.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
@@ -66,17 +66,17 @@ impl Machine {
             load_average_before: load_average(),
             load_average_after: None,
             stolen_share: None,
-            before: Ticks::look(),
+            before: Ticks::sample(),
         }
     }
 
-    /// After it.
-    pub(super) fn look_again(self) -> Self {
-        let stolen = Ticks::look().zip(self.before).and_then(|(now, before)| now.stolen_share_since(before));
+    /// Adds the values that are known only after the benchmark.
+    pub(super) fn finish(self) -> Self {
+        let stolen = Ticks::sample().zip(self.before).and_then(|(now, before)| now.stolen_share_since(before));
         Self { load_average_after: load_average(), stolen_share: stolen, ..self }
     }
 
-    /// For people.
+    /// Renders the description as one line.
     pub(super) fn text(&self) -> String {
         let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".into());
         let number = |value: Option<f64>| value.map_or_else(|| "?".into(), |value| value.to_string());
@@ -104,7 +104,7 @@ fn load_average() -> Option<f64> {
     fs::read_to_string("/proc/loadavg").ok()?.split_whitespace().next()?.parse().ok()
 }
 
-/// The kind of the file system that a folder is on.
+/// Returns the type of the file system that `dir` is on.
 fn file_system(dir: &Path) -> Option<String> {
     let device = fs::metadata(dir).ok()?.dev();
     let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));

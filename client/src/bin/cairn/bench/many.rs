@@ -1,6 +1,7 @@
-//! `cairn bench many`: what a cluster takes that knows of very many segments: memory, a start, a new member, look-ups.
+//! `cairn bench many`: memory use, restart time, join time and look-up rate with a large number of segments.
 //!
-//! They come as a backup does, so that no bytes have to be written for them: each has a version without copies.
+//! The segments are registered as a restored backup, so that no data has to be written: each has one version without
+//! copies.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,31 +25,31 @@ use uuid::Uuid;
 use super::args::ManyArgs;
 use super::clients::{Repeat, repeat};
 use super::cpu;
-use super::ground::Ground;
 use super::machine::Machine;
 use super::program::{Running, cairnd, free_ports};
-use super::sheet::{Sheet, number};
+use super::results::{Sheet, number};
+use super::scratch::Ground;
 use super::site::{NodeProcess, Shape, Site};
-use super::spread::millis;
-use super::stage::Stage;
+use super::stats::millis;
+use super::status_line::Stage;
 use crate::report::Report;
 
-/// So many segments are registered by one entry: some 45 KiB.
-const AT_ONCE: u64 = 180;
-/// No snapshot is made of fewer entries: there is none then.
+/// Segments per log entry, which makes an entry about 45 KiB.
+const SEGMENTS_PER_ENTRY: u64 = 180;
+/// Lower bound of `raft.snapshot_every`. A benchmark with fewer entries makes no snapshot.
 const SNAPSHOT_EVERY_MIN: u64 = 2000;
-/// So many entries are on their way at once.
-const STEPS_AT_ONCE: usize = 8;
-/// How long a node may take to answer that is started, or that joins.
+/// Number of concurrent restore requests.
+const CONCURRENT_STEPS: usize = 8;
+/// Time-out for a restarted or joining node to reply.
 const START_MAX: Duration = Duration::from_secs(300);
 
-/// A cluster that makes a snapshot about when all is registered, and none before.
+/// Returns a cluster shape that takes its first snapshot at about the end of the registration.
 pub(super) fn shape(args: &ManyArgs) -> Shape {
-    let entries = (args.segments / AT_ONCE).max(SNAPSHOT_EVERY_MIN);
+    let entries = (args.segments / SEGMENTS_PER_ENTRY).max(SNAPSHOT_EVERY_MIN);
     Shape { set: vec![format!("raft.snapshot_every={entries}")], ..Shape::default() }
 }
 
-/// One who looks segments up, on a connection of its own.
+/// A client that looks up segments over its own connection.
 struct Reader {
     rpc: CairnClient,
     next: u64,
@@ -66,17 +67,17 @@ impl Reader {
 
 impl Repeat for Reader {
     async fn once(&mut self) -> Result<(), Report> {
-        // A prime step: all over the names, and each reader elsewhere.
+        // A prime stride spreads the look-ups over all names. Each reader starts at a different one.
         self.next = (self.next + 7_919) % self.segments;
         let answer = self.rpc.show(tarpc::context::current(), name(self.next)?, CONNECT_MAX).await;
-        answer.map_err(|error| Report::internal(format!("a look-up got no answer: {error}")))??;
+        answer.map_err(|error| Report::internal(format!("a look-up got no reply: {error}")))??;
         Ok(())
     }
 }
 
 pub(super) async fn run(args: &ManyArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
-    site.must_be_own("very many segments are only registered")?;
-    let (machine, segments) = (Machine::look(ground.dir()), args.segments);
+    site.must_be_own("this many segments can be registered only")?;
+    let (machine, segments) = (Machine::sample(ground.dir()), args.segments);
     stage.say("registering");
     let begun = Instant::now();
     register(&site.client, segments).await?;
@@ -100,7 +101,7 @@ pub(super) async fn run(args: &ManyArgs, site: &Site, ground: &Ground, stage: &S
     let snapshots: Vec<(Duration, u64)> = site.nodes().iter().filter_map(snapshot).collect();
     let longest = snapshots.iter().map(|(took, _)| millis(*took)).max_by(f64::total_cmp);
 
-    stage.say("starting a node again");
+    stage.say("restarting a node");
     let last = site.nodes().last().ok_or_else(|| Report::internal("the cluster has no nodes"))?;
     let (again, restarted) = restart(site, last.clone(), segments).await?;
     let restarted_bytes = cpu::peak_bytes(again.pid());
@@ -127,24 +128,25 @@ pub(super) async fn run(args: &ManyArgs, site: &Site, ground: &Ground, stage: &S
         .one("join_peak_bytes", joined_bytes))
 }
 
-/// Has the cluster begin with so many segments.
+/// Registers `segments` segments through the restore protocol.
 async fn register(client: &Client, segments: u64) -> Result<(), Report> {
     let source = Source { cluster: ClusterId(Uuid::now_v7()), revision: 1 };
     let floor = Epoch(1).next_generation();
     client.restore_step(RestoreStep::Begin { source, ancestors: Vec::new(), floor }).await?;
-    let starts = (0..segments).step_by(usize::try_from(AT_ONCE).unwrap_or(usize::MAX));
+    let starts = (0..segments).step_by(usize::try_from(SEGMENTS_PER_ENTRY).unwrap_or(usize::MAX));
     let steps = starts.map(|start| async move {
-        let some = (start..segments.min(start + AT_ONCE)).map(segment).collect::<Result<Vec<_>, Report>>()?;
+        let some =
+            (start..segments.min(start + SEGMENTS_PER_ENTRY)).map(segment).collect::<Result<Vec<_>, Report>>()?;
         Ok::<_, Report>(client.restore_step(RestoreStep::Segments { source, segments: some }).await?)
     });
-    stream::iter(steps).buffer_unordered(STEPS_AT_ONCE).try_collect::<()>().await?;
+    stream::iter(steps).buffer_unordered(CONCURRENT_STEPS).try_collect::<()>().await?;
     client.restore_step(RestoreStep::End { source }).await?;
     Ok(client.resume().await?)
 }
 
-/// How long the newest snapshot of a node was in the making, and its bytes: from when its file was created until it
-/// was durable and took its name, which changes the file's `ctime`. None if there is none, or the file system does
-/// not tell.
+/// Returns the write time and size of a node's newest snapshot. The time runs from the file's creation to its rename
+/// after the sync, which updates its `ctime`. Returns `None` if there is no snapshot or the file system does not
+/// record creation times.
 fn snapshot(node: &NodeProcess) -> Option<(Duration, u64)> {
     let about = fs::metadata(node.dir.join("snapshots/state")).ok()?;
     let begun = about.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
@@ -188,16 +190,16 @@ fn segment(number: u64) -> Result<Segment, Report> {
     })
 }
 
-/// Kills a node, and starts it again; until it answers with what was committed.
+/// Kills and restarts a node. Returns it with the time it took to catch up.
 async fn restart(site: &Site, mut node: NodeProcess, segments: u64) -> Result<(Running, Duration), Report> {
     node.kill()?;
     let begun = Instant::now();
     let started = node.start()?;
-    answers(site, &node.endpoint, segments).await?;
+    wait_until_caught_up(site, &node.endpoint, segments).await?;
     Ok((started, begun.elapsed()))
 }
 
-/// Has a new node join; until it answers with what was committed.
+/// Adds a new node. Returns it with the time it took to join and catch up.
 async fn join(site: &Site, dir: &Path, segments: u64) -> Result<(Running, Duration), Report> {
     let [rpc, data, http] = free_ports()?.map(|port| format!("127.0.0.1:{port}"));
     let config = dir.join("cairnd.toml");
@@ -215,12 +217,12 @@ async fn join(site: &Site, dir: &Path, segments: u64) -> Result<(Running, Durati
         return Err(Report::internal(format!("`cairnd join` failed: {}", why.trim())));
     }
     let started = Running::node(&config)?;
-    answers(site, &rpc, segments).await?;
+    wait_until_caught_up(site, &rpc, segments).await?;
     Ok((started, begun.elapsed()))
 }
 
-/// A linearizable look-up: the node has applied all that was committed.
-async fn answers(site: &Site, endpoint: &str, segments: u64) -> Result<(), Report> {
+/// Waits until the node has applied all committed entries, by making a linearizable look-up.
+async fn wait_until_caught_up(site: &Site, endpoint: &str, segments: u64) -> Result<(), Report> {
     let client = Client::new(vec![endpoint.to_owned()], START_MAX.max(site.client.timeout()));
     client.show(&name(segments - 1)?).await?;
     Ok(())

@@ -1,4 +1,4 @@
-//! `cairn bench memory`: the most that each node ever had in memory, with a large segment saved and loaded.
+//! `cairn bench memory`: each node's peak memory use after a large segment is saved and loaded.
 
 use cairn_client::load::LoadOptions;
 use cairn_client::save::{SaveOptions, Source};
@@ -6,17 +6,17 @@ use serde_json::json;
 
 use super::args::MemoryArgs;
 use super::cpu;
-use super::ground::Ground;
 use super::machine::Machine;
-use super::sheet::{Sheet, number};
+use super::results::{Sheet, number};
+use super::scratch::Ground;
 use super::site::Site;
-use super::spread::millis;
-use super::stage::Stage;
+use super::stats::millis;
+use super::status_line::Stage;
 use crate::report::Report;
 
 pub(super) async fn run(args: &MemoryArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
-    let machine = Machine::look(ground.dir());
-    stage.say("making a file");
+    let machine = Machine::sample(ground.dir());
+    stage.say("creating the test file");
     let (name, left) = (site.name("memory")?, site.copies().len());
     let source = Source::File { path: ground.random("source", args.size).await?, take: true };
     stage.say("saving");

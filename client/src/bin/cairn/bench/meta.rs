@@ -1,4 +1,4 @@
-//! `cairn bench meta`: what one decision of the cluster takes, without bytes: a claim, beside a put of etcd.
+//! `cairn bench meta`: the cost of committing a metadata change. Compares a claim with an etcd put.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use cairn_store::name::Name;
 use super::args::MetaArgs;
 use super::clients::{Repeat, Tally, repeat};
 use super::etcd::{Etcd, Put};
-use super::ground::Ground;
 use super::limit;
 use super::machine::Machine;
-use super::sheet::Sheet;
+use super::results::Sheet;
+use super::scratch::Ground;
 use super::site::Site;
-use super::spread::Spread;
-use super::stage::Stage;
+use super::stats::Spread;
+use super::status_line::Stage;
 use crate::report::Report;
 
-/// How long a claim may take. The cluster remembers answers for as long as somebody may ask again, and no longer.
+/// Time-out of a claim. It also limits how long the cluster remembers the reply for retries.
 const CLAIM_MAX: Duration = Duration::from_secs(5);
 
-/// One who claims a name of its own, on a connection of its own.
+/// A client that claims its own name over its own connection.
 pub(super) struct Claimant {
     rpc: CairnClient,
     name: Name,
@@ -32,7 +32,7 @@ pub(super) struct Claimant {
 
 impl Claimant {
     pub(super) async fn new(client: &Client, name: Name) -> Result<Self, Report> {
-        // The name has to exist: its version has no bytes, and no other copy.
+        // The name must exist, so save an empty version without replicas.
         let source = Source::stream(std::io::empty());
         client.save(SaveOptions { replicas: 0, ..SaveOptions::new(name.clone(), source) }).await?;
         let endpoint = client.endpoints().first().map(String::as_str).unwrap_or_default();
@@ -47,12 +47,12 @@ impl Repeat for Claimant {
         let (request, name) = (request::new_id(), self.name.clone());
         let request = ClaimRequest { request, wait: CLAIM_MAX, name, lease: None, if_epoch: None, create: None };
         let answer = self.rpc.claim(tarpc::context::current(), request).await;
-        answer.map_err(|error| Report::internal(format!("a claim got no answer: {error}")))??;
+        answer.map_err(|error| Report::internal(format!("a claim got no reply: {error}")))??;
         Ok(())
     }
 }
 
-/// What one client did, and what many did.
+/// Results with one client and with many.
 #[derive(Default)]
 struct Tallies {
     one: Vec<Tally>,
@@ -79,12 +79,12 @@ pub(super) async fn run(
     etcd: Option<&Path>,
     stage: &Stage,
 ) -> Result<Sheet, Report> {
-    let (machine, runs) = (Machine::look(ground.dir()), args.runs.runs);
+    let (machine, runs) = (Machine::sample(ground.dir()), args.runs.runs);
     let mut claimants = Vec::new();
     for (nth, client) in site.clients(args.clients + 1).enumerate() {
         claimants.push(Claimant::new(&client, site.name(&format!("meta/{nth}"))?).await?);
     }
-    // The first endpoint's, in both.
+    // The single client uses the first endpoint, for both Cairn and etcd.
     let mut claimant: Vec<_> = claimants.drain(..1).collect();
     let etcd = match etcd {
         Some(program) => Some(Etcd::start(program, ground).await?),

@@ -1,4 +1,4 @@
-//! Processes that end with the measurement.
+//! Child processes that end with the benchmark.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -12,15 +12,15 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::daemon::find_cairnd;
 use crate::report::Report;
 
-/// How long a process may take to end when it is asked to: `cairnd dev` gives its nodes ten seconds.
-const END_PATIENCE: Duration = Duration::from_secs(15);
-/// The pause between two looks.
-const LOOK: Duration = Duration::from_millis(10);
+/// Time a process gets to exit after SIGTERM. It exceeds the ten seconds that `cairnd dev` gives its nodes.
+const END_TIMEOUT: Duration = Duration::from_secs(15);
+/// Interval between checks of whether it has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Ports of this machine that were free just now.
+/// Returns `N` local ports that were free a moment ago.
 pub(super) fn free_ports<const N: usize>() -> Result<[u16; N], Report> {
-    let failed = |error: io::Error| Report::internal(format!("no port is free: {error}"));
-    // All are held until all are drawn: none comes twice.
+    let failed = |error: io::Error| Report::internal(format!("cannot find a free port: {error}"));
+    // Keep every listener open until the end, so that no port is returned twice.
     let (mut held, mut ports) = (Vec::new(), [0; N]);
     for port in &mut ports {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(failed)?;
@@ -30,25 +30,26 @@ pub(super) fn free_ports<const N: usize>() -> Result<[u16; N], Report> {
     Ok(ports)
 }
 
-/// A process. Dropped, it is asked to end, and has ended.
+/// A child process. Dropping it terminates the process and waits for it.
 pub(super) struct Running {
     child: Child,
 }
 
-/// A command for a peer, which ends with this process, even if that is killed.
+/// Returns a command for a peer that dies with this process, even after SIGKILL.
 pub(super) fn tied(program: &Path) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("cairn").args(["ward", "--parent", &std::process::id().to_string(), "--"]).arg(program);
     command
 }
 
-/// The program that started the cluster.
+/// Finds `cairnd` again after it has started the cluster.
 pub(super) fn cairnd() -> Result<Box<Path>, Report> {
-    find_cairnd("it started the cluster a moment ago")
+    find_cairnd("check that cairnd was not removed during the benchmark")
 }
 
 impl Running {
-    /// Starts it in a group of its own: Ctrl-C is for this process, which ends the other.
+    /// Starts `command` in its own process group, so that Ctrl-C reaches only this process, which then stops the
+    /// child.
     pub(super) fn spawn(command: &mut Command) -> Result<Self, Report> {
         let name = command.get_program().to_string_lossy().into_owned();
         let child = command.stdin(Stdio::null()).process_group(0).spawn();
@@ -56,7 +57,7 @@ impl Running {
         child.map(|child| Self { child }).map_err(failed)
     }
 
-    /// A node, by its configuration.
+    /// Starts a node from its configuration file.
     pub(super) fn node(config: &Path) -> Result<Self, Report> {
         let mut command = Command::new(cairnd()?.as_os_str());
         command.arg("start").arg("--config").arg(config);
@@ -77,7 +78,7 @@ impl Running {
     }
 
     fn signal(&self, signal: Signal) {
-        // Not reaped yet, so the number is still this process's.
+        // The child has not been reaped yet, so its id cannot have been reused.
         if let Some(group) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
             let _ = kill_process_group(group, signal);
         }
@@ -90,12 +91,12 @@ impl Drop for Running {
             return;
         }
         self.signal(Signal::TERM);
-        let deadline = Instant::now() + END_PATIENCE;
+        let deadline = Instant::now() + END_TIMEOUT;
         while Instant::now() < deadline {
             if self.has_ended() {
                 return;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.signal(Signal::KILL);
         let _ = self.child.wait();

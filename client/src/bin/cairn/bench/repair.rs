@@ -1,5 +1,5 @@
-//! `cairn bench repair`: a node is lost, and its copies are made again elsewhere; what that takes, and what saves
-//! notice of it.
+//! `cairn bench repair`: how long it takes to re-replicate a lost node's copies, and how that affects concurrent
+//! saves.
 
 use std::time::{Duration, Instant};
 
@@ -10,35 +10,35 @@ use tokio::time::sleep;
 
 use super::args::RepairArgs;
 use super::clients::{Tally, repeat};
-use super::ground::Ground;
 use super::limit;
 use super::machine::Machine;
-use super::sheet::{Sheet, number};
+use super::results::{Sheet, number};
+use super::scratch::Ground;
 use super::site::{Shape, Site};
 use super::small::Application;
-use super::spread::{Spread, millis};
-use super::stage::Stage;
+use super::stats::{Spread, millis};
+use super::status_line::Stage;
 use crate::report::Report;
 
-/// How many nodes there are, one of which is lost.
+/// Number of nodes, including the one that is killed.
 const NODES: u16 = 5;
-/// How long a node is down before its copies are made again.
+/// Setting for how long a node is down before its copies are re-replicated.
 const AFTER: &str = "repair.after=1s";
-/// No bound that any disk of today reaches, and more copies at once.
+/// Settings for `--unthrottled`: a rate that no current disk reaches, and more concurrent transfers.
 const UNTHROTTLED: [&str; 2] = ["repair.rate=16GiB", "repair.transfers=8"];
-/// So many segments are saved at once.
-const SAVES_AT_ONCE: usize = 4;
-/// How large a small file is, in bytes.
+/// Number of concurrent saves while the segments are created.
+const CONCURRENT_SAVES: usize = 4;
+/// Size of a small file, in bytes.
 const SMALL_BYTES: u64 = 64 << 10;
-/// How often the machine's own rate of copying is measured, and with how many bytes at most.
+/// Number of runs that measure the machine's own copy rate, and the most bytes copied in each.
 const LIMIT_RUNS: u32 = 5;
 const LIMIT_BYTES_MAX: u64 = 1 << 30;
-/// The pause between two looks at what is left.
-const LOOK: Duration = Duration::from_millis(100);
-/// A repair that does not go on for so long is given up.
-const STILL_MAX: Duration = Duration::from_secs(300);
+/// Interval between checks of the repair's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time without progress after which the benchmark fails.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Five nodes whose repairs begin soon, and go as fast as was asked for.
+/// Returns a five-node shape that starts repairs quickly and at the requested rate.
 pub(super) fn shape(args: &RepairArgs) -> Shape {
     let mut set = vec![AFTER.to_owned()];
     if args.unthrottled {
@@ -50,19 +50,19 @@ pub(super) fn shape(args: &RepairArgs) -> Shape {
 }
 
 pub(super) async fn run(args: &RepairArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
-    site.must_be_own("nodes are only lost")?;
-    let machine = Machine::look(ground.dir());
+    site.must_be_own("nodes can be killed only")?;
+    let machine = Machine::sample(ground.dir());
     let [lost, others @ ..] = site.nodes() else { return Err(Report::internal("the cluster has no nodes")) };
     stage.say("saving");
     let owner = site.client_of(&lost.endpoint);
     let saves = (0..args.segments).map(|nth| save(site, ground, &owner, nth, args.size));
-    stream::iter(saves).buffer_unordered(SAVES_AT_ONCE).try_collect::<()>().await?;
+    stream::iter(saves).buffer_unordered(CONCURRENT_SAVES).try_collect::<()>().await?;
     let rate = limit_of(args, ground, stage).await?;
 
     let mut applications = Vec::new();
     if !args.unthrottled {
         let file = ground.random("small", SMALL_BYTES).await?;
-        let bytes: std::sync::Arc<[u8]> = std::fs::read(&file).map_err(super::ground::failed("read", &file))?.into();
+        let bytes: std::sync::Arc<[u8]> = std::fs::read(&file).map_err(super::scratch::failed("read", &file))?.into();
         for (nth, node) in (0..args.clients).zip(others.iter().cycle()) {
             let (client, name) = (site.client_of(&node.endpoint), site.name(&format!("small/{nth}"))?);
             applications.push(Application::new(site, client, name, 1, bytes.clone()).await?);
@@ -80,7 +80,7 @@ pub(super) async fn run(args: &RepairArgs, site: &Site, ground: &Ground, stage: 
         tally(&mut applications, args.span.duration(), stage, "repairing, and saving small files")
     );
     let (took, busy) = (ended? - begin, busy?);
-    // Saves beside a repair that was over sooner say little of it.
+    // Discard the save latencies if the repair finished before they were all measured.
     let busy = busy.filter(|_| took >= args.span.duration());
 
     let facts = vec![
@@ -108,7 +108,7 @@ pub(super) async fn run(args: &RepairArgs, site: &Site, ground: &Ground, stage: 
         .one("p99_ratio", number(p99_ratio)))
 }
 
-/// One segment on the node that will be lost, and one other copy of it.
+/// Saves one segment through the node that will be killed, with one replica.
 async fn save(site: &Site, ground: &Ground, owner: &Client, nth: u64, size: u64) -> Result<(), Report> {
     let source = Source::File { path: ground.random(&format!("segment-{nth}"), size).await?, take: true };
     let options = SaveOptions { replicas: 1, ..SaveOptions::new(site.name(&format!("repair/{nth}"))?, source) };
@@ -116,14 +116,14 @@ async fn save(site: &Site, ground: &Ground, owner: &Client, nth: u64, size: u64)
     Ok(())
 }
 
-/// What this machine copies by itself, in bytes a second: from a cold file through loopback onto the disk.
+/// Measures the machine's own copy rate in bytes per second: from an uncached file over loopback to disk.
 async fn limit_of(args: &RepairArgs, ground: &Ground, stage: &Stage) -> Result<Option<Spread>, Report> {
     let size = args.size.saturating_mul(args.segments).min(LIMIT_BYTES_MAX);
     let file = ground.random("limit", size).await?;
     let mut rates = Vec::new();
     for turn in 0..LIMIT_RUNS {
         stage.run(turn, LIMIT_RUNS, "the machine's limit");
-        ground.cool(vec![file.clone()]).await?;
+        ground.drop_caches(vec![file.clone()]).await?;
         let (from, to) = (file.clone(), ground.dir().join("limit-copy"));
         let took = ground
             .blocking(move |stop| {
@@ -137,7 +137,7 @@ async fn limit_of(args: &RepairArgs, ground: &Ground, stage: &Stage) -> Result<O
     Ok(Spread::of(rates))
 }
 
-/// What saves of small files take; none if nobody saves any.
+/// Measures saves of small files. Returns `None` if there are no clients.
 async fn tally(
     applications: &mut Vec<Application>,
     span: Duration,
@@ -151,23 +151,23 @@ async fn tally(
     repeat(applications, span).await.map(Some)
 }
 
-/// Waits until the first copy was made: the bytes that were lacking, and when none was made yet. A leader waits for a
-/// while before it repairs.
+/// Waits for the first copy to be repaired, because the leader delays the start. Returns the bytes to repair, and the
+/// last time at which none had been.
 async fn begun(watch: &Client) -> Result<(u64, Instant), Report> {
     let start = Instant::now();
     let (mut most, mut begin) = (0, start);
-    while start.elapsed() < STILL_MAX {
+    while start.elapsed() < STALL_TIMEOUT {
         let (now, lacking) = (Instant::now(), watch.repairs().await?.bytes);
         if lacking < most {
             return Ok((most, begin));
         }
         (most, begin) = (lacking, now);
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
-    Err(Report::internal("the repair does not begin"))
+    Err(Report::internal("the repair did not start"))
 }
 
-/// Waits until no copy is lacking, and tells when that was.
+/// Waits until no copy is missing, and returns that time.
 async fn ended(watch: &Client) -> Result<Instant, Report> {
     let (mut least, mut moved) = (u64::MAX, Instant::now());
     loop {
@@ -178,9 +178,9 @@ async fn ended(watch: &Client) -> Result<Instant, Report> {
         if lacking < least {
             (least, moved) = (lacking, now);
         }
-        if moved.elapsed() >= STILL_MAX {
-            return Err(Report::internal(format!("the repair does not go on: {lacking} bytes are lacking")));
+        if moved.elapsed() >= STALL_TIMEOUT {
+            return Err(Report::internal(format!("the repair is making no progress: {lacking} bytes remain")));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The peer for large files: `rsync --fsync` to a daemon of its own, several at once.
+//! The peer for large files: concurrent runs of `rsync --fsync` to a private daemon.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -14,32 +14,31 @@ use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::cpu;
-use super::ground::{Ground, failed};
 use super::program::{Running, free_ports, tied};
+use super::scratch::{Ground, failed};
 use crate::daemon::on_path;
 use crate::report::Report;
 
-/// Who may push.
+/// User name for the daemon's authentication.
 const USER: &str = "bench";
-/// How long the daemon may take to listen.
-const START_PATIENCE: Duration = Duration::from_secs(10);
-/// How long what served a push may take to end after it.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
-/// The pause between two looks.
-const LOOK: Duration = Duration::from_millis(20);
+/// Time-out for the daemon to start listening.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time-out for the daemon's children to exit after a push.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The program; an error says where to get it.
+/// Finds an `rsync` that supports `--fsync`. The error explains how to install one.
 pub(super) fn find() -> Result<Box<Path>, Report> {
-    let found = on_path("rsync").ok_or_else(|| absent("there is no rsync to compare with"))?;
+    let found = on_path("rsync").ok_or_else(|| absent("cannot find rsync on PATH"))?;
     let help = Program::new(found.as_os_str()).arg("--help").output().ok();
     let able = help.is_some_and(|help| String::from_utf8_lossy(&help.stdout).contains("--fsync"));
-    if able { Ok(found) } else { Err(absent("this rsync knows no --fsync: it is older than 3.2.4")) }
+    if able { Ok(found) } else { Err(absent("this rsync does not support --fsync: 3.2.4 or newer is required")) }
 }
 
-/// What nobody guesses.
+/// Generates a random password.
 fn password() -> Result<String, Report> {
     let mut drawn = [0; 32];
-    let failed = |error| Report::internal(format!("no password can be drawn: {error}"));
+    let failed = |error| Report::internal(format!("cannot generate a password: {error}"));
     getrandom(&mut drawn, GetRandomFlags::empty()).map_err(failed)?;
     Ok(blake3::hash(&drawn).to_hex().to_string())
 }
@@ -49,11 +48,11 @@ fn write_private(file: &Path, text: &str) -> io::Result<()> {
 }
 
 fn absent(message: &str) -> Report {
-    let hint = "install it (Debian: apt-get install rsync), or measure with --without-peers";
+    let hint = "install it (Debian: apt-get install rsync), or pass --without-peers";
     Report { hint: Some(hint.into()), ..Report::internal(message) }
 }
 
-/// A daemon with modules to push into. Dropped, it ends.
+/// An rsync daemon with modules to push to. It is stopped on drop.
 pub(super) struct Rsync {
     program: Box<Path>,
     port: u16,
@@ -63,14 +62,14 @@ pub(super) struct Rsync {
 }
 
 impl Rsync {
-    /// Starts it, with so many modules in the folder.
+    /// Starts a daemon with `modules` modules in the scratch directory.
     pub(super) async fn start(program: &Path, ground: &Ground, modules: u8) -> Result<Self, Report> {
         let modules: Vec<PathBuf> =
             (0..modules).map(|nth| ground.folder(&format!("rsync-{nth}"))).collect::<Result<_, _>>()?;
         let config = ground.dir().join("rsyncd.conf");
-        // Started by root it would give its rights away, and could not write here.
+        // If started as root, rsync would drop its privileges and lose write access to the directory.
         let user = if rustix::process::geteuid().is_root() { "uid = 0\ngid = 0\n" } else { "" };
-        // Whoever is on this machine reaches the port.
+        // Require a password, because every local user can reach the port.
         let (password, secrets) = (password()?, ground.dir().join("rsyncd.secrets"));
         write_private(&secrets, &format!("{USER}:{password}\n")).map_err(failed("write", &secrets))?;
         let access = format!("auth users = {USER}\nsecrets file = {}\n", secrets.display());
@@ -84,31 +83,32 @@ impl Rsync {
         daemon.args(["--daemon", "--no-detach", "--address=127.0.0.1", &format!("--port={port}")]);
         daemon.arg(format!("--config={}", config.display())).arg("--log-file=/dev/null");
         let mut daemon = Running::spawn(&mut daemon)?;
-        let deadline = Instant::now() + START_PATIENCE;
+        let deadline = Instant::now() + START_TIMEOUT;
         while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
             if daemon.has_ended() || Instant::now() >= deadline {
-                return Err(Report::internal(format!("the rsync daemon does not listen on port {port}")));
+                return Err(Report::internal(format!("the rsync daemon is not listening on port {port}")));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(Self { program: program.into(), port, password, modules, daemon })
     }
 
-    /// The daemon's process.
+    /// Returns the daemon's process id.
     pub(super) fn pid(&self) -> u32 {
         self.daemon.pid()
     }
 
-    /// Pushes a file into every module at once, and returns when all have it on their disk.
+    /// Pushes `file` to all modules concurrently, and returns when every copy is on disk.
     pub(super) async fn push(&self, file: &Path) -> Result<(), Report> {
         try_join_all((0..self.modules.len()).map(|nth| self.push_to(nth, file))).await.map(drop)
     }
 
-    /// Waits until the daemon has missed the children that served the pushes: only then does it count their time.
+    /// Waits until the daemon has reaped the children that served the pushes. Only then is their CPU time added to
+    /// its own.
     pub(super) async fn settled(&self) {
-        let deadline = Instant::now() + SETTLE_PATIENCE;
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         while cpu::has_children(self.pid()) == Some(true) && Instant::now() < deadline {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -124,7 +124,7 @@ impl Rsync {
         Err(Report::internal(format!("rsync failed: {}", String::from_utf8_lossy(&done.stderr).trim())))
     }
 
-    /// Takes away what was pushed.
+    /// Deletes the pushed copies of `file`.
     pub(super) fn clear(&self, file: &Path) -> Result<(), Report> {
         for module in &self.modules {
             let pushed = module.join(file.file_name().unwrap_or_default());

@@ -1,4 +1,4 @@
-//! The cluster that is measured: a running one, or one of our own that goes afterwards.
+//! The cluster under test: an existing one, or a temporary one that the benchmark starts.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -19,23 +19,23 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use super::ground::{Ground, failed};
 use super::program::Running;
+use super::scratch::{Ground, failed};
 use crate::daemon::find_cairnd;
 use crate::report::Report;
 
-/// What to do when there is no `cairnd` to start a cluster with.
-const NO_DAEMON: &str = "install it beside cairn or on PATH, or name a running cluster with --endpoint";
-/// How long it may take to be ready; `dev` gives up by itself before.
-const READY_PATIENCE: Duration = Duration::from_secs(90);
-/// How many names are removed at a time.
-const REMOVALS_AT_ONCE: usize = 16;
-/// How long the copies of what was removed may take to go, before the next run.
-const COLLECT_PATIENCE: Duration = Duration::from_secs(20);
-/// The pause between two looks.
-const LOOK: Duration = Duration::from_millis(50);
+/// Hint for when `cairnd` cannot be found.
+const NO_DAEMON: &str = "install it next to cairn or on PATH, or pass a running cluster with --endpoint";
+/// Time-out for the cluster to become ready. `cairnd dev` has a shorter one of its own.
+const READY_TIMEOUT: Duration = Duration::from_secs(90);
+/// Number of concurrent removals.
+const CONCURRENT_REMOVALS: usize = 16;
+/// Longest wait before the next run for the copies of a removed segment to be deleted.
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Interval between checks during that wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A node whose process is on this machine, as `dev` wrote it down.
+/// A local node, as recorded by `cairnd dev`.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct NodeProcess {
     pub(super) name: NodeName,
@@ -45,15 +45,15 @@ pub(super) struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Its process ends at once, as if its machine were lost.
+    /// Kills the node with SIGKILL, as if its machine had failed.
     pub(super) fn kill(&self) -> Result<(), Report> {
         let pid = self.pid.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        let pid = pid.ok_or_else(|| Report::internal(format!("{} does not run", self.name)))?;
+        let pid = pid.ok_or_else(|| Report::internal(format!("{} is not running", self.name)))?;
         kill_process(pid, Signal::KILL)
-            .map_err(|error| Report::internal(format!("cannot end {}: {error}", self.name)))
+            .map_err(|error| Report::internal(format!("cannot kill {}: {error}", self.name)))
     }
 
-    /// Starts it again. Dropped, it has ended.
+    /// Restarts the node. Dropping the result stops it.
     pub(super) fn start(&mut self) -> Result<Running, Report> {
         let started = Running::node(&self.dir.join("cairnd.toml"))?;
         self.pid = Some(started.pid());
@@ -61,58 +61,58 @@ impl NodeProcess {
     }
 }
 
-/// What `dev` wrote down.
+/// The contents of `cluster.json`, which `cairnd dev` writes.
 #[derive(Deserialize)]
 struct Record {
     nodes: Vec<NodeProcess>,
 }
 
-/// The cluster that is measured.
+/// The cluster under test.
 pub(super) struct Site {
     pub(super) client: Client,
     pub(super) endpoints: Vec<String>,
     timeout: Duration,
     spool: PathBuf,
-    /// Those on this machine, if `dev` started them.
+    /// The local nodes, if `cairnd dev` started them.
     nodes: Vec<NodeProcess>,
-    /// What all names begin with that are made here.
+    /// Prefix of every name that the benchmark creates.
     prefix: String,
     own: Option<Own>,
 }
 
-/// What a cluster of our own is like.
+/// Size and configuration of a temporary cluster.
 pub(super) struct Shape {
-    /// How many nodes it has.
+    /// Number of nodes.
     pub(super) nodes: u16,
-    /// What is set of their configuration, as `KEY=VALUE`.
+    /// Configuration overrides, as `KEY=VALUE`.
     pub(super) set: Vec<String>,
 }
 
 impl Default for Shape {
-    /// An owner and two others, as they are configured by default.
+    /// Three nodes with the default configuration: an owner and two others.
     fn default() -> Self {
         Self { nodes: 3, set: Vec::new() }
     }
 }
 
-/// A cluster of our own. Dropped, it has ended.
+/// A temporary cluster, which is stopped on drop.
 struct Own {
     _dev: Running,
     ready: Duration,
 }
 
 impl Site {
-    /// A cluster that runs.
+    /// Connects to an existing cluster.
     pub(super) async fn running(endpoints: Vec<String>, timeout: Duration) -> Result<Self, Report> {
         let client = Client::new(endpoints.clone(), timeout);
         let spool = client.hello().await?.spool;
-        // A node of `dev` lies beside the others, and the record beside them all.
+        // `cairnd dev` keeps the data directories and `cluster.json` in one parent directory.
         let nodes = spool.ancestors().nth(2).and_then(|dir| record_in(dir).ok()).unwrap_or_default();
         let prefix = format!("bench-{}/", Uuid::now_v7().simple());
         Ok(Self { client, endpoints, timeout, spool, nodes, prefix, own: None })
     }
 
-    /// A new one, whose folders lie in `dir`.
+    /// Starts a temporary cluster with its data directories in `dir`.
     pub(super) async fn start(dir: &Path, shape: &Shape, timeout: Duration) -> Result<Self, Report> {
         let (begun, program) = (Instant::now(), find_cairnd(NO_DAEMON)?);
         let log = dir.join("dev.log");
@@ -121,18 +121,18 @@ impl Site {
         dev.arg("dev").arg("--dir").arg(dir).args(["--base-port", "0", "--storage-nodes", "0"]);
         dev.args(["--nodes", &shape.nodes.to_string()]);
         dev.args(shape.set.iter().flat_map(|set| ["--set", set]));
-        // Should this process be killed, nothing of it may stay. The thread that starts it is the one that waits for
-        // all.
+        // The cluster must die if this process is killed. The signal is tied to the spawning thread, which lives
+        // until the benchmark ends.
         dev.args(["--die-with-parent", &std::process::id().to_string()]);
         let mut dev = Running::spawn(dev.stdout(Stdio::piped()).stderr(errors))?;
-        let (tell, ready) = oneshot::channel();
+        let (sender, ready) = oneshot::channel();
         if let Some(stdout) = dev.child().stdout.take() {
-            // It reads to the end of `dev`, which must never wait for it.
+            // Keep reading until `cairnd dev` exits, so that it never blocks on a full pipe.
             std::thread::spawn(move || {
-                let mut tell = Some(tell);
+                let mut sender = Some(sender);
                 for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                     if line == "ready" {
-                        tell.take().map(|tell| tell.send(()));
+                        sender.take().map(|sender| sender.send(()));
                     }
                 }
             });
@@ -146,48 +146,48 @@ impl Site {
         Ok(Self { own: Some(own), ..Self::running(endpoints, timeout).await? })
     }
 
-    /// How long a cluster of our own took to be ready.
+    /// Returns how long the temporary cluster took to become ready.
     pub(super) fn ready(&self) -> Option<Duration> {
         self.own.as_ref().map(|own| own.ready)
     }
 
-    /// For what would harm one that runs.
+    /// Fails unless the cluster is temporary. Guards benchmarks that would harm an existing cluster.
     pub(super) fn must_be_own(&self, what: &str) -> Result<(), Report> {
         self.own.as_ref().map(drop).ok_or_else(|| not_own(what))
     }
 
-    /// A folder on the file system of the node asked, if that is on this machine.
+    /// Returns a directory on the contacted node's file system, or `/tmp` if the node is not local.
     pub(super) fn beside_spool(&self) -> &Path {
         self.spool.parent().filter(|dir| dir.is_dir()).unwrap_or(Path::new("/tmp"))
     }
 
-    /// A name of our own.
+    /// Returns a name under this benchmark's prefix.
     pub(super) fn name(&self, last: &str) -> Result<Name, Report> {
         let name = format!("{}{last}", self.prefix);
         name.parse().map_err(|error| Report::internal(format!("{name}: {error}")))
     }
 
-    /// A client of one node only.
+    /// Returns a client that uses only `endpoint`.
     pub(super) fn client_of(&self, endpoint: &str) -> Client {
         Client::new(vec![endpoint.to_owned()], self.timeout)
     }
 
-    /// So many clients, each with a connection of its own, spread over the endpoints.
+    /// Returns `count` clients, each with its own connection, spread over the endpoints.
     pub(super) fn clients(&self, count: u32) -> impl Iterator<Item = Client> {
         self.endpoints.iter().cycle().map(|endpoint| self.client_of(endpoint)).take(count as usize)
     }
 
-    /// The spool of the node that a client asks; it must be on this machine.
+    /// Returns the spool of the client's node, which must be on this machine.
     pub(super) async fn spool_of(&self, client: &Client) -> Result<Spool, Report> {
         let hello = client.hello().await?;
         let spool = Spool::recognise(&hello.spool, hello.incarnation).map_err(failed("read", &hello.spool))?;
         spool.ok_or_else(|| {
             let message = format!("{} is not on this machine", hello.node);
-            Report::invalid(message, "saves are measured on the nodes' machine: name its endpoints, or none")
+            Report::invalid(message, "run this benchmark on the nodes' machine, with local endpoints or none")
         })
     }
 
-    /// An executor that is up and has no copy of this name.
+    /// Returns an executor that is up and has no copy of `name`.
     pub(super) async fn without_copy(&self, name: &Name) -> Result<NodeInfo, Report> {
         let detail = self.client.show(name).await?;
         let holders: Vec<_> = detail.versions.iter().flat_map(|v| &v.holders).map(|holder| &holder.node).collect();
@@ -197,37 +197,37 @@ impl Site {
         };
         let found = self.client.nodes().await?.into_iter().find(fits);
         found.ok_or_else(|| {
-            Report::invalid("every executor has a copy: nothing is left to load on", "add an executor")
+            Report::invalid("every executor already has a copy, so there is no node to load on", "add an executor")
         })
     }
 
-    /// The processes of the nodes; none if they are not all known.
+    /// Returns the nodes' process ids, or `None` unless all are known.
     pub(super) fn pids(&self) -> Option<Vec<u32>> {
         let known = self.nodes.iter().map(|node| node.pid).collect::<Option<Vec<u32>>>();
         known.filter(|pids| !pids.is_empty())
     }
 
-    /// The nodes whose processes are on this machine.
+    /// Returns the nodes that run on this machine.
     pub(super) fn nodes(&self) -> &[NodeProcess] {
         &self.nodes
     }
 
-    /// Takes a name away, and waits until no more than `left` copies lie on the nodes of this machine.
+    /// Removes `name`, and waits until the local nodes hold at most `left` copies.
     pub(super) async fn remove(&self, name: &Name, left: usize) -> Result<(), Report> {
         self.client.remove(request::new_id(), name, None).await?;
-        let deadline = Instant::now() + COLLECT_PATIENCE;
+        let deadline = Instant::now() + COLLECT_TIMEOUT;
         while self.copies().len() > left && Instant::now() < deadline {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Has the kernel forget what it has in memory of the copies, and of `file`: the next reader asks the disk.
-    pub(super) async fn forget(&self, ground: &Ground, file: &Path) -> Result<(), Report> {
-        ground.cool(self.copies().into_iter().chain([file.to_owned()]).collect()).await
+    /// Evicts all copies and `file` from the page cache, so that the next read comes from the disk.
+    pub(super) async fn drop_caches(&self, ground: &Ground, file: &Path) -> Result<(), Report> {
+        ground.drop_caches(self.copies().into_iter().chain([file.to_owned()]).collect()).await
     }
 
-    /// The files of all copies on nodes of this machine.
+    /// Returns the files of all copies on local nodes.
     pub(super) fn copies(&self) -> Vec<PathBuf> {
         let folders = self.nodes.iter().flat_map(|node| entries(&node.dir.join("segments")));
         folders
@@ -236,8 +236,8 @@ impl Site {
             .collect()
     }
 
-    /// Takes away what was made here: the names, or the cluster.
-    pub(super) async fn tidy(self) -> Result<(), Report> {
+    /// Removes the benchmark's segments, or stops the cluster if it is temporary.
+    pub(super) async fn clean_up(self) -> Result<(), Report> {
         if self.own.is_some() {
             return Ok(());
         }
@@ -246,28 +246,31 @@ impl Site {
             let client = &self.client;
             async move { client.remove(request::new_id(), &segment.name, None).await }
         });
-        let removed = removed.buffer_unordered(REMOVALS_AT_ONCE).try_collect::<()>().await;
+        let removed = removed.buffer_unordered(CONCURRENT_REMOVALS).try_collect::<()>().await;
         removed.map_err(|error| {
-            let hint = format!("see `cairn ls {}`, and remove them with `cairn rm`", self.prefix);
+            let hint = format!("list them with `cairn ls {}`, and remove them with `cairn rm`", self.prefix);
             Report { hint: Some(hint), ..error.into() }
         })
     }
 }
 
-/// What cannot be done to a cluster that runs.
+/// Returns the error for a benchmark that cannot run on an existing cluster.
 pub(super) fn not_own(what: &str) -> Report {
-    Report::invalid(format!("{what} in a cluster of its own"), "leave --endpoint and CAIRN_ENDPOINTS away")
+    Report::invalid(
+        format!("{what} in a cluster that the benchmark starts"),
+        "omit --endpoint and unset CAIRN_ENDPOINTS",
+    )
 }
 
 async fn timeout_of<T>(ready: oneshot::Receiver<T>) -> Option<Result<T, oneshot::error::RecvError>> {
-    timeout(READY_PATIENCE, ready).await.ok()
+    timeout(READY_TIMEOUT, ready).await.ok()
 }
 
 fn record_in(dir: &Path) -> Result<Vec<NodeProcess>, Report> {
     let path = dir.join("cluster.json");
     let text = fs::read_to_string(&path).map_err(failed("read", &path))?;
     let record: Record = serde_json::from_str(&text)
-        .map_err(|error| Report::internal(format!("{} is not what dev writes: {error}", path.display())))?;
+        .map_err(|error| Report::internal(format!("cannot parse {}: {error}", path.display())))?;
     Ok(record.nodes)
 }
 

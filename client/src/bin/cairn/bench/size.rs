@@ -1,8 +1,8 @@
-//! A size as it is typed.
+//! Parses sizes and rates on the command line.
 
 use cairn_store::segment::SIZE_MAX;
 
-/// Bytes, or a number with a unit.
+/// Parses a number of bytes with an optional unit.
 pub(super) fn size_of(text: &str) -> Result<u64, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -11,20 +11,24 @@ pub(super) fn size_of(text: &str) -> Result<u64, String> {
         "KiB" => 1 << 10,
         "MiB" => 1 << 20,
         "GiB" => 1 << 30,
-        _ => return Err("a size is bytes, or a number with KiB, MiB or GiB".into()),
+        _ => return Err("expected a number of bytes, optionally with KiB, MiB or GiB".into()),
     };
     let size = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    let size = size.ok_or("a size is a number of bytes, or one with KiB, MiB or GiB")?;
-    if (1..=SIZE_MAX).contains(&size) { Ok(size) } else { Err(format!("a size is 1 to {SIZE_MAX} bytes")) }
+    let size = size.ok_or("expected a number of bytes, optionally with KiB, MiB or GiB")?;
+    if (1..=SIZE_MAX).contains(&size) {
+        Ok(size)
+    } else {
+        Err(format!("the size must be between 1 and {SIZE_MAX} bytes"))
+    }
 }
 
-/// The slowest link, in bytes a second: over a slower one nodes do not hear each other in time.
+/// Lowest link rate, in bytes per second. On a slower link, heartbeats would not arrive in time.
 const RATE_MIN: u64 = 1 << 20;
 
-/// Bytes a second that a link takes, typed as a size.
+/// Parses a link rate in bytes per second, written like a size.
 pub(super) fn rate_of(text: &str) -> Result<u64, String> {
     let rate = size_of(text)?;
-    if rate >= RATE_MIN { Ok(rate) } else { Err(format!("a link takes {RATE_MIN} bytes a second at least")) }
+    if rate >= RATE_MIN { Ok(rate) } else { Err(format!("the rate must be at least {RATE_MIN} bytes per second")) }
 }
 
 #[cfg(test)]
@@ -32,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_size_has_a_unit_or_is_bytes() {
+    fn sizes_parse_with_and_without_a_unit() {
         let sizes = ["1", "64KiB", "8 MiB", "1GiB", "3B"].map(size_of);
         assert_eq!(sizes, [Ok(1), Ok(64 << 10), Ok(8 << 20), Ok(1 << 30), Ok(3)]);
         for text in ["", "0", "-1", "KiB", "1.5GiB", "1 kb", "99999999999GiB", "18446744073709551615"] {

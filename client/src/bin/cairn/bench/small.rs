@@ -1,4 +1,4 @@
-//! `cairn bench small`: small files, saved again and again, as an application does that checkpoints often.
+//! `cairn bench small`: repeated saves of small files, like those of an application that checkpoints often.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use cairn_store::name::Name;
 
 use super::args::SmallArgs;
 use super::clients::{Repeat, Tally, repeat};
-use super::ground::Ground;
 use super::limit;
 use super::machine::Machine;
-use super::sheet::Sheet;
+use super::results::Sheet;
+use super::scratch::Ground;
 use super::site::Site;
-use super::spread::Spread;
-use super::stage::Stage;
+use super::stats::Spread;
+use super::status_line::Stage;
 use crate::report::Report;
 
-/// An application on a node: it writes into the spool there, and saves.
+/// A simulated application that writes into its node's spool and saves.
 pub(super) struct Application {
     client: Client,
     spool: Spool,
@@ -30,7 +30,7 @@ pub(super) struct Application {
 }
 
 impl Application {
-    /// One that asks `client`. It saves once, which registers the name.
+    /// Creates an application that uses `client`, and saves once to register the name.
     pub(super) async fn new(
         site: &Site,
         client: Client,
@@ -58,9 +58,9 @@ impl Repeat for Application {
 }
 
 pub(super) async fn run(args: &SmallArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
-    let machine = Machine::look(ground.dir());
+    let machine = Machine::sample(ground.dir());
     let file = ground.random("source", args.size).await?;
-    let bytes: Arc<[u8]> = std::fs::read(&file).map_err(super::ground::failed("read", &file))?.into();
+    let bytes: Arc<[u8]> = std::fs::read(&file).map_err(super::scratch::failed("read", &file))?.into();
     let mut applications = Vec::new();
     for (nth, client) in site.clients(args.clients).enumerate() {
         let name = site.name(&format!("small/{nth}"))?;

@@ -1,4 +1,5 @@
-//! `cairn bench save` and `cairn bench load`: one large file, moved between machines' disks by each contestant in turn.
+//! `cairn bench save` and `cairn bench load`: Cairn, the machine's limit and rsync each transfer one large file in
+//! turn.
 
 use std::fs;
 use std::future::ready;
@@ -10,29 +11,29 @@ use cairn_client::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 
 use super::args::{SaveArgs, TransferArgs};
-use super::ground::{Ground, failed};
 use super::machine::Machine;
+use super::results::Sheet;
 use super::rsync::Rsync;
-use super::sheet::Sheet;
+use super::scratch::{Ground, failed};
 use super::site::Site;
-use super::spread::{Spread, millis};
-use super::stage::Stage;
+use super::stats::{Spread, millis};
+use super::status_line::Stage;
 use super::{cpu, limit};
 use crate::report::Report;
 
-/// The unit of the processors' figure, in bytes.
+/// Bytes per gigabyte, the unit of the CPU figures.
 const GB: f64 = 1e9;
 
-/// One run of one contestant.
+/// The result of one transfer.
 struct Lap {
     took: Duration,
-    /// What its processes used of the processors; none if they are not on this machine.
+    /// CPU time of the processes involved, or `None` if they are not on this machine.
     cpu: Option<Duration>,
 }
 
 impl Lap {
-    /// Of this process and of `others`; without the processors' time if those are not known. `settled` ends when all of
-    /// that is counted; it is not timed.
+    /// Times `work`, and measures the CPU time of this process and of `others`, if those are known. `settled`
+    /// completes once all CPU time has been accounted for, and is not timed.
     async fn of(
         others: Option<&[u32]>,
         work: impl Future<Output = Result<(), Report>>,
@@ -47,7 +48,7 @@ impl Lap {
     }
 }
 
-/// What both measurements share: a file, who is to move it, and what was measured.
+/// State shared by both benchmarks: the file, the programs that transfer it, and the results.
 struct Course<'a> {
     site: &'a Site,
     ground: &'a Ground,
@@ -60,7 +61,7 @@ struct Course<'a> {
     peer: Vec<Lap>,
 }
 
-/// A save to `--replicas` other nodes.
+/// Measures a save to `--replicas` other nodes.
 pub(super) async fn save(
     SaveArgs { replicas, transfer: args }: &SaveArgs,
     site: &Site,
@@ -82,7 +83,7 @@ pub(super) async fn save(
     course.sheet("save", args, *replicas)
 }
 
-/// A load on a node without a copy.
+/// Measures a load on a node that has no copy.
 pub(super) async fn load(
     args: &TransferArgs,
     site: &Site,
@@ -97,9 +98,9 @@ pub(super) async fn load(
         let copy = ground.copy(&course.file, "to-save").await?;
         put(site, &name, copy, 1).await?;
         let node = site.client_of(&site.without_copy(&name).await?.endpoint);
-        // The connection is not what is measured.
+        // Connect first, so that the connection set-up is not measured.
         node.hello().await?;
-        site.forget(ground, &course.file).await?;
+        site.drop_caches(ground, &course.file).await?;
         let brought = async { node.load(LoadOptions::new(name.clone())).await.map(drop).map_err(Report::from) };
         let brought = Lap::of(site.pids().as_deref(), brought, ready(())).await?;
         course.cairn.push(brought);
@@ -124,20 +125,20 @@ impl<'a> Course<'a> {
         stage: &'a Stage,
         copies: u8,
     ) -> Result<Self, Report> {
-        let machine = Machine::look(ground.dir());
-        stage.say("making a file");
+        let machine = Machine::sample(ground.dir());
+        stage.say("creating the test file");
         let file = ground.random("source", args.size).await?;
         let rsync = match rsync {
             Some(program) => Some(Rsync::start(program, ground, copies).await?),
             None => None,
         };
-        // A connection is not what is measured.
+        // Connect first, so that the connection set-up is not measured.
         site.client.hello().await?;
         let (cairn, limit, peer) = Default::default();
         Ok(Self { site, ground, stage, machine, file, rsync, cairn, limit, peer })
     }
 
-    /// One run of everyone but cairn.
+    /// Measures the machine's limit and rsync once each.
     async fn others(&mut self, turn: u32, runs: u32, copies: u8, cold: bool) -> Result<(), Report> {
         self.stage.run(turn, runs, "the machine's limit");
         self.prepare(cold).await?;
@@ -162,9 +163,9 @@ impl<'a> Course<'a> {
         Ok(())
     }
 
-    /// Nothing that came before is still being written; `cold`: and the file is read from the disk.
+    /// Waits for earlier writes to reach the disk. With `cold`, also evicts the file from the page cache.
     async fn prepare(&self, cold: bool) -> Result<(), Report> {
-        if cold { self.site.forget(self.ground, &self.file).await } else { self.ground.settle().await }
+        if cold { self.site.drop_caches(self.ground, &self.file).await } else { self.ground.settle().await }
     }
 
     fn sheet(self, bench: &'static str, args: &TransferArgs, copies: u8) -> Result<Sheet, Report> {

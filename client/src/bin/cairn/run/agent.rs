@@ -1,4 +1,4 @@
-//! The driver of an agent: carries out what its machine decides, and reports what happens.
+//! The agent's driver: executes the actions of the state machine, and feeds events back to it.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -15,10 +15,10 @@ use futures::future::BoxFuture;
 use sd_notify::NotifyState;
 use tokio::time::sleep;
 
-use super::home::Home;
-use super::keeper::{Held, Keeper};
+use super::local_node::Home;
 use super::name::{self, Claim, NameWork};
 use super::note::Notes;
+use super::renewal::{Held, Keeper};
 use super::saver::{self, Saver, Terms};
 use super::state::StatePath;
 use super::status::Status;
@@ -26,37 +26,37 @@ use super::ward::Ward;
 use super::{hook, orders::Word};
 use crate::report::Report;
 
-/// Longest time of one request. Then the user gets a message that the cluster is silent.
+/// Longest time-out of one request. When it expires, the user is informed that the cluster does not reply.
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(10);
-/// Longest time of the release of a name.
+/// Time-out for releasing the name.
 pub(super) const RELEASE_MAX: Duration = Duration::from_secs(30);
 
-/// The task of an agent.
+/// The configuration of one agent.
 pub(super) struct Job {
     pub(super) name: Name,
     pub(super) command: Vec<OsString>,
-    /// The working directory of the command, by its path: a version may have taken the place of the folder itself.
+    /// Working directory of the command. It is kept as a path, because loading a version may replace the directory.
     pub(super) folder: PathBuf,
-    /// `None`: the name is claimed without a lease.
+    /// Lease duration, or `None` to claim the name without a lease.
     pub(super) lease: Option<Duration>,
     pub(super) terms: Terms,
-    /// The health check, and how long it may take.
+    /// The health-check command and its time-out.
     pub(super) health: Option<(String, Duration)>,
     pub(super) timeout: Option<Duration>,
 }
 
 impl Job {
-    /// How long one request may take.
+    /// Returns the time-out of one request.
     pub(super) fn request_timeout(&self) -> Duration {
         self.timeout.map_or(REQUEST_MAX, |timeout| timeout.min(REQUEST_MAX))
     }
 }
 
-/// The shared parts of an agent.
+/// State shared by the agent's tasks.
 pub(super) struct Agent {
     pub(super) job: Job,
     pub(super) home: Home,
-    /// Asks the node of this machine.
+    /// Client of the local node.
     pub(super) client: Client,
     pub(super) state: StatePath,
     pub(super) notes: Notes,
@@ -69,7 +69,7 @@ impl Agent {
         Self { job, home, client, state, notes, mark }
     }
 
-    /// The mark beside the path.
+    /// Returns the contents of the state's marker file.
     pub(super) fn mark(&self) -> Option<Mark> {
         self.mark.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -79,12 +79,12 @@ impl Agent {
         let here = Arc::clone(self);
         let written = tokio::task::spawn_blocking(move || here.state.write_mark(&mark)).await;
         if let Ok(Err(fault)) = written {
-            // Without it the next agent puts the state aside, and loses nothing.
+            // Without the marker, the next agent moves the state aside, so nothing is lost.
             tracing::warn!("{fault}");
         }
     }
 
-    /// The variables of the application.
+    /// Returns the environment variables for the application.
     pub(super) fn variables(&self, own: Option<(Epoch, Option<Version>)>) -> Vec<(&'static str, OsString)> {
         let mut variables = vec![
             ("CAIRN_NAME", self.job.name.to_string().into()),
@@ -99,7 +99,7 @@ impl Agent {
     }
 }
 
-/// Work whose answer the machine waits for. New work takes the place of what is under way.
+/// Holds at most one pending operation. Starting another cancels the current one.
 struct Slot<T>(Option<BoxFuture<'static, T>>);
 
 impl<T> Default for Slot<T> {
@@ -113,7 +113,7 @@ impl<T> Slot<T> {
         self.0 = Some(work.boxed());
     }
 
-    /// The answer. May be dropped at any point.
+    /// Waits for the result, or forever if the slot is empty. Cancel-safe.
     async fn next(&mut self) -> T {
         let Some(work) = &mut self.0 else { return std::future::pending().await };
         let answer = work.await;
@@ -122,30 +122,30 @@ impl<T> Slot<T> {
     }
 }
 
-/// An agent at work.
+/// A running agent.
 pub(super) struct Driver {
     agent: Arc<Agent>,
     machine: Machine,
     name: Arc<NameWork>,
     saver: Arc<Saver>,
     status: Status,
-    /// Requests about the name, saves, and health checks: one of each kind at a time.
+    /// Pending operations: at most one request about the name, one save and one health check.
     asking: Slot<Claim>,
     saving: Slot<Event>,
     checking: Slot<Event>,
-    /// The content of the path at the last inspection.
+    /// Result of the last inspection of the state path.
     look: Option<Look>,
-    /// Whether the application ran then.
+    /// Whether the application was running at that inspection.
     live: bool,
     keeper: Option<Keeper>,
     ward: Option<Ward>,
-    /// The phase of the last message to systemd.
+    /// The phase last reported to systemd.
     phase: &'static str,
 }
 
-/// Where orders come from.
+/// A source of orders for the agent.
 pub(super) trait Orders {
-    /// The next one. May be dropped at any point.
+    /// Waits for the next order. Must be cancel-safe.
     async fn next(&mut self) -> Order;
 
     /// Called when the machine has handled an event.
@@ -191,7 +191,7 @@ impl Driver {
         }
     }
 
-    /// Begins an action. Only the start of the command and the mark take time here.
+    /// Starts an action. Only starting the command, signalling it and writing the marker are awaited here.
     async fn act(&mut self, action: Action) -> Result<(), Report> {
         let (agent, name, saver) = (Arc::clone(&self.agent), Arc::clone(&self.name), Arc::clone(&self.saver));
         let epoch = self.machine.owned().map(|(epoch, _)| epoch).unwrap_or_default();
@@ -224,7 +224,7 @@ impl Driver {
             }
             Action::Kill => match &self.ward {
                 Some(ward) => ward.kill().await,
-                // It was not started, because the lease was lost at that moment.
+                // The command was never started, because the lease was lost just before.
                 None => self.checking.begin(async { Event::Ended(Ended::default(), None) }),
             },
             Action::Exit(_) => {}
@@ -253,7 +253,7 @@ impl Driver {
 
     async fn start(&mut self, epoch: Epoch, version: Option<Version>) -> Result<(), Report> {
         let agent = &self.agent;
-        // Without a lease the keeper reports the loss next.
+        // If the lease is already lost, the keeper reports that as the next event.
         let Some(term) = self.keeper.as_ref().and_then(Keeper::term) else { return Ok(()) };
         self.name.set_used().await;
         self.saver.expect(version).await;
@@ -262,7 +262,7 @@ impl Driver {
         let started = Ward::start(&agent.job.command, &agent.job.folder, &variables, &lock, term).await;
         let ward = started.map_err(Report::io("cannot start the guard"))?;
         if let Some(keeper) = &self.keeper {
-            keeper.tell(Some(ward.orders().clone()));
+            keeper.set_guard(Some(ward.orders().clone()));
         }
         self.ward = Some(ward);
         Ok(())
@@ -277,7 +277,7 @@ impl Driver {
                 None => std::future::pending().await,
             }
         };
-        let word = async {
+        let from_guard = async {
             match &mut self.ward {
                 Some(ward) => ward.next().await,
                 None => std::future::pending().await,
@@ -291,7 +291,7 @@ impl Driver {
         };
         tokio::select! {
             order = orders.next() => Event::Order(order),
-            word = word => self.heard(word).await,
+            message = from_guard => self.on_guard_message(message).await,
             held = held => match held {
                 Held::Until(term) => {
                     if let Some(ward) = &self.ward {
@@ -323,9 +323,9 @@ impl Driver {
         }
     }
 
-    /// Turns a report of the guard into an event.
-    async fn heard(&mut self, word: Word) -> Event {
-        match word {
+    /// Converts a message from the guard into an event.
+    async fn on_guard_message(&mut self, message: Word) -> Event {
+        match message {
             Word::Started { pid } => Event::Started(pid),
             Word::Stopping => Event::Late,
             Word::Failed(why) => {
@@ -343,7 +343,7 @@ impl Driver {
         self.ward = None;
         self.checking = Slot::default();
         if let Some(keeper) = &self.keeper {
-            keeper.tell(None);
+            keeper.set_guard(None);
         }
     }
 }

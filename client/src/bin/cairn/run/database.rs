@@ -2,14 +2,15 @@
 //!
 //! ```text
 //! agent ──starts──► cairn database PARENT SOURCE TARGET
-//!       ◄──answer──
+//!       ◄──reply───
 //! ```
 //!
-//! SQLite runs in a process of its own, because it uses POSIX locks: a process that closes any descriptor of a file
-//! loses all of its locks on that file, and the agent reads the files of the state. As root, the process first becomes
-//! the owner of the database; otherwise the application could not open what SQLite creates beside it.
+//! SQLite runs in a separate process because it uses POSIX locks: a process that closes any descriptor of a file
+//! loses all its locks on that file, and the agent also opens the state's files. If that process runs as root, it
+//! first switches to the database's owner. Otherwise the application could not open the files that SQLite creates
+//! next to the database.
 //!
-//! All pages are copied in one step, under a read lock. With a rollback journal, a commit waits that long; with a
+//! All pages are copied in one step, under a read lock. With a rollback journal this blocks commits; with a
 //! write-ahead log it does not.
 
 use std::fmt::Write as _;
@@ -32,26 +33,27 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-/// How long a locked database is tried again, and the pause before each try. An application that commits without pause
-/// leaves its database unlocked for microseconds: SQLite's own busy handler, which pauses for up to 100 ms, misses them.
+/// How long to retry a locked database, and the delay between attempts. An application that commits continuously
+/// unlocks its database only for microseconds. SQLite's own busy handler sleeps for up to 100 ms and misses these
+/// gaps.
 const LOCKED_MAX: Duration = Duration::from_secs(5);
-const LOCKED_PAUSE: Duration = Duration::from_micros(100);
-/// Number of times a snapshot is begun if the database changes meanwhile. Then the save fails.
+const LOCKED_RETRY_DELAY: Duration = Duration::from_micros(100);
+/// Attempts to snapshot a database that keeps changing, before the save fails.
 const TRIES: u32 = 3;
-/// Age from which a file's times prove that it has not changed since. File systems count in ticks.
+/// Minimum age at which a file's timestamps prove that it is unchanged, given the file system's coarse clock.
 const TICK: Duration = Duration::from_millis(50);
-/// Offset of the format versions in a database's header, in bytes, and their values if it has a write-ahead log.
+/// Byte offset of the format versions in a database header, and their values in write-ahead-log mode.
 const VERSIONS_OFFSET: u64 = 18;
 const WITH_LOG: [u8; 2] = [2, 2];
 
-/// Takes a snapshot of a database.
+/// Arguments of `cairn database`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DatabaseArgs {
-    /// The process with which this one ends.
+    /// Process id of the agent. This process is killed when the agent exits.
     parent: i32,
-    /// The database.
+    /// Database to take a snapshot of.
     source: PathBuf,
-    /// The file to write the snapshot to.
+    /// File to write the snapshot to.
     target: PathBuf,
 }
 
@@ -60,17 +62,17 @@ pub(crate) struct DatabaseArgs {
 #[serde(rename_all = "snake_case")]
 enum Answer {
     Done,
-    /// SQLite does not take the file for a database.
+    /// SQLite does not recognise the file as a database.
     NoDatabase,
-    /// Another process kept it locked.
+    /// Another process kept the database locked.
     Locked,
-    /// It changed while it was read without locks.
+    /// The database changed while it was read without locks.
     Changed,
     Failed(String),
 }
 
-/// Writes a snapshot of a database to `target`, a file in the spool. Returns false if SQLite does not take it for a
-/// database. If the future is dropped, the process ends.
+/// Writes a snapshot of `database` to `target`, a file in the spool. Returns `false` if SQLite does not recognise it
+/// as a database. Dropping the future kills the helper process.
 pub(super) async fn snapshot(database: &Path, target: &Path) -> Result<bool, Fault> {
     let shown = database.display();
     for _ in 0..TRIES {
@@ -97,11 +99,11 @@ pub(super) async fn snapshot(database: &Path, target: &Path) -> Result<bool, Fau
 async fn ask(database: &Path, target: &Path) -> io::Result<Answer> {
     let mut command = helper();
     command.arg(getpid().as_raw_nonzero().to_string()).arg(database).arg(target);
-    // A terminal's Ctrl-C is for the agent, which may save once more.
+    // Use a separate process group, so that Ctrl-C reaches only the agent, which may still want a final save.
     command.stdin(Stdio::null()).stderr(Stdio::inherit()).process_group(0).kill_on_drop(true);
     let ended = command.output().await?;
     let answer = ended.stdout.split(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok());
-    answer.ok_or_else(|| io::Error::other(format!("its process ended early ({})", ended.status)))
+    answer.ok_or_else(|| io::Error::other(format!("the snapshot process exited early ({})", ended.status)))
 }
 
 #[cfg(not(test))]
@@ -126,7 +128,7 @@ pub(crate) fn run(args: &DatabaseArgs) -> ExitCode {
 }
 
 fn copy(args: &DatabaseArgs) -> rusqlite::Result<Answer> {
-    // Opened before this process gives up its rights: the spool is not the application's.
+    // Open the target before dropping privileges: the application's user may have no access to the spool.
     let mut target = open_target(&args.target)?;
     if let Err(error) = become_owner(args) {
         return Ok(Answer::Failed(Cause(&error).to_string()));
@@ -134,18 +136,19 @@ fn copy(args: &DatabaseArgs) -> rusqlite::Result<Answer> {
     let Some(idle) = idle(&args.source) else {
         return back_up(&Connection::open_with_flags(&args.source, OpenFlags::SQLITE_OPEN_READ_WRITE)?, &mut target);
     };
-    // Opened as usual, SQLite would create and remove the log, and so change the folder's times with each snapshot.
+    // A normal open would create and remove the log, which changes the directory's timestamps with each snapshot.
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
     let source = Connection::open_with_flags(immutable(&args.source), flags);
     let answer = source.and_then(|source| back_up(&source, &mut target));
-    // An error may come from a change too.
+    // Check for a concurrent change even after an error, because it may have caused the error.
     if self::idle(&args.source) == Some(idle) { answer } else { Ok(Answer::Changed) }
 }
 
-/// The snapshot goes away with its process, and the node makes it durable: it needs no journal and no sync.
+/// Opens the target without a journal or syncs. An unfinished snapshot is discarded, and the node makes a finished
+/// one durable.
 fn open_target(path: &Path) -> rusqlite::Result<Connection> {
     if let Ok(file) = File::options().write(true).open(path) {
-        // An earlier attempt may have left bytes.
+        // An earlier attempt may have left data in the file.
         let _ = file.set_len(0);
     }
     let target = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
@@ -162,13 +165,13 @@ fn back_up(source: &Connection, target: &mut Connection) -> rusqlite::Result<Ans
         if start.elapsed() >= LOCKED_MAX {
             return Ok(Answer::Locked);
         }
-        sleep(LOCKED_PAUSE);
+        sleep(LOCKED_RETRY_DELAY);
     }
     Ok(Answer::Done)
 }
 
-/// Returns the device, inode, size and last change of a closed database with a write-ahead log, whose log was merged
-/// into it and removed. Returns nothing if it is in use, has no log, or was written to just now.
+/// Returns the device, inode, size and change time of a closed database in write-ahead-log mode, whose log has been
+/// merged and removed. Returns `None` if it is in use, is in another mode, or was written within the last [`TICK`].
 fn idle(path: &Path) -> Option<(u64, u64, u64, Duration)> {
     let file = File::open(path).ok()?;
     let mut mode = [0; WITH_LOG.len()];
@@ -182,7 +185,7 @@ fn idle(path: &Path) -> Option<(u64, u64, u64, Duration)> {
     idle.then_some((there.dev(), there.ino(), there.len(), changed))
 }
 
-/// The URI of a database that does not change, so that SQLite neither locks it nor looks for a log.
+/// Returns a URI that marks the database as immutable, so that SQLite neither locks it nor looks for a log.
 fn immutable(path: &Path) -> String {
     let mut uri = String::from("file:");
     for byte in path.as_os_str().as_bytes() {
@@ -196,7 +199,7 @@ fn immutable(path: &Path) -> String {
     uri
 }
 
-/// Gives up root's rights for those of the database's owner, and ties this process to the agent.
+/// Switches from root to the database's owner, and arranges for this process to die with the agent.
 fn become_owner(args: &DatabaseArgs) -> io::Result<()> {
     let there = fs::symlink_metadata(&args.source)?;
     if !there.is_file() {
@@ -208,12 +211,12 @@ fn become_owner(args: &DatabaseArgs) -> io::Result<()> {
         set_thread_res_gid(group, group, group)?;
         set_thread_res_uid(user, user, user)?;
     }
-    // A change of the user ends the tie, so it comes last.
+    // Changing the user clears the parent-death signal, so set it last.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     if getppid().map(|pid| pid.as_raw_nonzero().get()) == Some(args.parent) {
         return Ok(());
     }
-    Err(io::Error::other("the agent has ended"))
+    Err(io::Error::other("the agent has exited"))
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! The guard: a process between the agent and the command, with a timer of its own (R5).
+//! The guard: a process between the agent and the command that enforces the lease with its own timer (R5).
 //!
 //! ```text
-//! cairn run ──orders──► cairn guard ──► CMD and whatever it forks
-//!           ◄──words───
+//! cairn run ──orders──► cairn guard ──► CMD and its descendants
+//!           ◄─reports──
 //! ```
 //!
-//! It ends the command when the lease runs out, be the agent busy, stopped or gone; and at once when the agent ends.
-//! If the guard itself is killed, the command dies by its parent-death signal, and the agent kills what is left.
+//! The guard stops the command when the lease runs out, even if the agent is busy or suspended, and kills it
+//! immediately if the agent exits. If the guard itself is killed, the command dies from its parent-death signal, and
+//! the agent kills the remaining descendants.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -29,26 +30,26 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use super::family::{self, Reaped};
+use super::descendants::{self, Reaped};
 use super::lock::Lock;
 use super::orders::{Order, Word};
 use crate::args::{GuardArgs, WardArgs};
 
-/// How long an earlier guard may take to kill what is left of an agent that was killed.
-const EARLIER_MAX: Duration = Duration::from_secs(20);
-/// The pause between two checks that it has.
-const LOOK: Duration = Duration::from_millis(10);
-/// How long what a command leaves behind may take to end by itself, such as a `tee` at the end of its output.
-const LEFT_MAX: Duration = Duration::from_millis(300);
+/// Longest wait for a previous guard to kill the processes of a killed agent.
+const PREVIOUS_GUARD_TIMEOUT: Duration = Duration::from_secs(20);
+/// Interval between checks while waiting for other processes to exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Time that leftover processes get to exit by themselves, such as a `tee` that is flushing the command's output.
+const LEFTOVER_GRACE: Duration = Duration::from_millis(300);
 /// A shell's exit codes for a missing program, and for one that cannot be run.
 const NOT_FOUND: u8 = 127;
 const NOT_RUNNABLE: u8 = 126;
 
-/// The signals that ask a command to end before it has begun.
+/// Signals that cancel the start if they arrive before the command is running.
 const ENDING: [i32; 2] = [Signal::INT.as_raw(), Signal::TERM.as_raw()];
 
-/// The signals that the guard ignores: the agent passes them on.
-const DEAF_TO: [fn() -> SignalKind; 5] = [
+/// Signals that the guard ignores, because the agent forwards them.
+const IGNORED_SIGNALS: [fn() -> SignalKind; 5] = [
     SignalKind::interrupt,
     SignalKind::quit,
     SignalKind::terminate,
@@ -62,78 +63,78 @@ pub(crate) fn run(args: GuardArgs) -> ExitCode {
     match runtime.and_then(|runtime| runtime.block_on(guard(args))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(format_args!("cairn guard: {error}"));
+            print_error(format_args!("cairn guard: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// `cairn ward`: becomes the command, as a process that dies with the guard.
+/// `cairn ward`: executes the command in a process that dies with the guard.
 pub(crate) fn become_ward(args: WardArgs) -> ExitCode {
-    let Some((program, words)) = args.command.split_first() else { return ExitCode::from(NOT_FOUND) };
+    let Some((program, arguments)) = args.command.split_first() else { return ExitCode::from(NOT_FOUND) };
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        complain(format_args!("cairn: the command cannot be tied to its guard: {error}"));
+        print_error(format_args!("cairn: cannot set the command's parent-death signal: {error}"));
         return ExitCode::FAILURE;
     }
-    // It may have ended before the line above.
+    // The guard may have exited before the parent-death signal was set.
     if getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(args.parent) {
         return ExitCode::FAILURE;
     }
-    // A command that becomes another user could not be killed, except by root.
+    // Only root could kill a command that switches to another user, so forbid that.
     if !geteuid().is_root()
         && let Err(error) = set_no_new_privs(true)
     {
-        complain(format_args!("cairn: the command cannot be kept from other users' rights: {error}"));
+        print_error(format_args!("cairn: cannot prevent the command from gaining privileges: {error}"));
         return ExitCode::FAILURE;
     }
-    let error = Command::new(program).args(words).exec();
-    complain(format_args!("cairn: cannot run {}: {}", program.display(), Cause(&error)));
+    let error = Command::new(program).args(arguments).exec();
+    print_error(format_args!("cairn: cannot run {}: {}", program.display(), Cause(&error)));
     ExitCode::from(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
 }
 
-fn complain(what: std::fmt::Arguments<'_>) {
-    // Without a place for errors there is nothing more to say.
+fn print_error(what: std::fmt::Arguments<'_>) {
+    // A failed write to stderr cannot be reported.
     let _ = writeln!(io::stderr().lock(), "{what}");
 }
 
 async fn guard(args: GuardArgs) -> io::Result<()> {
     let (mut agent, children) = (Agent::at_stdin()?, signal(SignalKind::child())?);
-    let deaf: Vec<_> = DEAF_TO.iter().map(|kind| signal(kind())).collect::<io::Result<_>>()?;
-    let deaf = (deaf, Hangup::listen()?);
-    family::adopt()?;
+    let ignored: Vec<_> = IGNORED_SIGNALS.iter().map(|kind| signal(kind())).collect::<io::Result<_>>()?;
+    let ignored = (ignored, Hangup::listen()?);
+    descendants::adopt()?;
     let begun = begin(&args, &mut agent).await?;
     let Some((_lock, stop, kill)) = begun else { return Ok(()) };
     let mut guard =
         Guard { main: None, ended: None, alarms: Alarms { stop: Alarm::new()?, kill: Alarm::new()? }, children };
     guard.alarms.stop.set(stop)?;
     guard.alarms.kill.set(kill)?;
-    let word = match guard.start(&args) {
+    let message = match guard.start(&args) {
         Ok(pid) => {
-            agent.tell(&Word::Started { pid: pid.as_raw_nonzero().get() }).await;
+            agent.send(&Word::Started { pid: pid.as_raw_nonzero().get() }).await;
             Word::Ended(guard.watch(&mut agent).await?)
         }
         Err(error) => Word::Failed(error.to_string()),
     };
-    agent.tell(&word).await;
-    drop(deaf);
+    agent.send(&message).await;
+    drop(ignored);
     Ok(())
 }
 
-/// Waits until what an earlier agent left is gone, and for how long the lease lasts; none if it is not to start any
-/// more.
+/// Waits for the previous guard's lock and for the lease deadlines. Returns `None` if the command must not be
+/// started.
 async fn begin(args: &GuardArgs, agent: &mut Agent) -> io::Result<Option<(Lock, Moment, Moment)>> {
     let (start, mut lease, mut held) = (Instant::now(), None, None);
     loop {
         if held.is_none() {
             held = Lock::take(&args.lock)?;
         }
-        // A lease that is over by now starts nothing: it may be another one's.
+        // Never start on an expired lease: another node may own the name by now.
         let live = lease.filter(|(stop, _): &(Moment, Moment)| !stop.left().is_zero());
         if let (Some(_), Some((stop, kill))) = (&held, live) {
             return Ok(held.map(|lock| (lock, stop, kill)));
         }
-        if start.elapsed() >= EARLIER_MAX {
-            agent.tell(&Word::Failed("what an earlier agent ran here is still there".into())).await;
+        if start.elapsed() >= PREVIOUS_GUARD_TIMEOUT {
+            agent.send(&Word::Failed("processes of a previous agent are still running".into())).await;
             return Ok(None);
         }
         tokio::select! {
@@ -141,11 +142,11 @@ async fn begin(args: &GuardArgs, agent: &mut Agent) -> io::Result<Option<(Lock, 
                 Some(Order::Until { stop, kill }) => lease = Some((stop, kill)),
                 Some(Order::Signal(number)) if !ENDING.contains(&number) => {}
                 Some(Order::Signal(_) | Order::Kill) | None => {
-                    agent.tell(&Word::Ended(Ended::default())).await;
+                    agent.send(&Word::Ended(Ended::default())).await;
                     return Ok(None);
                 }
             },
-            () = sleep(LOOK) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -163,7 +164,7 @@ struct Guard {
 }
 
 impl Guard {
-    /// Starts the command, in a process group of its own: a terminal's Ctrl-C is for the agent.
+    /// Starts the command in its own process group, so that Ctrl-C reaches only the agent.
     fn start(&mut self, args: &GuardArgs) -> io::Result<Pid> {
         let own = getpid().as_raw_nonzero().get().to_string();
         let mut command = Command::new("/proc/self/exe");
@@ -175,11 +176,11 @@ impl Guard {
         Ok(pid)
     }
 
-    /// Until all of it is gone.
+    /// Supervises the command until it and all its descendants have exited.
     async fn watch(&mut self, agent: &mut Agent) -> io::Result<Ended> {
         while self.ended.is_none() {
             tokio::select! {
-                // Orders that arrived while it was stopped come before its own timers.
+                // If the guard was suspended, handle queued renewals before its expired timers.
                 biased;
                 order = agent.order() => match order {
                     Some(Order::Until { stop, kill }) => {
@@ -191,7 +192,7 @@ impl Guard {
                 },
                 rang = self.alarms.stop.ring() => {
                     rang?;
-                    agent.tell(&Word::Stopping).await;
+                    agent.send(&Word::Stopping).await;
                     self.pass(Signal::TERM.as_raw());
                 }
                 rang = self.alarms.kill.ring() => {
@@ -201,20 +202,20 @@ impl Guard {
                 _ = self.children.recv() => self.reap(),
             }
         }
-        // A process that is about to end by itself was not left behind.
-        let end = Instant::now() + LEFT_MAX;
+        // Give descendants that are about to exit time to do so, so that they do not count as left behind.
+        let end = Instant::now() + LEFTOVER_GRACE;
         let leaving = async {
-            while !family::descendants(getpid()).is_empty() && Instant::now() < end {
-                sleep(LOOK).await;
-                while let Reaped::Child(..) = family::reap() {}
+            while !descendants::descendants(getpid()).is_empty() && Instant::now() < end {
+                sleep(POLL_INTERVAL).await;
+                while let Reaped::Child(..) = descendants::reap() {}
             }
         };
         tokio::select! {
             () = leaving => {}
-            // From then on another node may own the name.
+            // After this deadline another node may own the name.
             _ = self.alarms.kill.ring() => {}
         }
-        let left = family::descendants(getpid()).len();
+        let left = descendants::descendants(getpid()).len();
         self.kill().await;
         let status = self.ended;
         Ok(Ended {
@@ -226,20 +227,20 @@ impl Guard {
 
     fn pass(&self, number: i32) {
         if let (Some(pid), Some(signal)) = (self.main, Signal::from_named_raw(number)) {
-            // To all of its group, as a terminal does: a shell's children receive it too. Not reaped yet, so the
-            // number is still its own.
+            // Signal the whole group, as a terminal does, so that a shell's children receive it too. The process has
+            // not been reaped yet, so its id cannot have been reused.
             let _ = kill_process_group(pid, signal);
         }
     }
 
     fn reap(&mut self) {
-        while let Reaped::Child(pid, status) = family::reap() {
+        while let Reaped::Child(pid, status) = descendants::reap() {
             self.note(pid, status);
         }
     }
 
     async fn kill(&mut self) {
-        family::end(|pid, status| self.note(pid, status)).await;
+        descendants::end(|pid, status| self.note(pid, status)).await;
     }
 
     fn note(&mut self, pid: Pid, status: WaitStatus) {
@@ -249,31 +250,31 @@ impl Guard {
     }
 }
 
-/// The other end of the socket.
+/// The connection to the agent.
 struct Agent {
     orders: Lines<BufReader<OwnedReadHalf>>,
-    words: OwnedWriteHalf,
+    reports: OwnedWriteHalf,
 }
 
 impl Agent {
-    /// The socket that the agent gave this process in the place of its standard input.
+    /// Uses the socket that the agent passed as standard input.
     fn at_stdin() -> io::Result<Self> {
         let socket = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         socket.set_nonblocking(true)?;
-        let (orders, words) = UnixStream::from_std(socket)?.into_split();
-        Ok(Self { orders: BufReader::new(orders).lines(), words })
+        let (orders, reports) = UnixStream::from_std(socket)?.into_split();
+        Ok(Self { orders: BufReader::new(orders).lines(), reports })
     }
 
-    /// The next order; none if the agent is gone, or talks nonsense. May be dropped at any point.
+    /// Waits for the next order. Returns `None` if the agent has exited or sent an invalid message. Cancel-safe.
     async fn order(&mut self) -> Option<Order> {
         let line = self.orders.next_line().await.ok()??;
         serde_json::from_str(&line).ok()
     }
 
-    async fn tell(&mut self, word: &Word) {
-        let Ok(mut line) = serde_json::to_string(word) else { return };
+    async fn send(&mut self, message: &Word) {
+        let Ok(mut line) = serde_json::to_string(message) else { return };
         line.push('\n');
-        // An agent that is gone needs no word.
-        let _ = self.words.write_all(line.as_bytes()).await;
+        // The write fails only if the agent has exited.
+        let _ = self.reports.write_all(line.as_bytes()).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Commands that the user gives the agent: before and after a save, instead of a copy of the state, and as a health
-//! check. Each is run by `sh -c`, with the variables of the application.
+//! User-supplied commands: the hooks before and after a save, the snapshot command and the health check. Each runs
+//! under `sh -c` with the application's environment variables.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,21 +17,21 @@ use tokio::time::timeout;
 
 use super::agent::Agent;
 
-/// Longest time of a command that writes a snapshot.
+/// Time-out of the snapshot command.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(3600);
-/// Longest time of a command before or after a save.
+/// Time-out of the commands before and after a save.
 const HOOK_MAX: Duration = Duration::from_secs(60);
-/// How long the error output of a command that has ended is read.
+/// How long to keep reading a command's stderr after it has exited.
 const LAST_ERRORS_MAX: Duration = Duration::from_millis(50);
-/// How much of a command's error output is read for a message, in bytes.
+/// Maximum number of bytes of a command's stderr that are kept for the error message.
 const ERROR_BYTES_MAX: u64 = 4096;
 
-/// The commands that belong to a save.
+/// The commands that run as part of a save.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Hooks {
-    /// Has to succeed, or nothing is saved.
+    /// Runs before each save. If it fails, nothing is saved.
     pub(super) before_save: Option<String>,
-    /// Runs after each save, also after one that failed.
+    /// Runs after each save, even a failed one.
     pub(super) after_save: Option<String>,
     /// Writes the state to `CAIRN_SNAPSHOT`.
     pub(super) snapshot: Option<String>,
@@ -45,10 +45,11 @@ impl Hooks {
     pub(super) async fn before_save(&self, agent: &Agent) -> Result<(), Fault> {
         let Some(command) = &self.before_save else { return Ok(()) };
         let done = run(agent, command, &[], HOOK_MAX).await;
-        done.map_err(|why| FileFault::other(format!("the command of --before-save failed: {why}")).into())
+        done.map_err(|why| FileFault::other(format!("the --before-save command failed: {why}")).into())
     }
 
-    /// Runs the command after a save. Also if the save is dropped before it has ended, so that a lock is always released.
+    /// Returns a guard that runs the `--after-save` command even if the save is cancelled, so that a lock taken by
+    /// `--before-save` is always released.
     pub(super) fn after(agent: &Arc<Agent>) -> After {
         After(Some(Arc::clone(agent)))
     }
@@ -57,15 +58,15 @@ impl Hooks {
         let Some(command) = &self.after_save else { return };
         let version = saved.map(|version| version.to_string()).unwrap_or_default();
         if let Err(why) = run(agent, command, &[("CAIRN_SAVED", Path::new(&version))], HOOK_MAX).await {
-            tracing::warn!("the command of --after-save failed: {why}");
+            tracing::warn!("the --after-save command failed: {why}");
         }
     }
 
-    /// The state that the snapshot command has written. `None`: there is no such command.
+    /// Runs the snapshot command and returns its output. Returns `None` if no such command is configured.
     pub(super) async fn snapshot(&self, agent: &Agent) -> Result<Option<Snapshot>, Fault> {
         let Some(command) = &self.snapshot else { return Ok(None) };
         let snapshot = Snapshot::new(agent)?;
-        let failed = |why| Fault::from(FileFault::other(format!("the command of --snapshot failed: {why}")));
+        let failed = |why| Fault::from(FileFault::other(format!("the --snapshot command failed: {why}")));
         let path = snapshot.path();
         run(agent, command, &[("CAIRN_SNAPSHOT", path)], SNAPSHOT_MAX).await.map_err(failed)?;
         if fs::symlink_metadata(path).is_err() {
@@ -75,11 +76,11 @@ impl Hooks {
     }
 }
 
-/// A save under way, after which a command has to run.
+/// Runs the `--after-save` command when a save finishes or is cancelled.
 pub(super) struct After(Option<Arc<Agent>>);
 
 impl After {
-    /// The save has ended, with this version if it succeeded.
+    /// Runs the command. `saved` is the version if the save succeeded.
     pub(super) async fn end(mut self, saved: Option<Version>) {
         if let Some(agent) = self.0.take() {
             agent.job.terms.hooks.after_save(&agent, saved).await;
@@ -97,7 +98,7 @@ impl Drop for After {
     }
 }
 
-/// A place for a snapshot beside the state. Dropped, it is removed.
+/// A temporary location for a snapshot, next to the state. It is removed on drop.
 pub(super) struct Snapshot {
     folder: PathBuf,
     path: PathBuf,
@@ -106,7 +107,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     fn new(agent: &Agent) -> Result<Self, FileFault> {
         let folder = agent.state.hidden(".snapshot");
-        // An agent that was killed may have left one.
+        // A killed agent may have left the directory behind.
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir(&folder).map_err(|error| FileFault::new("create", &folder, &error))?;
         let path = folder.join(agent.state.path().file_name().unwrap_or_default());
@@ -120,26 +121,26 @@ impl Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        // If it stays, the next snapshot removes it.
+        // If this fails, the next snapshot removes the directory.
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
-/// Checks whether the application answers.
+/// Runs the health check.
 pub(super) async fn check_health(agent: &Agent) -> Event {
     let Some((command, limit)) = &agent.job.health else { return Event::Checked(Ok(())) };
     let checked = run(agent, command, &[], *limit).await;
     if let Err(why) = &checked
         && ["exit status: 126", "exit status: 127"].iter().any(|code| why.starts_with(code))
     {
-        // The shell could not run it: that is no word about the application.
-        agent.notes.say_once(Topic::Waiting, None, None, &format!("the command of --health cannot be run: {why}"));
+        // The shell could not run the check, so the result is no evidence about the application.
+        agent.notes.say_once(Topic::Waiting, None, None, &format!("cannot run the --health command: {why}"));
         return Event::Checked(Ok(()));
     }
     Event::Checked(checked)
 }
 
-/// Runs a command to its end. It is killed, with what it started, when the future is dropped or after `limit`.
+/// Runs a command to completion. Its process group is killed after `limit`, or if the future is dropped.
 async fn run(agent: &Agent, command: &str, variables: &[(&str, &Path)], limit: Duration) -> Result<(), String> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).envs(agent.variables(None)).envs(variables.iter().copied());
@@ -156,7 +157,7 @@ async fn run(agent: &Agent, command: &str, variables: &[(&str, &Path)], limit: D
     };
     let ended = async {
         tokio::pin!(reading);
-        // A process that it leaves in the background may hold the pipe for long.
+        // A background process of the command may keep the pipe open, so do not wait for the pipe to close.
         let status = tokio::select! {
             status = child.wait() => status,
             () = &mut reading => return child.wait().await,
@@ -180,13 +181,13 @@ async fn run(agent: &Agent, command: &str, variables: &[(&str, &Path)], limit: D
     }
 }
 
-/// A process group. Dropped, what is left of it is killed.
+/// A process group that is killed on drop.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(pid) = self.0 {
-            // Usually nothing is left.
+            // The group has usually exited already.
             let _ = kill_process_group(pid, Signal::KILL);
         }
     }

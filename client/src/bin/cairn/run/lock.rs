@@ -1,5 +1,5 @@
-//! A locked file that goes with its holder, however that ends: there is one agent a name on each node, one guard of it,
-//! and one agent a state path.
+//! File locks that are released however their holder exits. They allow one agent and one guard per name on each node,
+//! and one agent per state path.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,12 +10,12 @@ use cairn_store::name::Name;
 use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 
-/// Attempts to open a file that its last holder has just removed.
+/// Attempts to take a lock whose file is being removed concurrently by its previous holder.
 const TRIES: u32 = 64;
-/// How many bytes of the name's hash make the file's name.
+/// Number of bytes of the name's hash that are used in the file name.
 const HASH_BYTES: usize = 16;
 
-/// Held until it is dropped.
+/// A lock that is held until it is dropped.
 #[derive(Debug)]
 pub(super) struct Lock {
     file: File,
@@ -23,7 +23,7 @@ pub(super) struct Lock {
 }
 
 impl Lock {
-    /// The file for a name, in a node's spool. `what` distinguishes kinds of holders.
+    /// Returns the path of the lock file for `name` in a node's spool. `what` is the kind of holder.
     pub(super) fn path(spool: &Path, what: &str, name: &Name) -> PathBuf {
         let hash = blake3::hash(name.as_str().as_bytes());
         let hash: String = hash.as_bytes().iter().take(HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
@@ -41,9 +41,10 @@ impl Lock {
                 Err(Errno::WOULDBLOCK) => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
-            // Its last holder may have removed it in between.
+            // The previous holder may have removed the file between `open` and `flock`.
             let own = file.metadata()?;
-            // An agent of another user may come after this one; if the file is not ours, it has been seen to.
+            // The next agent may run as another user. This fails if another user owns the file, but that user has
+            // already set the mode.
             let _ = file.set_permissions(fs::Permissions::from_mode(0o660));
             if fs::metadata(path).is_ok_and(|there| (there.dev(), there.ino()) == (own.dev(), own.ino())) {
                 return Ok(Some(Self { file, path: path.into() }));
@@ -55,7 +56,8 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Removed while it is held, so that no process waits for a file without a name. A file that remains does no harm.
+        // Remove the file before unlocking it, so that no process ends up holding an unlinked file. A leftover file
+        // is harmless.
         let _ = fs::remove_file(&self.path);
         let _ = flock(&self.file, FlockOperation::Unlock);
     }
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_has_it_and_it_goes_with_its_holder() {
+    fn lock_is_exclusive_and_released_on_drop() {
         let dir = tempfile::tempdir().unwrap();
         let path = Lock::path(dir.path(), "run", &"a/b".parse().unwrap());
         assert_ne!(path, Lock::path(dir.path(), "run", &"a/c".parse().unwrap()));

@@ -1,4 +1,4 @@
-//! An agent's requests about its name: it looks at it, brings its versions here, claims it and gives it up.
+//! The agent's requests for its name: look it up, load its versions, claim it and release it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,17 +18,17 @@ use cairn_store::segment::{Epoch, Kind, Version};
 use tokio::sync::Mutex;
 
 use super::agent::{Agent, RELEASE_MAX};
-use super::keeper::Keeper;
+use super::renewal::Keeper;
 
 /// Shortest time-out of a renewal. The cluster remembers the reply a little longer (R6).
 const RENEWAL_MIN: Duration = Duration::from_millis(200);
 
-/// The name of an agent in the cluster.
+/// Tracks the agent's name in the cluster.
 pub(super) struct NameWork {
     standby: Mutex<Standby>,
 }
 
-/// A claim that was granted, and its lease.
+/// The result of a request, with the lease keeper if it was a successful claim with a lease.
 pub(super) struct Claim {
     pub(super) event: Event,
     pub(super) keeper: Option<Keeper>,
@@ -39,7 +39,7 @@ impl NameWork {
         Self { standby: Mutex::new(Standby::new(agent.client.clone(), agent.job.name.clone(), None)) }
     }
 
-    /// Looks at the name, after a change if `wait` is set, and at the path.
+    /// Looks up the name. With `wait`, first waits for it to change. With `path`, also classifies the local state.
     pub(super) async fn look(&self, agent: &Agent, wait: bool, path: bool) -> Event {
         let mut standby = self.standby.lock().await;
         let looked = async {
@@ -53,11 +53,11 @@ impl NameWork {
             return Event::Failed(fault);
         }
         let seen = standby.known().map(|known| seen(agent, known, standby.pins().clone()));
-        let here = if path { judge(agent, standby.known(), seen.as_ref()).await.0 } else { Here::Nothing };
+        let here = if path { classify(agent, standby.known(), seen.as_ref()).await.0 } else { Here::Nothing };
         Event::Seen(seen, here)
     }
 
-    /// Brings the newest version to this node, and to the path.
+    /// Loads the newest version onto this node and, with `to_path`, writes it to the state path.
     pub(super) async fn receive(&self, agent: &Agent, to_path: bool) -> Event {
         let mut standby = self.standby.lock().await;
         match receive(agent, &mut standby, to_path).await {
@@ -66,12 +66,12 @@ impl NameWork {
         }
     }
 
-    /// The digest of the newest version, if it is this one.
+    /// Returns the digest of `version`, if that is the newest version.
     pub(super) async fn digest_of(&self, version: Option<Version>) -> Option<Digest> {
         self.standby.lock().await.known().filter(|known| known.head == version)?.digest
     }
 
-    /// Forgets what was brought to the path: the command has used it.
+    /// Forgets which version is at the state path, because the command may now modify it.
     pub(super) async fn set_used(&self) {
         self.standby.lock().await.set_applied(None);
     }
@@ -90,7 +90,7 @@ async fn receive(agent: &Agent, standby: &mut Standby, to_path: bool) -> Result<
     let seen = seen(agent, &known, BTreeSet::new());
     let mut applied = known.applied;
     if known.head.is_some() {
-        let (here, print) = judge(agent, Some(&known), Some(&seen)).await;
+        let (here, print) = classify(agent, Some(&known), Some(&seen)).await;
         applied = if here == Here::Newest { known.head } else { None };
         if applied != known.applied {
             standby.set_applied(applied);
@@ -119,7 +119,7 @@ async fn receive(agent: &Agent, standby: &mut Standby, to_path: bool) -> Result<
     Ok(Event::Received { version: now.applied, digest: now.digest.filter(|_| now.applied.is_some()), print })
 }
 
-/// Moves what is at the path aside, unless it is a copy of a version.
+/// Moves the local state aside, unless it is a copy of a version.
 fn put_aside(agent: &Agent, here: Here, head: Option<Version>) -> Result<(), Fault> {
     let path = agent.state.path();
     let moved = match here {
@@ -129,18 +129,19 @@ fn put_aside(agent: &Agent, here: Here, head: Option<Version>) -> Result<(), Fau
     };
     if let Some(aside) = moved {
         let (path, aside) = (path.display(), aside.display());
-        let message = format!("the state at {path} was not a version, and another one continues: it is {aside} now");
+        let message =
+            format!("the state at {path} is not a saved version and has been superseded: moved it to {aside}");
         agent.notes.say(Topic::Replaced, None, head, &message);
     }
     Ok(())
 }
 
-/// Finds out whose state is at the path.
-async fn judge(agent: &Agent, known: Option<&Standing>, seen: Option<&Seen>) -> (Here, Option<Print>) {
+/// Classifies the local state by comparing it with its marker and the newest version.
+async fn classify(agent: &Agent, known: Option<&Standing>, seen: Option<&Seen>) -> (Here, Option<Print>) {
     let print = if agent.state.is_blank() { None } else { agent.state.look().await };
     let Some(print) = print else { return (Here::Nothing, None) };
     let (mark, newest) = (agent.mark(), known.and_then(|known| known.digest));
-    // Reading a large state takes time: it is read only if it can be a version.
+    // Hashing a large state is slow, so do it only if the state could match a version.
     let size = known.and_then(|known| known.size);
     let can_be = agent.state.size().is_none_or(|here| Some(here) == size)
         || mark.as_ref().is_some_and(|mark| mark.held == Held::Copy);
@@ -160,7 +161,7 @@ fn seen(agent: &Agent, known: &Standing, pinned: BTreeSet<Version>) -> Seen {
     }
 }
 
-/// Claims the name, and keeps the lease from then on.
+/// Claims the name and starts renewing the lease.
 pub(super) async fn claim(agent: &Agent, if_epoch: Option<Epoch>) -> Claim {
     let name = agent.job.name.clone();
     let options = ClaimOptions {
@@ -170,7 +171,7 @@ pub(super) async fn claim(agent: &Agent, if_epoch: Option<Epoch>) -> Claim {
         request: request::new_id(),
         name: name.clone(),
     };
-    // Before the request is sent (R5).
+    // Count the term from before the request is sent (R5).
     let asked = Moment::now();
     let event = match agent.home.client(agent.job.request_timeout()).claim(options).await {
         Ok(claimed) => {
@@ -186,7 +187,7 @@ pub(super) async fn claim(agent: &Agent, if_epoch: Option<Epoch>) -> Claim {
     Claim { event, keeper: None }
 }
 
-/// Moves what a command left aside, and brings an older version to the path.
+/// Moves the failing command's state aside, and loads an older version to the state path.
 pub(super) async fn go_back(agent: &Agent, below: Option<Version>) -> Event {
     match bring_older(agent, below).await {
         Ok(found) => Event::WentBack(found),
@@ -200,7 +201,7 @@ async fn bring_older(agent: &Agent, below: Option<Version>) -> Result<Option<(Ve
     let Some(version) = shown.versions.iter().map(|detail| detail.version).filter(older).max() else {
         return Ok(None);
     };
-    // The copy of the state stays until the version is there.
+    // Move the state aside instead of deleting it, in case the load fails.
     let (path, epoch) = (agent.state.path(), Some(shown.summary.epoch));
     let aside = aside::put_aside(path)?;
     let output = Some(Output::File { path: path.into(), force: true, link: false });
@@ -209,21 +210,22 @@ async fn bring_older(agent: &Agent, below: Option<Version>) -> Result<Option<(Ve
     let print = agent.state.look().await;
     let digest: Digest = loaded.digest;
     agent.state.set_known(print, Some(digest));
-    let put = aside.map(|aside| format!("; what the command left is {} now", aside.display())).unwrap_or_default();
-    let pinned = if below.is_some() { "; the newer one stays pinned: see `cairn history`" } else { "" };
-    let message = format!("the command keeps failing: it continues with version {version}{put}{pinned}");
+    let put = aside.map(|aside| format!("; its last state was moved to {}", aside.display())).unwrap_or_default();
+    let pinned = if below.is_some() { "; the newer version stays pinned: see `cairn history`" } else { "" };
+    let message = format!("the command keeps failing: rolling back to version {version}{put}{pinned}");
     agent.notes.say(Topic::Replaced, epoch, Some(version), &message);
     Ok(print.map(|print| (version, print)))
 }
 
-/// Gives up the name, so that no node has to wait for the end of the lease.
+/// Releases the name, so that other nodes need not wait for the lease to expire.
 pub(super) async fn release(agent: &Agent, epoch: Epoch) -> Event {
     let client = agent.home.any(RELEASE_MAX);
     let released = client.release(request::new_id(), &agent.job.name, epoch).await;
     Event::Released(released.map_err(Fault::from))
 }
 
-/// Pins a version, unless it is pinned already. The machine knows whether that is its own pin, whose answer was lost.
+/// Pins a version unless it is already pinned. The state machine knows whether an existing pin is its own, from a
+/// request whose reply was lost.
 pub(super) async fn pin(agent: &Agent, version: Version) -> Event {
     let pinned = async {
         let shown = agent.client.show(&agent.job.name).await?;
@@ -231,7 +233,7 @@ pub(super) async fn pin(agent: &Agent, version: Version) -> Event {
             Some(detail) if !detail.pinned => {
                 agent.client.pin(request::new_id(), &agent.job.name, version).await.map(|()| true)
             }
-            // Retention has deleted it, or it has a pin.
+            // Retention has deleted the version, or it is already pinned.
             _ => Ok(false),
         }
     };
@@ -245,7 +247,7 @@ pub(super) async fn pin(agent: &Agent, version: Version) -> Event {
 pub(super) async fn unpin(agent: &Agent, version: Version) -> Event {
     match agent.client.unpin(request::new_id(), &agent.job.name, Some(version)).await {
         Ok(()) => Event::Unpinned(version),
-        // The version is gone, and the pin with it.
+        // The version was deleted, and its pin with it.
         Err(error) if error.code == Code::NotFound => Event::Unpinned(version),
         Err(error) => Event::NotPinned(error.into()),
     }

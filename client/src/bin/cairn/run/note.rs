@@ -1,4 +1,4 @@
-//! The agent's messages: a line each on stderr, and the status for systemd. The standard output is the command's.
+//! The agent's messages: one line each on stderr, and the status for systemd. Standard output belongs to the command.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -25,11 +25,11 @@ struct Line<'a> {
     message: &'a str,
 }
 
-/// Maximum number of lines that wait for a reader. Later ones are dropped: the agent never waits for its reader.
+/// Maximum number of queued lines. Further lines are dropped, so that a slow reader never blocks the agent.
 const LINES_MAX: usize = 1024;
-/// Of the saves in this time, one gets a line.
+/// By default, at most one successful save is reported in this interval.
 const SAVES_EVERY: Duration = Duration::from_secs(3600);
-/// How long the last lines are waited for in the end.
+/// Longest wait for queued lines to be written when the agent exits.
 const END_MAX: Duration = Duration::from_secs(1);
 
 /// The messages of one agent.
@@ -37,11 +37,11 @@ pub(super) struct Notes {
     name: Name,
     format: Format,
     lines: Option<SyncSender<String>>,
-    /// Ends when the last line is written.
+    /// Disconnects once the last line has been written.
     written: Mutex<Receiver<()>>,
-    /// The last message of each topic that repeats itself.
+    /// The last message of each topic whose repetitions are suppressed.
     last: Mutex<BTreeMap<Topic, String>>,
-    /// When a save gets a line again.
+    /// Earliest time at which the next save is reported.
     next_save: Mutex<Option<Instant>>,
 }
 
@@ -52,7 +52,7 @@ impl Notes {
         std::thread::spawn(move || {
             let _writing = writing;
             for line in queue {
-                // Without a place for notes there is nothing more to say.
+                // A failed write to stderr cannot be reported.
                 let _ = writeln!(std::io::stderr().lock(), "{line}");
             }
         });
@@ -66,13 +66,13 @@ impl Notes {
         }
     }
 
-    /// Reports to systemd that the agent has started, or that it ends.
+    /// Notifies systemd that the agent is ready or stopping.
     pub(super) fn notify(&self, state: NotifyState<'_>) {
-        // Without systemd nothing listens.
+        // Best effort: the agent may not be running under systemd.
         let _ = sd_notify::notify(&[state]);
     }
 
-    /// Prints a note of the machine.
+    /// Prints a message from the state machine.
     pub(super) fn print(&self, note: Note) {
         let Note { topic, epoch, version, text, once } = note;
         if once {
@@ -85,13 +85,14 @@ impl Notes {
         }
     }
 
-    /// Prints what happened.
+    /// Prints a message unconditionally.
     pub(super) fn say(&self, topic: Topic, epoch: Option<Epoch>, version: Option<Version>, text: &str) {
         self.forget_troubles();
         self.write(topic, epoch, version, text);
     }
 
-    /// Whether a save gets a line: one in [`SAVES_EVERY`] does, and every one if that was asked for.
+    /// Returns whether to report this save: one per [`SAVES_EVERY`], or every save with JSON output or log level
+    /// `info`.
     fn is_due(&self) -> bool {
         if self.format != Format::Table || tracing::enabled!(tracing::Level::INFO) {
             return true;
@@ -104,7 +105,7 @@ impl Notes {
         due
     }
 
-    /// An earlier obstacle has passed: if it returns, it is printed again.
+    /// Forgets reported problems, so that they are printed again if they recur.
     fn forget_troubles(&self) {
         self.last().retain(|topic, _| !matches!(topic, Topic::SaveFailed | Topic::Waiting));
     }
@@ -129,12 +130,12 @@ impl Notes {
         }
     }
 
-    /// Prints what happened, unless it is the last line of its topic again.
+    /// Prints a message unless it repeats the previous one of its topic.
     pub(super) fn say_once(&self, topic: Topic, epoch: Option<Epoch>, version: Option<Version>, text: &str) {
         let before = self.last().insert(topic, text.into());
-        // Of what is waited for the first line is enough: the others differ in milliseconds.
-        let told = before.as_deref().is_some_and(|before| before == text || topic == Topic::Waiting);
-        if !told {
+        // Print only the first waiting message: later ones differ only in their times.
+        let is_repeat = before.as_deref().is_some_and(|before| before == text || topic == Topic::Waiting);
+        if !is_repeat {
             self.write(topic, epoch, version, text);
         }
     }

@@ -1,32 +1,32 @@
-//! The messages between an agent and its guard: one JSON object a line, over a socket pair.
+//! Messages between an agent and its guard: one JSON object per line, over a socket pair.
 
 use cairn_client::agent::Ended;
 use cairn_client::lease::Moment;
 use serde::{Deserialize, Serialize};
 
-/// The agent's part. The end of it is an order too: to kill at once.
+/// A message from the agent to the guard. Closing the socket has the same effect as `Kill`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Order {
-    /// The lease lasts: ask the command to end at `stop`, and kill it at `kill`, unless another one follows. The first one
-    /// starts it.
+    /// Sets the lease deadlines: send SIGTERM to the command at `stop` and kill it at `kill`, unless they are
+    /// extended. The first such order starts the command.
     Until { stop: Moment, kill: Moment },
-    /// Pass a signal on.
+    /// Forwards a signal to the command.
     Signal(i32),
-    /// Kill all of it.
+    /// Kills the command and all its descendants.
     Kill,
 }
 
-/// The guard's part.
+/// A message from the guard to the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Word {
-    /// The command runs.
+    /// The command has started.
     Started { pid: i32 },
-    /// The lease was not renewed in time: the command was asked to end.
+    /// The lease was not renewed in time, so the command is being sent SIGTERM.
     Stopping,
-    /// All of it is gone.
+    /// The command and all its descendants have exited.
     Ended(Ended),
-    /// It could not be started.
+    /// The command could not be started.
     Failed(String),
 }

@@ -1,8 +1,8 @@
-//! Saves the state of one ownership.
+//! Saves the state while the agent owns the name.
 //!
-//! The application may save by itself meanwhile. So each save names the version it follows, and is refused if another one
-//! came in between; then the state is looked at again. A version of the application is never followed by what it had
-//! before.
+//! The application may also save by itself. Each save therefore names the version it follows, and is refused if
+//! another version was committed in between; the state is then copied again. This ensures that an older state never
+//! supersedes a version that the application saved.
 
 use std::fs::File;
 use std::io;
@@ -24,19 +24,19 @@ use super::hook::Hooks;
 use super::stage::{self, Staged};
 use crate::args::CopiesArgs;
 
-/// Attempts to save a state while the application saves by itself.
+/// Attempts to save while the application's own saves keep conflicting.
 const TRIES: u32 = 4;
 
-/// How the state is saved.
+/// Options for the agent's saves.
 #[derive(Clone, Debug)]
 pub(super) struct Terms {
     pub(super) every: Option<Duration>,
     pub(super) replicas: u8,
     pub(super) ack: Ack,
-    /// Whether fewer copies are enough while a node is down: the user chose no number.
+    /// Whether fewer copies are enough while a node is down. True unless `--ack` or `--replicas` was given.
     pub(super) degradable: bool,
     pub(super) keep: u32,
-    /// The versions that go into the global storage.
+    /// Policy for uploads to global storage.
     pub(super) archive: Option<Policy>,
     pub(super) hooks: Hooks,
 }
@@ -56,26 +56,26 @@ struct Newest {
     size: Option<u64>,
 }
 
-/// The saves of an agent.
+/// Performs the agent's saves and tracks the newest version.
 #[derive(Default)]
 pub(super) struct Saver {
     newest: Mutex<Newest>,
 }
 
 impl Saver {
-    /// This is the newest version, and its digest if that is known.
+    /// Records the newest version, and its digest if known.
     pub(super) async fn begin(&self, version: Option<Version>, digest: Option<Digest>) {
         *self.newest.lock().await = Newest { version, digest, size: None };
     }
 
-    /// The command starts from this version.
+    /// Records the version that the command starts from, unless it or a newer one is already known.
     pub(super) async fn expect(&self, version: Option<Version>) {
         if self.newest.lock().await.version < version {
             self.begin(version, None).await;
         }
     }
 
-    /// Saves what is at the path, or what the snapshot command writes.
+    /// Saves the state at the path, or the output of the snapshot command.
     pub(super) async fn save(
         &self,
         agent: &Arc<Agent>,
@@ -121,7 +121,7 @@ impl Saver {
                 if_version: Some(newest.version.unwrap_or(Version::NONE)),
                 ..SaveOptions::new(agent.job.name.clone(), Source::Spooled(spooled))
             };
-            // From now on another version may be the newest, whether or not this agent receives the answer.
+            // The save may commit even if its reply is lost, so the cached digest is no longer reliable.
             newest.digest = None;
             let saved = if terms.degradable && ack.is_none() {
                 agent.client.save_degraded(options).await.map(|done| (done.saved, done.under_replicated))
@@ -142,13 +142,13 @@ impl Saver {
                 Err(fault) => return Err(Unsaved::Failed(fault)),
             }
         }
-        let busy = FileFault::other("the application saves by itself faster than this agent can follow");
+        let busy = FileFault::other("the application's own saves conflicted with every attempt to save");
         Err(Unsaved::Failed(busy.into()))
     }
 }
 
 impl Newest {
-    /// Whether the application has saved by itself since.
+    /// Returns whether the application has saved a newer version by itself.
     async fn is_behind(&self, agent: &Agent) -> Result<bool, Unsaved> {
         let shown = agent.client.show(&agent.job.name).await.map_err(|error| match error.code {
             Code::NotFound => Unsaved::Lost(error.into()),
@@ -157,7 +157,7 @@ impl Newest {
         Ok(shown.summary.head != self.version)
     }
 
-    /// Looks up the newest version after a save was refused. Returns whether it is another one than was known.
+    /// Looks up the newest version after a refused save. Returns whether it differs from the known one.
     async fn catch_up(&mut self, agent: &Agent, epoch: Epoch, kind: Kind) -> Result<bool, Unsaved> {
         let name = &agent.job.name;
         let shown = match agent.client.show(name).await {
@@ -166,24 +166,25 @@ impl Newest {
             Err(error) => return Err(Unsaved::Failed(error.into())),
         };
         let SegmentDetail { summary, .. } = shown;
-        // Not by the owner's name: a node can get another one. Every takeover raises the epoch.
+        // Compare epochs, not owner names: a node can be renamed, and every takeover raises the epoch.
         if summary.epoch != epoch || summary.owner.is_none() {
             let message = format!("the epoch of {name} is {}", summary.epoch);
             return Err(Unsaved::Lost(Error::new(Code::Conflict, message).into()));
         }
         if summary.head.is_none() && summary.kind != kind {
             let path = agent.state.path().display();
-            let message = format!("{path} is a {kind}, and {name} is the name of a {}", summary.kind);
-            let hint = "end the agent, free the name with `cairn rm`, and end --state with a slash if it is a folder";
+            let message = format!("{path} is a {kind}, but {name} is registered as a {}", summary.kind);
+            let hint =
+                "stop the agent, remove the name with `cairn rm`, and end --state with a slash if it is a directory";
             return Err(Unsaved::Failed(Error::new(Code::Conflict, message).hint(hint).into()));
         }
-        let news = summary.head != self.version;
+        let changed = summary.head != self.version;
         *self = Self { version: summary.head, digest: summary.digest, size: summary.size };
-        Ok(news)
+        Ok(changed)
     }
 }
 
-/// Whether a copy has the bytes of the newest version, so that nothing has to be saved.
+/// Returns whether `staged` is identical to the newest version, so that no save is needed.
 async fn is_version(staged: &Staged, newest: &Newest) -> bool {
     let Some(digest) = newest.digest.filter(|_| newest.size.is_none_or(|size| size == staged.size)) else {
         return false;
@@ -197,7 +198,7 @@ async fn is_version(staged: &Staged, newest: &Newest) -> bool {
     matches!(hashed.await, Ok(Ok(found)) if found == digest)
 }
 
-/// Copies the state into the spool: what was inspected, and nothing else.
+/// Copies the state into the spool. Fails if it was opened or written since the inspection that produced `look`.
 async fn take(agent: &Agent, look: Look, live: bool) -> Result<Staged, Fault> {
     let spool = &agent.home.spool;
     if live && let Some(snapshot) = agent.job.terms.hooks.snapshot(agent).await? {
@@ -206,25 +207,26 @@ async fn take(agent: &Agent, look: Look, live: bool) -> Result<Staged, Fault> {
     let staged = stage::stage(spool, agent.state.path()).await?;
     let now = agent.state.look().await;
     let opened = staged.writers == Writers::Present && look.writer != Writer::Open;
-    // A file that was replaced by a rename is whole, whichever of the two was copied.
+    // A file that was replaced by a rename is consistent, whether the old or the new one was copied.
     let written = now.is_some_and(|now| now.file == look.print.file && now.content != look.print.content);
     if !staged.only_databases && (opened || written) {
         let message = format!("{} changed while it was saved", agent.state.path().display());
-        return Err(FileFault::other(message).hint("it is saved once nothing writes to it").into());
+        return Err(FileFault::other(message).hint("wait: the state is saved once no process writes to it").into());
     }
-    // After a power cut the state on this disk counts, if no other node has owned the name: it must not be older.
+    // After a power cut, the agent resumes from the local state if no other node has owned the name. That state must
+    // therefore not be older than the saved version.
     agent.state.sync().await?;
     Ok(staged)
 }
 
-/// Looks at what is to be saved.
+/// Inspects the state before a save.
 pub(super) async fn inspect(agent: &Agent, live: bool) -> Event {
     if let Err(fault) = agent.state.check() {
         return Event::NotSaved(Unsaved::Failed(fault.into()));
     }
     let print = if agent.state.is_blank() { None } else { agent.state.look().await };
     if live && agent.job.terms.hooks.has_snapshot() {
-        // Only the command knows whether the state has changed.
+        // Only the snapshot command can show whether the state has changed.
         let print = print.unwrap_or(Print { file: 0, content: 0, sure: false });
         let print = Print { sure: false, ..print };
         return Event::Inspected(Some(Look { print, writer: Writer::None, sound: true }));

@@ -1,4 +1,4 @@
-//! Signals, as orders to an agent.
+//! Turns signals into orders for the agent.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::agent::Orders;
 
-/// The signals that an agent handles. Once this exists they do not end the process by themselves.
+/// The agent's signal handlers. Once they are installed, these signals no longer terminate the process.
 pub(super) struct Signals {
     int: Signal,
     term: Signal,
@@ -32,7 +32,7 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal that asks this process to end.
+    /// Waits for SIGINT or SIGTERM.
     pub(super) async fn end(&mut self) {
         while !matches!(self.next().await, Order::End(_)) {}
     }

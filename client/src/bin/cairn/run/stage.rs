@@ -1,11 +1,11 @@
-//! Takes a copy of the state that is worth saving, into the spool of this machine's node.
+//! Copies the state into the local node's spool, ready to be saved.
 //!
 //! - A file is cloned or copied.
-//! - A folder becomes a tar stream.
-//! - An SQLite database, alone or anywhere in the folder, becomes a snapshot with every transaction that was committed
-//!   before. Its sidecars are left out.
+//! - A directory becomes a tar stream.
+//! - An SQLite database, on its own or anywhere in the directory, becomes a snapshot with all transactions committed
+//!   before it. Its sidecar files are omitted.
 //!
-//! If a process had another file open for writing, the copy may hold half of a change: [`Staged::writers`].
+//! If a process had any other file open for writing, the copy may contain a partial change: see [`Staged::writers`].
 
 use std::fs::{self, File};
 use std::io;
@@ -23,43 +23,44 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-/// A copy of the state, and what is known of it.
+/// A copy of the state in the spool.
 #[derive(Debug)]
 pub(super) struct Staged {
-    /// The copy, for [`Source::Spooled`](cairn_client::save::Source::Spooled). Dropped, it is removed.
+    /// The copy, for [`Source::Spooled`](cairn_client::save::Source::Spooled). It is removed on drop.
     pub(super) spooled: Spooled,
-    /// In bytes.
+    /// Size in bytes.
     pub(super) size: u64,
     pub(super) kind: Kind,
     /// Whether a process had any of the files open for writing, before or after they were copied. Databases do not
     /// count.
     pub(super) writers: Writers,
-    /// Whether it consists of database snapshots only: a crash of the application casts no doubt on them.
+    /// Whether the copy contains only database snapshots, which are consistent even after the application has
+    /// crashed.
     pub(super) only_databases: bool,
 }
 
-/// Copies the state at `path` into the spool. If the future is dropped, the copy is removed and no process continues.
+/// Copies the state at `path` into the spool. Dropping the future removes the copy and kills any helper process.
 pub(super) async fn stage(spool: &Spool, path: &Path) -> Result<Staged, Fault> {
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let (stager, path) = (Stager { spool: spool.clone(), runtime: Handle::current(), stop }, path.to_owned());
     let staged = spawn_blocking(move || stager.stage(&path)).await;
-    staged.unwrap_or_else(|error| Err(FileFault::other(format!("the state could not be copied: {error}")).into()))
+    staged.unwrap_or_else(|error| Err(FileFault::other(format!("cannot copy the state: {error}")).into()))
 }
 
-/// The files beside an SQLite database at `path` that hold a part of its content: its rollback journal and its
-/// write-ahead log. A change may show in them alone. None beside any other state.
+/// Returns the paths of the rollback journal and the write-ahead log if `path` is an SQLite database, and nothing
+/// otherwise. A change to the database may affect only these files.
 pub(super) fn sidecars(path: &Path) -> Vec<PathBuf> {
     let source = SourceFile::open(path).ok().filter(|source| is_database(path, source.file()));
     let [journal, log, _index] = database::sidecars(path);
     source.map(|_| vec![journal, log]).unwrap_or_default()
 }
 
-/// Whether a process is writing the state at `path`, and whether it consists of databases only.
+/// Returns whether a process is writing the state at `path`, and whether the state contains only databases.
 pub(super) async fn examine(path: &Path) -> (Writers, bool) {
     let path = path.to_owned();
     let examined = spawn_blocking(move || match File::open(&path) {
-        Ok(file) if file.metadata().is_ok_and(|there| there.is_dir()) => examine_folder(&path),
+        Ok(file) if file.metadata().is_ok_and(|there| there.is_dir()) => examine_dir(&path),
         Ok(file) if is_database(&path, &file) => (Writers::Absent, true),
         Ok(file) => (writers::of(file), false),
         Err(_) => (Writers::Unknown, false),
@@ -70,7 +71,7 @@ pub(super) async fn examine(path: &Path) -> (Writers, bool) {
 struct Stager {
     spool: Spool,
     runtime: Handle,
-    /// The copy is no longer needed.
+    /// Cancelled when the copy is no longer needed.
     stop: CancellationToken,
 }
 
@@ -88,13 +89,13 @@ impl Stager {
             return Ok(Staged { spooled, size, kind: Kind::File, writers, only_databases: true });
         }
         let before = writers::of(source.file());
-        let spooled = self.spool.copy(&source, &mut |_| self.go_on())?;
+        let spooled = self.spool.copy(&source, &mut |_| self.check_cancelled())?;
         let writers = before.max(writers::of(source.file()));
         Ok(Staged { spooled, size: source.size(), kind: Kind::File, writers, only_databases: false })
     }
 
     fn folder(&self, path: &Path) -> Result<Staged, Fault> {
-        let (before, _) = examine_folder(path);
+        let (before, _) = examine_dir(path);
         let target = self.spool.writer()?;
         let (mut databases, mut others) = (0_u64, 0_u64);
         let mut snapshot = |path: &Path, file: &File| {
@@ -103,12 +104,12 @@ impl Stager {
                 return Ok(None);
             };
             databases += 1;
-            // Its name in the spool goes at once.
+            // The snapshot's file is unlinked when this closure returns; the open descriptor keeps it readable.
             let opened = File::open(snapshot.path());
             Ok(Some(opened.map_err(|error| FileFault::new("read", snapshot.path(), &error))?))
         };
-        pack_with(path, target.file(), target.path(), &mut |_| self.go_on(), &mut snapshot)?;
-        let (size, writers) = (size_of(&target)?, before.max(examine_folder(path).0));
+        pack_with(path, target.file(), target.path(), &mut |_| self.check_cancelled(), &mut snapshot)?;
+        let (size, writers) = (size_of(&target)?, before.max(examine_dir(path).0));
         let only_databases = databases > 0 && others == 0;
         Ok(Staged { spooled: target.commit_tree(), size, kind: Kind::Tree, writers, only_databases })
     }
@@ -131,15 +132,15 @@ impl Stager {
         Ok(None)
     }
 
-    /// An error ends the copy.
-    fn go_on(&self) -> io::Result<()> {
+    /// Returns an error once the copy is cancelled, which aborts it.
+    fn check_cancelled(&self) -> io::Result<()> {
         if self.stop.is_cancelled() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     }
 }
 
-/// Whether a process has a file in a folder open for writing, and whether the folder holds databases only. Databases do not
-/// count as open, because their snapshots are whole in any case.
-fn examine_folder(folder: &Path) -> (Writers, bool) {
+/// Returns whether a process has a file in the directory open for writing, and whether it contains only databases.
+/// Open databases are ignored, because their snapshots are always consistent.
+fn examine_dir(folder: &Path) -> (Writers, bool) {
     let (mut databases, mut found, mut others) = (Databases::default(), false, false);
     let writers = writers::in_folder(folder, &mut |path, file| {
         let name = path.as_os_str().as_bytes();

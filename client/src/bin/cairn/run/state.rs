@@ -1,4 +1,4 @@
-//! The path of the state, and the mark beside it.
+//! The state path and the marker file next to it.
 
 use std::ffi::OsString;
 use std::fs::{self, Metadata, OpenOptions};
@@ -25,59 +25,63 @@ use rustix::fs::syncfs;
 use super::stage::sidecars;
 use crate::report::Report;
 
-/// Most entries of a folder that are looked at. With more, every look finds a change.
+/// Maximum number of directory entries that are scanned. A larger state always counts as changed.
 const ENTRIES_MAX: usize = 1_000_000;
-/// File systems count time in ticks: a file that was written this short a time ago may be written again without another
-/// time.
+/// Allowance for the file system's coarse clock. A file written more recently can be written again without its
+/// timestamps changing.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The path of the state. Clones share what is known of its content.
+/// The state path. Clones share the cached digest.
 #[derive(Clone, Debug)]
 pub(super) struct StatePath {
     path: PathBuf,
-    /// Whether it was given with a slash at its end.
+    /// Whether the path was given with a trailing slash.
     is_folder: bool,
-    /// The digest of a content that was read or brought there.
+    /// The digest of the content last hashed or loaded, with its fingerprint.
     known: Arc<Mutex<Option<(Print, Digest)>>>,
 }
 
 impl StatePath {
-    /// Checks that the folder of the path exists, and that what is at the path can be saved and replaced. A path that
-    /// ends with a slash is a folder, and is created.
+    /// Checks that the parent directory exists and that the path can be saved and replaced. A path with a trailing
+    /// slash is a directory, and is created if it is missing.
     pub(super) fn open(given: &Path) -> Result<Self, Report> {
         let failed = |doing: &str, path: &Path, error: &io::Error, hint: &str| {
             Report::from(Fault::from(FileFault::new(doing, path, error).hint(hint)))
         };
         let path = std::path::absolute(given)
-            .map_err(|error| failed("use", given, &error, "give the path of a file or of a folder"))?;
-        // Without a slash at its end, which would lead through a link, and so that a name can be put beside it.
+            .map_err(|error| failed("use", given, &error, "specify the path of a file or directory"))?;
+        // Strip a trailing slash: it would make lookups follow a symlink, and sibling names are derived from the
+        // path.
         let path: PathBuf = path.components().collect();
         if path.file_name().is_none() {
-            return Err(Report::invalid(format!("{} cannot be replaced", path.display()), "give a path below it"));
+            return Err(Report::invalid(format!("{} cannot be replaced", path.display()), "choose a path inside it"));
         }
         let folder = path.parent().unwrap_or(Path::new("/"));
         match fs::metadata(folder) {
             Ok(there) if there.is_dir() => {}
             Ok(_) => {
-                return Err(Report::invalid(format!("{} is not a folder", folder.display()), "choose another path"));
+                return Err(Report::invalid(
+                    format!("{} is not a directory", folder.display()),
+                    "choose another path",
+                ));
             }
             Err(error) => {
-                return Err(failed("use", folder, &error, "create the folder first, or choose another path"));
+                return Err(failed("use", folder, &error, "create the directory first, or choose another path"));
             }
         }
         let is_folder = given.as_os_str().as_bytes().ends_with(b"/");
         match fs::symlink_metadata(&path) {
             Ok(there) if there.is_file() && is_folder => {
-                let message = format!("{} is a file, and was given as a folder", path.display());
-                return Err(Report::invalid(message, "leave out the slash at its end, or choose another path"));
+                let message = format!("{} is a file, but the trailing slash means a directory", path.display());
+                return Err(Report::invalid(message, "omit the trailing slash, or choose another path"));
             }
             Ok(there) if there.is_file() || there.is_dir() => tree::check_unmounted(&path).map_err(|error| {
-                let hint = "a newer version could not take its place: give a path in it, or beside it";
+                let hint = "choose a path inside it or next to it, so that a newer version can replace the state";
                 failed("use", &path, &error, hint)
             })?,
             Ok(_) => {
-                let message = format!("{} is neither a file nor a folder", path.display());
-                return Err(Report::invalid(message, "a link or a device is not replaced: choose another path"));
+                let message = format!("{} is neither a file nor a directory", path.display());
+                return Err(Report::invalid(message, "choose another path: symlinks and devices are never replaced"));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 if is_folder {
@@ -90,52 +94,54 @@ impl StatePath {
         Ok(Self { path, is_folder, known: Arc::default() })
     }
 
-    /// Whether there is no state yet: nothing, or an empty folder that was given as one.
+    /// Returns whether there is no state yet: the path does not exist, or is an empty directory given with a trailing
+    /// slash.
     pub(super) fn is_blank(&self) -> bool {
         let empty = || fs::read_dir(&self.path).is_ok_and(|mut entries| entries.next().is_none());
         self.kind().is_none() || self.is_folder && empty()
     }
 
-    /// The absolute path.
+    /// Returns the absolute path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Checks that what is there can be saved: the command may have put a link in its place.
+    /// Checks that the state can be saved. The command may have replaced it with a symlink.
     pub(super) fn check(&self) -> Result<(), FileFault> {
         match fs::symlink_metadata(&self.path) {
             Ok(there) if !there.is_file() && !there.is_dir() => {
-                let message = format!("{} is neither a file nor a folder", self.path.display());
-                Err(FileFault::other(message).hint("put the state itself there, by a rename; a link is not followed"))
+                let message = format!("{} is neither a file nor a directory", self.path.display());
+                Err(FileFault::other(message).hint("rename the state into place: symlinks are not followed"))
             }
             _ => Ok(()),
         }
     }
 
-    /// The kind of the state. `None`: there is none.
+    /// Returns the kind of the state, or `None` if it does not exist.
     pub(super) fn kind(&self) -> Option<Kind> {
         let there = fs::symlink_metadata(&self.path).ok()?;
         Some(if there.is_dir() { Kind::Tree } else { Kind::File })
     }
 
-    /// The size of a file, in bytes. `None`: it is a folder, whose tree stream has another size, or nothing is there.
+    /// Returns the size in bytes if the state is a file. Returns `None` if it does not exist, or is a directory,
+    /// whose tar stream has a different size.
     pub(super) fn size(&self) -> Option<u64> {
         fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file).map(|there| there.len())
     }
 
-    /// Where versions are brought to.
+    /// Returns the output that loads a version to this path.
     pub(super) fn output(&self) -> Output {
         Output::File { path: self.path.clone(), force: true, link: false }
     }
 
-    /// Looks at all that is there, on a thread of its own. `None`: nothing is there.
+    /// Computes the state's fingerprint on a blocking thread. Returns `None` if the state does not exist.
     pub(super) async fn look(&self) -> Option<Print> {
         let path = self.path.clone();
         let looked = tokio::task::spawn_blocking(move || print(&path)).await;
         match looked.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(found) => Some(found),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            // The save reports what is wrong with it.
+            // The save will report the error.
             Err(_) => Some(Print { file: 0, content: 0, sure: false }),
         }
     }
@@ -146,29 +152,29 @@ impl StatePath {
         let content = move || {
             let file = fs::File::open(&path)?;
             if file.metadata()?.is_dir() {
-                // One call for all files in it.
+                // One `syncfs` covers all files in the directory.
                 return Ok(syncfs(&file)?);
             }
             file.sync_all()?;
-            // A log that SQLite has merged meanwhile is in the database.
+            // A log that no longer exists has been merged into the database.
             sidecars(&path).iter().filter_map(|path| fs::File::open(path).ok()).try_for_each(|file| file.sync_all())
         };
         let path = self.path.clone();
         let synced = tokio::task::spawn_blocking(move || {
             content().map_err(|error| FileFault::new("sync", &path, &error))?;
-            // The name too, after a rename.
+            // Sync the directory entry too, in case the state was renamed into place.
             sync_folder_of(&path)
         });
         synced.await.unwrap_or_else(|error| Err(FileFault::other(error.to_string())))
     }
 
-    /// Notes the digest of what is there now.
+    /// Caches the digest of the content with fingerprint `print`.
     pub(super) fn set_known(&self, print: Option<Print>, digest: Option<Digest>) {
         *self.known.lock().unwrap_or_else(PoisonError::into_inner) = print.zip(digest);
     }
 
-    /// The digest of what is there, as a file or as a tree's stream. Reads all of it, on threads of its own, unless it is
-    /// known.
+    /// Returns the digest of the file, or of the directory's tar stream. Unless it is cached, reads the whole state
+    /// on blocking threads.
     pub(super) async fn digest(&self, print: Print) -> Option<Digest> {
         let known = *self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, digest)) = known.filter(|(known, _)| known.content == print.content && print.content != 0) {
@@ -201,7 +207,7 @@ impl StatePath {
         Some(Digest(hasher.finalize().into()))
     }
 
-    /// A name beside the path that does not show in listings.
+    /// Returns the path of a hidden sibling: a dot, the state's file name, and `end`.
     pub(super) fn hidden(&self, end: &str) -> PathBuf {
         let mut name = OsString::from(".");
         name.push(self.path.file_name().unwrap_or_default());
@@ -213,18 +219,18 @@ impl StatePath {
         self.hidden(".cairn")
     }
 
-    /// Reads the mark. A damaged one counts as none.
+    /// Reads the marker. Returns `None` if it is missing or damaged.
     pub(super) fn read_mark(&self) -> Option<Mark> {
         serde_json::from_str(&read_text(&self.mark_path()).ok()?).ok()
     }
 
-    /// Returns the name to which the state belongs, if it is not this one.
+    /// Returns the name that the state belongs to, if it is not `name`.
     pub(super) fn other_name(&self, name: &Name) -> Option<Name> {
         self.read_mark().map(|mark| mark.name).filter(|other| other != name)
     }
 
-    /// Gives the path to this name: the mark of another one is removed. The caller must hold the path's lock, because the
-    /// mark may be that of an agent that runs.
+    /// Assigns the path to `name` by removing another name's marker. The caller must hold the path's lock, because
+    /// the marker could otherwise belong to a running agent.
     pub(super) fn give_to(&self, name: &Name) -> Result<(), FileFault> {
         let path = self.mark_path();
         match self.other_name(name) {
@@ -233,12 +239,12 @@ impl StatePath {
         }
     }
 
-    /// Writes the mark, durably.
+    /// Writes the marker durably.
     pub(super) fn write_mark(&self, mark: &Mark) -> Result<(), FileFault> {
         let (path, draft) = (self.mark_path(), self.hidden(".cairn-new"));
         let failed = |error: &io::Error| FileFault::new("write", &path, error);
         let text = serde_json::to_string(mark).map_err(|error| failed(&error.into()))?;
-        // A link that another process put there is not followed.
+        // Remove and recreate the file, so that a symlink placed there by another process is not followed.
         let _ = fs::remove_file(&draft);
         let mut file =
             OpenOptions::new().write(true).create_new(true).open(&draft).map_err(|error| failed(&error))?;
@@ -252,7 +258,7 @@ impl StatePath {
     }
 }
 
-/// Sizes, times and inodes of all that is at a path.
+/// Computes a fingerprint from the sizes, timestamps and inodes of everything under `root`.
 fn print(root: &Path) -> io::Result<Print> {
     let mut hasher = blake3::Hasher::new();
     let there = fs::symlink_metadata(root)?;
@@ -261,7 +267,7 @@ fn print(root: &Path) -> io::Result<Print> {
     pending.push(root.to_owned());
     while let Some(path) = pending.pop() {
         let there = match fs::symlink_metadata(&path) {
-            // It was deleted during the look: that is a change.
+            // The entry was deleted during the scan, which changes the fingerprint.
             Err(error) if error.kind() == ErrorKind::NotFound && path != root => continue,
             there => there?,
         };
@@ -270,7 +276,7 @@ fn print(root: &Path) -> io::Result<Print> {
         newest = newest.max(Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)));
         count += 1;
         if count > ENTRIES_MAX {
-            return Err(io::Error::other("too many entries to notice every change"));
+            return Err(io::Error::other("more than {ENTRIES_MAX} entries: changes cannot be detected"));
         }
         if there.is_dir() {
             let mut inside: Vec<PathBuf> =
@@ -284,7 +290,8 @@ fn print(root: &Path) -> io::Result<Print> {
     Ok(Print { file, content: number(&hasher), sure: newest.saturating_add(TICK) < now })
 }
 
-/// Whether a file is the shared-memory index of an SQLite database. Snapshots touch it, and it holds no data of its own.
+/// Returns whether `path` is the shared-memory index of an SQLite database. Snapshots modify it, and it holds no data
+/// of its own.
 fn is_index(path: &Path) -> bool {
     let database = path.to_str().and_then(|path| path.strip_suffix("-shm")).map(Path::new);
     database.is_some_and(|database| fs::File::open(database).is_ok_and(|file| is_database(database, &file)))
@@ -301,7 +308,7 @@ fn add(hasher: &mut blake3::Hasher, path: &Path, there: &Metadata) {
     }
 }
 
-/// The first bytes of a hash.
+/// Returns the first eight bytes of the hash as a number.
 fn number(hasher: &blake3::Hasher) -> u64 {
     let hash = hasher.finalize();
     hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
@@ -317,7 +324,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_change_of_a_file_shows() {
+    async fn every_change_to_a_file_changes_the_fingerprint() {
         let dir = tempfile::tempdir().unwrap();
         let state = StatePath::open(&dir.path().join("state")).unwrap();
         assert_eq!((state.kind(), state.look().await), (None, None));
@@ -325,9 +332,9 @@ mod tests {
         let one = state.look().await.unwrap();
         assert_eq!(state.digest(one).await, Some(Digest(blake3::hash(b"one").into())));
         let young = Print { sure: false, ..one };
-        assert!(!young.is_still(&young), "it may have been written again in the same tick");
+        assert!(!young.is_still(&young), "the file may have been rewritten within the same tick");
         let old = loop {
-            // Until the last change is older than a tick.
+            // Wait until the last change is older than a tick.
             match state.look().await.unwrap() {
                 print if print.sure => break print,
                 _ => tokio::time::sleep(TICK).await,
@@ -340,11 +347,11 @@ mod tests {
         assert_eq!(state.digest(two).await, Some(Digest(blake3::hash(b"two").into())));
         fs::write(dir.path().join("new"), "three").unwrap();
         fs::rename(dir.path().join("new"), state.path()).unwrap();
-        assert_ne!(state.look().await.unwrap().file, old.file, "another file took its place");
+        assert_ne!(state.look().await.unwrap().file, old.file, "the file was replaced");
     }
 
     #[tokio::test]
-    async fn every_change_in_a_folder_shows() {
+    async fn change_inside_a_directory_changes_the_fingerprint() {
         let dir = tempfile::tempdir().unwrap();
         let mut given = dir.path().join("tree").into_os_string();
         given.push("/");
@@ -359,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_is_read_as_it_was_written_and_a_damaged_one_is_none() {
+    fn marker_round_trips_and_a_damaged_one_reads_as_none() {
         let dir = tempfile::tempdir().unwrap();
         let state = StatePath::open(&dir.path().join("state")).unwrap();
         assert_eq!(state.read_mark(), None);
@@ -381,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_a_state_is_refused() {
+    fn unusable_state_paths_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("link");
         std::os::unix::fs::symlink("/dev/null", &link).unwrap();

@@ -1,4 +1,4 @@
-//! The status file in the spool, through which the node shows that the state is not saved.
+//! The agent's status file in the spool, from which the node reports unsaved state.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::views;
 
 /// The status of an agent.
 pub(super) struct Status {
-    /// `None`: it could not be created, and the agent works without it.
+    /// `None` if the file could not be created. The agent then runs without it.
     file: Option<StatusFile>,
     last: AgentStatus,
 }
@@ -21,11 +21,11 @@ impl Status {
     pub(super) fn new(agent: &Agent) -> Self {
         let name = &agent.job.name;
         let file = StatusFile::create(agent.home.spool.dir(), name);
-        let file = file.inspect_err(|error| tracing::warn!("the node cannot show this agent: {error}")).ok();
+        let file = file.inspect_err(|error| tracing::warn!("cannot create the agent's status file: {error}")).ok();
         Self { file, last: AgentStatus::new(name.clone(), agent.job.terms.every) }
     }
 
-    /// Writes the file, if something changed.
+    /// Writes the file if the status has changed.
     pub(super) fn update(&mut self, machine: &Machine) {
         let now = machine.status();
         let wall = |at: Duration| {
@@ -33,7 +33,7 @@ impl Status {
             let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
             WallTime(views::wall_now().0.saturating_sub(ago))
         };
-        // The same moment differs by a millisecond each time it is converted.
+        // Converting the same moment twice can give results a millisecond apart, so keep the earlier result.
         let keep = |before: Option<WallTime>, at: Option<Duration>| {
             let at = at.map(wall)?;
             before.filter(|before| before.0.abs_diff(at.0) < CONVERSION_ERROR_MS).or(Some(at))
@@ -49,7 +49,7 @@ impl Status {
             && let Some(file) = &mut self.file
         {
             if let Err(error) = file.write(&status) {
-                tracing::warn!("the node cannot show this agent: {error}");
+                tracing::warn!("cannot write the agent's status file: {error}");
             }
             self.last = status;
         }

@@ -1,4 +1,4 @@
-//! The command, as the agent has it: through its guard.
+//! The agent's handle to the command, which it controls through the guard.
 
 use std::ffi::OsString;
 use std::fs;
@@ -20,44 +20,44 @@ use tokio::process::{Child, Command};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::family;
+use super::descendants;
 use super::orders::{Order, Word};
 
-/// How long a guard may take to read.
-const GIVE_MAX: Duration = Duration::from_secs(1);
+/// Time-out for sending an order to the guard.
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A command that was started. Dropped, it is killed with all that it forked.
+/// A running command. Dropping this kills it and all its descendants.
 pub(super) struct Ward {
-    words: Lines<BufReader<OwnedReadHalf>>,
+    reports: Lines<BufReader<OwnedReadHalf>>,
     orders: Orders,
     guard: Child,
-    /// Rings when the guard should have killed the command.
+    /// Fires when the guard should already have killed the command.
     late: Alarm,
 }
 
-/// The way to the guard, which the keeper of the lease has too: whatever the agent waits for, a renewal reaches the
-/// guard.
+/// The channel to the guard. The lease keeper has a clone, so that renewals reach the guard even while the agent is
+/// busy.
 #[derive(Clone, Debug)]
 pub(super) struct Orders(Arc<Mutex<OwnedWriteHalf>>);
 
 impl Orders {
-    /// The lease lasts longer.
+    /// Sends the deadlines of a renewed lease.
     pub(super) async fn extend(&self, term: Term) {
-        self.give(Order::Until { stop: term.stop_at(), kill: term.kill_at() }).await;
+        self.send(Order::Until { stop: term.stop_at(), kill: term.kill_at() }).await;
     }
 
-    /// Has the guard do something. If it is gone, [`Ward::next`] says so.
-    pub(super) async fn give(&self, order: Order) {
+    /// Sends an order to the guard. If the guard has exited, [`Ward::next`] reports that.
+    pub(super) async fn send(&self, order: Order) {
         let Ok(mut line) = serde_json::to_string(&order) else { return };
         line.push('\n');
-        // A stopped guard reads nothing: then the agent ends the command itself.
-        let _ = timeout(GIVE_MAX, async { self.0.lock().await.write_all(line.as_bytes()).await }).await;
+        // A suspended guard does not read. In that case the agent kills the command itself.
+        let _ = timeout(SEND_TIMEOUT, async { self.0.lock().await.write_all(line.as_bytes()).await }).await;
     }
 }
 
 impl Ward {
-    /// Starts the guard, and with it the command, in `folder` or what is left of its path. Must be called on the thread that
-    /// lasts as long as this process.
+    /// Starts the guard, which starts the command in `folder` or its nearest existing ancestor. Must be called on a
+    /// thread that runs until this process exits.
     pub(super) async fn start(
         command: &[OsString],
         folder: &Path,
@@ -80,65 +80,66 @@ impl Ward {
             .env_remove("WATCHDOG_USEC")
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .process_group(0);
-        if let Some(folder) = instead(folder) {
+        if let Some(folder) = replacement_dir(folder) {
             guard.current_dir(folder);
         }
         let guard = guard.spawn()?;
-        let (words, orders) = UnixStream::from_std(own)?.into_split();
+        let (reports, orders) = UnixStream::from_std(own)?.into_split();
         let orders = Orders(Arc::new(Mutex::new(orders)));
         orders.extend(term).await;
-        let ward = Self { words: BufReader::new(words).lines(), orders, guard, late: Alarm::new()? };
+        let ward = Self { reports: BufReader::new(reports).lines(), orders, guard, late: Alarm::new()? };
         ward.set_term(term);
         Ok(ward)
     }
 
-    /// The lease was renewed, and the keeper has informed the guard. A guard that hangs, or was stopped, does not kill the
-    /// command in time: then this process does, half-way between the guard's time and the end of the lease.
+    /// Sets the fallback timer for a new term, which the keeper has already sent to the guard. If the guard hangs or
+    /// is suspended, this process kills the command halfway between the guard's deadline and the end of the lease.
     pub(super) fn set_term(&self, term: Term) {
-        // The kernel takes every moment.
+        // The kernel accepts any time value, so this cannot fail.
         let _ = self.late.set(term.kill_at().after(term.span() / 20));
     }
 
-    /// Passes a signal to the command.
+    /// Forwards a signal to the command.
     pub(super) async fn signal(&self, number: i32) {
-        self.orders.give(Order::Signal(number)).await;
+        self.orders.send(Order::Signal(number)).await;
     }
 
     /// Kills the command with all its descendants.
     pub(super) async fn kill(&self) {
-        self.orders.give(Order::Kill).await;
+        self.orders.send(Order::Kill).await;
     }
 
-    /// The way to its guard.
+    /// Returns the channel to the guard.
     pub(super) fn orders(&self) -> &Orders {
         &self.orders
     }
 
-    /// Returns the next report; after [`Word::Ended`] and [`Word::Failed`] nothing does. May be dropped at any point.
+    /// Waits for the guard's next message. [`Word::Ended`] and [`Word::Failed`] are final. Cancel-safe.
     pub(super) async fn next(&mut self) -> Word {
         let line = tokio::select! {
-            line = self.words.next_line() => line.ok().flatten(),
+            line = self.reports.next_line() => line.ok().flatten(),
             _ = self.late.ring() => None,
         };
-        if let Some(word) = line.and_then(|line| serde_json::from_str(&line).ok()) {
-            return word;
+        if let Some(message) = line.and_then(|line| serde_json::from_str(&line).ok()) {
+            return message;
         }
-        // Without its guard the command was killed, but not what it had forked.
+        // The guard died or hangs. Its death kills the command, but not the command's descendants.
         Word::Ended(self.destroy().await)
     }
 
-    /// Kills the guard and all that it was to end, for a guard that does not.
+    /// Kills the guard, the command and all descendants. Used when the guard has failed to do so.
     async fn destroy(&mut self) -> Ended {
         let _ = self.guard.start_kill();
         let _ = self.guard.wait().await;
-        family::end(|_, _| {}).await;
+        descendants::end(|_, _| {}).await;
         Ended { code: None, signal: Some(rustix::process::Signal::KILL.as_raw()), left: 0 }
     }
 }
 
-/// The directory to change to if the working directory is no longer at its path: that path, or what is left of it. A user who
-/// may not enter the directory stays in it.
-fn instead(path: &Path) -> Option<&Path> {
+/// Returns the directory to start in if the working directory is no longer at `path`: `path` itself, or its nearest
+/// existing ancestor. Otherwise returns `None`, so that the working directory is inherited even by a user who may not
+/// enter it.
+fn replacement_dir(path: &Path) -> Option<&Path> {
     let at = |path: &Path| fs::metadata(path).ok().map(|there| (there.dev(), there.ino()));
     let here = at(Path::new("."))?;
     if at(path) == Some(here) { None } else { path.ancestors().find(|there| there.is_dir()) }

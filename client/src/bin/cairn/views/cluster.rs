@@ -1,4 +1,4 @@
-//! What the commands about nodes and the cluster print.
+//! Output of `cairn cluster`, `cairn node ls` and `cairn node show`.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The same list as of all nodes, with one in it; people see its facts one below the other.
+/// A single node. Its JSON has the same shape as [`Nodes`]; its table has one field per row.
 #[derive(Debug, Serialize)]
 pub(crate) struct OneNode<'a> {
     nodes: [Node<'a>; 1],
@@ -145,7 +145,7 @@ struct Peer<'a> {
     endpoint: &'a str,
     reachable: bool,
     rtt_ms: Option<u64>,
-    /// Finer than milliseconds, for people.
+    /// The exact round-trip time, for the table.
     #[serde(skip)]
     round_trip: Option<Duration>,
 }
@@ -203,7 +203,7 @@ pub(crate) struct Repairs<'a> {
 }
 
 impl<'a> Repairs<'a> {
-    pub(crate) fn new(told: &'a api::Repairs) -> Self {
+    pub(crate) fn new(reply: &'a api::Repairs) -> Self {
         let repair = |r: &'a api::Repair| Repair {
             name: &r.name,
             version: r.version,
@@ -215,15 +215,15 @@ impl<'a> Repairs<'a> {
             wanted: r.wanted,
             why: r.why.as_deref(),
         };
-        let repairs = told.repairs.iter().map(repair).collect();
-        Self { repairs, versions_lacking: told.lacking, bytes_lacking: told.bytes }
+        let repairs = reply.repairs.iter().map(repair).collect();
+        Self { repairs, versions_lacking: reply.lacking, bytes_lacking: reply.bytes }
     }
 }
 
 impl View for Repairs<'_> {
     fn table(&self) -> String {
         if self.repairs.is_empty() {
-            return "nothing is to be repaired".into();
+            return "nothing to repair".into();
         }
         let rows = self.repairs.iter().map(|r| {
             [
@@ -238,8 +238,12 @@ impl View for Repairs<'_> {
             ]
         });
         let rows = table(["NAME", "VERSION", "ACTION", "NODE", "SIZE", "LIVE", "STATE", "WHY"], rows);
-        let lack = if self.versions_lacking == 1 { "version lacks" } else { "versions lack" };
-        format!("{rows}\n\n{} {lack} copies of {} in all", self.versions_lacking, bytes(self.bytes_lacking))
+        let subject = if self.versions_lacking == 1 { "version is" } else { "versions are" };
+        format!(
+            "{rows}\n\n{} {subject} under-replicated, with {} to copy in total",
+            self.versions_lacking,
+            bytes(self.bytes_lacking)
+        )
     }
 
     fn lines(&self) -> serde_json::Result<Vec<String>> {

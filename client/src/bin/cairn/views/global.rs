@@ -1,4 +1,4 @@
-//! What the commands about the global tier print.
+//! Output of `cairn global status`.
 
 use cairn_client::api;
 use cairn_store::id::TierId;
@@ -55,16 +55,16 @@ impl<'a> GlobalStatus<'a> {
 
 impl View for GlobalStatus<'_> {
     fn table(&self) -> String {
-        let oldest = self.oldest_ms.map(|ms| format!(", the first for {}", super::span(ms))).unwrap_or_default();
+        let oldest = self.oldest_ms.map(|ms| format!(", the oldest for {}", super::span(ms))).unwrap_or_default();
         let above = facts([
-            ("tier", or_dash(self.tier)),
-            ("by default", self.archive.clone()),
+            ("storage id", or_dash(self.tier)),
+            ("default policy", self.archive.clone()),
             ("archived", format!("{} versions, {}", self.archived, bytes(self.archived_bytes))),
             ("waiting", format!("{} versions, {}{oldest}", self.waiting, bytes(self.waiting_bytes))),
             ("lost", self.lost.to_string()),
         ]);
         if self.nodes.is_empty() {
-            return format!("{above}\n\nno node has a global tier: global.url sets one (docs/global.md)");
+            return format!("{above}\n\nno node has global storage configured: set global.url (see docs/global.md)");
         }
         let rows = self.nodes.iter().map(|node| {
             let reached = if node.reached { "yes" } else { "no" };

@@ -1,4 +1,4 @@
-//! What the commands print that empty, remove or check a node.
+//! Output of `cairn node drain`, `undrain`, `remove` and `check`.
 
 use cairn_client::api;
 use cairn_store::name::Name;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{bytes, counted, or_dash};
 use crate::output::{View, table};
 
-/// What is left on a node, in words.
+/// Describes the copies and names that remain on a node.
 pub(crate) fn left_on(drain: &api::Drain) -> String {
     let (copies, names) = (counted(drain.copies, "copy", "copies"), counted(drain.owned, "name", "names"));
     format!("{copies} ({}) and {names}", bytes(drain.bytes))
@@ -40,8 +40,8 @@ pub(crate) struct Drain<'a> {
 }
 
 impl<'a> Drain<'a> {
-    /// What is, or, if it is only foretold, what would be.
-    pub(crate) fn new(told: &'a api::Drain, foretold: bool) -> Self {
+    /// Creates the view. `foretold` is set for a dry run.
+    pub(crate) fn new(reply: &'a api::Drain, foretold: bool) -> Self {
         let block = |b: &'a api::Block| Block {
             name: &b.name,
             version: b.version,
@@ -50,15 +50,15 @@ impl<'a> Drain<'a> {
             reason: &b.reason,
         };
         Self {
-            node: &told.node,
-            draining: told.draining,
-            drained: told.is_done(),
-            copies: told.copies,
-            bytes: told.bytes,
-            owned: told.owned,
-            blocking: told.blocks.iter().map(block).collect(),
+            node: &reply.node,
+            draining: reply.draining,
+            drained: reply.is_done(),
+            copies: reply.copies,
+            bytes: reply.bytes,
+            owned: reply.owned,
+            blocking: reply.blocks.iter().map(block).collect(),
             foretold,
-            left: left_on(told),
+            left: left_on(reply),
         }
     }
 }
@@ -67,12 +67,12 @@ impl View for Drain<'_> {
     fn table(&self) -> String {
         let (node, left) = (self.node, &self.left);
         if self.drained {
-            return format!("nothing is left on {node}: `cairn node remove {node}` removes it");
+            return format!("{node} is drained: remove it with `cairn node remove {node}`");
         }
         let first = match (self.foretold, self.draining) {
-            (true, _) => format!("{node} would be emptied of {left}"),
-            (false, true) => format!("{node} is being emptied: {left} are left"),
-            (false, false) => format!("{node} takes copies: it is not being emptied"),
+            (true, _) => format!("draining {node} would move {left} off it"),
+            (false, true) => format!("{node} is draining: {left} are left"),
+            (false, false) => format!("{node} is not draining and accepts copies"),
         };
         if self.blocking.is_empty() {
             return first;
@@ -97,9 +97,8 @@ struct Loss<'a> {
     size: u64,
 }
 
-/// What is to be known before only one member votes.
-pub(crate) const ONE_VOTER: &str =
-    "one node votes then: while it is down nothing is decided, and no name can be changed";
+/// Warning for a removal that leaves a single voter.
+pub(crate) const ONE_VOTER: &str = "only one voter remains: while it is down, the cluster cannot commit any change";
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Removal<'a> {
@@ -116,19 +115,19 @@ pub(crate) struct Removal<'a> {
 }
 
 impl<'a> Removal<'a> {
-    pub(crate) fn new(told: &'a api::Removal, removed: bool) -> Self {
+    pub(crate) fn new(reply: &'a api::Removal, removed: bool) -> Self {
         let loss = |l: &'a api::Loss| Loss { name: &l.name, version: l.version, size: l.size };
         Self {
-            node: &told.node,
+            node: &reply.node,
             removed,
-            copies: told.copies,
-            bytes: told.bytes,
-            owned: told.owned,
-            under_replicated: told.thin,
-            lost: told.lost,
-            losses: told.losses.iter().map(loss).collect(),
-            voters: told.voters,
-            refused: told.refusal.as_ref().map(|error| error.message.as_str()),
+            copies: reply.copies,
+            bytes: reply.bytes,
+            owned: reply.owned,
+            under_replicated: reply.thin,
+            lost: reply.lost,
+            losses: reply.losses.iter().map(loss).collect(),
+            voters: reply.voters,
+            refused: reply.refusal.as_ref().map(|error| error.message.as_str()),
         }
     }
 }
@@ -147,16 +146,16 @@ impl View for Removal<'_> {
         let mut lines = vec![format!("{node} {done}, with {copies} ({})", bytes(self.bytes))];
         if self.owned > 0 {
             let have = verb(self.owned, "has", "have", "would have");
-            lines.push(format!("{} {have} no owner any more", counted(self.owned, "name", "names")));
+            lines.push(format!("{} {have} no owner", counted(self.owned, "name", "names")));
         }
         if self.under_replicated > 0 {
             let thin = versions(self.under_replicated);
             let have = verb(self.under_replicated, "has", "have", "would have");
-            lines.push(format!("{thin} {have} too few copies until that is repaired"));
+            lines.push(format!("{thin} {have} too few copies until repaired"));
         }
         if self.lost > 0 {
             let (lost, are) = (versions(self.lost), verb(self.lost, "is", "are", "would be"));
-            lines.push(format!("{lost} {are} lost: no other good copy is on a node that is up and stays"));
+            lines.push(format!("{lost} {are} lost: no remaining node that is up holds a good copy"));
             let rows = self.losses.iter().map(|l| [l.name.to_string(), l.version.to_string(), bytes(l.size)]);
             lines.push(table(["NAME", "VERSION", "SIZE"], rows));
         }
@@ -182,6 +181,6 @@ impl<'a> Check<'a> {
 
 impl View for Check<'_> {
     fn table(&self) -> String {
-        if self.ok { format!("{} may be stopped now", self.node) } else { self.reasons.join("\n") }
+        if self.ok { format!("{} can be stopped now", self.node) } else { self.reasons.join("\n") }
     }
 }

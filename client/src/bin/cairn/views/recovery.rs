@@ -1,4 +1,4 @@
-//! Backups, and clusters that began with one.
+//! Output of the backup, restore and recovery commands.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::{bytes, counted, or_dash, time};
 use crate::output::{View, facts, table};
 
-/// What one cluster knew at one moment.
+/// The cluster and revision that a backup was taken from.
 #[derive(Debug, Serialize)]
 struct Source {
     cluster: ClusterId,
@@ -67,7 +67,7 @@ impl View for Backup<'_> {
             ("taken", or_dash(self.taken.as_ref())),
             ("segments", self.segments.to_string()),
             ("versions", self.versions.to_string()),
-            ("bytes of one copy of each", bytes(self.bytes)),
+            ("size without replicas", bytes(self.bytes)),
             ("nodes", nodes.join(", ")),
         ])
     }
@@ -78,7 +78,7 @@ pub(crate) struct Restored {
     cluster: ClusterId,
     source: Option<Source>,
     segments: u64,
-    /// Names without a version: they are free.
+    /// Number of names that were skipped because they have no version. They can be registered again.
     left_out: u64,
     restored: bool,
 }
@@ -101,12 +101,12 @@ impl View for Restored {
     fn table(&self) -> String {
         let segments = counted(self.segments, "segment", "segments");
         if !self.restored {
-            return format!("cluster {} would begin with {segments}", self.cluster);
+            return format!("would restore {segments} into cluster {}", self.cluster);
         }
         format!(
-            "cluster {} begins with {segments}; nobody owns them yet\n\
-             bring their copies along: cairnd join --config FILE --seed HOST:PORT --adopt\n\
-             then look: cairn cluster recovery",
+            "restored {segments} into cluster {}; no segment has an owner yet\n\
+             add the nodes that hold the copies: cairnd join --config FILE --seed HOST:PORT --adopt\n\
+             then check the progress: cairn cluster recovery",
             self.cluster
         )
     }
@@ -142,7 +142,7 @@ struct Brought<'a> {
 pub(crate) struct Recovery<'a> {
     recovering: bool,
     phase: Option<&'static str>,
-    /// What it means, for people.
+    /// Explanation of the phase, for the table.
     #[serde(skip)]
     verdict: &'static str,
     source: Option<Source>,
@@ -154,12 +154,12 @@ pub(crate) struct Recovery<'a> {
 }
 
 impl<'a> Recovery<'a> {
-    pub(crate) fn new(told: Option<&'a api::Recovery>) -> Self {
-        let Some(told) = told else {
+    pub(crate) fn new(reply: Option<&'a api::Recovery>) -> Self {
+        let Some(reply) = reply else {
             return Self {
                 recovering: false,
                 phase: None,
-                verdict: "the cluster began with nothing: there is nothing to recover",
+                verdict: "the cluster was not restored from a backup: there is nothing to recover",
                 source: None,
                 ancestors: &[],
                 versions_missing: 0,
@@ -168,44 +168,44 @@ impl<'a> Recovery<'a> {
                 nodes: Vec::new(),
             };
         };
-        let (phase, verdict) = match told.phase {
+        let (phase, verdict) = match reply.phase {
             Phase::Loading => {
-                ("loading", "a backup is being restored: `cairn meta restore` with the same file goes on with it")
+                ("loading", "a backup is being restored: run `cairn meta restore` with the same file to resume")
             }
             Phase::Adopting => (
                 "adopting",
-                "the cluster recovers: nothing is deleted or repaired until `cairn cluster recovery --end`",
+                "the cluster is recovering: nothing is deleted or repaired until `cairn cluster recovery --end`",
             ),
-            Phase::Over => ("over", "the recovery is over"),
+            Phase::Over => ("over", "the recovery has ended"),
         };
         let missing = |l: &'a api::Loss| Missing { name: &l.name, version: l.version, size: l.size };
         Self {
-            recovering: told.phase != Phase::Over,
+            recovering: reply.phase != Phase::Over,
             phase: Some(phase),
             verdict,
-            source: Some(told.source.into()),
-            ancestors: &told.ancestors,
-            versions_missing: told.missing,
-            missing: told.first_missing.iter().map(missing).collect(),
-            versions_under_replicated: told.thin,
-            nodes: told.nodes.iter().map(brought).collect(),
+            source: Some(reply.source.into()),
+            ancestors: &reply.ancestors,
+            versions_missing: reply.missing,
+            missing: reply.first_missing.iter().map(missing).collect(),
+            versions_under_replicated: reply.thin,
+            nodes: reply.nodes.iter().map(brought).collect(),
         }
     }
 }
 
-fn brought<'a>(told: &'a api::Adoption) -> Brought<'a> {
-    let said = told.said.as_ref();
+fn brought<'a>(reply: &'a api::Adoption) -> Brought<'a> {
+    let counts = reply.said.as_ref();
     let leftover = |l: &'a api::Leftover| {
         let api::Leftover { path, name, version, size, why } = l;
         Leftover { path: path.display().to_string(), name: name.as_ref(), version: *version, size: *size, why }
     };
     Brought {
-        node: &told.node,
-        waiting: said.map(|said| said.waiting),
-        adopted: said.map(|said| said.adopted),
-        spare: said.map(|said| said.spare),
-        left: said.map(|said| said.left),
-        leftovers: said.into_iter().flat_map(|said| &said.leftovers).map(leftover).collect(),
+        node: &reply.node,
+        waiting: counts.map(|counts| counts.waiting),
+        adopted: counts.map(|counts| counts.adopted),
+        spare: counts.map(|counts| counts.spare),
+        left: counts.map(|counts| counts.left),
+        leftovers: counts.into_iter().flat_map(|counts| &counts.leftovers).map(leftover).collect(),
     }
 }
 
@@ -219,11 +219,11 @@ impl View for Recovery<'_> {
             .nodes
             .iter()
             .map(|n| [n.node.to_string(), or_dash(n.waiting), or_dash(n.adopted), or_dash(n.spare), or_dash(n.left)]);
-        parts.push(table(["NODE", "NOT LOOKED AT YET", "TAKEN OVER", "NOT NEEDED", "LEFT"], rows));
-        parts.push("Counted since each node was started last; `cairn node ls` shows what it holds.".into());
+        parts.push(table(["NODE", "UNCHECKED", "ADOPTED", "NOT NEEDED", "LEFT"], rows));
+        parts.push("Counts are since each node last started; `cairn node ls` shows what each node holds.".into());
         parts.push(match self.versions_missing {
-            0 => "of every version a good copy was found".into(),
-            missing => format!("no good copy was found yet of {}", counted(missing, "version", "versions")),
+            0 => "every version has a good copy".into(),
+            missing => format!("no good copy found yet for {}", counted(missing, "version", "versions")),
         });
         if !self.missing.is_empty() {
             let rows = self.missing.iter().map(|m| [m.name.to_string(), m.version.to_string(), bytes(m.size)]);

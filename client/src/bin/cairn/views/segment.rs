@@ -1,4 +1,4 @@
-//! What the commands about segments print.
+//! Output of the commands that list, show and change segments.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -192,7 +192,7 @@ impl View for Detail<'_> {
     }
 }
 
-/// The same as JSON; as a table or as lines, only the versions.
+/// The same JSON as [`Detail`]. The table and `jsonl` show only the versions.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub(crate) struct History<'a>(Detail<'a>);
@@ -230,7 +230,7 @@ impl View for Removed<'_> {
 #[derive(Debug, Serialize)]
 pub(crate) struct Pinned<'a> {
     pub(crate) name: &'a Name,
-    /// None: every version.
+    /// The affected version, or `None` for all versions.
     pub(crate) version: Option<Version>,
     pub(crate) pinned: bool,
 }
@@ -275,7 +275,7 @@ impl<'a> Renewed<'a> {
 impl View for Renewed<'_> {
     fn table(&self) -> String {
         let span = span(self.lease_ms);
-        format!("the lease of {} in epoch {} lasts {span} from when it was asked", self.name, self.epoch)
+        format!("renewed the lease on {} in epoch {} for {span}, counted from the request", self.name, self.epoch)
     }
 }
 
@@ -300,6 +300,6 @@ pub(crate) struct Released<'a> {
 
 impl View for Released<'_> {
     fn table(&self) -> String {
-        format!("released {} of epoch {}: nobody owns it now", self.name, self.epoch)
+        format!("released {} in epoch {}: it has no owner now", self.name, self.epoch)
     }
 }

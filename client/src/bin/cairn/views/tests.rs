@@ -73,7 +73,7 @@ fn json(view: &impl View) -> Value {
 }
 
 #[test]
-fn a_save_prints_every_key() {
+fn save_prints_every_key() {
     let saved = api::Saved {
         name: name(),
         segment: SegmentId(Uuid::from_u128(1)),
@@ -99,7 +99,7 @@ fn a_save_prints_every_key() {
 }
 
 #[test]
-fn a_load_prints_every_key() {
+fn load_prints_every_key() {
     let loaded = api::Loaded {
         name: name(),
         kind: Kind::File,
@@ -124,11 +124,11 @@ fn a_load_prints_every_key() {
         "elapsed_ms": 7,
     });
     assert_eq!(json(&view), expected);
-    assert!(view.table().contains("it may be old"));
+    assert!(view.table().contains("may be out of date"));
 }
 
 #[test]
-fn lists_print_one_document_or_one_object_a_line() {
+fn lists_print_one_document_or_one_object_per_line() {
     let empty = api::SegmentSummary { owner: None, head: None, size: None, digest: None, ..summary() };
     let segments = [summary(), empty];
     let view = Segments::new(&segments);
@@ -183,7 +183,7 @@ fn ownership_and_removal_print_every_key() {
     assert_eq!(json(&Claimed::new(&leased))["lease_ms"], 5000);
     let renewed = Renewed::new(&name, Epoch(4), Duration::from_millis(2500));
     assert_eq!(json(&renewed), json!({"name": "db/main", "epoch": 4, "lease_ms": 2500}));
-    assert_eq!(renewed.table(), "the lease of db/main in epoch 4 lasts 2s 500ms from when it was asked");
+    assert_eq!(renewed.table(), "renewed the lease on db/main in epoch 4 for 2s 500ms, counted from the request");
     let released = Released { name: &name, owner: None, epoch: Epoch(4) };
     assert_eq!(json(&released), json!({"name": "db/main", "owner": null, "epoch": 4}));
     let removed = Removed { name: &name, version: None, removed: true };
@@ -276,7 +276,7 @@ fn nodes_and_the_cluster_print_every_key() {
 }
 
 #[test]
-fn what_leaves_prints_every_key() {
+fn drain_removal_and_check_print_every_key() {
     let block = |version, stuck| api::Block { name: name(), version, size: 5, stuck, reason: "no room".into() };
     let mut drain = api::Drain {
         node: node("n2"),
@@ -296,7 +296,7 @@ fn what_leaves_prints_every_key() {
     assert_eq!(json(&Drain::new(&drain, false)), expected);
     let table = Drain::new(&drain, false).table();
     assert!(table.contains("1 copy (5 B) and 2 names are left") && table.contains("no room"), "{table}");
-    assert!(Drain::new(&drain, true).table().contains("would be emptied of"));
+    assert!(Drain::new(&drain, true).table().contains("draining n2 would move"));
     drain = api::Drain { copies: 0, bytes: 0, owned: 0, blocks: vec![], ..drain };
     assert_eq!(json(&Drain::new(&drain, false))["drained"], true);
 
@@ -333,7 +333,7 @@ fn what_leaves_prints_every_key() {
 }
 
 #[test]
-fn news_has_every_key_and_a_gap_too() {
+fn watch_event_and_relist_print_every_key() {
     let event = api::Event {
         revision: 7,
         at: WallTime(1_767_225_600_123),
@@ -343,13 +343,13 @@ fn news_has_every_key_and_a_gap_too() {
         epoch: Epoch(1),
         owner: Some(node("n1")),
     };
-    let told = |news| serde_json::to_string(&News::new(&news)).unwrap();
+    let line = |news| serde_json::to_string(&News::new(&news)).unwrap();
     assert_eq!(
-        told(cairn_client::watch::News::Event(event)),
+        line(cairn_client::watch::News::Event(event)),
         r#"{"revision":7,"type":"version","name":"db/main","version":3,"epoch":1,"owner":"n1","at":"2026-01-01T00:00:00.123Z"}"#
     );
     assert_eq!(
-        told(cairn_client::watch::News::Relist(9)),
+        line(cairn_client::watch::News::Relist(9)),
         r#"{"revision":9,"type":"relist","name":null,"version":null,"epoch":null,"owner":null,"at":null}"#
     );
 }

@@ -1,4 +1,4 @@
-//! What a save and a load print.
+//! Output of `cairn save` and `cairn load`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,7 +32,8 @@ pub(crate) struct Saved<'a> {
 }
 
 impl<'a> Saved<'a> {
-    /// `under_replicated`: committed with fewer copies than requested, because a node is down.
+    /// Creates the view. `under_replicated` means that the version has fewer copies than requested, because a node is
+    /// down.
     pub(crate) fn new(saved: &'a api::Saved, under_replicated: bool, elapsed: Duration) -> Self {
         Self {
             name: &saved.name,
@@ -74,12 +75,12 @@ fn source(source: &api::Source) -> Source<'_> {
     Source { node: source.node.as_ref().map_or(GLOBAL, NodeName::as_str), bytes: source.bytes }
 }
 
-/// Where bytes came from that came from no node. No node has this name.
+/// Source name of global storage. No node can have this name.
 const GLOBAL: &str = "global";
 
 #[derive(Debug, Serialize)]
 struct Source<'a> {
-    /// Of a node; the global tier is `global`.
+    /// A node name, or `global` for global storage.
     node: &'a str,
     bytes: u64,
 }
@@ -101,7 +102,7 @@ pub(crate) struct Loaded<'a> {
 }
 
 impl<'a> Loaded<'a> {
-    /// What was loaded, and where it stays, if it does.
+    /// Creates the view. `path` is the location of the loaded data, or `None` if it was not kept.
     pub(crate) fn new(loaded: &'a api::Loaded, path: Option<PathBuf>, elapsed: Duration) -> Self {
         Self {
             name: &loaded.name,
@@ -138,7 +139,7 @@ impl View for Loaded<'_> {
             rows.push(("claimed", "yes".into()));
         }
         if self.stale {
-            rows.push(("stale", "yes: without a quorum, it may be old".into()));
+            rows.push(("stale", "yes: loaded without a quorum, may be out of date".into()));
         }
         facts(rows)
     }

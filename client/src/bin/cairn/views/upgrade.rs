@@ -38,14 +38,14 @@ impl<'a> Upgrade<'a> {
         Self { level, newest, finished, nodes: upgrade.nodes.iter().map(program).collect(), missing }
     }
 
-    /// Returns the next step in words.
+    /// Describes the next step of the upgrade.
     fn next(&self) -> String {
         let release = self.newest.release();
         if self.finished {
             format!("The upgrade is finished. Every node needs cairnd {release} or newer.")
         } else if self.missing.is_empty() {
             "Every node is ready. The upgrade finishes a day after the last restart, or now with --now. Until then, \
-             each node can go back to its older program."
+             each node can still be downgraded."
                 .into()
         } else {
             format!("Not ready: {}. Install cairnd {release} or newer there.", self.missing.join(", "))

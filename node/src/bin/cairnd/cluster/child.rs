@@ -1,4 +1,4 @@
-//! One node's process, which ends with this one.
+//! The process of one node. It exits when this process does.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::NodePlan;
 use super::plan::is_shared;
 use crate::failure::Failure;
 
-/// A node's process. Dropped, it is killed.
+/// The process of a node. Dropping it kills the process.
 pub(super) struct Child {
     pub(super) name: NodeName,
     pub(super) pid: u32,
@@ -23,7 +23,7 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Starts the node. Must be called on the thread that lasts as long as this process.
+    /// Starts the node. Call this on the main thread: the child is killed when the spawning thread exits.
     pub(super) fn spawn(program: &Path, node: &NodePlan, set: &[String]) -> Result<Self, Failure> {
         let opened = File::options().create(true).append(true).open(&node.log);
         let log = opened.map_err(Failure::io(node.log.display()))?;
@@ -36,15 +36,15 @@ impl Child {
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors)
-            // Ctrl-C is for this process; it ends the nodes in its own way.
+            // Keep Ctrl-C from reaching the nodes. This process stops them itself.
             .process_group(0)
             .kill_on_drop(true);
-        // Each node has a file of its own; what is set for all would make them all alike.
+        // Variables would override the per-node files and give every node the same name and ports.
         for key in KEYS.iter().filter(|key| !is_shared(key)) {
             command.env_remove(key.variable());
         }
         let process = command.spawn().map_err(Failure::io(format!("cannot start node {}", node.name)))?;
-        let pid = process.id().ok_or_else(|| Failure::new(format!("node {} ended at once", node.name)))?;
+        let pid = process.id().ok_or_else(|| Failure::new(format!("node {} exited immediately", node.name)))?;
         Ok(Self { name: node.name.clone(), pid, log: node.log.clone(), process, ended: None })
     }
 
@@ -55,12 +55,12 @@ impl Child {
         self.ended.is_some()
     }
 
-    /// How it ended, and its log's last line.
-    pub(super) fn last_words(&self) -> String {
-        let status = self.ended.map_or_else(|| "it runs".into(), |status| status.to_string());
+    /// Returns the exit status and, after a failure, the last error in the node's log.
+    pub(super) fn describe_exit(&self) -> String {
+        let status = self.ended.map_or_else(|| "still running".into(), |status| status.to_string());
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         match log.lines().rev().find(|line| line.starts_with("error:")) {
-            // Its process is gone, so nobody else says it.
+            // The node printed the error only to its log file.
             Some(error) if self.ended.is_some_and(|status| !status.success()) => {
                 format!("{status}; {}", error.trim_start_matches("error: "))
             }
@@ -68,15 +68,15 @@ impl Child {
         }
     }
 
-    pub(super) fn ask_to_end(&self) {
-        // Not reaped yet, so the number is still this process's.
+    pub(super) fn terminate(&self) {
+        // The child has not been reaped, so its pid cannot have been reused.
         if let Some(pid) = self.process.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw) {
             let _ = kill_process(pid, Signal::TERM);
         }
     }
 
     pub(super) async fn kill(mut self) {
-        // Fails only if it is gone already.
+        // Fails only if the process has already exited.
         let _ = self.process.kill().await;
     }
 }

@@ -1,4 +1,4 @@
-//! Which nodes, where, on which ports.
+//! The layout of a local cluster: names, directories and ports of its nodes.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -11,57 +11,57 @@ use cairn_node::env::Rng;
 use cairn_node::env::real::SystemRng;
 use cairn_store::node::{NodeName, Role};
 
-use super::earlier;
+use super::existing;
 use crate::failure::{Failure, USAGE};
-use crate::{durable, folder};
+use crate::{data_dir, durable};
 
-/// The first port unless another is chosen: where clients look by default.
+/// Default first port, which is also the default endpoint of clients.
 const BASE_PORT: u16 = 7420;
-/// Ports of one node.
+/// Number of ports per node.
 pub(super) const PORTS: u16 = 3;
-/// Where free ports are looked for: below those that the kernel gives to connections.
+/// Range that is searched for free ports. It ends below the kernel's ephemeral ports.
 const FREE_PORTS: std::ops::Range<u64> = 10_000..32_000;
 const FREE_TRIES: u32 = 200;
-/// How often, and how long, to wait for the ports that a cluster keeps.
+/// Number of attempts to bind the ports of an existing cluster.
 const PORT_TRIES: u32 = 20;
-const PORT_PAUSE: Duration = Duration::from_millis(100);
+const PORT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Which ports.
+/// Choice of the first port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BasePort {
-    /// Those that the folder has already, else the default.
+    /// The ports of the existing cluster, or else the default.
     Default,
-    /// From this one on.
+    /// Consecutive ports, starting at this one.
     At(u16),
-    /// Any that are free.
+    /// Any free ports.
     Free,
 }
 
-/// What is asked for.
-pub(crate) struct Wish<'a> {
+/// The requested cluster.
+pub(crate) struct Spec<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) executors: u16,
     pub(crate) storage: u16,
     pub(crate) base: BasePort,
-    /// `node.capacity` of new executors, in bytes, if not the default.
+    /// `node.capacity` of new executors, in bytes. `None` uses the default.
     pub(crate) capacity: Option<u64>,
-    /// What is set of every node's configuration, as `KEY=VALUE`.
+    /// Configuration overrides for every node, as `KEY=VALUE`.
     pub(crate) set: &'a [String],
 }
 
-/// All nodes, executors first.
+/// The layout of all nodes, executors first.
 pub(crate) struct Plan {
     pub(crate) dir: PathBuf,
     pub(crate) nodes: Vec<NodePlan>,
-    /// What is set of every node's configuration while this process runs.
+    /// Configuration overrides for every node. They last only while this process runs.
     pub(crate) set: Vec<String>,
-    /// Whether the folder says which ports.
+    /// Whether an existing cluster in the directory fixes the ports.
     settled: bool,
-    /// Keeps other clusters out of the folder.
+    /// Lock that keeps other `dev` clusters out of the directory.
     lock: Option<File>,
 }
 
-/// One node.
+/// The layout of one node.
 #[derive(Clone)]
 pub(crate) struct NodePlan {
     pub(crate) name: NodeName,
@@ -70,18 +70,18 @@ pub(crate) struct NodePlan {
     pub(crate) rpc: String,
     pub(crate) data: String,
     pub(crate) http: String,
-    /// Its folder.
+    /// Data directory.
     pub(crate) dir: PathBuf,
-    /// Its configuration.
+    /// Configuration file.
     pub(crate) file: PathBuf,
-    /// What it tells.
+    /// Log file.
     pub(crate) log: PathBuf,
-    /// The configuration's text, unless the file is there.
+    /// Configuration text to write. `None` if the file exists.
     draft: Option<String>,
 }
 
 impl NodePlan {
-    /// Its configuration.
+    /// Reads the node's configuration file.
     pub(crate) fn config(&self) -> Result<Config, Failure> {
         read(&self.file)
     }
@@ -89,17 +89,17 @@ impl NodePlan {
 
 impl Plan {
     /// Plans the nodes. Nothing is written yet.
-    pub(crate) fn make(wish: &Wish<'_>) -> Result<Self, Failure> {
-        let Wish { executors, storage, base, capacity, set, .. } = *wish;
+    pub(crate) fn make(spec: &Spec<'_>) -> Result<Self, Failure> {
+        let Spec { executors, storage, base, capacity, set, .. } = *spec;
         check_shareable(set)?;
-        let no_path = |e| Failure::new(format!("--dir: {e}")).exit(USAGE).hint("name a folder");
-        let dir = std::path::absolute(wish.dir).map_err(no_path)?;
-        let lock = earlier::lock(&dir)?;
+        let no_path = |e| Failure::new(format!("--dir: {e}")).exit(USAGE).hint("specify a directory");
+        let dir = std::path::absolute(spec.dir).map_err(no_path)?;
+        let lock = existing::lock(&dir)?;
         let names: Vec<(String, Role)> = (1..=executors)
             .map(|n| (format!("n{n}"), Role::Executor))
             .chain((1..=storage).map(|n| (format!("s{n}"), Role::Storage)))
             .collect();
-        let known = earlier::base(&dir, &names)?;
+        let known = existing::base(&dir, &names)?;
         let base = choose_base(base, known, executors + storage, &dir)?;
         let mut nodes = Vec::new();
         for ((name, role), index) in names.into_iter().zip(0..) {
@@ -109,13 +109,13 @@ impl Plan {
         Ok(Self { dir, nodes, set: set.to_vec(), settled: known.is_some(), lock })
     }
 
-    /// Whether every port is free. Nodes of an earlier run that was just killed may take a moment to end.
+    /// Checks that every port is free. Retries for an existing cluster, whose killed nodes may take a moment to exit.
     pub(crate) fn check_ports(&self) -> Result<(), Failure> {
         for _ in 0..if self.settled { PORT_TRIES } else { 0 } {
             if self.try_ports().is_ok() {
                 return Ok(());
             }
-            std::thread::sleep(PORT_PAUSE);
+            std::thread::sleep(PORT_RETRY_DELAY);
         }
         self.try_ports()
     }
@@ -125,8 +125,8 @@ impl Plan {
             let addresses = [&node.rpc, &node.data, &node.http].map(String::clone);
             addresses.into_iter().zip(["service", "data plane", "HTTP"])
         };
-        // Whoever was removed does not start, and its machine may have joined again elsewhere.
-        let starts = |node: &&NodePlan| !folder::is_removed(&node.dir).unwrap_or_default();
+        // A removed node is not started, and a replacement node may be using its ports.
+        let starts = |node: &&NodePlan| !data_dir::is_removed(&node.dir).unwrap_or_default();
         let nodes = self.nodes.iter().filter(starts);
         let all = nodes.flat_map(|node| uses(node).map(move |(address, what)| (node, address, what)));
         for (node, address, what) in all {
@@ -136,22 +136,23 @@ impl Plan {
                 _ => format!("cannot be used: {e}"),
             };
             let hint = if self.settled {
-                "the cluster in this folder keeps its ports: end what uses them, or use another --dir"
+                "stop the process that uses the port, or use another --dir: an existing cluster keeps its ports"
             } else {
-                "choose other ports with --base-port P (three for each node), or --base-port 0 for free ones"
+                "choose other ports with --base-port P (three per node), or free ports with --base-port 0"
             };
-            let message = format!("{address} {why}, and node {} needs it for its {what}", node.name);
+            let message = format!("{address} {why}, but node {} needs it as its {what} address", node.name);
             return Err(Failure::new(message).hint(hint));
         }
         Ok(())
     }
 
-    /// Makes the folder, and the configurations that are not there yet.
+    /// Creates the directory and any missing configuration files.
     pub(crate) fn write(&mut self) -> Result<(), Failure> {
-        let failed = Failure::io(format!("cannot make the folder {}", self.dir.display()));
-        fs::create_dir_all(&self.dir).map_err(|e| failed(e).hint("give --dir a place where this user may write"))?;
+        let failed = Failure::io(format!("cannot create the directory {}", self.dir.display()));
+        fs::create_dir_all(&self.dir)
+            .map_err(|e| failed(e).hint("set --dir to a path that this user can write to"))?;
         if self.lock.is_none() {
-            self.lock = earlier::lock(&self.dir)?;
+            self.lock = existing::lock(&self.dir)?;
         }
         for node in &self.nodes {
             if let (Some(text), Some(folder)) = (&node.draft, node.file.parent()) {
@@ -167,8 +168,8 @@ fn choose_base(wanted: BasePort, known: Option<u16>, nodes: u16, dir: &Path) -> 
     let ports = nodes * PORTS;
     match (wanted, known) {
         (BasePort::At(wanted), Some(known)) if wanted != known => {
-            let message = format!("the cluster in {} uses the ports from {known} on, not {wanted}", dir.display());
-            Err(Failure::new(message).exit(USAGE).hint("leave --base-port out, or use another --dir"))
+            let message = format!("the cluster in {} uses base port {known}, not {wanted}", dir.display());
+            Err(Failure::new(message).exit(USAGE).hint("omit --base-port, or use another --dir"))
         }
         (BasePort::Free, None) => free_base(ports),
         (BasePort::At(base), _) | (_, Some(base)) => within(base, ports),
@@ -181,7 +182,7 @@ fn within(base: u16, ports: u16) -> Result<u16, Failure> {
         Some(_) => Ok(base),
         None => {
             let last = u16::MAX - (ports - 1);
-            Err(Failure::new(format!("there are no {ports} ports from {base} on"))
+            Err(Failure::new(format!("{ports} ports starting at {base} would exceed port 65535"))
                 .exit(USAGE)
                 .hint(format!("choose --base-port {last} or less, or fewer nodes")))
         }
@@ -198,7 +199,7 @@ fn free_base(ports: u16) -> Result<u16, Failure> {
             return Ok(base);
         }
     }
-    Err(Failure::new(format!("{ports} free ports in a row were not found")).hint("choose them with --base-port P"))
+    Err(Failure::new(format!("cannot find {ports} consecutive free ports")).hint("choose them with --base-port P"))
 }
 
 fn plan_node(
@@ -223,7 +224,7 @@ fn plan_node(
          [repair]\nafter = \"10s\"\n\n\
          [limits]\ndown_after = \"2s\"\n"
     );
-    // A file that is there may have been edited since.
+    // The user may have edited an existing file.
     let (config, draft) = match file.exists() {
         true => (read_with(&file, set)?, None),
         false => (parse(&text, &file, set)?, Some(text)),
@@ -242,25 +243,25 @@ fn read_with(file: &Path, set: &[String]) -> Result<Config, Failure> {
     parse(&text, file, set)
 }
 
-/// What tells nodes apart is not set for all.
+/// Rejects overrides of keys that must differ between nodes.
 fn check_shareable(set: &[String]) -> Result<(), Failure> {
     let own = |flag: &&String| ["node.", "listen."].iter().any(|group| flag.trim_start().starts_with(group));
     match set.iter().find(own) {
         None => Ok(()),
-        Some(flag) => Err(Failure::new(format!("--set {flag}: that is each node's own"))
+        Some(flag) => Err(Failure::new(format!("--set {flag}: this is a per-node setting"))
             .exit(USAGE)
-            .hint("edit DIR/<name>/cairnd.toml of the node")),
+            .hint("edit DIR/<name>/cairnd.toml instead")),
     }
 }
 
-/// As the node itself will: each has a file of its own, and only how it logs may be set for all.
+/// Parses a configuration as the child process will: of the environment variables, only those for logging apply.
 fn parse(text: &str, file: &Path, flags: &[String]) -> Result<Config, Failure> {
     let set = |name: String| std::env::var(&name).ok().map(|text| (name, text));
     let shared = KEYS.iter().filter(|key| is_shared(key)).filter_map(|key| set(key.variable()));
     Ok(Config::parse(text, file, flags, shared)?)
 }
 
-/// Whether a variable sets it for every node.
+/// Whether the environment variable of this key is passed on to the nodes.
 pub(super) fn is_shared(key: &Key) -> bool {
     key.name.starts_with("log.")
 }

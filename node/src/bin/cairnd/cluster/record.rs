@@ -1,4 +1,4 @@
-//! `cluster.json`: who is where, for scripts.
+//! `cluster.json`: the nodes of a local cluster and their addresses, for scripts.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +9,9 @@ use super::NodePlan;
 use crate::failure::Failure;
 use crate::{durable, output};
 
-/// The file's name.
 pub(super) const RECORD: &str = "cluster.json";
 
-/// What it says.
+/// The contents of `cluster.json`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Record {
     nodes: Vec<Node>,
@@ -24,7 +23,7 @@ struct Node {
     name: String,
     role: Role,
     zone: String,
-    /// None once it has ended.
+    /// `None` after the node has exited.
     pid: Option<u32>,
     endpoint: String,
     data_endpoint: String,
@@ -48,25 +47,25 @@ impl Record {
         Self { nodes: nodes.map(node).collect() }
     }
 
-    /// Replaces the file in `dir`, whole.
+    /// Atomically replaces the file in `dir`.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(self).map_err(|e| Failure::new(e.to_string()))?;
         Ok(durable::write(&dir.join(RECORD), &format!("{text}\n"))?)
     }
 
-    /// For programs, in one line.
+    /// Returns the record as one line of JSON.
     pub(crate) fn json(&self) -> Result<String, Failure> {
         serde_json::to_string(self).map_err(|e| Failure::new(e.to_string()))
     }
 
-    /// The same, without what a short story does not need.
+    /// Returns a short table, for the demo.
     pub(crate) fn brief(&self) -> String {
         let pid = |n: &Node| n.pid.map_or_else(|| "-".into(), |pid| pid.to_string());
         let row = |n: &Node| [n.name.clone(), n.role.to_string(), pid(n), n.endpoint.clone()];
         output::table(["NAME", "ROLE", "PID", "ENDPOINT"], self.nodes.iter().map(row))
     }
 
-    /// For people.
+    /// Returns the full table.
     pub(crate) fn table(&self) -> String {
         let header = ["NAME", "ROLE", "ZONE", "PID", "ENDPOINT", "DATA", "DIR"];
         let row = |n: &Node| {

@@ -1,4 +1,4 @@
-//! An application of the demo, in a process of its own: all it knows is its node's address.
+//! The demo's application: a separate process that knows only its node's address.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -18,42 +18,42 @@ use crate::args::{AppArgs, AppCommand};
 use crate::failure::Failure;
 use crate::{output, parent, small_runtime};
 
-/// How long it goes on without progress: after a kill a new leader must be found meanwhile.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time-out without progress. Long enough to elect a new leader after the kill.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the application tells of what it did, as JSON on its standard output.
+/// The application's result, printed as JSON on its standard output.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Told {
+pub(super) struct Report {
     pub(super) pid: u32,
     pub(super) version: u64,
     pub(super) epoch: u64,
     pub(super) size: u64,
     pub(super) digest: String,
     pub(super) owner: String,
-    /// The nodes that got copies, or that gave one.
+    /// Nodes that received a copy (save) or supplied one (load).
     pub(super) nodes: Vec<String>,
     /// The copy in the node's local storage.
     pub(super) path: Option<PathBuf>,
 }
 
-/// What the application's process does.
+/// Entry point of the application process.
 pub(crate) fn run(args: AppArgs) -> Result<(), Failure> {
     parent::die_with(args.die_with_parent)?;
-    let told = small_runtime()?.block_on(async {
-        let client = Client::new(vec![args.endpoint], PATIENCE);
+    let report = small_runtime()?.block_on(async {
+        let client = Client::new(vec![args.endpoint], REQUEST_TIMEOUT);
         match args.command {
             AppCommand::Save { name, file } => save(&client, name, file).await,
             AppCommand::Load { name, file } => load(&client, name, file).await,
         }
     })?;
-    output::line(&serde_json::to_string(&told).map_err(|e| Failure::new(e.to_string()))?);
+    output::line(&serde_json::to_string(&report).map_err(|e| Failure::new(e.to_string()))?);
     Ok(())
 }
 
-async fn save(client: &Client, name: Name, path: PathBuf) -> Result<Told, Failure> {
+async fn save(client: &Client, name: Name, path: PathBuf) -> Result<Report, Failure> {
     let options = SaveOptions::new(name, Source::File { path, take: false });
     let Saved { version, epoch, size, digest, owner, replicas, .. } = client.save(options).await?;
-    Ok(Told {
+    Ok(Report {
         pid: std::process::id(),
         version: version.0,
         epoch: epoch.0,
@@ -65,11 +65,11 @@ async fn save(client: &Client, name: Name, path: PathBuf) -> Result<Told, Failur
     })
 }
 
-async fn load(client: &Client, name: Name, path: PathBuf) -> Result<Told, Failure> {
+async fn load(client: &Client, name: Name, path: PathBuf) -> Result<Report, Failure> {
     let output = Some(Output::File { path, force: false, link: false });
     let options = LoadOptions { claim: true, output, ..LoadOptions::new(name) };
     let Loaded { version, epoch, size, digest, owner, sources, path, .. } = client.load(options).await?;
-    Ok(Told {
+    Ok(Report {
         pid: std::process::id(),
         version: version.0,
         epoch: epoch.0,
@@ -81,9 +81,9 @@ async fn load(client: &Client, name: Name, path: PathBuf) -> Result<Told, Failur
     })
 }
 
-/// Starts an application beside a node, and waits for what it tells. Dropped meanwhile, it is killed.
-pub(super) async fn start(endpoint: &str, words: &[&OsStr]) -> Result<Told, Failure> {
-    let program = std::env::current_exe().map_err(Failure::io("cannot find this program's own file"))?;
+/// Runs the application against the node at `endpoint` and returns its result. Dropping the future kills the process.
+pub(super) async fn start(endpoint: &str, words: &[&OsStr]) -> Result<Report, Failure> {
+    let program = std::env::current_exe().map_err(Failure::io("cannot find the cairnd executable"))?;
     let mut command = Command::new(program);
     command
         .args(["demo-app", "--endpoint", endpoint, "--die-with-parent", &std::process::id().to_string()])
@@ -97,5 +97,6 @@ pub(super) async fn start(endpoint: &str, words: &[&OsStr]) -> Result<Told, Fail
         let why = String::from_utf8_lossy(&ended.stderr).trim_end().to_owned();
         return Err(Failure::new(format!("the application failed: {}", why.trim_start_matches("error: "))));
     }
-    serde_json::from_slice(&ended.stdout).map_err(|e| Failure::new(format!("the application said nonsense: {e}")))
+    serde_json::from_slice(&ended.stdout)
+        .map_err(|e| Failure::new(format!("invalid output from the application: {e}")))
 }

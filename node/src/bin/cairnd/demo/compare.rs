@@ -1,4 +1,4 @@
-//! Byte for byte.
+//! Byte-for-byte comparison of two files.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_other_byte_is_seen() {
+    fn one_changed_byte_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, bytes: &[u8]| {
             let path = dir.path().join(name);

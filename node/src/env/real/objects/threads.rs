@@ -1,5 +1,5 @@
-//! A folder store's own threads. Where the folder is another machine's that is gone, calls hang for ever: they keep
-//! none of the threads that the node lives on.
+//! Dedicated threads for a directory store. Calls to an unreachable network file system can hang for ever, and must
+//! not occupy the node's own threads.
 
 use std::future::Future;
 use std::io;
@@ -8,13 +8,13 @@ use futures::stream::BoxStream;
 use futures::{SinkExt, StreamExt};
 use tokio::runtime::{Builder, Runtime};
 
-/// Some calls of the crate block the thread that asks; the others are made on more of them.
+/// Some `object_store` calls block the worker thread that makes them. The others run on blocking threads.
 const WORKERS: usize = 2;
 const BLOCKING_MAX: usize = 16;
-/// The most entries of a list that wait to be looked at.
+/// Maximum number of buffered entries of a listing.
 const LISTED_MAX: usize = 64;
 
-/// They end with this, those that hang excepted.
+/// A dedicated runtime. Dropping it stops all threads that are not hung.
 pub(super) struct Threads(Option<Runtime>);
 
 impl Threads {
@@ -23,7 +23,7 @@ impl Threads {
         builder.map(|runtime| Self(Some(runtime)))
     }
 
-    /// Does it there. Dropped, it goes on to its end all the same.
+    /// Runs `work` on these threads. It runs to completion even if the caller is dropped.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = object_store::Result<T>> + Send + 'static,
@@ -32,25 +32,25 @@ impl Threads {
         runtime.spawn(work).await.unwrap_or_else(|source| Err(object_store::Error::JoinError { source }))
     }
 
-    /// Drops it there, without waiting.
+    /// Drops a value on these threads, without waiting.
     pub(super) fn drop_there(&self, what: impl Send + 'static) {
         if let Some(runtime) = &self.0 {
             runtime.spawn(async move { drop(what) });
         }
     }
 
-    /// The same of what comes one by one.
+    /// Polls a stream on these threads and forwards its items.
     pub(super) fn stream<T: Send + 'static>(&self, mut items: BoxStream<'static, T>) -> BoxStream<'static, T> {
         let Some(runtime) = &self.0 else { return items };
-        let (mut tell, told) = futures::channel::mpsc::channel(LISTED_MAX);
+        let (mut sender, receiver) = futures::channel::mpsc::channel(LISTED_MAX);
         runtime.spawn(async move {
             while let Some(item) = items.next().await {
-                if tell.send(item).await.is_err() {
+                if sender.send(item).await.is_err() {
                     return;
                 }
             }
         });
-        told.boxed()
+        receiver.boxed()
     }
 }
 

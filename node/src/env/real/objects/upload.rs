@@ -1,4 +1,4 @@
-//! Objects on their way into a store: in one request, in parts, or as a file beside.
+//! Uploads to an object store: in one request, in parts, or through a temporary file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,20 +14,20 @@ use super::threads::Threads;
 use super::{failed, not_written};
 use crate::env::{ObjectError, PART_BYTES, Upload};
 
-/// Parts of one object on their way at once.
-const PARTS_AT_ONCE: usize = 2;
-/// Parts of one object, all in all: S3 takes 10,000.
+/// Maximum number of parts of one object in flight.
+const CONCURRENT_PARTS_MAX: usize = 2;
+/// Maximum number of parts per object, which is S3's limit.
 const PARTS_MAX: u64 = 10_000;
-/// How often a store is asked to make one object of its parts. By its documentation S3 may take minutes for that, longer
-/// than a request lasts.
+/// Maximum number of attempts to complete a multipart upload. According to its documentation, S3 may take minutes for
+/// that, which exceeds the request time-out.
 const COMPLETIONS_MAX: u32 = 5;
-/// Uploads that were broken off and are remembered, to go on with.
+/// Maximum number of interrupted uploads that are kept for resuming.
 const BROKEN_MAX: usize = 64;
 
-/// Uploads that were broken off, the oldest first.
+/// Interrupted uploads, oldest first.
 pub(super) type Broken = VecDeque<(Path, Begun)>;
 
-/// An upload on the store's side.
+/// A multipart upload that exists in the store.
 #[derive(Clone, Debug)]
 pub(super) struct Begun {
     id: String,
@@ -35,7 +35,7 @@ pub(super) struct Begun {
     done: BTreeMap<usize, PartId>,
 }
 
-/// Begins an upload, or goes on with one that was broken off.
+/// Starts an upload, or resumes an interrupted one.
 pub(super) async fn begin(
     store: &Arc<dyn ObjectStore>,
     parts: &Arc<dyn MultipartStore>,
@@ -55,7 +55,7 @@ pub(super) async fn begin(
             Begun { id, size, done: BTreeMap::new() }
         }
     };
-    // Those that arrived in a row; what came after a gap is sent again.
+    // Keep the consecutive parts from the start. Parts after a gap are sent again.
     let whole = (0..).take_while(|nth| begun.done.contains_key(nth)).count();
     let offset = u64::try_from(whole).unwrap_or(0).saturating_mul(at.part as u64).min(size);
     let done = begun.done.into_iter().filter(|(nth, _)| *nth < whole).collect();
@@ -69,7 +69,7 @@ pub(super) async fn begin(
     }))
 }
 
-/// Begins an upload to a folder.
+/// Starts an upload to a directory store.
 pub(super) async fn begin_whole(
     store: &Arc<dyn ObjectStore>,
     threads: Option<Arc<Threads>>,
@@ -82,7 +82,7 @@ pub(super) async fn begin_whole(
     Ok(Box::new(Whole { at, upload: Some(upload), threads }))
 }
 
-/// On a folder's own threads, if there are any.
+/// Runs `work` on the directory store's threads, or directly if there are none.
 pub(super) async fn run<T: Send + 'static>(
     threads: Option<&Arc<Threads>>,
     work: impl Future<Output = object_store::Result<T>> + Send + 'static,
@@ -93,7 +93,7 @@ pub(super) async fn run<T: Send + 'static>(
     }
 }
 
-/// Larger ones in larger parts: there may be only so many.
+/// Returns the part size for an object. It grows with the object, to stay within `PARTS_MAX`.
 pub(super) fn part_bytes(size: u64) -> usize {
     let least = size.div_ceil(PARTS_MAX).next_multiple_of(1 << 20);
     usize::try_from(least).unwrap_or(usize::MAX).max(PART_BYTES)
@@ -108,7 +108,7 @@ fn take(broken: &mut Broken, path: &Path, size: u64) -> Option<Begun> {
     broken.remove(found).map(|(_, begun)| begun)
 }
 
-/// Where an upload goes.
+/// Destination and position of an upload.
 #[derive(Clone)]
 struct At {
     store: Arc<dyn ObjectStore>,
@@ -119,18 +119,18 @@ struct At {
 }
 
 impl At {
-    /// What the store has in the end.
+    /// Checks that the stored object has the expected size.
     async fn confirm(&self) -> Result<(), ObjectError> {
         let found = self.store.head(&self.path).await.map_err(failed)?.size;
         if found == self.size {
             Ok(())
         } else {
-            Err(ObjectError::Failed(format!("the store has {found} bytes, and {} were sent", self.size)))
+            Err(ObjectError::Failed(format!("the stored object has {found} bytes, but {} were sent", self.size)))
         }
     }
 }
 
-/// One request.
+/// An upload in a single request.
 struct Single {
     at: At,
     bytes: Bytes,
@@ -159,22 +159,22 @@ impl Upload for Single {
     }
 }
 
-/// Nobody can ask for this: a finished upload is gone.
+/// Returns the error for using a finished upload. Unreachable, because `finish` consumes the upload.
 fn over() -> ObjectError {
-    ObjectError::Failed("the upload is over".into())
+    ObjectError::Failed("the upload has already finished".into())
 }
 
-/// A file beside, which takes its name at the end.
+/// An upload to a temporary file, which is renamed at the end.
 struct Whole {
     at: At,
-    /// None once it ended.
+    /// `None` after `finish`.
     upload: Option<Box<dyn MultipartUpload>>,
     threads: Option<Arc<Threads>>,
 }
 
 impl Drop for Whole {
     fn drop(&mut self) {
-        // It removes its file, in a folder that may hang.
+        // Dropping the upload removes its file, which can hang on a network file system.
         if let (Some(upload), Some(threads)) = (self.upload.take(), &self.threads) {
             threads.drop_there(upload);
         }
@@ -208,14 +208,14 @@ impl Upload for Whole {
     }
 }
 
-/// Several requests, some at once.
+/// A multipart upload with concurrent requests.
 struct Parts {
     at: At,
     parts: Arc<dyn MultipartStore>,
     begun: Arc<Mutex<Begun>>,
     sending: JoinSet<Result<(), object_store::Error>>,
     next: usize,
-    /// Where it goes if it is broken off; none once it is an object.
+    /// List that receives the upload if it is interrupted. `None` if it is complete or cannot be resumed.
     broken: Option<Arc<Mutex<Broken>>>,
 }
 
@@ -224,13 +224,13 @@ impl Parts {
         self.begun.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until at most so many are on their way.
+    /// Waits until at most `most` parts are in flight.
     async fn wait_for(&mut self, most: usize) -> Result<(), ObjectError> {
         while self.sending.len() > most {
             match self.sending.join_next().await {
                 Some(Ok(Ok(()))) | None => {}
                 Some(Ok(Err(error))) => {
-                    // An upload that the store has forgotten is begun anew.
+                    // The store no longer knows the upload, so it cannot be resumed.
                     if matches!(error, object_store::Error::NotFound { .. }) {
                         self.broken = None;
                     }
@@ -254,7 +254,7 @@ impl Upload for Parts {
     }
 
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
-        self.wait_for(PARTS_AT_ONCE - 1).await?;
+        self.wait_for(CONCURRENT_PARTS_MAX - 1).await?;
         let (parts, path, begun, nth) = (self.parts.clone(), self.at.path.clone(), self.begun.clone(), self.next);
         self.next += 1;
         self.at.offset += bytes.len() as u64;
@@ -276,7 +276,7 @@ impl Upload for Parts {
             let completed = self.parts.complete_multipart(&self.at.path, &id, parts.clone()).await;
             match (completed, self.at.confirm().await) {
                 (Ok(_), confirmed) => break confirmed,
-                // The answer to this try or to an earlier one was lost on its way.
+                // The upload is complete, but the reply to this or an earlier attempt was lost.
                 (Err(_), Ok(())) => break Ok(()),
                 (Err(error), Err(_)) => {
                     if matches!(error, object_store::Error::NotFound { .. }) {
@@ -290,7 +290,7 @@ impl Upload for Parts {
                 }
             }
         };
-        // Else the next upload goes on with the parts that are there.
+        // After a failure, the next upload resumes with the existing parts.
         if finished.is_ok() {
             self.broken = None;
         }
@@ -308,7 +308,7 @@ impl Drop for Parts {
             && let Some((path, begun)) = broken.pop_front()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            // The store forgets it, or keeps it until its own rule ends it.
+            // Best effort: if the abort fails, the store keeps the parts until its life cycle rule expires them.
             let parts = self.parts.clone();
             runtime.spawn(async move { drop(parts.abort_multipart(&path, &begun.id).await) });
         }
@@ -324,7 +324,7 @@ mod tests {
 
     use super::*;
 
-    /// A store that is asked so often before it has put the parts together.
+    /// A store whose first `left` completion requests time out.
     struct Slow {
         store: Arc<InMemory>,
         left: AtomicU32,
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_store_may_take_longer_than_a_request_to_put_parts_together() {
+    async fn completion_is_retried_up_to_the_limit_and_can_be_resumed() {
         for (fails, arrives) in [(0, true), (COMPLETIONS_MAX - 1, true), (COMPLETIONS_MAX, false)] {
             let memory = Arc::new(InMemory::new());
             let store: Arc<dyn ObjectStore> = memory.clone();

@@ -1,4 +1,4 @@
-//! Every command as the log writes it, frozen: entries of an older release are applied by each newer one.
+//! The frozen encoding of every command. Each release must be able to apply the entries of older releases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use uuid::Uuid;
 use super::*;
 
 #[test]
-fn every_command_has_the_bytes_of_its_version() {
+fn commands_of_0_1_0_match_their_fixture() {
     assert_written_as("log-commands-v1.bin", commands());
 }
 
 #[test]
-fn commands_since_0_2_0_have_these_bytes() {
+fn commands_since_0_2_0_match_their_fixture() {
     let members = [(NodeId(1), Incarnation(Uuid::from_u128(2))), (NodeId(300), Incarnation(Uuid::from_u128(3)))];
     let joined = commands().into_iter().find_map(|command| match command {
         Command::Join { incarnation, profile } => Some((incarnation, profile)),
@@ -35,7 +35,7 @@ fn commands_since_0_2_0_have_these_bytes() {
     );
 }
 
-/// `UPDATE_FIXTURE=1` writes it again: only for what a release has never written.
+/// `UPDATE_FIXTURE=1` rewrites the fixture. Use it only for a format that has not been released.
 #[track_caller]
 fn assert_written_as(fixture: &str, commands: Vec<Command>) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(fixture);
@@ -52,7 +52,7 @@ fn assert_written_as(fixture: &str, commands: Vec<Command>) {
     for payload in payloads {
         assert_eq!(Payload::decode(&mut rest).unwrap().decode_entry().unwrap(), payload);
     }
-    assert!(rest.is_empty() && kept == written, "bytes on disk changed: that needs a new version");
+    assert!(rest.is_empty() && kept == written, "the on-disk format changed: add a new version");
 }
 
 fn payload(number: u64, command: Command) -> payload::EntryPayload {
@@ -60,7 +60,7 @@ fn payload(number: u64, command: Command) -> payload::EntryPayload {
     EntryPayload::Normal(AppEntry(Entry { stamp, at: WallTime(1_700_000_000_000 + number), command }))
 }
 
-/// One of each, and of what can be in it.
+/// Returns every command of 0.1.0, with every variant of the enums that it contains.
 fn commands() -> Vec<Command> {
     let uuid = Uuid::from_u128;
     let (incarnation, segment, copy) = (Incarnation(uuid(2)), SegmentId(uuid(3)), CopyId(uuid(4)));
@@ -193,11 +193,11 @@ fn commands() -> Vec<Command> {
     ];
     let mut numbers: Vec<_> = all.iter().map(number).collect();
     numbers.dedup();
-    assert_eq!(numbers, (0..numbers.len()).collect::<Vec<_>>(), "each once or more, in order");
+    assert_eq!(numbers, (0..numbers.len()).collect::<Vec<_>>(), "every command appears, in order");
     all
 }
 
-/// A new command does not compile here until it is added above.
+/// The match is exhaustive, so a new command fails to compile until it is added to these tests.
 fn number(command: &Command) -> usize {
     match command {
         Command::Tick => 0,

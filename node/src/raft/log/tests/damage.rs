@@ -1,4 +1,4 @@
-//! Bytes that changed, and bytes that are gone.
+//! Tests with corrupted and truncated log files.
 
 use codeq::{Decode, Encode};
 
@@ -20,7 +20,7 @@ async fn reopened(dir: &Path) -> io::Result<Content> {
     content(&mut open(dir)?).await
 }
 
-/// Every kind of record last in the file: there a wrong guess at its length would look like a torn write.
+/// Puts each kind of record last in the file, where a misread length would look like a torn write.
 #[tokio::test]
 async fn a_flipped_bit_in_the_last_record_is_an_error() {
     for last in 0..5 {
@@ -49,7 +49,7 @@ async fn a_flipped_bit_in_any_chunk_is_an_error() {
     assert_eq!(reopened(dir.path()).await.unwrap(), before);
 }
 
-/// Flips every bit of each `step`th byte, and of each near the end; the log is as it was afterwards.
+/// Flips every bit of each `step`th byte and of the last 60 bytes, then restores the log.
 async fn every_flip_is_found(dir: &Path, step: usize) {
     for chunk in chunks(dir) {
         let good = fs::read(&chunk).unwrap();
@@ -62,7 +62,7 @@ async fn every_flip_is_found(dir: &Path, step: usize) {
                 let error =
                     reopened(dir).await.err().unwrap_or_else(|| panic!("bit {bit} of byte {at} in {chunk:?}"));
                 assert_ne!(error.kind(), io::ErrorKind::WouldBlock);
-                assert_eq!(fs::read(&chunk).unwrap(), bad, "a damaged log is left as it is");
+                assert_eq!(fs::read(&chunk).unwrap(), bad, "a damaged log is left unchanged");
             }
         }
         fs::write(&chunk, &good).unwrap();
@@ -86,7 +86,7 @@ async fn damage_that_appears_while_the_log_is_open_is_found_when_it_is_read() {
 }
 
 #[tokio::test]
-async fn a_torn_tail_costs_only_what_was_torn() {
+async fn torn_tail_loses_only_the_torn_entries() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = WalLog::open(dir.path(), LogTuning::default()).unwrap();
     log.blocking_append(ticks(1, 0..10)).await.unwrap();
@@ -97,7 +97,7 @@ async fn a_torn_tail_costs_only_what_was_torn() {
         let mut bytes = Vec::new();
         StoredId { term: 1, index: 9 }.encode(&mut bytes).unwrap();
         Payload::encode_entry(&tick(1, 9).payload).unwrap().encode(&mut bytes).unwrap();
-        // raft-log's kind before, its checksum behind.
+        // raft-log adds a record kind in front and a checksum at the end.
         4 + bytes.len() + 8
     };
     for cut in 1..2 * record {
@@ -141,7 +141,7 @@ async fn a_record_whose_last_sectors_were_never_written_is_torn() {
             torn.resize(length, 0);
             fs::write(&chunk, &torn).unwrap();
             if length == whole.len() {
-                // The file was full, and its last write still on its way.
+                // The chunk was full, and its last write was still in flight.
                 fs::write(&next, "").unwrap();
             }
             let mut log = WalLog::open(dir.path(), tuning).unwrap();
@@ -149,7 +149,7 @@ async fn a_record_whose_last_sectors_were_never_written_is_torn() {
             assert_eq!(entries(&mut log).await.unwrap(), ticks(1, 0..left), "{kept} of {length} bytes");
         }
     }
-    // Something else that is wrong before it is damage as ever.
+    // Corruption before the zeros still counts as damage.
     let mut bad = whole[..2 * SECTOR].to_vec();
     bad.resize(3 * SECTOR, 0);
     bad[SECTOR] ^= 1;
@@ -159,7 +159,7 @@ async fn a_record_whose_last_sectors_were_never_written_is_torn() {
     assert_eq!(fs::read(&chunk).unwrap(), bad);
 }
 
-/// Whatever is wrong with a file that others follow, it is damage and no torn write: nothing is cut off.
+/// Any defect in a file other than the last is damage, not a torn write, so nothing is truncated.
 #[tokio::test]
 async fn a_closed_chunk_that_is_short_or_gone_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
@@ -189,7 +189,7 @@ async fn a_closed_chunk_that_is_short_or_gone_is_an_error() {
 }
 
 #[test]
-fn unknown_versions_are_named() {
+fn unknown_version_is_named_in_the_error() {
     let mut bytes = bincode::Options::serialize(cairn_store::record::bincode_options(), &9u16).unwrap();
     bytes.extend_from_slice(b"whatever version 9 is");
     let mut framed = Vec::new();

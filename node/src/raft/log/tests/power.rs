@@ -1,4 +1,5 @@
-//! A power cut after a process was killed: on an ext4 image that is shut down without its log. Needs root.
+//! A power cut after a process was killed, simulated by shutting down an ext4 image without flushing its journal.
+//! Needs root.
 
 use std::ffi::OsStr;
 use std::io::Write as _;
@@ -13,7 +14,7 @@ struct Image {
 }
 
 impl Image {
-    /// None, and a word about it, where there can be none.
+    /// Creates and mounts the image. Prints a notice and returns `None` if that is not possible here.
     fn make(dir: &Path) -> Option<Self> {
         let image = Self { file: dir.join("image"), at: dir.join("disk") };
         File::create(&image.file).unwrap().set_len(64 << 20).unwrap();
@@ -22,7 +23,7 @@ impl Image {
             .and_then(|()| tool("xfs_io", ["-V"]))
             .and_then(|()| image.mount());
         made.map_err(|why| {
-            // What `eprintln!` says is not shown of a test that passes.
+            // The test harness would hide the output of `eprintln!` for a passing test.
             writeln!(io::stderr(), "SKIPPED: no file system to shut down (needs root, e2fsprogs, xfsprogs): {why}")
         })
         .ok()?;
@@ -37,7 +38,7 @@ impl Image {
         tool("umount", [&self.at])
     }
 
-    /// What was not fsynced is gone, and so is whoever had the log open.
+    /// Discards everything that was not fsynced, closes the log, and remounts the image.
     fn cut_power_under(&self, log: WalLog) {
         tool("xfs_io", ["-x".as_ref(), "-c".as_ref(), "shutdown".as_ref(), self.at.as_os_str()]).unwrap();
         drop(log);
@@ -58,9 +59,9 @@ fn tool<A: AsRef<OsStr>>(name: &str, args: impl IntoIterator<Item = A>) -> Resul
     output.status.success().then_some(()).ok_or_else(failed)
 }
 
-/// Others count on what it says that it has.
+/// Other nodes rely on every entry that a node reports after opening its log.
 #[tokio::test]
-async fn what_a_log_shows_when_it_is_opened_outlives_a_power_cut() {
+async fn entries_visible_after_open_survive_a_power_cut() {
     let dir = tempfile::tempdir().unwrap();
     let Some(image) = Image::make(dir.path()) else { return };
     let (made, path) = (dir.path().join("made"), image.at.join("log"));
@@ -69,7 +70,7 @@ async fn what_a_log_shows_when_it_is_opened_outlives_a_power_cut() {
     log.blocking_append(ticks(1, 0..50)).await.unwrap();
     let before = content(&mut log).await.unwrap();
     drop(log);
-    // As a process left it that was killed between its writes and their fsync.
+    // Imitate a process that was killed between its writes and their fsync.
     fs::create_dir(&path).unwrap();
     for chunk in chunks(&made) {
         fs::copy(&chunk, path.join(chunk.file_name().unwrap())).unwrap();

@@ -1,4 +1,4 @@
-//! openraft's own suite, with the smallest state machine that it takes.
+//! openraft's storage test suite, run with a minimal state machine.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -16,7 +16,7 @@ use super::*;
 type Meta = SnapshotMetaOf<Types>;
 type Snapshot = SnapshotOf<Types, ()>;
 
-/// Remembers where it is, and nothing else.
+/// A state machine that tracks only its position and membership.
 #[derive(Clone, Default)]
 struct Machine(Arc<Mutex<State>>);
 

@@ -1,4 +1,4 @@
-//! The words of a script's line.
+//! Parses a line of a script.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::node::{Profile, Role};
 use crate::segment::{Ack, Epoch, Kind, Receipt, Version};
 use crate::time::LogTime;
 
-/// How long a request of a script lasts if it does not say.
+/// Default time until a request's deadline.
 const REQUEST_LASTS: Duration = Duration::from_secs(60);
 
-/// Words in order, and `key=value` words by key. What is never asked for is an error.
+/// The positional words in order, and the `key=value` words by key. A word that is never consumed is an error.
 pub(super) struct Words<'a> {
     plain: Vec<&'a str>,
     named: BTreeMap<&'a str, &'a str>,
@@ -34,7 +34,7 @@ impl<'a> Words<'a> {
         Self { plain, named: named.into_iter().filter_map(|word| word.split_once('=')).collect() }
     }
 
-    /// The next word without a key; empty if there are no more.
+    /// Returns the next positional word, or an empty string if there are no more.
     pub(super) fn first(&mut self) -> &'a str {
         self.plain.pop().unwrap_or_default()
     }
@@ -65,7 +65,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// `1h+2m+3s+4`, in milliseconds.
+/// Parses a time such as `1h+2m+3s+4` into milliseconds.
 pub(super) fn time(text: &str) -> LogTime {
     let part = |part: &str| {
         let units = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("", 1)];
@@ -76,7 +76,7 @@ pub(super) fn time(text: &str) -> LogTime {
     LogTime(text.split('+').map(part).sum())
 }
 
-/// What the node with this incarnation says of itself.
+/// Returns the profile of the node with this incarnation.
 pub(in super::super) fn profile(number: u64, role: Role) -> Profile {
     Profile {
         name: format!("node-{number}").parse().unwrap(),
@@ -121,7 +121,7 @@ pub(super) fn command(
         "commit" => {
             let (request, commit) = (words.request(now), commit(words, now, printer));
             let policy = words.named.remove("archive").map(|policy| match policy {
-                // What no command line lets through.
+                // A value that the command line would reject.
                 "every:0" => Policy::Every(0),
                 policy => policy.parse().unwrap(),
             });
@@ -132,7 +132,7 @@ pub(super) fn command(
             }
         }
         "reach" => {
-            let (node, life) = (words.id("node", 'n'), words.named.remove("incarnation"));
+            let (node, incarnation) = (words.id("node", 'n'), words.named.remove("incarnation"));
             let reach = match words.get("tier") {
                 "none" => None,
                 "down" => Some(Reach::Down(None)),
@@ -146,7 +146,7 @@ pub(super) fn command(
                 }
                 tier => Some(Reach::Up(ids::tier(ids::number('t', tier)))),
             };
-            let incarnation = ids::incarnation(life.map_or(node, |life| ids::number('i', life)));
+            let incarnation = ids::incarnation(incarnation.map_or(node, |incarnation| ids::number('i', incarnation)));
             Command::Reach { node: ids::node(node), incarnation, reach }
         }
         "deposited" => Command::Deposited {
@@ -242,7 +242,9 @@ pub(super) fn command(
         }
         "raise" => {
             let asked = words.get("members").split(',').map(|pair| pair.split_once('/').unwrap());
-            let member = |(node, life)| (ids::node(ids::number('n', node)), ids::incarnation(ids::number('i', life)));
+            let member = |(node, incarnation)| {
+                (ids::node(ids::number('n', node)), ids::incarnation(ids::number('i', incarnation)))
+            };
             Command::Raise {
                 level: Level(u16::try_from(words.number("level", "3")).unwrap()),
                 members: asked.map(member).collect(),
@@ -252,7 +254,7 @@ pub(super) fn command(
     }
 }
 
-/// A step of what the backup asks for; `revision=` is that of another one.
+/// Returns a restore step of the backup. `revision=` makes it refer to a different backup.
 fn restore(verb: &str, words: &mut Words<'_>, backup: &Backup) -> Command {
     let is_meant = |step: &RestoreStep| match step {
         RestoreStep::Begin { .. } => verb == "restore",
@@ -298,14 +300,14 @@ fn commit(words: &mut Words<'_>, now: LogTime, printer: &mut Printer) -> Commit 
     }
 }
 
-/// `c1/n1`, with an open receipt, or `c1/n1@TIME`.
+/// Parses `c1/n1` (an unexpired receipt) or `c1/n1@TIME`.
 fn receipt(text: &str, now: LogTime) -> Receipt {
     let (copy, until) = text.split_once('@').map_or((text, now.after(COMMIT_WINDOW)), |(c, until)| (c, time(until)));
     let (copy, holder) = copy.split_once('/').unwrap_or_else(|| panic!("{text:?} should be a copy, c1/n1"));
     Receipt { copy: ids::copy(ids::number('c', copy)), node: node(holder), until }
 }
 
-/// `c1/t1`, with an open receipt, or `c1/t1@TIME`.
+/// Parses `c1/t1` (an unexpired receipt) or `c1/t1@TIME`.
 fn object(text: &str, now: LogTime) -> ObjectReceipt {
     let (object, until) =
         text.split_once('@').map_or((text, now.after(COMMIT_WINDOW)), |(o, until)| (o, time(until)));
@@ -331,7 +333,7 @@ pub(super) fn version(text: &str) -> Version {
 }
 
 impl Printer {
-    /// The digest of these bytes, which the printer can name from now on.
+    /// Returns the digest of these bytes, and registers their name with the printer.
     fn know(&mut self, bytes: &str) -> Digest {
         let digest = Digest::of(bytes.as_bytes());
         self.bytes.push((digest, bytes.into()));

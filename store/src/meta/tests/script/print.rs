@@ -1,4 +1,4 @@
-//! Replies and states in short words.
+//! Prints replies and states in short form.
 
 use super::super::ids::{self, short};
 use super::clock;
@@ -13,7 +13,7 @@ use crate::meta::history::History;
 use crate::meta::state::{Origin, State};
 use crate::segment::{Copy, CopyState, Segment, Version, VersionRecord};
 
-/// Names digests by the bytes that a script gave.
+/// Prints a digest as the bytes that the script gave for it.
 #[derive(Default)]
 pub(super) struct Printer {
     pub(super) bytes: Vec<(Digest, String)>,
@@ -159,14 +159,14 @@ impl Printer {
     }
 }
 
-/// What a segment has in the tier.
+/// Prints a segment's archive.
 fn archive(archive: &Archive) -> String {
-    let policy = archive.policy.map_or_else(|| "as told".into(), |policy| policy.to_string());
+    let policy = archive.policy.map_or_else(|| "default".into(), |policy| policy.to_string());
     let object = |(version, object): (&Version, &Object)| {
         let Object { id, tier, cluster, published, state } = object;
         let state = if *state == CopyState::Durable { String::new() } else { format!("({state})") };
-        let secret = if *published { "" } else { " unpublished" };
-        format!(" v{version}={}/{}/{}{state}{secret}", short(cluster.0), short(tier.0), short(id.0))
+        let unpublished = if *published { "" } else { " unpublished" };
+        format!(" v{version}={}/{}/{}{state}{unpublished}", short(cluster.0), short(tier.0), short(id.0))
     };
     let ended = |(version, ids): (&Version, &Vec<CopyId>)| {
         let ids: String = ids.iter().map(|id| format!(" {}", short(id.0))).collect();

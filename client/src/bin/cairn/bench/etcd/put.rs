@@ -1,4 +1,4 @@
-//! A client of etcd that puts one key again and again, over gRPC: the least of it that this one call needs.
+//! A minimal gRPC client for etcd, which repeatedly puts one key.
 
 use h2::client::SendRequest;
 use http::{HeaderMap, Request};
@@ -9,12 +9,12 @@ use uuid::Uuid;
 use crate::bench::clients::Repeat;
 use crate::report::Report;
 
-/// What is put, in bytes.
+/// Size of the value, in bytes.
 const VALUE_BYTES: usize = 1 << 10;
-/// The call, as gRPC names it.
+/// Path of the gRPC method.
 const CALL: &str = "/etcdserverpb.KV/Put";
 
-/// One client, on a connection of its own.
+/// A client with its own connection.
 pub(in crate::bench) struct Put {
     connection: SendRequest<Bytes>,
     uri: String,
@@ -22,12 +22,12 @@ pub(in crate::bench) struct Put {
 }
 
 impl Put {
-    /// Connects; `nth` makes its key differ from that of others.
+    /// Connects to `endpoint`. `nth` gives the client its own key.
     pub(in crate::bench) async fn new(endpoint: &str, nth: u32) -> Result<Self, Report> {
         let stream = TcpStream::connect(endpoint).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let (connection, driver) = h2::client::handshake(stream).await.map_err(failed)?;
-        // It ends with the connection.
+        // The task ends when the connection closes.
         tokio::spawn(driver);
         Ok(Self { connection, uri: format!("http://{endpoint}{CALL}"), body: message(&format!("bench/{nth}")) })
     }
@@ -41,7 +41,7 @@ impl Repeat for Put {
             connection.send_request(request.body(()).map_err(failed)?, false).map_err(failed)?;
         stream.send_data(self.body.clone(), true).map_err(failed)?;
         let answer = answer.await.map_err(failed)?;
-        // An error without an answer has its status at once.
+        // An error without a body has its status in the headers, not in the trailers.
         let early = status(answer.headers());
         let mut body = answer.into_body();
         while let Some(part) = body.data().await {
@@ -61,16 +61,16 @@ fn status(headers: &HeaderMap) -> Option<String> {
 }
 
 fn failed(error: impl std::fmt::Display) -> Report {
-    Report::internal(format!("etcd did not answer a put: {error}"))
+    Report::internal(format!("etcd put failed: {error}"))
 }
 
-/// A `PutRequest` of a key and a value, framed as gRPC has it.
+/// Encodes a `PutRequest` for `key` with a random value, in gRPC framing.
 fn message(key: &str) -> Bytes {
     let mut value = vec![0; VALUE_BYTES];
     blake3::Hasher::new().update(Uuid::now_v7().as_bytes()).finalize_xof().fill(&mut value);
     let mut fields = Vec::new();
     for (number, bytes) in [(1, key.as_bytes()), (2, value.as_slice())] {
-        // Protobuf: the field's number and kind (2: bytes), the length, the bytes.
+        // Protobuf: field number and wire type (2: length-delimited), the length as a varint, then the bytes.
         fields.push(number << 3 | 2);
         let mut length = bytes.len();
         while length >= 0x80 {
@@ -80,7 +80,7 @@ fn message(key: &str) -> Bytes {
         fields.push(length as u8);
         fields.extend_from_slice(bytes);
     }
-    // gRPC: not compressed, the length, the message.
+    // gRPC frame: the compression flag (0), the length, then the message.
     let length = u32::try_from(fields.len()).unwrap_or(u32::MAX).to_be_bytes();
     [&[0], length.as_slice(), &fields].concat().into()
 }

@@ -1,13 +1,13 @@
 //! The control socket: receives a cluster manager's orders to the agent, and reports the agent's role.
 //!
 //! ```text
-//! cairn order ──request──► Desk ──order──► Control ──► Driver, Machine
-//!             ◄──answer───      ◄──news───
+//! cairn order ──request──► Server ──order──► Control ──► Driver, Machine
+//!             ◄───reply───        ◄─status──
 //! ```
 //!
-//! Each connection has a task of its own. It waits until the machine has taken the order and its role no longer
-//! changes. After the time-out of the order, the machine cancels it. While the agent is promoted, each status request
-//! also checks which node owns the name.
+//! Each connection has its own task, which waits until the state machine has accepted the order and its role has
+//! settled. An order that times out is cancelled. While the agent is promoted, each status request also checks which
+//! node owns the name.
 
 use std::fs;
 use std::io;
@@ -34,57 +34,57 @@ use crate::run::signals::Signals;
 
 /// Maximum number of concurrent requests. Others wait.
 const REQUESTS_MAX: usize = 16;
-/// Longest time of an order.
+/// Upper limit on the time-out of an order.
 const WITHIN_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Longest wait of a start or a demotion for the newest version.
+/// Longest time that a start or a demotion waits for the newest version.
 const COPY_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the machine to cancel an order.
 const CANCEL_MAX: Duration = Duration::from_millis(200);
 /// Shortest time-out of a request to the cluster.
 const STATUS_MIN: Duration = Duration::from_millis(500);
-/// Promotion score of a machine that has the newest version. Each version it lacks costs one.
+/// Promotion score of a machine that has the newest version. Each missing version subtracts one.
 const SCORE_FRESH: u64 = 100;
 /// Promotion score of the promoted machine.
 const SCORE_PROMOTED: u64 = 200;
-/// Pause before the next connection is accepted after that failed.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// An order on its way to the machine.
+/// The latest order sent to the state machine, with its sequence number.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
     number: u64,
     order: Option<Order>,
 }
 
-/// The last report of the machine.
+/// The latest status of the state machine.
 #[derive(Clone, Debug, Default)]
-struct News {
-    /// The number of the last order that it has taken.
+struct MachineStatus {
+    /// Sequence number of the last order that it accepted.
     taken: u64,
     role: Role,
     epoch: Option<Epoch>,
     received: Option<Version>,
     trouble: String,
-    /// Why the epoch cannot be written for the application.
+    /// The error, if the epoch file could not be written.
     unwritten: Option<String>,
 }
 
 /// The source of an agent's orders.
 pub(super) struct Control {
     orders: watch::Receiver<Sent>,
-    news: watch::Sender<News>,
+    latest: watch::Sender<MachineStatus>,
     taken: u64,
     signals: Signals,
-    /// A signal has asked the agent to end.
+    /// Whether a termination signal has been received.
     is_ending: bool,
     epoch: EpochFile,
     path: PathBuf,
 }
 
 impl Control {
-    /// Creates the socket, and answers from then on. Must be called within a runtime.
+    /// Creates the socket and starts serving it. Must be called within a runtime.
     ///
-    /// With `resumed`, orders are carried out once the state that a killed agent left is saved.
+    /// With `resumed`, orders are executed only after the state left by a killed agent has been saved.
     pub(super) fn listen(
         path: &Path,
         name: Name,
@@ -93,22 +93,22 @@ impl Control {
         resumed: bool,
     ) -> io::Result<Self> {
         let signals = Signals::listen()?;
-        // An agent that was killed has left it.
+        // A killed agent may have left its socket behind.
         let _ = fs::remove_file(path);
         let (_folder, near) = short(path)?;
         let listener = UnixListener::bind(&near)?;
         fs::set_permissions(&near, fs::Permissions::from_mode(0o600))?;
         let (sender, orders) = watch::channel(Sent::default());
         let role = if resumed { Role::Promoting } else { Role::Unpromoted };
-        let trouble = "the node of this machine does not answer".into();
-        let (news, reports) = watch::channel(News { role, trouble, ..News::default() });
-        let desk = Desk { name, state: state.into(), endpoints, orders: sender, news: reports };
-        tokio::spawn(accept(listener, Arc::new(desk)));
+        let trouble = "the local node does not reply".into();
+        let (latest, reports) = watch::channel(MachineStatus { role, trouble, ..MachineStatus::default() });
+        let server = Server { name, state: state.into(), endpoints, orders: sender, latest: reports };
+        tokio::spawn(accept(listener, Arc::new(server)));
         let epoch = EpochFile::new(state);
-        Ok(Self { orders, news, taken: 0, signals, is_ending: false, epoch, path: path.into() })
+        Ok(Self { orders, latest, taken: 0, signals, is_ending: false, epoch, path: path.into() })
     }
 
-    /// Waits for a signal that asks this process to end.
+    /// Waits for a termination signal.
     pub(super) async fn end(&mut self) {
         self.signals.end().await;
     }
@@ -138,13 +138,13 @@ impl Orders for Control {
 
     fn observe(&mut self, machine: &Machine) {
         let written = self.epoch.update(machine);
-        self.news.send_replace(News {
+        self.latest.send_replace(MachineStatus {
             taken: self.taken,
             role: machine.role(),
             epoch: machine.owned().map(|(epoch, _)| epoch),
             received: machine.received(),
             trouble: machine.trouble().unwrap_or_default().into(),
-            unwritten: written.err().map(|error| format!("the epoch cannot be written beside the state: {error}")),
+            unwritten: written.err().map(|error| format!("cannot write the epoch file: {error}")),
         });
     }
 }
@@ -155,34 +155,34 @@ impl Drop for Control {
     }
 }
 
-async fn accept(listener: UnixListener, desk: Arc<Desk>) {
+async fn accept(listener: UnixListener, server: Arc<Server>) {
     let slots = Arc::new(Semaphore::new(REQUESTS_MAX));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             continue;
         };
-        let desk = Arc::clone(&desk);
+        let server = Arc::clone(&server);
         tokio::spawn(async move {
             let _slot = slot;
-            // The other side may have given up.
-            let _ = desk.serve(stream).await;
+            // The client may have disconnected.
+            let _ = server.serve(stream).await;
         });
     }
 }
 
-/// Answers requests.
-struct Desk {
+/// Serves requests on the control socket.
+struct Server {
     name: Name,
     /// The path of the state.
     state: PathBuf,
-    /// The node of this machine, then others.
+    /// Endpoints, with the local node first.
     endpoints: Vec<String>,
     orders: watch::Sender<Sent>,
-    news: watch::Receiver<News>,
+    latest: watch::Receiver<MachineStatus>,
 }
 
-impl Desk {
+impl Server {
     async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
         let user = stream.peer_cred()?.uid();
         if user != 0 && user != geteuid().as_raw() {
@@ -208,43 +208,50 @@ impl Desk {
         number
     }
 
-    /// Sends an order, and waits until it is carried out or has failed.
-    async fn carry_out(&self, order: Order, until: Instant) -> News {
+    /// Sends an order and waits for it to succeed or fail. Cancels it at `until`.
+    async fn execute(&self, order: Order, until: Instant) -> MachineStatus {
         let number = self.send(order);
         match self.settled(number, until).await {
-            Some(news) => news,
+            Some(latest) => latest,
             None => {
                 let number = self.send(Order::Cancel);
-                let mut news = self.news.clone();
-                // The machine knows why, unless it is still waiting for its node.
-                let _ = timeout(CANCEL_MAX, news.wait_for(|news| news.taken >= number)).await;
-                self.news.borrow().clone()
+                let mut latest = self.latest.clone();
+                // Wait for the state machine to report the reason. It cannot while it is still waiting for its node.
+                let _ = timeout(CANCEL_MAX, latest.wait_for(|latest| latest.taken >= number)).await;
+                self.latest.borrow().clone()
             }
         }
     }
 
-    /// Waits until the machine has taken an order and its role no longer changes.
-    async fn settled(&self, number: u64, until: Instant) -> Option<News> {
-        let mut news = self.news.clone();
-        let settled = |news: &News| news.taken >= number && !matches!(news.role, Role::Promoting | Role::Demoting);
-        let news = timeout_at(until, news.wait_for(settled)).await.ok()?.ok()?.clone();
-        Some(news)
+    /// Waits until the state machine has accepted order `number` and its role has settled. Returns `None` on
+    /// time-out.
+    async fn settled(&self, number: u64, until: Instant) -> Option<MachineStatus> {
+        let mut latest = self.latest.clone();
+        let settled = |latest: &MachineStatus| {
+            latest.taken >= number && !matches!(latest.role, Role::Promoting | Role::Demoting)
+        };
+        let latest = timeout_at(until, latest.wait_for(settled)).await.ok()?.ok()?.clone();
+        Some(latest)
     }
 
     async fn promote(&self, until: Instant) -> Answer {
-        let news = self.carry_out(Order::Promote, until).await;
-        if news.role == Role::Promoted
-            && let Some(why) = news.unwritten
+        let latest = self.execute(Order::Promote, until).await;
+        if latest.role == Role::Promoted
+            && let Some(why) = latest.unwritten
         {
             self.send(Order::Demote);
-            return answer(false, news.role, why);
+            return answer(false, latest.role, why);
         }
-        answer(news.role == Role::Promoted, news.role, news.trouble)
+        answer(latest.role == Role::Promoted, latest.role, latest.trouble)
     }
 
     async fn demote(&self, until: Instant) -> Answer {
-        let news = self.carry_out(Order::Demote, until).await;
-        if news.role == Role::Unpromoted { self.receive(until).await } else { answer(false, news.role, news.trouble) }
+        let latest = self.execute(Order::Demote, until).await;
+        if latest.role == Role::Unpromoted {
+            self.receive(until).await
+        } else {
+            answer(false, latest.role, latest.trouble)
+        }
     }
 
     /// Waits at most [`COPY_MAX`] for the newest version, so that this machine has the best promotion score.
@@ -252,49 +259,51 @@ impl Desk {
         let until = until.min(Instant::now() + COPY_MAX);
         // An agent that replaces a killed one saves the state first.
         self.settled(0, until).await;
-        if self.news.borrow().role == Role::Unpromoted
+        if self.latest.borrow().role == Role::Unpromoted
             && let Ok(Some(head)) = self.head(until).await
         {
-            let mut news = self.news.clone();
-            let _ = timeout_at(until, news.wait_for(|news| news.received >= Some(head))).await;
+            let mut latest = self.latest.clone();
+            let _ = timeout_at(until, latest.wait_for(|latest| latest.received >= Some(head))).await;
         }
         self.status(until).await
     }
 
     async fn status(&self, until: Instant) -> Answer {
-        let news = self.news.borrow().clone();
-        match (news.role, news.epoch) {
-            (Role::Promoted | Role::Demoting, Some(epoch)) => self.check_owner(news, epoch, until).await,
+        let latest = self.latest.borrow().clone();
+        match (latest.role, latest.epoch) {
+            (Role::Promoted | Role::Demoting, Some(epoch)) => self.check_owner(latest, epoch, until).await,
             (Role::Unpromoted | Role::Promoting, _) => self.rate(until).await,
-            _ => answer(true, news.role, news.trouble),
+            _ => answer(true, latest.role, latest.trouble),
         }
     }
 
-    /// Asks any node who owns the name.
-    async fn check_owner(&self, news: News, epoch: Epoch, until: Instant) -> Answer {
+    /// Checks with any node that `epoch` is still current and the name still has an owner.
+    async fn check_owner(&self, latest: MachineStatus, epoch: Epoch, until: Instant) -> Answer {
         let shown = Client::new(self.endpoints.clone(), left(until)).show(&self.name).await;
         let name = &self.name;
         match shown {
             Ok(shown) if shown.summary.epoch == epoch && shown.summary.owner.is_some() => {
-                answer(true, news.role, news.unwritten.unwrap_or_default())
+                answer(true, latest.role, latest.unwritten.unwrap_or_default())
             }
             Ok(shown) => {
                 let owner = shown.summary.owner.map_or_else(|| "no node".into(), |owner| owner.to_string());
                 let now = shown.summary.epoch;
                 let why =
-                    format!("{name} was taken over: {owner} owns it, in epoch {now}, and not this node in {epoch}");
+                    format!("{name} was taken over: {owner} owns it in epoch {now}, and this node had epoch {epoch}");
                 answer(true, Role::Lost, why)
             }
             Err(error) if error.code == Code::NotFound => answer(true, Role::Lost, format!("{name} was removed")),
-            // To end the application would bring nothing back, and it is fenced. A lease ends by itself.
+            // Stopping the application would not help, and its saves are fenced by the epoch. A lease expires by
+            // itself.
             Err(error) => {
-                let why = format!("it is unknown who owns {name}, so the application runs on: {}", error.message);
-                answer(true, self.news.borrow().role, why)
+                let why =
+                    format!("the owner of {name} is unknown, so the application keeps running: {}", error.message);
+                answer(true, self.latest.borrow().role, why)
             }
         }
     }
 
-    /// The newest version, from the node of this machine. `None`: there is none yet.
+    /// Queries the local node for the newest version. Returns `None` if there is none yet.
     async fn head(&self, until: Instant) -> Result<Option<Version>, Error> {
         let node = self.endpoints.iter().take(1).cloned().collect();
         match Client::new(node, left(until)).show(&self.name).await {
@@ -304,13 +313,13 @@ impl Desk {
         }
     }
 
-    /// Rates this machine by the versions it lacks.
+    /// Computes this machine's promotion score from the number of versions it lacks.
     async fn rate(&self, until: Instant) -> Answer {
         let head = self.head(until).await;
-        let News { role, received, trouble, .. } = self.news.borrow().clone();
+        let MachineStatus { role, received, trouble, .. } = self.latest.borrow().clone();
         let (score, why) = match (head, received) {
             (Err(error), _) => (None, error.message),
-            // The first version is where a state is.
+            // Before the first version exists, prefer a machine that already has a state.
             (Ok(None), _) if self.state.exists() => (Some(SCORE_FRESH), String::new()),
             (Ok(None), _) => (Some(SCORE_FRESH / 2), String::new()),
             (Ok(Some(_)), None) => (Some(1), trouble),
@@ -323,12 +332,12 @@ impl Desk {
     }
 }
 
-/// The time that is left, for a client.
+/// Returns the time left until `until`, but at least [`STATUS_MIN`].
 fn left(until: Instant) -> Duration {
     until.saturating_duration_since(Instant::now()).max(STATUS_MIN)
 }
 
 fn answer(done: bool, role: Role, why: String) -> Answer {
     let score = (role == Role::Promoted).then_some(SCORE_PROMOTED);
-    Answer { done, role: message::word(role).into(), score, why }
+    Answer { done, role: message::role_name(role).into(), score, why }
 }

@@ -1,4 +1,4 @@
-//! `PATH.epoch`: the epoch of the ownership, for the application. It exists while the agent is promoted.
+//! `PATH.epoch`, the file from which the application reads its epoch. It exists while the agent is promoted.
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use cairn_client::agent::{Machine, Role};
 
-/// The file, and its content as far as it is known.
+/// The epoch file and its last known content.
 pub(super) struct EpochFile {
     path: PathBuf,
     draft: PathBuf,
-    /// `Some(None)`: there is no file.
+    /// The epoch last written. `Some(None)` means that the file was removed, and `None` that its content is unknown.
     written: Option<Option<u64>>,
 }
 
@@ -29,7 +29,7 @@ impl EpochFile {
     pub(super) fn update(&mut self, machine: &Machine) -> io::Result<()> {
         let wanted = match machine.role() {
             Role::Unpromoted => None,
-            // 0 until there is a version.
+            // The file holds 0 until the first version exists.
             Role::Promoted => {
                 Some(machine.owned().filter(|(_, head)| head.is_some()).map_or(0, |(epoch, _)| epoch.0))
             }

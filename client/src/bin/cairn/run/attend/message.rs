@@ -1,4 +1,4 @@
-//! An order and its answer: one line of JSON each, over a Unix socket.
+//! The control protocol: an order and its reply are one line of JSON each, sent over a Unix socket.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,25 +25,25 @@ const LINE_BYTES_MAX: u64 = 65_536;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) order: OrderArg,
-    /// Time-out of the order. Then the agent cancels it.
+    /// Time-out in milliseconds, after which the agent cancels the order.
     pub(super) within_ms: u64,
 }
 
-/// Answer to a [`Request`].
+/// Reply to a [`Request`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Answer {
     /// Whether the order was carried out.
     pub(super) done: bool,
     /// `promoted`, `unpromoted` or `lost`.
     pub(super) role: String,
-    /// How suitable this machine is for a promotion. `None`: its node does not answer.
+    /// Promotion score of this machine, or `None` if its node does not reply.
     pub(super) score: Option<u64>,
-    /// Why the order was not carried out, or what is wrong.
+    /// The reason why the order failed, or a description of the current problem.
     pub(super) why: String,
 }
 
-/// The word for a role.
-pub(super) fn word(role: Role) -> &'static str {
+/// Returns the name of `role` in the protocol.
+pub(super) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Unpromoted | Role::Promoting => "unpromoted",
         Role::Promoted | Role::Demoting => "promoted",
@@ -56,14 +56,14 @@ pub(super) fn word(role: Role) -> &'static str {
 pub(crate) async fn order(globals: &Globals, args: OrderArgs, output: &Output) -> Result<u8, Report> {
     let within = globals.timeout();
     let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-    // The agent gives the order up, and answers, before this process does.
+    // Wait 10% longer than the agent, so that it can cancel the order and reply first.
     let asked =
         timeout(within.saturating_add(within / 10), ask(&args.control, Request { order: args.order, within_ms }))
             .await;
     let answer = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let answer = answer.map_err(|error| {
-        let message = format!("the agent does not answer: {}", Cause(&error));
-        Error::unavailable(message).hint("see whether `cairn attend` runs")
+        let message = format!("the agent does not reply: {}", Cause(&error));
+        Error::unavailable(message).hint("check that `cairn attend` is running")
     })?;
     let Answer { done, role, score, why } = answer;
     let score = score.map_or_else(|| "-".into(), |score| score.to_string());
@@ -78,7 +78,8 @@ async fn ask(control: &Path, request: Request) -> io::Result<Answer> {
     receive(&mut stream).await
 }
 
-/// A path of the same file that fits into the address of a socket, which has 108 bytes. Valid while the folder is open.
+/// Returns an equivalent path that fits the 108 bytes of a socket address. It is valid while the returned directory
+/// stays open.
 pub(super) fn short(path: &Path) -> io::Result<(std::os::fd::OwnedFd, PathBuf)> {
     use std::os::fd::AsRawFd;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -103,5 +104,5 @@ pub(super) async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> io:
     Ok(serde_json::from_str(&line)?)
 }
 
-/// Longest time to exchange a message that is ready.
+/// Time-out for sending or receiving one message.
 pub(super) const EXCHANGE_MAX: Duration = Duration::from_secs(5);

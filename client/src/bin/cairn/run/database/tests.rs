@@ -1,6 +1,6 @@
-//! Snapshots of databases to which another process writes.
+//! Tests of snapshots of databases that another process writes to.
 //!
-//! The other processes are this test program too: it plays a part if one is named after the test.
+//! The test binary also serves as those processes: [`helper_process`] runs the role named in its arguments.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -14,28 +14,28 @@ use tempfile::TempDir;
 use super::*;
 
 const MODES: [&str; 4] = ["delete", "truncate", "persist", "wal"];
-/// Rows of a transaction that fits into SQLite's cache, and of one that does not.
+/// Rows in a transaction that fits in SQLite's cache, and in one that does not.
 const SMALL: u64 = 1;
 const LARGE: u64 = 4000;
-/// Rows that a writer leaves in the database.
+/// Number of rows that a writer keeps in the database.
 const KEPT: u64 = 2 * LARGE;
-/// Snapshots of each database under writes.
+/// Number of snapshots taken of each database while it is written.
 const SNAPSHOTS: u32 = 4;
 const OTHER_USER: u32 = 65534;
 
-/// The program that takes the snapshots.
+/// Returns the command that takes snapshots in tests.
 pub(super) fn helper() -> Command {
-    play("snapshot").into()
+    helper_command("snapshot").into()
 }
 
-fn play(part: &str) -> std::process::Command {
+fn helper_command(part: &str) -> std::process::Command {
     let mut command = std::process::Command::new("/proc/self/exe");
-    command.args(["run::database::tests::plays_a_part", "--exact", "--nocapture", part]);
+    command.args(["run::database::tests::helper_process", "--exact", "--nocapture", part]);
     command
 }
 
 #[test]
-fn plays_a_part() {
+fn helper_process() {
     let words: Vec<_> = std::env::args().collect();
     let Some(at) = words.iter().position(|word| word == "--nocapture") else { return };
     println!();
@@ -67,7 +67,7 @@ fn open(path: &str, mode: &str) -> Connection {
     database
 }
 
-/// Writes transactions until it is killed, and prints the last number after each.
+/// Commits transactions until it is killed, and prints the last row number after each.
 fn write(path: &str, mode: &str, rows: u64) {
     let mut database = open(path, mode);
     loop {
@@ -89,7 +89,7 @@ fn add(database: &Connection, rows: u64) -> u64 {
     last
 }
 
-/// Stops in the middle of a transaction that has reached the database's file, or with an exclusive lock.
+/// Blocks in the middle of a transaction that has spilled to the database file or holds an exclusive lock.
 fn stall(path: &str, mode: &str) {
     let database = open(path, mode);
     println!("{}", add(&database, SMALL));
@@ -102,20 +102,20 @@ fn stall(path: &str, mode: &str) {
 /// A process that uses a database. It is killed when this is dropped.
 pub(crate) struct Writer {
     child: Child,
-    words: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
 }
 
 impl Writer {
     /// Starts a process that writes transactions of `rows` rows to a database.
     pub(crate) fn to(database: &Path, mode: &str, rows: u64) -> Self {
-        let mut command = play("write");
+        let mut command = helper_command("write");
         command.arg(database).args([mode, &rows.to_string()]);
         Self::start(command)
     }
 
     /// Starts a process that keeps a database locked until it is killed.
     pub(crate) fn stalled(database: &Path, mode: &str) -> Self {
-        let mut command = play("stall");
+        let mut command = helper_command("stall");
         command.arg(database).arg(mode);
         let mut writer = Self::start(command);
         writer.until_stalled();
@@ -124,21 +124,21 @@ impl Writer {
 
     fn start(mut command: std::process::Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-        let words = BufReader::new(child.stdout.take().unwrap());
-        Self { child, words }
+        let stdout = BufReader::new(child.stdout.take().unwrap());
+        Self { child, stdout }
     }
 
-    /// The next number that it prints, or zero for anything else.
+    /// Reads the next line of output as a number. Returns 0 if it is not one.
     fn next(&mut self) -> u64 {
         let mut line = String::new();
-        assert!(self.words.read_line(&mut line).unwrap() > 0, "the writer has ended");
+        assert!(self.stdout.read_line(&mut line).unwrap() > 0, "the writer has exited");
         line.trim().parse().unwrap_or(0)
     }
 
-    /// The last number that was committed by now.
+    /// Returns the last row number that the writer has reported as committed.
     pub(crate) fn committed(&mut self) -> u64 {
         let mut last = self.next();
-        while last == 0 || self.words.buffer().contains(&b'\n') {
+        while last == 0 || self.stdout.buffer().contains(&b'\n') {
             last = self.next();
         }
         last
@@ -148,7 +148,7 @@ impl Writer {
         let mut line = String::new();
         while line.trim() != "stalls" {
             line.clear();
-            assert!(self.words.read_line(&mut line).unwrap() > 0, "the writer has ended");
+            assert!(self.stdout.read_line(&mut line).unwrap() > 0, "the writer has exited");
         }
     }
 }
@@ -188,14 +188,14 @@ impl World {
     }
 }
 
-/// Waits until a database with a log counts as closed.
+/// Waits until a database in write-ahead-log mode counts as closed.
 pub(crate) fn until_idle(database: &Path) {
     while idle(database).is_none() {
         std::thread::yield_now();
     }
 }
 
-/// The last number of a snapshot, after a check that it is one whole file with whole transactions.
+/// Checks that a snapshot is a single intact file with only complete transactions, and returns its last row number.
 pub(crate) fn last_of(snapshot: &Path) -> u64 {
     assert!(sidecars(snapshot).iter().all(|path| !path.exists()));
     let database = Connection::open(snapshot).unwrap();
@@ -204,12 +204,12 @@ pub(crate) fn last_of(snapshot: &Path) -> u64 {
     let all = "select number, (select max(number) from entry), (select count(*) from entry) from last";
     let (last, max, count): (u64, u64, u64) =
         database.query_row(all, [], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?))).unwrap();
-    assert_eq!((last, last.min(KEPT)), (max, count), "a transaction is there in part");
+    assert_eq!((last, last.min(KEPT)), (max, count), "the snapshot contains a partial transaction");
     last
 }
 
 #[tokio::test]
-async fn a_snapshot_under_writes_has_all_that_was_committed() {
+async fn snapshot_during_writes_contains_every_committed_transaction() {
     for mode in MODES {
         for rows in [SMALL, LARGE] {
             let world = World::new();
@@ -226,7 +226,7 @@ async fn a_snapshot_under_writes_has_all_that_was_committed() {
 }
 
 #[tokio::test]
-async fn a_killed_writer_s_transaction_is_rolled_back() {
+async fn transaction_of_a_killed_writer_is_rolled_back() {
     for mode in MODES {
         let world = World::new();
         drop(Writer::stalled(&world.database(), mode));
@@ -235,7 +235,7 @@ async fn a_killed_writer_s_transaction_is_rolled_back() {
 }
 
 #[tokio::test]
-async fn a_locked_database_is_reported_with_the_way_out() {
+async fn locked_database_fails_with_a_hint() {
     let (spilled, exclusive) = (World::new(), World::new());
     let _writers =
         [Writer::stalled(&spilled.database(), "delete"), Writer::stalled(&exclusive.database(), "exclusive")];
@@ -247,7 +247,7 @@ async fn a_locked_database_is_reported_with_the_way_out() {
 }
 
 #[tokio::test]
-async fn an_unchanged_database_gives_the_same_bytes_and_is_left_as_it_is() {
+async fn unchanged_database_gives_identical_snapshots_and_is_not_modified() {
     for mode in MODES {
         let world = World::new();
         let database = open(world.database().to_str().unwrap(), mode);
@@ -277,7 +277,7 @@ async fn root_takes_a_snapshot_as_the_owner_of_the_database() {
     chown(&folder, Some(OTHER_USER), Some(OTHER_USER)).unwrap();
     fs::set_permissions(&folder, PermissionsExt::from_mode(0o700)).unwrap();
     fs::set_permissions(world.dir.path(), PermissionsExt::from_mode(0o711)).unwrap();
-    let mut command = play("stall");
+    let mut command = helper_command("stall");
     command.arg(world.database()).arg("wal").uid(OTHER_USER).gid(OTHER_USER);
     let mut writer = Writer::start(command);
     writer.until_stalled();
@@ -292,7 +292,7 @@ async fn root_takes_a_snapshot_as_the_owner_of_the_database() {
 }
 
 #[tokio::test]
-async fn what_only_begins_like_a_database_is_none() {
+async fn file_with_only_the_sqlite_magic_is_not_a_database() {
     let world = World::new();
     fs::write(world.database(), "SQLite format 3\0 is how a database begins").unwrap();
     let target = world.dir.path().join("snapshot");

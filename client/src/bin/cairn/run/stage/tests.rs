@@ -1,4 +1,4 @@
-//! Copies of states that are files, folders and databases.
+//! Tests of staging files, directories and databases.
 
 #[cfg(feature = "sqlite")]
 mod databases;
@@ -28,7 +28,7 @@ impl World {
         Self { dir, spool }
     }
 
-    /// Where the state is.
+    /// Returns the state path.
     pub(super) fn state(&self) -> PathBuf {
         self.dir.path().join("state")
     }
@@ -37,14 +37,14 @@ impl World {
         stage(&self.spool, &self.state()).await
     }
 
-    /// Number of copies in the spool.
+    /// Returns the number of copies in the spool.
     fn spooled(&self) -> usize {
         fs::read_dir(self.spool.dir()).unwrap().count() - 1
     }
 }
 
 #[tokio::test]
-async fn a_file_is_copied_and_its_writer_noticed() {
+async fn file_is_copied_and_its_writer_detected() {
     let world = World::new();
     let writer = File::create(world.state()).unwrap();
     fs::write(world.state(), "ten bytes.").unwrap();
@@ -57,7 +57,7 @@ async fn a_file_is_copied_and_its_writer_noticed() {
 }
 
 #[tokio::test]
-async fn a_folder_becomes_a_stream_of_the_kind_tree() {
+async fn directory_is_staged_as_a_tree() {
     let world = World::new();
     fs::create_dir(world.state()).unwrap();
     fs::write(world.state().join("a"), "a").unwrap();
@@ -72,20 +72,20 @@ async fn a_folder_becomes_a_stream_of_the_kind_tree() {
 }
 
 #[test]
-fn nothing_stays_of_a_copy_that_nobody_waits_for() {
+fn cancelled_copy_leaves_nothing_in_the_spool() {
     let world = World::new();
     fs::write(world.state(), vec![7; 8 << 20]).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let _ = pin!(world.stage()).poll(&mut Context::from_waker(Waker::noop()));
     });
-    // Waits for the threads that have begun.
+    // Dropping the runtime waits for blocking tasks that have started.
     drop(runtime);
     assert_eq!(world.spooled(), 0);
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_an_error() {
+async fn unreadable_state_is_an_error() {
     let world = World::new();
     assert!(world.stage().await.unwrap_err().to_string().contains("cannot read"));
     assert_eq!(world.spooled(), 0);

@@ -1,4 +1,4 @@
-//! States with databases to which other processes write.
+//! Tests of staging databases that other processes write to.
 
 use std::os::fd::OwnedFd;
 
@@ -8,11 +8,11 @@ use tokio::runtime::Runtime;
 use super::super::super::database::tests::{Writer, last_of, until_idle};
 use super::*;
 
-/// Rows of a transaction.
+/// Rows per transaction.
 const ROWS: u64 = 3;
 
 #[tokio::test]
-async fn a_database_is_copied_as_its_snapshot() {
+async fn database_is_staged_as_a_snapshot() {
     let world = World::new();
     let mut writer = Writer::to(&world.state(), "wal", ROWS);
     let committed = writer.committed();
@@ -26,7 +26,7 @@ async fn a_database_is_copied_as_its_snapshot() {
 }
 
 #[tokio::test]
-async fn a_database_without_a_transaction_is_empty() {
+async fn database_without_a_commit_is_staged_empty() {
     let world = World::new();
     let database = rusqlite::Connection::open(world.state()).unwrap();
     File::create(world.state()).unwrap();
@@ -40,7 +40,7 @@ async fn a_database_without_a_transaction_is_empty() {
 }
 
 #[tokio::test]
-async fn a_folder_has_snapshots_in_the_place_of_its_databases() {
+async fn databases_in_a_directory_are_replaced_by_snapshots() {
     let world = World::new();
     fs::create_dir_all(world.state().join("more")).unwrap();
     fs::write(world.state().join("notes"), "a text").unwrap();
@@ -68,7 +68,7 @@ async fn a_folder_has_snapshots_in_the_place_of_its_databases() {
 }
 
 #[tokio::test]
-async fn a_folder_with_closed_databases_gives_the_same_bytes() {
+async fn directory_with_closed_databases_is_staged_identically_twice() {
     for mode in ["delete", "wal"] {
         let world = World::new();
         fs::create_dir(world.state()).unwrap();
@@ -87,7 +87,7 @@ async fn a_folder_with_closed_databases_gives_the_same_bytes() {
 }
 
 #[test]
-fn a_snapshot_that_nobody_waits_for_ends_with_its_process() {
+fn cancelled_snapshot_kills_its_helper_process() {
     let world = World::new();
     let _writer = Writer::stalled(&world.state(), "delete");
     let runtime = Runtime::new().unwrap();
@@ -99,7 +99,7 @@ fn a_snapshot_that_nobody_waits_for_ends_with_its_process() {
     };
     runtime.block_on(async {
         tokio::select! {
-            _ = world.stage() => panic!("the database is locked"),
+            _ = world.stage() => panic!("staging should block on the locked database"),
             () = async { while !works() { tokio::task::yield_now().await } } => {}
         }
     });

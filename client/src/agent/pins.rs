@@ -1,0 +1,145 @@
+//! Selects the versions that the agent pins, so that a known good version is always retained.
+//!
+//! - *proven*: a command started from it and ran successfully for [`STEADY`].
+//! - *base*: the running command started from it. It may still become proven.
+//! - *whole*: the newest version saved while no process had the file open for writing. It is pinned while newer
+//!   versions may be partially written.
+//! - *skipped*: the agent rolled back past it, because the command kept failing.
+//! - *inherited*: pinned in an earlier ownership, and kept until a command has run successfully in this one. Newer
+//!   versions may be partially written.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_store::segment::Version;
+
+use super::action::Action;
+use super::mark::Mark;
+
+/// Run time after which a command counts as stable: its version is good, and earlier failures are forgotten.
+pub(super) const STEADY: Duration = Duration::from_secs(60);
+
+/// Maximum number of inherited pins. The oldest are kept, because partially written versions are the newest.
+const INHERITED_MAX: usize = 2;
+
+/// The versions that should be pinned, and those that are.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Good {
+    proven: Option<Version>,
+    base: Option<Version>,
+    /// Whether the command started from exactly that version.
+    exact: bool,
+    whole: Option<Version>,
+    skipped: Option<Version>,
+    inherited: BTreeSet<Version>,
+    /// Whether a version that may be partially written is being saved, or was saved after `whole`.
+    unfinished: bool,
+    /// Pinned by this agent.
+    own: BTreeSet<Version>,
+    /// Possibly pinned by this agent: the request has had no reply.
+    asked: BTreeSet<Version>,
+    /// Whether the pending pin is being requested for the first time.
+    first: bool,
+    /// Pinned by another user: never removed.
+    others: BTreeSet<Version>,
+}
+
+impl Good {
+    /// Restores the pins recorded in a mark.
+    pub(super) fn new(mark: Option<&Mark>) -> Self {
+        let (proven, asked) = mark.map(|mark| (mark.good, mark.pins.clone())).unwrap_or_default();
+        let inherited = asked.iter().take(INHERITED_MAX).copied().collect();
+        Self { proven, inherited, asked, ..Self::default() }
+    }
+
+    /// Returns the newest pinned version that is known to be good, for the mark.
+    pub(super) fn known(&self) -> Option<Version> {
+        self.proven.max(self.whole.filter(|_| self.unfinished))
+    }
+
+    /// Returns this agent's pins, for the mark.
+    pub(super) fn own(&self) -> BTreeSet<Version> {
+        self.own.union(&self.asked).copied().collect()
+    }
+
+    /// Records that a command starts from this version or, unless `exact`, from a state that has changed since.
+    pub(super) fn set_base(&mut self, version: Option<Version>, exact: bool) {
+        if exact || self.base.is_none() {
+            self.base = version;
+        }
+        self.exact = exact;
+    }
+
+    /// Records that the command has run successfully for [`STEADY`].
+    pub(super) fn prove(&mut self) {
+        if self.exact {
+            self.proven = self.base.max(self.proven);
+        }
+        self.base = None;
+        self.skipped = None;
+        self.inherited.clear();
+    }
+
+    /// Records that the agent rolled back past this version.
+    pub(super) fn skip(&mut self, version: Option<Version>) {
+        self.skipped = version;
+    }
+
+    /// Records that the next version may be partially written.
+    pub(super) fn expect_unfinished(&mut self) {
+        self.unfinished = true;
+    }
+
+    /// Records a version that was saved while no process had the file open for writing.
+    pub(super) fn set_whole(&mut self, version: Version) {
+        self.whole = Some(version);
+        self.unfinished = false;
+    }
+
+    /// Records that a pin is about to be requested.
+    pub(super) fn ask(&mut self, version: Version) {
+        self.first = self.asked.insert(version);
+    }
+
+    /// Records the reply to a pin request. An earlier request whose reply was lost may have set the pin.
+    pub(super) fn pinned(&mut self, version: Version, own: bool) {
+        if own || !self.first {
+            self.asked.remove(&version);
+            self.own.insert(version);
+        } else {
+            self.leave(version);
+        }
+    }
+
+    /// Records that the pin of this version is not this agent's, or that there is none.
+    pub(super) fn leave(&mut self, version: Version) {
+        self.asked.remove(&version);
+        self.others.insert(version);
+    }
+
+    /// Records that a pin was removed.
+    pub(super) fn unpinned(&mut self, version: Version) {
+        self.own.remove(&version);
+        self.asked.remove(&version);
+    }
+
+    /// Returns the action that adds a missing pin or removes one that is no longer needed.
+    pub(super) fn next(&self) -> Option<Action> {
+        let wanted = self.wanted();
+        let missing = wanted.iter().find(|version| !self.own.contains(version) && !self.others.contains(version));
+        let needless = || self.own().into_iter().find(|version| !wanted.contains(version));
+        missing.map(|version| Action::Pin(*version)).or_else(|| needless().map(Action::Unpin))
+    }
+
+    fn wanted(&self) -> BTreeSet<Version> {
+        let whole = self.whole.filter(|_| self.unfinished);
+        let present = [self.proven, self.base, self.skipped, whole].into_iter().flatten();
+        present.chain(self.inherited.iter().copied()).collect()
+    }
+
+    /// Returns a pin that a non-owner can remove because another node has pinned a newer version. The newer version
+    /// may still prove to be partially written.
+    pub(super) fn outdated(own: &BTreeSet<Version>, pinned: &BTreeSet<Version>) -> Option<Version> {
+        own.iter().copied().find(|version| pinned.last() > Some(version))
+    }
+}

@@ -1,0 +1,60 @@
+//! Checks the destination of a command: a path or standard output.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use cairn_client::aside::taken;
+
+use crate::confirm;
+use crate::report::Report;
+
+/// Returns whether `path` means standard output.
+pub(crate) fn is_stdout(path: &Path) -> bool {
+    [Path::new("-"), Path::new("/dev/stdout")].contains(&path)
+}
+
+/// Returns whether `path` may be replaced. If it exists and `force` is not set, asks on the terminal, or fails if
+/// there is none. An empty directory counts as absent.
+pub(crate) async fn may_replace(path: &Path, force: bool) -> Result<bool, Report> {
+    let Ok(there) = fs::symlink_metadata(path) else { return Ok(force) };
+    let is_empty = there.is_dir() && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    if force || is_empty {
+        return Ok(force);
+    }
+    if !confirm::is_possible() {
+        return Err(taken(path).into());
+    }
+    // Strip a trailing slash.
+    let path: PathBuf = path.components().collect();
+    let path = path.display();
+    let question = match there.is_dir() {
+        true => format!("The directory {path} already exists. Replace it, and keep the old one as {path}.replaced?"),
+        false => format!("{path} already exists. Overwrite it?"),
+    };
+    confirm::ask_user(question).await.map(|()| true)
+}
+
+/// Reports on stderr that the previous content of `path` was moved to `kept`.
+pub(crate) fn report_kept(path: &Path, kept: &Path) {
+    let line = format!("the former content of {} is kept at {}\n", path.display(), kept.display());
+    // A failed write to stderr cannot be reported.
+    let _ = io::stderr().lock().write_all(line.as_bytes());
+}
+
+/// Rejects a path that must never be replaced: a device, a pipe, a socket, or a path without a file name, such as
+/// `.`.
+pub(crate) fn check(path: &Path) -> Result<(), Report> {
+    if path.file_name().is_none() {
+        let message = format!("cannot replace {}: the path does not end in a name", path.display());
+        return Err(Report::invalid(message, "specify the file or directory by name, for example ../NAME"));
+    }
+    match fs::metadata(path) {
+        Ok(found) if !found.is_file() && !found.is_dir() => {
+            let message = format!("cannot replace {}: it is neither a file nor a directory", path.display());
+            Err(Report::invalid(message, "specify another path, or - for standard output"))
+        }
+        // Any other problem shows up when the path is written.
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,127 @@
+//! Finds, reaps and kills all descendants of this process, including daemonised ones.
+//!
+//! This process adopts orphaned descendants (`PR_SET_CHILD_SUBREAPER`), so if it has no children it has no
+//! descendants.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, wait};
+
+/// Bounds of the interval between checks that all descendants have exited. The interval doubles each time.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// Makes this process adopt its orphaned descendants.
+pub(super) fn adopt() -> rustix::io::Result<()> {
+    set_child_subreaper(Some(getpid()))
+}
+
+/// Result of [`reap`].
+pub(super) enum Reaped {
+    Child(Pid, WaitStatus),
+    /// No child has exited.
+    NoneExited,
+    /// There are no children, and so no descendants.
+    Childless,
+}
+
+/// Reaps one child that has exited, without blocking.
+pub(super) fn reap() -> Reaped {
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((pid, status))) => return Reaped::Child(pid, status),
+            Ok(None) => return Reaped::NoneExited,
+            Err(Errno::INTR) => {}
+            Err(_) => return Reaped::Childless,
+        }
+    }
+}
+
+/// Kills all descendants and waits until they have exited. Calls `ended` for each reaped child.
+pub(super) async fn end(mut ended: impl FnMut(Pid, WaitStatus)) {
+    let mut interval = POLL_INTERVAL_MIN;
+    loop {
+        for pid in descendants(getpid()) {
+            // The process may have exited already.
+            let _ = kill_process(pid, Signal::KILL);
+        }
+        loop {
+            match reap() {
+                Reaped::Child(pid, status) => ended(pid, status),
+                Reaped::NoneExited => break,
+                Reaped::Childless => return,
+            }
+        }
+        tokio::time::sleep(interval).await;
+        interval = (interval * 2).min(POLL_INTERVAL_MAX);
+    }
+}
+
+/// Returns the living descendants of `root`, excluding `root` itself.
+pub(super) fn descendants(root: Pid) -> Vec<Pid> {
+    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
+        let Ok(stat) = fs::read_to_string(entry.path().join("stat")) else { continue };
+        if let Some(parent) = parent_if_alive(&stat) {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+    let (mut found, mut next) = (BTreeSet::new(), vec![root.as_raw_nonzero().get()]);
+    while let Some(parent) = next.pop() {
+        for child in children.get(&parent).into_iter().flatten() {
+            if found.insert(*child) {
+                next.push(*child);
+            }
+        }
+    }
+    found.into_iter().filter_map(Pid::from_raw).collect()
+}
+
+/// Parses the parent's id from the contents of `/proc/PID/stat`. Returns `None` if the process has exited. The
+/// program name, in parentheses, can contain any character.
+fn parent_if_alive(stat: &str) -> Option<i32> {
+    let (_, rest) = stat.rsplit_once(") ")?;
+    let mut fields = rest.split(' ');
+    let state = fields.next()?;
+    let parent = fields.next()?.parse().ok()?;
+    // A zombie main thread may still have running threads. The thread count is the 20th field.
+    let threads: u64 = fields.nth(THREADS)?.parse().ok()?;
+    (state != "Z" || threads > 1).then_some(parent)
+}
+
+/// Number of fields between the parent's id and the thread count.
+const THREADS: usize = 15;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stat_is_parsed_regardless_of_the_program_name() {
+        let rest = "7 7 0 -1 4194560 1 2 3 4 5 6 7 8 20 0";
+        assert_eq!(parent_if_alive(&format!("7 (a) Z 1) S 5 {rest} 1 0")), Some(5));
+        assert_eq!(parent_if_alive(&format!("7 (sh) Z 5 {rest} 1 0")), None);
+        assert_eq!(parent_if_alive(&format!("7 (sh) Z 5 {rest} 2 0")), Some(5), "only its main thread has exited");
+        assert_eq!(parent_if_alive(""), None);
+    }
+
+    #[test]
+    fn descendants_finds_a_forked_process() {
+        let mut child = std::process::Command::new("sh").args(["-c", "sleep 100 & wait"]).spawn().unwrap();
+        let root = i32::try_from(child.id()).ok().and_then(Pid::from_raw).unwrap();
+        let all = loop {
+            let all = descendants(root);
+            if !all.is_empty() {
+                break all;
+            }
+        };
+        for pid in all {
+            kill_process(pid, Signal::KILL).unwrap();
+        }
+        assert!(child.wait().unwrap().success(), "the shell should exit after its child");
+    }
+}
