@@ -9,7 +9,7 @@
 //!   opening frame added in 0.2.0.
 //! - [`codec`]: size-limited encoding of tarpc messages.
 //! - [`dial`]: connecting to nodes, with endpoint failover and one shared connection.
-//! - [`retry`]: deadlines and back-off for retries.
+//! - [`retry`]: the deadline of a retried request. `backoff`: the delays of every retry loop.
 //! - [`ask`]: the short requests, one method each. `growing`: the requests added since 0.2.0.
 //! - [`request`]: request ids.
 //! - [`spool`], [`source`]: the directory into which local applications write, and the inputs that are placed in it.
@@ -31,6 +31,8 @@ pub mod api;
 #[doc(hidden)]
 pub mod aside;
 pub mod ask;
+#[doc(hidden)]
+pub mod backoff;
 pub mod backup;
 mod blocking;
 pub mod claim;

@@ -7,6 +7,7 @@ use cairn_store::id::Incarnation;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Code, Error, Outcome, WAIT_MAX};
+use crate::backoff::Backoff;
 use crate::fault::Fault;
 
 /// Back-off before the first retry.
@@ -50,7 +51,7 @@ impl Failure {
 pub(crate) struct Retry {
     span: Duration,
     deadline: Instant,
-    backoff: Duration,
+    backoff: Backoff,
     mutating: bool,
     /// The node of the current attempt, if the request's effect depends on the node.
     node: Option<Incarnation>,
@@ -74,7 +75,7 @@ impl Retry {
         Self {
             span,
             deadline,
-            backoff: PAUSE_MIN,
+            backoff: Backoff::doubling(PAUSE_MIN, PAUSE_MAX),
             mutating,
             node: None,
             maybe: BTreeSet::new(),
@@ -120,7 +121,7 @@ impl Retry {
     /// Resets the deadline and the back-off after progress.
     pub(crate) fn progress(&mut self) {
         self.deadline = Instant::now() + self.span;
-        self.backoff = PAUSE_MIN;
+        self.backoff.reset();
         // Earlier errors no longer apply.
         self.last_reply = None;
         self.uncertain_since = None;
@@ -150,8 +151,7 @@ impl Retry {
         if failure.answered {
             self.last_reply = Some(failure.error.clone());
         }
-        sleep(self.backoff.min(self.left())).await;
-        self.backoff = (self.backoff * 2).min(PAUSE_MAX);
+        sleep(self.backoff.next_delay().min(self.left())).await;
         self.begun = Instant::now();
         // Once the cluster has forgotten the reply, a retry could apply the request twice.
         let forgotten = self.uncertain_since.is_some_and(|begun| begun.elapsed() >= WAIT_MAX);
