@@ -28,6 +28,7 @@ const EXECUTORS: [&str; 3] = ["n1", "n2", "n3"];
 const NODES: [&str; 4] = ["n1", "n2", "n3", "s1"];
 
 /// Returns the nodes in a random order, which a failing test prints. `CAIRN_UPGRADE_SEED` repeats it.
+#[allow(clippy::print_stdout, reason = "the seed of a failed test")]
 fn drawn_order() -> Vec<&'static str> {
     let given = std::env::var("CAIRN_UPGRADE_SEED").ok().map(|seed| seed.parse().unwrap());
     let seed = given.unwrap_or_else(|| uuid::Uuid::now_v7().as_u64_pair().1);
