@@ -13,27 +13,93 @@
 //! - [`pull`] and [`serve`]: the two sides of a load's transfer, which can resume at any block;
 //! - [`digest`]: computes the block table and digest of a source in one pass;
 //! - [`stream`]: transfers payloads over any async stream, for connections without a faster method;
-//! - [`snapshot`]: sends the replicated state to a member that is far behind;
-//! - [`backup`]: sends the replicated state to a client;
-//! - `pieces`: splits the records of a snapshot or backup into frames.
+//! - [`backup`]: sends the replicated state to a client.
 
 pub mod backup;
 pub mod digest;
 mod draft;
-mod pieces;
 pub mod port;
 pub mod pull;
 pub mod push;
 pub mod receive;
 pub mod serve;
-pub mod snapshot;
 pub mod stream;
 
-use cairn_client::wire::{Refusal, RefusalCode};
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use cairn_client::wire::{self, Body, WireError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::cluster::Cluster;
+use crate::env::{Env, Stream};
+use crate::limits::Limits;
+use crate::metrics::Metrics;
+use crate::storage::Storage;
+use crate::tier::Tier;
+use crate::versions::Versions;
 
 /// Error text for a quarantined copy.
 pub(crate) const QUARANTINED: &str = "its copy is in quarantine: its bytes failed verification";
 
-pub(crate) fn refusal(code: RefusalCode, message: impl Into<String>) -> Refusal {
-    Refusal { code, message: message.into() }
+/// This node's transfers of payloads: their permits, and the parts of the node between which they run.
+pub struct Transfers {
+    pub(crate) env: Env,
+    pub(crate) limits: Limits,
+    metrics: Metrics,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) tier: Arc<Tier>,
+    /// Permits for transfers that peers start: incoming pushes and outgoing loads.
+    serving: Arc<Semaphore>,
+    /// Permits for outgoing pushes. They are separate from `serving`, because two nodes that push to each other could
+    /// otherwise deadlock.
+    pushing: Semaphore,
+    /// Permits for saves, held until all copies are written. They bound the use of the blocking thread pool.
+    pub saving: Arc<Semaphore>,
+    /// Permits for loads, which also use the blocking thread pool.
+    pub loading: Semaphore,
+    /// Versions that this node is fetching for a repair.
+    pub fetched: Versions,
+    /// Acknowledged versions whose remaining copies are still being pushed.
+    pub pushed: Versions,
+}
+
+impl Transfers {
+    /// Creates the handle with all permits free.
+    pub fn new(
+        env: Env,
+        limits: Limits,
+        metrics: Metrics,
+        cluster: Arc<Cluster>,
+        storage: Arc<Storage>,
+        tier: Arc<Tier>,
+    ) -> Self {
+        Self {
+            env,
+            limits,
+            metrics,
+            cluster,
+            storage,
+            tier,
+            serving: Arc::new(Semaphore::new(limits.transfers)),
+            pushing: Semaphore::new(limits.transfers),
+            saving: Arc::new(Semaphore::new(limits.transfers)),
+            loading: Semaphore::new(limits.transfers),
+            fetched: Versions::default(),
+            pushed: Versions::default(),
+        }
+    }
+
+    /// Sends a reply within the idle time-out, so that a peer that does not read cannot hold a permit for ever.
+    async fn send_reply<B: Body>(&self, stream: &mut Box<dyn Stream>, answer: &B) -> Result<(), WireError> {
+        let late = || Err(WireError::Io(ErrorKind::TimedOut.into()));
+        self.env.timeout(self.limits.idle, wire::send(stream, answer)).await.unwrap_or_else(late)
+    }
+
+    /// Acquires a permit to serve a transfer. Gives up after half the idle time-out, before the peer does.
+    async fn acquire_serve_permit(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = self.serving.clone().acquire_owned();
+        self.env.timeout(self.limits.idle / 2, permit).await?.ok()
+    }
 }

@@ -25,11 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-pub use cairn_store::disk::{Disk, ReadAt, SegmentWriter};
 use cairn_store::id::CopyId;
 use cairn_store::time::WallTime;
 use futures::future::BoxFuture;
+use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use cairn_store::disk::{Disk, ReadAt, SegmentWriter};
 
 pub use crate::catalogue::Catalogue;
 pub use objects::{Listed, ObjectError, Objects, PART_BYTES, Upload};
@@ -204,4 +206,12 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
         sink: Box<dyn Sink>,
         limits: PayloadLimits,
     ) -> io::Result<Box<dyn Stream>>;
+}
+
+/// Returns whether an error is a temporary lack of resources, such as file descriptors or memory. Such an error says
+/// nothing about the disk or about other nodes.
+pub fn is_transient(error: &io::Error) -> bool {
+    let no_descriptor = [Errno::MFILE, Errno::NFILE].map(|errno| Some(errno.raw_os_error()));
+    matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::OutOfMemory)
+        || no_descriptor.contains(&error.raw_os_error())
 }

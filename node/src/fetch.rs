@@ -1,9 +1,11 @@
 //! Obtains a verified copy in local storage for a load or a repair: an existing local copy, or one pulled from the
 //! best source that delivers.
 //!
-//! - `recall`: falls back to global storage if no holder has a good copy.
+//! - `recall`: falls back to global storage if no holder has a good copy;
+//! - [`register`]: fetches for a repair or an upload, and registers the copy.
 
 mod recall;
+pub mod register;
 
 use std::io;
 use std::sync::Arc;
@@ -20,13 +22,12 @@ use cairn_store::segment::{CopyState, Receipt, Segment, Standing, Version, Versi
 use cairn_store::time::LogTime;
 
 use crate::catalogue::Held;
-use crate::core::Core;
-use crate::data::QUARANTINED;
 use crate::data::pull::{Incoming, PullError};
+use crate::data::{QUARANTINED, Transfers};
 use crate::env::PayloadLimits;
 use crate::jobs::Meter;
-use crate::storage::Renewal;
-use crate::work::verify::{Verdict, verify};
+use crate::raft::rpc::{Renewal, Verdict};
+use crate::storage::verify::verify;
 
 /// Maximum number of rounds over all sources while no byte has arrived. A busy source may deliver in a later round.
 const ROUNDS_MAX: u32 = 3;
@@ -40,8 +41,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request to get one version into local storage.
 pub struct Fetch<'a> {
-    /// The local node.
-    pub core: &'a Arc<Core>,
+    /// This node's transfers.
+    pub transfers: &'a Transfers,
     /// Request id that appears in every transfer and log line.
     pub request: RequestId,
     /// The state at the time of the request.
@@ -119,20 +120,20 @@ impl Fetch<'_> {
         };
         if let Some(Held { copy, until, .. }) = local {
             // An unreferenced copy is as good as a new one until its receipt expires.
-            let receipt = Receipt { copy, node: self.core.me(), until };
+            let receipt = Receipt { copy, node: self.transfers.cluster.me(), until };
             let receipt = Some(receipt).filter(|_| !record.refers_to(copy));
-            let sources = vec![(Some(self.core.me()), record.size)];
+            let sources = vec![(Some(self.transfers.cluster.me()), record.size)];
             return Ok(Obtained { copy, receipt, sources, replaces });
         }
-        let begun = Incoming::begin(self.core, self.request, record.size, record.digest, meter.clone()).await;
-        let incoming = begun.map_err(|e| disk_failed(self.core, &e))?;
+        let begun = Incoming::begin(self.transfers, self.request, record.size, record.digest, meter.clone()).await;
+        let incoming = begun.map_err(|e| disk_failed(self.transfers, &e))?;
         let obtained = match self.take_from_any(&incoming, replaces, deadline).await {
-            Ok(sources) => meter.while_ticking(&self.core.env, self.publish(&incoming, sources)).await,
+            Ok(sources) => meter.while_ticking(&self.transfers.env, self.publish(&incoming, sources)).await,
             Err(e) => Err(e),
         };
         let obtained = obtained.map(|obtained| Obtained { replaces, ..obtained });
         if obtained.is_err() {
-            incoming.discard(self.core).await;
+            incoming.discard(self.transfers).await;
         }
         obtained
     }
@@ -143,10 +144,10 @@ impl Fetch<'_> {
     /// # Errors
     /// The copy has been deleted.
     pub async fn confirm(&self, receipt: Receipt) -> Result<Receipt, Error> {
-        let (core, digest) = (self.core, self.record.digest);
-        let confirm = |receipt| core.confirm(self.segment.id, self.version, digest, receipt);
+        let (transfers, digest) = (self.transfers, self.record.digest);
+        let confirm = |receipt| transfers.cluster.confirm(self.segment.id, self.version, digest, receipt);
         if confirm(receipt).await == Err(Rejection::ReceiptExpired)
-            && let Ok(view) = core.read(core.env.clock.now() + READ_TIMEOUT).await
+            && let Ok(view) = transfers.cluster.read(transfers.env.clock.now() + READ_TIMEOUT).await
         {
             let receipt = self.renewed(receipt, view.state.time).await?;
             let _ = confirm(receipt).await;
@@ -160,7 +161,7 @@ impl Fetch<'_> {
     /// # Errors
     /// The copy has been deleted.
     pub async fn renewed(&self, receipt: Receipt, time: LogTime) -> Result<Receipt, Error> {
-        match self.core.renew(receipt.copy, time).await {
+        match self.transfers.storage.renew(receipt.copy, time).await {
             Renewal::Renewed(receipt) => Ok(receipt),
             Renewal::NotNow if receipt.until >= time => Ok(receipt),
             // Another load may have confirmed it.
@@ -175,20 +176,20 @@ impl Fetch<'_> {
 
     /// Returns whether this node's latest applied state refers to `copy`.
     pub fn is_referenced(&self, copy: CopyId) -> bool {
-        let state = self.core.now().state;
+        let state = self.transfers.cluster.now().state;
         state.standing(self.segment.id, self.version, copy) == Standing::Referenced
     }
 
     /// Returns whether the version is absent from this node's latest applied state.
     pub fn is_gone(&self) -> bool {
-        self.core.view.borrow().state.version(self.segment.id, self.version).is_none()
+        self.transfers.cluster.view.borrow().state.version(self.segment.id, self.version).is_none()
     }
 
     /// Returns a usable local copy that passes verification, and whether any local copy failed it.
     async fn local(&self, meter: &Arc<Meter>) -> (Option<Held>, bool) {
-        let (core, record) = (self.core, self.record);
-        let (catalogue, segment, version) = (core.env.catalogue.clone(), self.segment.id, self.version);
-        let found = core.env.blocking(move || catalogue.find(segment, version)).await;
+        let (transfers, record) = (self.transfers, self.record);
+        let (catalogue, segment, version) = (transfers.env.catalogue.clone(), self.segment.id, self.version);
+        let found = transfers.env.blocking(move || catalogue.find(segment, version)).await;
         let Ok(found) = found.and_then(|found| found) else { return (None, false) };
         // The load protects the copy from the collector and renews its receipt.
         let stays = |held: &Held| match self.state.standing(segment, version, held.copy) {
@@ -202,11 +203,11 @@ impl Fetch<'_> {
         found.sort_by_key(|held| !record.refers_to(held.copy));
         let mut bad = false;
         for held in found {
-            match verify(core, held.copy, meter.clone()).await {
+            match verify(&transfers.storage, held.copy, meter.clone()).await {
                 Verdict::Good => return (Some(held), bad),
                 verdict => {
                     bad |= verdict != Verdict::Unknown;
-                    core.act_on(held.copy, Some(held.segment), verdict).await;
+                    transfers.storage.act_on(held.copy, Some(held.segment), verdict).await;
                 }
             }
         }
@@ -221,7 +222,7 @@ impl Fetch<'_> {
         bad_here: bool,
         deadline: Duration,
     ) -> Result<Vec<Delivered>, Error> {
-        let core = self.core;
+        let transfers = self.transfers;
         let mut delivered = Vec::new();
         let (mut fruitless, mut give_up) = (0, deadline);
         loop {
@@ -242,18 +243,18 @@ impl Fetch<'_> {
                     }
                 }
             }
-            let now = core.env.clock.now();
+            let now = transfers.env.clock.now();
             if total(&delivered) > before {
                 (fruitless, give_up) = (0, deadline.max(now + RESUME_MAX));
             } else {
                 fruitless += 1;
             }
             let begun = total(&delivered) > 0;
-            let is_over = now >= give_up || core.stop.is_set() || self.is_gone();
+            let is_over = now >= give_up || transfers.cluster.stop.is_set() || self.is_gone();
             if !any_transient || is_over || (fruitless >= ROUNDS_MAX && !begun) {
                 return Err(no_source(self, any_transient, &reasons));
             }
-            core.env.clock.sleep(ROUND_BACKOFF * fruitless.max(1)).await;
+            transfers.env.clock.sleep(ROUND_BACKOFF * fruitless.max(1)).await;
         }
     }
 
@@ -267,36 +268,36 @@ impl Fetch<'_> {
         incoming: &Incoming,
         delivered: &mut Vec<Delivered>,
     ) -> Result<Taken, Error> {
-        let core = self.core;
-        let (bytes, result) = incoming.pull(core, source, self.limits).await;
+        let transfers = self.transfers;
+        let (bytes, result) = incoming.pull(transfers, source, self.limits).await;
         if bytes > 0 || (result.is_ok() && delivered.is_empty()) {
             add_delivered(delivered, Some(source.node), bytes);
         }
         let error = match result {
             Ok(()) => return Ok(Taken::All),
-            Err(PullError::Disk(e)) => return Err(disk_failed(core, &e)),
+            Err(PullError::Disk(e)) => return Err(disk_failed(transfers, &e)),
             Err(error) => error,
         };
-        let node = core.name_of(source.node);
+        let node = transfers.cluster.name_of(source.node);
         tracing::warn!(name = %self.segment.name, request = %self.request, %node, copy = %source.copy, %error, "failed to pull from a source");
         let is_suspect = error.suggests_bad_copy();
         // No need to verify a copy that is already recorded as corrupt or missing.
         if is_suspect && source.durable {
-            core.request_verification(source.node, source.copy);
+            transfers.cluster.request_verification(source.node, source.copy);
         }
         Ok(Taken::Less { why: format!("{node}: {error}"), transient: !is_suspect })
     }
 
     /// Explains why this node's copy is unusable, if the version lists one.
     fn own_reason(&self, bad_here: bool) -> Option<String> {
-        let own = self.record.copies.iter().find(|copy| copy.node == self.core.me())?;
+        let own = self.record.copies.iter().find(|copy| copy.node == self.transfers.cluster.me())?;
         let why = match own.state {
             CopyState::Missing => "its copy is missing",
             CopyState::Corrupt => QUARANTINED,
             _ if bad_here => QUARANTINED,
             _ => return None,
         };
-        Some(format!("{}: {why}", self.core.profile.name))
+        Some(format!("{}: {why}", self.transfers.cluster.profile.name))
     }
 
     /// Returns the current holders, best first, followed by global storage.
@@ -306,10 +307,10 @@ impl Fetch<'_> {
     }
 
     fn holders(&self) -> Vec<Holder> {
-        let now = self.core.now().state;
+        let now = self.transfers.cluster.now().state;
         let record = now.version(self.segment.id, self.version).map_or(self.record, Arc::as_ref);
         let members = &now.members;
-        let here = &self.core.profile.zone;
+        let here = &self.transfers.cluster.profile.zone;
         let holder = |copy: &cairn_store::segment::Copy| {
             let member = members.get(&copy.node)?;
             Some(Holder {
@@ -321,19 +322,19 @@ impl Fetch<'_> {
                 near: member.profile.zone == *here,
             })
         };
-        let others = record.copies.iter().filter(|c| c.node != self.core.me());
+        let others = record.copies.iter().filter(|c| c.node != self.transfers.cluster.me());
         let holders: Vec<Holder> = others.filter_map(holder).collect();
-        rank(&holders, self.core.env.rng.next())
+        rank(&holders, self.transfers.env.rng.next())
     }
 
     async fn publish(&self, incoming: &Incoming, sources: Vec<Delivered>) -> Result<Obtained, Error> {
-        let core = self.core;
+        let transfers = self.transfers;
         crash_point!("load.pulled");
-        let table = incoming.sync(core).await.map_err(|e| disk_failed(core, &e))?;
+        let table = incoming.sync(transfers).await.map_err(|e| disk_failed(transfers, &e))?;
         crash_point!("load.synced");
         let toc = Toc {
-            cluster: core.identity.cluster,
-            node: core.me(),
+            cluster: transfers.cluster.id(),
+            node: transfers.cluster.me(),
             copy: incoming.copy(),
             segment: self.segment.id,
             name: self.segment.name.clone(),
@@ -341,9 +342,9 @@ impl Fetch<'_> {
             epoch: self.segment.epoch,
             digest: table.digest(),
             table: cairn_store::digest::BlockTable::clone(&table),
-            until: core.commit_window(),
+            until: transfers.cluster.commit_window(),
         };
-        let receipt = core.publish(toc).await.map_err(|e| disk_failed(core, &e))?;
+        let receipt = transfers.storage.publish(toc).await.map_err(|e| disk_failed(transfers, &e))?;
         crash_point!("load.published");
         Ok(Obtained { copy: incoming.copy(), receipt: Some(receipt), sources, replaces: false })
     }
@@ -361,8 +362,8 @@ fn total(delivered: &[Delivered]) -> u64 {
     delivered.iter().map(|(_, bytes)| bytes).sum()
 }
 
-fn disk_failed(core: &Core, error: &io::Error) -> Error {
-    core.storage_failed(error, "free space, or load on another node with --on")
+fn disk_failed(transfers: &Transfers, error: &io::Error) -> Error {
+    transfers.storage.storage_failed(error, "free space, or load on another node with --on")
 }
 
 /// Builds the error of a failed fetch: `Unavailable` if a source may still have a good copy, otherwise `Corrupt`.

@@ -9,31 +9,39 @@
 //! application ◄──file── service::load ◄──data::pull── data::serve (best source first, block by block)
 //! ```
 //!
-//! - [`node`]: assembles and starts a node; [`config`]: its configuration; [`identity`]: its cluster, id and
-//!   incarnation;
+//! The modules form layers. A module imports only modules that are listed before it.
+//!
+//! **Foundations**
+//! - [`catalogue`]: the index of local copies;
 //! - [`mod@env`]: clock, randomness, ids, tasks, network, disk and catalogue, all of which the simulation replaces;
-//! - [`mod@core`]: state shared by all parts of a running node; [`stop`]: shutdown and faults;
-//! - [`listen`], [`admit`]: incoming connections; [`links`]: connections to other members; [`contact`]: their
-//!   reachability;
-//! - [`raft`]: consensus; [`data`]: the data plane; [`service`]: request handlers; [`work`]: background loops that
-//!   execute plans;
+//! - [`identity`]: the node's cluster, id and incarnation; [`limits`]: its limits; [`stop`]: shutdown and faults;
+//! - [`metrics`]: counters; [`space`]: free disk space; [`agents`]: status of the failover agents on this machine;
+//! - [`jobs`]: work that outlives its request; [`name_locks`]: per-name locks; [`versions`]: sets of versions with
+//!   work in progress; [`repair_jobs`]: the leader's running repairs; `pieces`: splits records into frames;
 //! - [`planning`]: the planners' view of the replicated state;
+//! - [`raft`]: the log, the state machine, and the contract between members; [`admit`]: admission of connections.
+//!
+//! **Parts**, which own their data and their methods
+//! - [`cluster`]: proposals, reads, and connections to other members;
+//! - [`storage`]: local storage: room, creation and verification of copies, and handling of disk errors;
 //! - [`tier`]: this node's access to global storage;
-//! - [`mod@fsck`]: the check of a stopped node's data directory;
-//! - [`agents`]: status of the failover agents on this machine;
-//! - [`http`]: health and metrics endpoints; [`metrics`]: their counters;
-//! - [`jobs`]: work that outlives its request; [`name_locks`]: per-name locks; [`versions`]: sets of versions with work in
-//!   progress;
-//! - [`storage`]: local storage: free space, creation of copies, and handling of disk errors; [`catalogue`]: the
-//!   index of local copies;
-//! - [`fetch`]: fetches a version into local storage for a load or a repair; [`errand`]: tasks that the leader
-//!   assigns to members.
+//! - [`data`]: the data plane and its permits; [`fetch`]: gets a version into local storage; [`archive`]: gets a
+//!   version into global storage;
+//! - [`errand`]: tasks that one member runs for another.
+//!
+//! **The running node**
+//! - [`mod@core`]: the parts, assembled;
+//! - [`service`]: request handlers; [`work`]: background loops that execute plans;
+//! - [`listen`]: incoming connections; [`http`]: health and metrics endpoints;
+//! - [`node`]: starts and stops a node; [`config`]: its configuration;
+//! - [`mod@fsck`]: the check of a stopped node's data directory.
 
 pub mod admit;
 pub mod agents;
+pub mod archive;
 pub mod catalogue;
+pub mod cluster;
 pub mod config;
-pub mod contact;
 pub mod core;
 pub mod data;
 pub mod env;
@@ -43,14 +51,17 @@ pub mod fsck;
 pub mod http;
 pub mod identity;
 pub mod jobs;
-pub mod links;
+pub mod limits;
 pub mod listen;
 pub mod metrics;
 pub mod name_locks;
 pub mod node;
+mod pieces;
 pub mod planning;
 pub mod raft;
+pub mod repair_jobs;
 pub mod service;
+pub mod space;
 pub mod stop;
 pub mod storage;
 pub mod tier;

@@ -102,7 +102,7 @@ async fn converse(
             service.converse(stream, speaker).await;
             Ok(())
         }
-        Purpose::Data => port::serve_connection(core.clone(), stream, speaker).await,
+        Purpose::Data => port::serve_connection(&core.transfers, stream, speaker).await,
     }
 }
 
@@ -128,7 +128,7 @@ async fn greet<'a>(
         // Behave like release 0.1.0, which does not know this frame.
         return Err(WireError::Kind { found: introduction::KIND, wanted: Kind::Greeting as u16 });
     }
-    let admitted = admit_first(&first, &core.identity, &core.view.borrow());
+    let admitted = admit_first(&first, &core.cluster.identity, &core.cluster.view.borrow());
     let permitted = admitted.and_then(|speaker| match speaker {
         Speaker::Node(_) => Ok((speaker, None)),
         Speaker::Client | Speaker::Json => {

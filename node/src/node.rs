@@ -9,33 +9,27 @@ use cairn_store::id::{ClusterId, CopyId};
 use cairn_store::level::Level;
 use cairn_store::meta::Command;
 use cairn_store::node::Profile;
-use openraft::RaftLogReader;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorage;
-use openraft::{Config, SnapshotPolicy};
-use tokio::sync::{Mutex, Semaphore, watch};
+use openraft::{Config, RaftLogReader, SnapshotPolicy};
+use tokio::sync::watch;
 
-use crate::agents::Agents;
 use crate::catalogue::Held;
-use crate::core::{Core, Limits};
+use crate::cluster::Cluster;
+use crate::cluster::links::Links;
+use crate::cluster::network::Network;
+use crate::core::Core;
 use crate::env::{Env, Listener, seeded};
 use crate::http;
 use crate::identity::Identity;
-use crate::jobs::Jobs;
-use crate::links::Links;
+use crate::limits::Limits;
 use crate::listen::{Purpose, listen};
-use crate::metrics::Metrics;
-use crate::name_locks::Turns;
 use crate::raft::machine::Machine;
-use crate::raft::network::Network;
 use crate::raft::types::{LogId, Peer, Vote};
 use crate::raft::{Raft, Types, View};
 use crate::service::Service;
-use crate::stop::{Fault, Stop};
-use crate::storage::Storage;
-use crate::tier::Tier;
-use crate::versions::Versions;
-use crate::work::{self, adopt::ForeignCopies, repair::RepairJobs, space::Space, verify::Verifications};
+use crate::stop::Fault;
+use crate::work;
 
 /// Settings for starting a node.
 #[derive(Clone, Debug)]
@@ -88,8 +82,6 @@ impl Default for RaftTimes {
 const SNAPSHOT_MS: u64 = 60_000;
 /// Maximum number of entries in one message.
 const APPEND_MAX: u64 = 256;
-/// Maximum number of concurrent requests that scan all segments. Each keeps one processor busy.
-const SCANS_MAX: usize = 2;
 /// Time that a shutdown waits for Raft, and again for the catalogue.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -167,43 +159,8 @@ impl Node {
     fn launch(settings: Settings, identity: Identity, env: Env, parts: Parts) -> Self {
         let Parts { raft, view, links, foreign, services, data, http } = parts;
         let limits = settings.limits;
-        let space = Space::new(env.clock.now(), limits.reserve);
-        let tier = Arc::new(Tier::new(env.objects.clone(), limits.archive_transfers));
-        let core = Arc::new(Core {
-            process: env.uuid(),
-            env,
-            identity,
-            profile: settings.profile,
-            supports: settings.supports,
-            limits,
-            raft_metrics: raft.metrics(),
-            raft,
-            view,
-            links,
-            stop: Stop::default(),
-            serving: Arc::new(Semaphore::new(limits.transfers)),
-            pushing: Arc::new(Semaphore::new(limits.transfers)),
-            saving: Arc::new(Semaphore::new(limits.transfers)),
-            loading: Semaphore::new(limits.transfers),
-            scanning: Arc::new(Semaphore::new(SCANS_MAX)),
-            storage: Storage::default(),
-            foreign_copies: ForeignCopies::new(foreign),
-            verifications: Verifications::default(),
-            space,
-            tier,
-            agents: Agents::default(),
-            metrics: Metrics::default(),
-            saves: Arc::new(Jobs::default()),
-            loads: Arc::new(Jobs::default()),
-            errands: Arc::new(Jobs::default()),
-            repair_jobs: RepairJobs::default(),
-            repairing: Semaphore::new(limits.repair_transfers),
-            verifying: Semaphore::new(limits.repair_transfers),
-            fetched: Versions::default(),
-            pushed: Versions::default(),
-            names: Turns::default(),
-            members: Mutex::default(),
-        });
+        let cluster = Cluster::new(env.clone(), limits, identity, settings.profile, raft, view, links);
+        let core = Arc::new(Core::new(env, limits, settings.supports, cluster, foreign));
         for listener in services {
             let purpose = Purpose::Service(Service { core: core.clone() });
             core.env.spawn(listen(core.clone(), listener, purpose));
@@ -225,7 +182,7 @@ impl Node {
     pub async fn run(&self) -> Result<(), Fault> {
         let reason = self.core.stop.wait().await;
         let core = &self.core;
-        let _ = core.env.timeout(SHUTDOWN_TIMEOUT, core.raft.shutdown()).await;
+        let _ = core.env.timeout(SHUTDOWN_TIMEOUT, core.cluster.raft.shutdown()).await;
         if reason.is_ok() {
             let catalogue = core.env.catalogue.clone();
             // The time-out is needed because transfers may occupy all blocking threads.
@@ -339,7 +296,7 @@ fn config(identity: &Identity, times: RaftTimes) -> io::Result<Config> {
 
 /// Stops the node when Raft fails.
 async fn watch_raft(core: Arc<Core>) {
-    let mut metrics = core.raft_metrics.clone();
+    let mut metrics = core.cluster.raft_metrics.clone();
     loop {
         let fatal = metrics.borrow_watched().running_state.clone().err();
         if let Some(fatal) = fatal {
@@ -359,14 +316,14 @@ async fn watch_raft(core: Arc<Core>) {
 
 /// Creates the cluster if this node is its first member. Every step can be repeated after a crash.
 async fn found(core: Arc<Core>) {
-    if !core.identity.founder {
+    if !core.cluster.identity.founder {
         return;
     }
-    if matches!(core.raft.is_initialized().await, Ok(false)) {
-        let (rpc, data) = (core.profile.rpc.clone(), core.profile.data.clone());
-        let me = Peer { rpc, data, incarnation: Some(core.identity.incarnation) };
+    if matches!(core.cluster.raft.is_initialized().await, Ok(false)) {
+        let (rpc, data) = (core.cluster.profile.rpc.clone(), core.cluster.profile.data.clone());
+        let me = Peer { rpc, data, incarnation: Some(core.cluster.identity.incarnation) };
         let first = BTreeMap::from([(core.me().0, me)]);
-        if let Err(e) = core.raft.initialize(first).await {
+        if let Err(e) = core.cluster.raft.initialize(first).await {
             core.stop.fault(format!("cannot create the cluster: {e}"));
             return;
         }
@@ -375,17 +332,17 @@ async fn found(core: Arc<Core>) {
         // Raise the level before any node can join: a new cluster has no members on older releases.
         let newest = Command::Raise { level: core.supports, members: BTreeMap::new() };
         if core.supports > Level::FIRST
-            && let Err(e) = core.propose(newest, core.env.clock.now() + core.limits.idle).await
+            && let Err(e) = core.cluster.propose(newest, core.env.clock.now() + core.limits.idle).await
         {
             tracing::warn!(error = %e, "creating the cluster failed; retrying");
             continue;
         }
         let command = Command::Found {
-            cluster: core.identity.cluster,
-            incarnation: core.identity.incarnation,
-            profile: core.profile.clone(),
+            cluster: core.cluster.id(),
+            incarnation: core.cluster.identity.incarnation,
+            profile: core.cluster.profile.clone(),
         };
-        match core.propose(command, core.env.clock.now() + core.limits.idle).await {
+        match core.cluster.propose(command, core.env.clock.now() + core.limits.idle).await {
             Ok(Ok(_)) => {}
             Ok(Err(rejection)) => {
                 core.stop.fault(format!("cannot create a cluster with this node's settings: {rejection}"));

@@ -1,19 +1,16 @@
-//! Consensus. openraft runs the protocol; this module gives it storage, transport and a state machine.
+//! Consensus. openraft runs the protocol; this module gives it storage, messages and a state machine.
+//! [`crate::cluster`] carries the messages.
 //!
 //! - [`types`]: openraft's type parameters;
 //! - [`log`]: the log and the vote on disk (the simulation has its own);
 //! - [`machine`]: entries applied to [`cairn_store::meta::State`], snapshots, and the [`machine::View`] that
 //!   the rest of the node reads;
 //! - [`message`]: Raft's messages in their frozen wire format;
-//! - [`network`]: sends these messages; a snapshot goes over the data plane;
-//! - [`rpc`]: the tarpc service between members;
-//! - [`propose`]: proposals to the leader, and linearizable reads.
+//! - [`rpc`]: the contract between members.
 
 pub mod log;
 pub mod machine;
 pub mod message;
-pub mod network;
-pub mod propose;
 pub mod rpc;
 pub mod types;
 

@@ -10,6 +10,7 @@
 //! - [`drain`], [`removal`]: draining, removing or temporarily stopping a member;
 //! - [`repairs`]: running, planned and stuck repairs;
 //! - [`json`]: the requests added since 0.2.0;
+//! - [`member`]: the requests of other members;
 //! - [`upgrade`]: which releases the members run;
 //! - [`recovery`]: restoring another cluster's metadata;
 //! - [`step`]: commands that the cluster applies once per request;
@@ -21,6 +22,7 @@ pub mod errors;
 pub mod global;
 pub mod json;
 pub mod load;
+pub mod member;
 pub mod names;
 pub mod peers;
 pub mod recovery;
@@ -53,8 +55,9 @@ use tarpc::server::{BaseChannel, Channel};
 use crate::admit::Speaker;
 use crate::core::Core;
 use crate::env::Stream;
-use crate::raft::rpc::{Peer, PeerServer};
+use crate::raft::rpc::Peer;
 use json::JsonServer;
+use member::PeerServer;
 
 /// Idle time-out of a client connection. It is longer than any request may take.
 const CLIENT_IDLE: Duration = Duration::from_secs(900);
@@ -107,7 +110,8 @@ impl Service {
     /// Runs a scan of the segments on a blocking thread, under the limit on concurrent scans.
     async fn blocking<T: Send + 'static>(&self, scan: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let env = &self.core.env;
-        let Some(Ok(permit)) = env.timeout(SCAN_PERMIT_TIMEOUT, self.core.scanning.clone().acquire_owned()).await
+        let Some(Ok(permit)) =
+            env.timeout(SCAN_PERMIT_TIMEOUT, self.core.requests.scanning.clone().acquire_owned()).await
         else {
             return Err(Error::unavailable("this node has reached its limit of concurrent segment scans"));
         };
@@ -130,14 +134,14 @@ impl Cairn for Service {
     async fn hello(self, _: Context) -> Hello {
         let core = &self.core;
         Hello {
-            node: core.profile.name.clone(),
+            node: core.cluster.profile.name.clone(),
             id: core.me(),
-            cluster: core.identity.cluster,
-            incarnation: core.identity.incarnation,
+            cluster: core.cluster.id(),
+            incarnation: core.cluster.identity.incarnation,
             process: core.process,
-            role: core.profile.role,
+            role: core.cluster.profile.role,
             spool: core.env.disk.spool(),
-            data: core.profile.data.clone(),
+            data: core.cluster.profile.data.clone(),
             version: if core.supports < Level::NEWEST { core.supports.release() } else { env!("CARGO_PKG_VERSION") }
                 .into(),
         }

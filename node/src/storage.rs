@@ -1,4 +1,10 @@
 //! This node's local storage: checks for free space, creates and publishes copies, and classifies disk errors.
+//!
+//! - [`verify`]: verifies a copy that is suspect or about to be relied on;
+//! - [`foreign`]: the copies of former clusters that are waiting for adoption.
+
+pub mod foreign;
+pub mod verify;
 
 use std::io;
 use std::sync::Arc;
@@ -8,34 +14,68 @@ use std::time::Duration;
 use cairn_client::api::{Code, Error};
 use cairn_client::wire::{Refusal, RefusalCode};
 use cairn_store::crash_point;
-use cairn_store::disk::{Space, Toc};
+use cairn_store::disk::Toc;
 use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::meta::state::COMMIT_WINDOW;
 use cairn_store::segment::{Receipt, Standing, Version};
 use cairn_store::time::LogTime;
-use rustix::io::Errno;
-use serde::{Deserialize, Serialize};
 
 use crate::catalogue::Held;
-use crate::core::Core;
-use crate::data::refusal;
-use crate::env::{Disk, SegmentWriter};
+use crate::cluster::Cluster;
+pub use crate::env::is_transient;
+use crate::env::{Disk, Env, SegmentWriter};
+use crate::limits::Limits;
+use crate::metrics::Metrics;
+use crate::raft::rpc::Renewal;
+use crate::space::Space;
 use crate::versions::{Hold, Versions};
+use foreign::ForeignCopies;
+use verify::Verifications;
 
-/// Operations in progress on this node's local storage.
-#[derive(Debug, Default)]
+/// A receipt is renewed when it has less log time left than this. Otherwise the holder would treat the copy as
+/// orphaned during a save or load that takes hours.
+pub const RENEW_BEFORE: Duration = Duration::from_secs(1200);
+
+/// This node's local storage.
 pub struct Storage {
+    env: Env,
+    limits: Limits,
+    metrics: Metrics,
+    cluster: Arc<Cluster>,
+    /// The latest measurement of free disk space.
+    pub space: Arc<Space>,
+    /// Local copies that belong to former clusters.
+    pub foreign_copies: ForeignCopies,
+    /// Held from the decision to delete a copy until the deletion is complete.
+    pub deleting: tokio::sync::Mutex<()>,
     /// Bytes of the copies that are being written.
     arriving: Arc<AtomicU64>,
     /// Held from the check for free space until the space is reserved.
     creating: tokio::sync::Mutex<()>,
-    /// Held from the decision to delete a copy until the deletion is complete.
-    pub deleting: tokio::sync::Mutex<()>,
     /// Versions whose copies loads are protecting from the collector.
     kept: Versions,
+    /// Copies that are being verified.
+    verifications: Verifications,
 }
 
 impl Storage {
+    /// Creates the handle. `foreign` lists the local copies that belong to other clusters.
+    pub fn new(env: Env, limits: Limits, metrics: Metrics, cluster: Arc<Cluster>, foreign: Vec<CopyId>) -> Self {
+        Self {
+            space: cluster.space.clone(),
+            env,
+            limits,
+            metrics,
+            cluster,
+            foreign_copies: ForeignCopies::new(foreign),
+            deleting: tokio::sync::Mutex::default(),
+            arriving: Arc::default(),
+            creating: tokio::sync::Mutex::default(),
+            kept: Versions::default(),
+            verifications: Verifications::default(),
+        }
+    }
+
     /// Protects all current and future local copies of a version from the collector until the guard is dropped.
     pub async fn keep(&self, segment: SegmentId, version: Version) -> Hold {
         // Wait for any deletion in progress to finish.
@@ -47,52 +87,14 @@ impl Storage {
     pub fn is_kept(&self, segment: SegmentId, version: Version) -> bool {
         self.kept.is_held(segment, version)
     }
-}
 
-/// Space reserved for a copy that is being written. Released when dropped.
-#[derive(Debug)]
-pub struct Room {
-    bytes: u64,
-    arriving: Arc<AtomicU64>,
-}
-
-impl Drop for Room {
-    fn drop(&mut self) {
-        self.arriving.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
-/// Returns whether an error is a temporary lack of resources, such as file descriptors or memory. Such an error says
-/// nothing about the disk or about other nodes.
-pub fn is_transient(error: &io::Error) -> bool {
-    let no_descriptor = [Errno::MFILE, Errno::NFILE].map(|errno| Some(errno.raw_os_error()));
-    matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::OutOfMemory)
-        || no_descriptor.contains(&error.raw_os_error())
-}
-
-/// A receipt is renewed when it has less log time left than this. Otherwise the holder would treat the copy as
-/// orphaned during a save or load that takes hours.
-pub const RENEW_BEFORE: Duration = Duration::from_secs(1200);
-
-/// A holder's reply to a request to renew a receipt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Renewal {
-    /// The new receipt.
-    Renewed(Receipt),
-    /// The copy does not exist, or has already been referenced.
-    Gone,
-    /// The renewal failed for now. The old receipt remains valid.
-    NotNow,
-}
-
-impl Core {
     /// Creates a copy of `size` bytes. Fails with `StorageFull` if there is not enough space.
     pub async fn create(&self, copy: CopyId, size: u64) -> io::Result<(SegmentWriter, Room)> {
-        let _guard = self.storage.creating.lock().await;
+        let _guard = self.creating.lock().await;
         if !self.has_room(size, size).await {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no space is left on this node"));
         }
-        let arriving = self.storage.arriving.clone();
+        let arriving = self.arriving.clone();
         arriving.fetch_add(size, Ordering::Relaxed);
         let room = Room { bytes: size, arriving };
         let writer = self.env.on_disk(move |disk| disk.create_copy(copy, size)).await?;
@@ -102,26 +104,16 @@ impl Core {
     /// Returns whether a copy of `size` bytes fits into this node's capacity and leaves the disk's reserve free
     /// (R17). `new` is the number of its bytes that are not on the disk yet.
     pub async fn has_room(&self, size: u64, new: u64) -> bool {
-        let used = self.view.borrow().state.usage_of(self.me()).bytes;
-        let used = used.saturating_add(self.storage.arriving.load(Ordering::Relaxed));
-        let fits = used.saturating_add(size) <= self.profile.capacity;
-        fits && self.free_for_copies().await.is_some_and(|free| free >= new.saturating_add(self.reserve()))
+        let used = self.cluster.view.borrow().state.usage_of(self.cluster.me()).bytes;
+        let used = used.saturating_add(self.arriving.load(Ordering::Relaxed));
+        let fits = used.saturating_add(size) <= self.cluster.profile.capacity;
+        fits && self.free_for_copies().await.is_some_and(|free| free >= new.saturating_add(self.space.reserve()))
     }
 
-    /// Returns the disk's space. `None` if it cannot be determined.
-    pub async fn space_left(&self) -> Option<Space> {
-        self.env.on_disk(Disk::space).await.ok()
-    }
-
-    /// Returns the bytes available for copies: zero if the remaining inodes are reserved for the log.
+    /// Returns the bytes available for copies: zero if the remaining inodes are reserved for the log. `None` if
+    /// the disk does not report its space.
     pub async fn free_for_copies(&self) -> Option<u64> {
-        self.space_left().await.map(|space| if space.low_on_inodes { 0 } else { space.free })
-    }
-
-    /// Returns the log time until which a copy that becomes durable now may become referenced (R1), based on this
-    /// node's applied log time.
-    pub fn commit_window(&self) -> LogTime {
-        self.view.borrow().state.time.after(COMMIT_WINDOW)
+        self.env.on_disk(Disk::space).await.ok().map(|space| if space.low_on_inodes { 0 } else { space.free })
     }
 
     /// Publishes a new copy and returns its receipt. After a transient error or on a full disk, deletes the copy.
@@ -152,7 +144,7 @@ impl Core {
     /// may be ahead of this node's.
     pub async fn renew(&self, copy: CopyId, time: LogTime) -> Renewal {
         // The collector must not delete the copy during the renewal.
-        let _guard = self.storage.deleting.lock().await;
+        let _guard = self.deleting.lock().await;
         let toc = match self.env.on_disk(move |disk| disk.read_toc(copy)).await {
             Ok(toc) => toc,
             Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
@@ -160,12 +152,12 @@ impl Core {
             }
             Err(_) => return Renewal::NotNow,
         };
-        let state = self.now().state;
+        let state = self.cluster.now().state;
         // A copy that still exists and was never referenced is as good as a new one, even if its receipt has expired.
         if state.standing(toc.segment, toc.version, copy) != Standing::Open {
             return Renewal::Gone;
         }
-        let until = toc.until.max(self.commit_window()).max(time.after(COMMIT_WINDOW));
+        let until = toc.until.max(self.cluster.commit_window()).max(time.after(COMMIT_WINDOW));
         match self.write_toc(Toc { until, ..toc }).await {
             Ok(receipt) => Renewal::Renewed(receipt),
             // The data file has been deleted.
@@ -193,23 +185,23 @@ impl Core {
                 refusal(RefusalCode::Busy, format!("the node is out of file descriptors or memory: {error}"))
             }
             // A stopping node closes its storage before all of its tasks have ended.
-            _ if self.stop.is_set() && self.stop.why().is_none() => {
+            _ if self.cluster.stop.is_set() && self.cluster.stop.why().is_none() => {
                 tracing::warn!(%error, "local storage failed during shutdown");
                 refusal(RefusalCode::Busy, "the node is stopping")
             }
             _ => {
-                self.stop.fault(format!("a write to local storage failed: {error}"));
+                self.cluster.stop.fault(format!("a write to local storage failed: {error}"));
                 refusal(RefusalCode::Other, "local storage failed")
             }
         }
     }
 
-    /// Like [`Core::refuse_io`], but returns an error for a client. `advice` is the hint for a full disk.
+    /// Like [`Storage::refuse_io`], but returns an error for a client. `advice` is the hint for a full disk.
     pub fn storage_failed(&self, error: &io::Error, advice: &str) -> Error {
         let Refusal { code, message } = self.refuse_io(error);
         match code {
             RefusalCode::Full => Error::new(Code::Unavailable, "this node's storage has no space left").hint(advice),
-            RefusalCode::Busy if self.stop.is_set() => Error::unavailable(message),
+            RefusalCode::Busy if self.cluster.stop.is_set() => Error::unavailable(message),
             RefusalCode::Busy => {
                 Error::unavailable(message).hint("try again later, or raise the limit of open files")
             }
@@ -217,4 +209,39 @@ impl Core {
                 .hint("check the node's log; the node stops now and recovers when it is restarted"),
         }
     }
+
+    /// Refuses new names and nodes while the data directory holds a lost cluster's metadata and no restore has begun.
+    /// A restore needs a cluster without names, and agents may be faster than the operator.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` until the restore has begun.
+    pub async fn check_restored(&self) -> Result<(), Error> {
+        if self.cluster.now().state.origin.is_some() {
+            return Ok(());
+        }
+        let awaits = self.env.on_disk(Disk::has_former).await.unwrap_or(false);
+        if !awaits {
+            return Ok(());
+        }
+        let message = "this cluster accepts no new names or nodes until the metadata of the lost cluster is restored";
+        Err(Error::unavailable(message).hint("run `cairn meta restore`; if there is nothing to restore, move former/ out of this node's data directory"))
+    }
+}
+
+/// Space reserved for a copy that is being written. Released when dropped.
+#[derive(Debug)]
+pub struct Room {
+    bytes: u64,
+    arriving: Arc<AtomicU64>,
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        self.arriving.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Returns a refusal for another node.
+pub(crate) fn refusal(code: RefusalCode, message: impl Into<String>) -> Refusal {
+    Refusal { code, message: message.into() }
 }

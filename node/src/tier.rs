@@ -2,13 +2,11 @@
 //!
 //! - [`mark`]: identifies the global storage at the configured address;
 //! - [`deposit`]: uploads a local copy;
-//! - [`archive`]: uploads a committed version and publishes its manifest;
 //! - [`salvage`]: reads what a former cluster left in global storage.
 //!
 //! The order of writes is bytes, block table, manifest, and only then the entry in the Raft log. Only requests that
 //! ask for global storage wait for it.
 
-pub mod archive;
 pub mod deposit;
 pub mod mark;
 pub mod salvage;
@@ -19,17 +17,21 @@ use std::time::Duration;
 
 use cairn_client::api::{Code, Error};
 use cairn_store::archive::ObjectReceipt;
-use cairn_store::archive::key::Part;
+use cairn_store::archive::key::{Part, Stem};
 use cairn_store::id::{CopyId, NodeId, SegmentId, TierId};
-use cairn_store::meta::{Rejection, State};
+use cairn_store::meta::{Command, Finding, Rejection, State};
 use cairn_store::node::Role;
+use cairn_store::plan::archive::Rule;
 use cairn_store::segment::Version;
 use cairn_store::time::LogTime;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::core::Core;
+use crate::cluster::Cluster;
 use crate::env::{Env, ObjectError, Objects};
-use crate::storage::RENEW_BEFORE;
+use crate::limits::Limits;
+use crate::metrics::Metrics;
+use crate::raft::rpc::TierWord;
+use crate::storage::{RENEW_BEFORE, Storage};
 
 /// Limit on concurrent foreground uploads, and on concurrent downloads. Each transfer holds several parts of
 /// [`crate::env::PART_BYTES`] in memory.
@@ -42,6 +44,8 @@ const ATTEMPTS_MAX: usize = 1024;
 const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
 /// Maximum number of failed uploads that are remembered.
 const FAILED_MAX: usize = 4096;
+/// Maximum number of steps in an archive plan.
+const STEPS_MAX: usize = 256;
 /// Time-out of one request to the object store, including its internal retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -114,6 +118,11 @@ pub enum Found {
 
 /// One node's handle to global storage, and the state of its uploads.
 pub struct Tier {
+    env: Env,
+    limits: Limits,
+    metrics: Metrics,
+    cluster: Arc<Cluster>,
+    storage: Arc<Storage>,
     objects: Option<Arc<dyn Objects>>,
     found: watch::Sender<Found>,
     inner: Mutex<Inner>,
@@ -153,16 +162,21 @@ struct Attempt {
 }
 
 impl Tier {
-    /// Creates the handle without checking global storage. `transfers` limits concurrent background uploads.
-    pub fn new(objects: Option<Arc<dyn Objects>>, transfers: usize) -> Self {
+    /// Creates the handle without checking global storage.
+    pub fn new(env: Env, limits: Limits, metrics: Metrics, cluster: Arc<Cluster>, storage: Arc<Storage>) -> Self {
         let (found, inner) = (watch::channel(Found::Nothing).0, Mutex::default());
         Self {
             foreground_uploads: Semaphore::new(TRANSFERS_MAX),
             recalls: Semaphore::new(TRANSFERS_MAX),
-            objects,
+            objects: env.objects.clone(),
+            env,
+            limits,
+            metrics,
+            cluster,
+            storage,
             found,
             inner,
-            background_uploads: Arc::new(Semaphore::new(transfers)),
+            background_uploads: Arc::new(Semaphore::new(limits.archive_transfers)),
             ended: Notify::new(),
             recheck: Notify::new(),
         }
@@ -179,11 +193,11 @@ impl Tier {
     }
 
     /// Waits a limited time for the first check of global storage, if this node has any.
-    pub async fn wait_for_first_check(&self, env: &Env) {
+    pub async fn wait_for_first_check(&self) {
         let mut found = self.found.subscribe();
         if self.objects.is_some() {
             // After a time-out, global storage counts as not found.
-            let _ = env.timeout(FIRST_CHECK_TIMEOUT, found.wait_for(|found| *found != Found::Nothing)).await;
+            let _ = self.env.timeout(FIRST_CHECK_TIMEOUT, found.wait_for(|found| *found != Found::Nothing)).await;
         }
     }
 
@@ -284,8 +298,8 @@ impl Tier {
 
     /// Returns the current upload attempt for `copy`, or starts a new one. An attempt whose receipt is about to
     /// expire is dropped, because its object may be swept as orphaned.
-    fn attempt(&self, core: &Core, copy: CopyId, tier: TierId) -> Attempt {
-        let time = core.now().state.time;
+    fn attempt(&self, copy: CopyId, tier: TierId) -> Attempt {
+        let time = self.cluster.now().state.time;
         let mut inner = self.lock();
         // An object is invisible until it is complete, so it cannot expire before then.
         let lasts = |attempt: &Attempt| attempt.until.is_none_or(|until| until > time.after(RENEW_BEFORE));
@@ -298,7 +312,7 @@ impl Tier {
         {
             inner.attempts.remove(&oldest);
         }
-        let attempt = Attempt { object: core.env.copy_id(), tier, begun: time, until: None, receipt: None };
+        let attempt = Attempt { object: self.env.copy_id(), tier, begun: time, until: None, receipt: None };
         inner.attempts.insert(copy, attempt);
         attempt
     }
@@ -318,8 +332,61 @@ impl Tier {
     }
 
     /// Forgets the attempt that created `object`, so that the next upload creates a new object.
-    fn spent(&self, object: CopyId) {
+    pub(crate) fn spent(&self, object: CopyId) {
         self.lock().attempts.retain(|_, attempt| attempt.object != object);
+    }
+
+    /// Whether a member can write to the global storage that the cluster uses.
+    pub(crate) fn is_writable_by(&self, state: &State, node: NodeId) -> bool {
+        let reached = match node == self.cluster.me() {
+            true => self.reached().ok().map(|(_, tier)| tier),
+            false => state.tiers.get(&node).and_then(|reach| reach.tier()),
+        };
+        reached.is_some() && (reached == state.tier() || state.tier().is_none())
+    }
+
+    /// Whether this node is responsible for sweeping global storage and for metadata backups.
+    ///
+    /// The first live member that can write is responsible, with storage-only nodes preferred. If none can write, all
+    /// that can read are: full storage must still be swept, and some of them may lack permission to delete. Two
+    /// responsible nodes at the same time are harmless.
+    pub(crate) fn is_keeper(&self) -> bool {
+        let state = self.cluster.now().state;
+        let tier = state.tier();
+        if tier.is_none() || self.readable().ok().map(|(_, tier)| tier) != tier {
+            return false;
+        }
+        let writes = |id| state.tiers.get(&id).is_some_and(|reach| reach.tier() == tier);
+        let able = state.members.values().filter(|member| member.up && writes(member.id));
+        let first = able.min_by_key(|member| (member.profile.role == Role::Executor, member.id));
+        first.is_none_or(|member| member.id == self.cluster.me())
+    }
+
+    /// Returns this node's report on its global storage.
+    pub fn status(&self) -> TierWord {
+        TierWord { address: self.objects().map(|objects| objects.address()), failure: self.last_failure() }
+    }
+
+    /// Returns the parameters of an archive plan. With `mine`, the plan covers this node's own uploads.
+    pub fn archive_rule(&self, state: &State, mine: bool) -> Rule {
+        Rule {
+            cluster: self.cluster.id(),
+            tier: state.tier(),
+            policy: self.limits.archive,
+            me: Some(self.cluster.me()).filter(|_| mine),
+            most: STEPS_MAX,
+            busy: if mine { self.busy(self.env.clock.now()) } else { Default::default() },
+        }
+    }
+
+    /// Reports a corrupt or missing object to the cluster. Gives up after the idle time-out.
+    pub async fn lose_object(&self, stem: &Stem, finding: Finding) {
+        let Stem { segment, version, object, .. } = *stem;
+        tracing::warn!(key = %stem.key(Part::Bytes), ?finding, "an object in global storage is corrupt or missing");
+        self.metrics.checksum_failures.inc();
+        let command = Command::LoseObject { segment, version, object, finding };
+        // If the report fails, the next check finds the problem again.
+        let _ = self.cluster.propose(command, self.env.clock.now() + self.limits.idle).await;
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -340,52 +407,21 @@ impl Drop for Begun {
 }
 
 /// Whether the object store is reachable and still has the id `tier`.
-pub(crate) async fn is_there(core: &Core, objects: &dyn Objects, tier: TierId) -> bool {
-    mark::find(core, objects).await.is_ok_and(|found| found == tier)
+pub(crate) async fn is_there(global: &Tier, objects: &dyn Objects, tier: TierId) -> bool {
+    mark::find(global, objects).await.is_ok_and(|found| found == tier)
 }
 
 /// Whether an object is missing although the object store is present. An intermittent store does not count.
-pub(crate) async fn is_missing(core: &Core, objects: &dyn Objects, tier: TierId, key: &str) -> bool {
+pub(crate) async fn is_missing(global: &Tier, objects: &dyn Objects, tier: TierId, key: &str) -> bool {
     // Check the mark before and after, to show that the store was present in between.
-    is_there(core, objects, tier).await
-        && matches!(call(core, objects.size(key)).await, Err(TierError::Store(ObjectError::Missing)))
-        && is_there(core, objects, tier).await
+    is_there(global, objects, tier).await
+        && matches!(call(&global.env, objects.size(key)).await, Err(TierError::Store(ObjectError::Missing)))
+        && is_there(global, objects, tier).await
 }
 
 /// Awaits a request to the object store, with a time-out.
-pub(crate) async fn call<T>(
-    core: &Core,
-    asked: impl Future<Output = Result<T, ObjectError>>,
-) -> Result<T, TierError> {
-    core.env.timeout(CALL_TIMEOUT, asked).await.ok_or(TierError::Silent)?.map_err(TierError::Store)
-}
-
-impl Core {
-    /// Whether a member can write to the global storage that the cluster uses.
-    pub(crate) fn reaches_tier(&self, state: &State, node: NodeId) -> bool {
-        let reached = match node == self.me() {
-            true => self.tier.reached().ok().map(|(_, tier)| tier),
-            false => state.tiers.get(&node).and_then(|reach| reach.tier()),
-        };
-        reached.is_some() && (reached == state.tier() || state.tier().is_none())
-    }
-
-    /// Whether this node is responsible for sweeping global storage and for metadata backups.
-    ///
-    /// The first live member that can write is responsible, with storage-only nodes preferred. If none can write, all
-    /// that can read are: full storage must still be swept, and some of them may lack permission to delete. Two
-    /// responsible nodes at the same time are harmless.
-    pub(crate) fn is_keeper(&self) -> bool {
-        let state = self.now().state;
-        let tier = state.tier();
-        if tier.is_none() || self.tier.readable().ok().map(|(_, tier)| tier) != tier {
-            return false;
-        }
-        let writes = |id| state.tiers.get(&id).is_some_and(|reach| reach.tier() == tier);
-        let able = state.members.values().filter(|member| member.up && writes(member.id));
-        let first = able.min_by_key(|member| (member.profile.role == Role::Executor, member.id));
-        first.is_none_or(|member| member.id == self.me())
-    }
+pub(crate) async fn call<T>(env: &Env, asked: impl Future<Output = Result<T, ObjectError>>) -> Result<T, TierError> {
+    env.timeout(CALL_TIMEOUT, asked).await.ok_or(TierError::Silent)?.map_err(TierError::Store)
 }
 
 impl TierError {

@@ -10,7 +10,6 @@
 //! - [`adopt`]: adopts this node's copies from a former cluster;
 //! - [`collect`]: the only code that deletes published copies, once they can never be referenced again;
 //! - [`repair`]: on the leader, re-replicates versions and retires surplus copies;
-//! - [`verify`]: verifies a copy that is suspect or about to be relied on;
 //! - [`scrub`]: verifies every copy periodically;
 //! - [`space`]: monitors free disk space;
 //! - [`leave`]: stops the node after its removal;
@@ -36,7 +35,6 @@ pub mod seek;
 pub mod space;
 pub mod sweep;
 pub mod upgrade;
-pub mod verify;
 
 use std::sync::Arc;
 

@@ -1,29 +1,28 @@
 //! Sends a backup of the cluster's metadata to a client, as a sequence of records.
 
-use std::sync::Arc;
-
 use cairn_client::api::{Code, Error, WAIT_MAX};
 use cairn_client::wire::{AskBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
 use cairn_store::meta::{Backup, Phase};
 
-use super::{pieces, refusal};
-use crate::core::Core;
+use super::Transfers;
 use crate::env::Stream;
+use crate::pieces;
+use crate::storage::refusal;
 use crate::tier::salvage;
 
 /// Serves one backup request. A backup of this cluster includes everything committed before the request. It is sent
 /// from a clone of the state, so it does not block commits.
 pub async fn serve(
-    core: &Arc<Core>,
+    transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     ask: AskBackup,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_permit) = core.acquire_serve_permit().await else {
+    let Some(_permit) = transfers.acquire_serve_permit().await else {
         let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
-        core.send_reply(&mut stream, &BackupAnswer(Err(busy))).await?;
+        transfers.send_reply(&mut stream, &BackupAnswer(Err(busy))).await?;
         return Ok(stream);
     };
-    let found = match find(core, ask).await {
+    let found = match find(transfers, ask).await {
         Ok(found) => found,
         Err(error) => {
             let code = match error.code {
@@ -32,37 +31,37 @@ pub async fn serve(
                 _ => RefusalCode::Other,
             };
             let hint = error.hint.map_or_else(String::new, |hint| format!(" ({hint})"));
-            core.send_reply(&mut stream, &BackupAnswer(Err(refusal(code, error.message + &hint)))).await?;
+            transfers.send_reply(&mut stream, &BackupAnswer(Err(refusal(code, error.message + &hint)))).await?;
             return Ok(stream);
         }
     };
-    core.send_reply(&mut stream, &BackupAnswer(Ok(()))).await?;
+    transfers.send_reply(&mut stream, &BackupAnswer(Ok(()))).await?;
     let (revision, segments) = (found.state.revision, found.state.segments.len());
-    let (env, limit) = (&core.env, core.limits.idle);
+    let (env, limit) = (&transfers.env, transfers.limits.idle);
     pieces::send(env, &mut stream, Kind::BackupPiece, found.records(), limit).await.map_err(WireError::Body)?;
     tracing::info!(revision, segments, of = ?ask.of, "sent a metadata backup");
     Ok(stream)
 }
 
-async fn find(core: &Arc<Core>, ask: AskBackup) -> Result<Backup, Error> {
+async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {
     match ask.of {
         BackupOf::Cluster => {
-            let state = core.read(core.env.clock.now() + ask.wait.min(WAIT_MAX)).await?.state;
+            let state = transfers.cluster.read(transfers.env.clock.now() + ask.wait.min(WAIT_MAX)).await?.state;
             if state.phase() == Some(Phase::Loading) {
                 let half =
                     "the cluster is being restored and its metadata is incomplete; see `cairn cluster recovery`";
                 return Err(Error::new(Code::Conflict, half));
             }
-            Ok(Backup { taken: core.env.clock.wall(), state })
+            Ok(Backup { taken: transfers.env.clock.wall(), state })
         }
         BackupOf::Stored(named) => {
-            let cluster = salvage::former(core, named).await?;
-            let stored = salvage::newest_backup(core, cluster).await?;
-            Ok(salvage::from_manifests(core, cluster).await?.over(stored))
+            let cluster = salvage::former(&transfers.tier, named).await?;
+            let stored = salvage::newest_backup(&transfers.tier, cluster).await?;
+            Ok(salvage::from_manifests(&transfers.tier, cluster).await?.over(stored))
         }
         BackupOf::Manifests(named) => {
-            let cluster = salvage::former(core, named).await?;
-            let salvage = salvage::from_manifests(core, cluster).await?;
+            let cluster = salvage::former(&transfers.tier, named).await?;
+            let salvage = salvage::from_manifests(&transfers.tier, cluster).await?;
             if salvage.backup.state.segments.is_empty() {
                 let none = format!("cluster {cluster} has no intact manifest in global storage");
                 return Err(Error::new(Code::NotFound, none).hint("see `cairn global status`, and docs/global.md"));

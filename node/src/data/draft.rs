@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cairn_store::id::CopyId;
 use prometheus_client::metrics::counter::Counter;
 
-use crate::core::Core;
+use super::Transfers;
 use crate::env::{SegmentWriter, Sink};
 use crate::storage::Room;
 
@@ -34,9 +34,9 @@ struct Inner<C> {
 
 impl<C: Check> Draft<C> {
     /// Creates a draft of `size` bytes. Fails with `StorageFull` if there is not enough space.
-    pub(super) async fn begin(core: &Core, copy: CopyId, size: u64, check: C) -> io::Result<Self> {
-        let (writer, room) = core.create(copy, size).await?;
-        let inner = Inner { writer: Some(writer), check, fault: None, received: core.metrics.received.clone() };
+    pub(super) async fn begin(transfers: &Transfers, copy: CopyId, size: u64, check: C) -> io::Result<Self> {
+        let (writer, room) = transfers.storage.create(copy, size).await?;
+        let inner = Inner { writer: Some(writer), check, fault: None, received: transfers.metrics.received.clone() };
         Ok(Self { copy, inner: Arc::new(Mutex::new(inner)), _room: room })
     }
 
@@ -56,10 +56,10 @@ impl<C: Check> Draft<C> {
     }
 
     /// Makes the bytes durable and closes the draft for writing.
-    pub(super) async fn sync(&self, core: &Core) -> io::Result<()> {
+    pub(super) async fn sync(&self, transfers: &Transfers) -> io::Result<()> {
         let writer =
             lock(&self.inner).writer.take().ok_or_else(|| io::Error::other("the copy has already been synced"))?;
-        core.env.blocking(move || writer.sync()).await?
+        transfers.env.blocking(move || writer.sync()).await?
     }
 }
 

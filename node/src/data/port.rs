@@ -1,24 +1,23 @@
 //! The data port. Each connection carries one request at a time.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
 
-use cairn_client::wire::{self, Body, Kind, Refusal, RefusalCode, WireError};
+use cairn_client::wire::{self, Kind, Refusal, RefusalCode, WireError};
 
-use super::{backup, receive, refusal, serve, snapshot};
+use super::{Transfers, backup, receive, serve};
 use crate::admit::Speaker;
-use crate::core::Core;
+use crate::cluster::snapshot;
 use crate::env::Stream;
-use tokio::sync::OwnedSemaphorePermit;
+use crate::storage::refusal;
 
 /// Serves a connection after its handshake, until the peer closes it.
 pub async fn serve_connection(
-    core: Arc<Core>,
+    transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     speaker: Speaker,
 ) -> Result<(), WireError> {
     loop {
-        let frame = core.env.timeout(core.limits.idle, wire::receive_bytes(&mut stream)).await;
+        let frame = transfers.env.timeout(transfers.limits.idle, wire::receive_bytes(&mut stream)).await;
         let Some(frame) = frame else { return Ok(()) };
         let (kind, body) = match frame {
             // The peer has no more requests.
@@ -26,30 +25,16 @@ pub async fn serve_connection(
             other => other?,
         };
         stream = if kind == Kind::Pull as u16 {
-            serve::serve(&core, stream, wire::decode(&body)?, speaker).await?
+            serve::serve(transfers, stream, wire::decode(&body)?, speaker).await?
         } else if kind == Kind::AskBackup as u16 {
-            backup::serve(&core, stream, wire::decode(&body)?).await?
+            backup::serve(transfers, stream, wire::decode(&body)?).await?
         } else if kind == Kind::Push as u16 && member(speaker) {
-            receive::receive(&core, stream, wire::decode(&body)?).await?
+            receive::receive(transfers, stream, wire::decode(&body)?).await?
         } else if kind == Kind::Snapshot as u16 && member(speaker) {
-            snapshot::receive(&core, stream, &body).await?
+            snapshot::receive(&transfers.cluster, stream, &body).await?
         } else {
             return Err(WireError::Kind { found: kind, wanted: Kind::Pull as u16 });
         };
-    }
-}
-
-impl Core {
-    /// Sends a reply within the idle time-out, so that a peer that does not read cannot hold a permit for ever.
-    pub async fn send_reply<B: Body>(&self, stream: &mut Box<dyn Stream>, answer: &B) -> Result<(), WireError> {
-        let late = || Err(WireError::Io(ErrorKind::TimedOut.into()));
-        self.env.timeout(self.limits.idle, wire::send(stream, answer)).await.unwrap_or_else(late)
-    }
-
-    /// Acquires a permit to serve a transfer. Gives up after half the idle time-out, before the peer does.
-    pub async fn acquire_serve_permit(&self) -> Option<OwnedSemaphorePermit> {
-        let permit = self.serving.clone().acquire_owned();
-        self.env.timeout(self.limits.idle / 2, permit).await?.ok()
     }
 }
 

@@ -11,11 +11,11 @@ use cairn_store::plan::source::Holder;
 use futures::StreamExt;
 use tokio::io::AsyncReadExt;
 
+use super::Transfers;
 use super::draft::{Check, Draft};
-use crate::core::Core;
+use crate::cluster::links::{LinkError, Port};
 use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits};
 use crate::jobs::Meter;
-use crate::links::{LinkError, Port};
 use crate::tier::{TierError, call};
 
 /// Number of parts of an object that are requested concurrently.
@@ -71,14 +71,14 @@ pub struct Incoming {
 impl Incoming {
     /// Creates an empty copy for a version with the given size and digest.
     pub async fn begin(
-        core: &Core,
+        transfers: &Transfers,
         request: RequestId,
         size: u64,
         digest: Digest,
         meter: Arc<Meter>,
     ) -> io::Result<Self> {
         let check = Comparing { table: None, verified: 0, mismatch: None, meter };
-        let draft = Draft::begin(core, core.env.copy_id(), size, check).await?;
+        let draft = Draft::begin(transfers, transfers.env.copy_id(), size, check).await?;
         Ok(Self { request, size, digest, draft })
     }
 
@@ -90,31 +90,41 @@ impl Incoming {
     /// Pulls the remaining blocks from one source. Verified blocks are kept even if the pull fails.
     ///
     /// Returns the number of bytes that the source delivered, and the result.
-    pub async fn pull(&self, core: &Core, source: &Holder, limits: PayloadLimits) -> (u64, Result<(), PullError>) {
+    pub async fn pull(
+        &self,
+        transfers: &Transfers,
+        source: &Holder,
+        limits: PayloadLimits,
+    ) -> (u64, Result<(), PullError>) {
         let before = self.bytes();
-        let result = self.pull_inner(core, source, limits).await;
-        (self.bytes() - before, self.attempt_result(core, result))
+        let result = self.pull_inner(transfers, source, limits).await;
+        (self.bytes() - before, self.attempt_result(transfers, result))
     }
 
-    async fn pull_inner(&self, core: &Core, source: &Holder, limits: PayloadLimits) -> Result<(), PullError> {
+    async fn pull_inner(
+        &self,
+        transfers: &Transfers,
+        source: &Holder,
+        limits: PayloadLimits,
+    ) -> Result<(), PullError> {
         let idle = limits.idle;
         let from_block = self.draft.with(|check| check.verified);
-        let mut stream = core.links.dial(source.node, Port::Data, None).await?;
+        let mut stream = transfers.cluster.links.dial(source.node, Port::Data, None).await?;
         wire::send(&mut stream, &Pull { request: self.request, copy: source.copy, from_block }).await?;
-        let answer = core.env.timeout(idle, wire::receive(&mut stream)).await;
+        let answer = transfers.env.timeout(idle, wire::receive(&mut stream)).await;
         let PullAnswer(answer) = answer.ok_or(PullError::Silent)??;
         let offer = answer.map_err(PullError::Refused)?;
         if (offer.size, offer.digest, offer.table) != (self.size, self.digest, table_len(self.size)) {
             return Err(PullError::Mismatch(Mismatch::Table));
         }
         let mut table = vec![0; usize::try_from(offer.table).unwrap_or(0)];
-        let read = core.env.timeout(idle, stream.read_exact(&mut table)).await;
+        let read = transfers.env.timeout(idle, stream.read_exact(&mut table)).await;
         read.ok_or(PullError::Silent)?.map_err(WireError::Io)?;
         // Verify against the digest that the cluster agreed on, not the one that the source offered.
         let table = BlockTable::checked(self.size, &table, self.digest)?;
         self.draft.with(|check| check.table = Some(Arc::new(table)));
         let left = self.size.saturating_sub(self.bytes());
-        let received = stream.receive_payload(&core.env, left, self.draft.sink(), limits).await;
+        let received = stream.receive_payload(&transfers.env, left, self.draft.sink(), limits).await;
         received.map_err(WireError::Io)?;
         Ok(())
     }
@@ -124,45 +134,45 @@ impl Incoming {
     /// Returns the number of bytes downloaded, and the result.
     pub async fn recall(
         &self,
-        core: &Core,
+        transfers: &Transfers,
         objects: &dyn Objects,
         stem: &Stem,
         limits: PayloadLimits,
     ) -> (u64, Result<(), PullError>) {
         let before = self.bytes();
-        let result = self.recall_inner(core, objects, stem, limits).await;
-        (self.bytes() - before, self.attempt_result(core, result))
+        let result = self.recall_inner(transfers, objects, stem, limits).await;
+        (self.bytes() - before, self.attempt_result(transfers, result))
     }
 
     /// Returns the result of an attempt. A local disk error or a mismatch takes precedence over the transfer's own
     /// error.
-    fn attempt_result(&self, core: &Core, transferred: Result<(), PullError>) -> Result<(), PullError> {
+    fn attempt_result(&self, transfers: &Transfers, transferred: Result<(), PullError>) -> Result<(), PullError> {
         let result = match (self.draft.with(|check| check.mismatch.take()), self.draft.take_fault()) {
             (_, Some(fault)) => Err(PullError::Disk(fault)),
             (Some(mismatch), None) => Err(PullError::Mismatch(mismatch)),
             (None, None) => transferred,
         };
         if matches!(result, Err(PullError::Mismatch(_))) {
-            core.metrics.checksum_failures.inc();
+            transfers.metrics.checksum_failures.inc();
         }
         result
     }
 
     async fn recall_inner(
         &self,
-        core: &Core,
+        transfers: &Transfers,
         objects: &dyn Objects,
         stem: &Stem,
         limits: PayloadLimits,
     ) -> Result<(), PullError> {
         let key = stem.key(Part::Bytes).to_string();
-        let size = call(core, objects.size(&key)).await?;
+        let size = call(&transfers.env, objects.size(&key)).await?;
         let table = stem.key(Part::Table).to_string();
-        let table_size = call(core, objects.size(&table)).await?;
+        let table_size = call(&transfers.env, objects.size(&table)).await?;
         if (size, table_size) != (self.size, table_len(self.size)) {
             return Err(PullError::Mismatch(Mismatch::Table));
         }
-        let table = call(core, objects.read(&table, 0..table_size)).await?;
+        let table = call(&transfers.env, objects.read(&table, 0..table_size)).await?;
         let table = BlockTable::checked(self.size, &table, self.digest)?;
         self.draft.with(|check| check.table = Some(Arc::new(table)));
         let (first, part) = (self.bytes(), PART_BYTES as u64);
@@ -170,23 +180,23 @@ impl Incoming {
             let start = first.saturating_add(nth.saturating_mul(part));
             (start < self.size).then(|| start..start.saturating_add(part).min(self.size))
         });
-        let read = |range| call(core, objects.read(&key, range));
+        let read = |range| call(&transfers.env, objects.read(&key, range));
         let mut parts = futures::stream::iter(ranges).map(read).buffered(CONCURRENT_PARTS);
-        let mut pace = Pace::new(limits, core.env.clock.now());
+        let mut pace = Pace::new(limits, transfers.env.clock.now());
         let meter = self.meter();
         // Each request has its own time-out. Report progress until then.
-        while let Some(bytes) = meter.while_ticking(&core.env, parts.next()).await {
+        while let Some(bytes) = meter.while_ticking(&transfers.env, parts.next()).await {
             let bytes = bytes?;
             let received = bytes.len() as u64;
             let mut sink = self.draft.sink();
             let written =
-                core.env.blocking(move || bytes.chunks(BLOCK_BYTES).try_for_each(|block| sink.block(block)));
+                transfers.env.blocking(move || bytes.chunks(BLOCK_BYTES).try_for_each(|block| sink.block(block)));
             written.await.and_then(|written| written).map_err(WireError::Io)?;
-            core.metrics.recalled.inc_by(received);
-            let _ = pace.moved(received, core.env.clock.now());
-            let early = pace.early(core.env.clock.now());
+            transfers.metrics.recalled.inc_by(received);
+            let _ = pace.moved(received, transfers.env.clock.now());
+            let early = pace.early(transfers.env.clock.now());
             if !early.is_zero() {
-                meter.while_ticking(&core.env, core.env.clock.sleep(early)).await;
+                meter.while_ticking(&transfers.env, transfers.env.clock.sleep(early)).await;
             }
         }
         Ok(())
@@ -198,16 +208,16 @@ impl Incoming {
     }
 
     /// Makes the bytes durable and returns their block table.
-    pub async fn sync(&self, core: &Core) -> io::Result<Arc<BlockTable>> {
-        self.draft.sync(core).await?;
+    pub async fn sync(&self, transfers: &Transfers) -> io::Result<Arc<BlockTable>> {
+        self.draft.sync(transfers).await?;
         self.draft.with(|check| check.table.clone()).ok_or_else(|| io::Error::other("the copy has no block table"))
     }
 
     /// Deletes the unfinished copy.
-    pub async fn discard(self, core: &Core) {
+    pub async fn discard(self, transfers: &Transfers) {
         let copy = self.copy();
         drop(self);
-        core.discard(copy).await;
+        transfers.storage.discard(copy).await;
     }
 
     fn bytes(&self) -> u64 {

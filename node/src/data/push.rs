@@ -14,11 +14,10 @@ use cairn_store::segment::Receipt;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
-use crate::core::Core;
-use crate::env::{Progress, ReadAt};
+use super::Transfers;
+use crate::cluster::links::{LinkError, Port};
+use crate::env::{Progress, ReadAt, is_transient};
 use crate::jobs::Meter;
-use crate::links::{LinkError, Port};
-use crate::storage::is_transient;
 
 /// Reason why a target did not become a holder. Except for `Source`, another target may succeed.
 #[derive(Debug, thiserror::Error)]
@@ -62,32 +61,33 @@ pub type TableWatch = watch::Receiver<Option<Result<Arc<BlockTable>, String>>>;
 
 /// Sends `source` to `target` and waits for its receipt.
 pub async fn push(
-    core: &Core,
+    transfers: &Transfers,
     target: NodeId,
     push: Push,
     source: Arc<dyn ReadAt>,
     mut table: TableWatch,
     meter: Arc<Meter>,
 ) -> Result<Receipt, PushError> {
-    let limits = core.limits.payload();
+    let limits = transfers.limits.payload();
     let copy = push.copy;
 
-    let _permit = meter.while_queued(&core.env, core.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
-    let mut stream = core.links.dial(target, Port::Data, None).await?;
+    let _permit =
+        meter.while_queued(&transfers.env, transfers.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
+    let mut stream = transfers.cluster.links.dial(target, Port::Data, None).await?;
     wire::send(&mut stream, &push).await?;
-    let answered = core.env.timeout(core.limits.idle, wire::receive(&mut stream)).await;
+    let answered = transfers.env.timeout(transfers.limits.idle, wire::receive(&mut stream)).await;
     let PushAnswer(answer) = answered.ok_or(PushError::Silent)??;
     answer.map_err(PushError::Refused)?;
     crash_point!("push.begin");
     let stopped = StopOnDrop::default();
-    let (sent, counted, stop) = (meter.clone(), core.metrics.sent.clone(), stopped.0.clone());
+    let (sent, counted, stop) = (meter.clone(), transfers.metrics.sent.clone(), stopped.0.clone());
     let progress: Progress = Arc::new(move |bytes| {
         sent.add(bytes);
         counted.inc_by(bytes);
         // A separate thread sends the payload. Dropping this future does not stop that thread, but this error does.
         if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     });
-    stream = stream.send_payload(&core.env, source, 0, limits, progress).await?;
+    stream = stream.send_payload(&transfers.env, source, 0, limits, progress).await?;
 
     crash_point!("push.sent");
     let table = match table.wait_for(Option::is_some).await {
@@ -97,17 +97,17 @@ pub async fn push(
         },
         Err(_) => return Err(PushError::Source),
     };
-    let time = core.view.borrow().state.time;
+    let time = transfers.cluster.view.borrow().state.time;
     let sealed = Sealed { digest: table.digest(), table: table.as_bytes().len() as u64, time };
     let sent = async {
         wire::send(&mut stream, &sealed).await?;
         stream.write_all(table.as_bytes()).await?;
         stream.flush().await.map_err(PushError::from)
     };
-    core.env.timeout(core.limits.idle, sent).await.ok_or(PushError::Silent)??;
+    transfers.env.timeout(transfers.limits.idle, sent).await.ok_or(PushError::Silent)??;
     // The holder now syncs the copy, which can take longer than the idle time-out.
-    let timeout = core.limits.idle * FSYNC_TIMEOUT_FACTOR;
-    let done = core.env.timeout(timeout, meter.while_ticking(&core.env, wire::receive(&mut stream))).await;
+    let timeout = transfers.limits.idle * FSYNC_TIMEOUT_FACTOR;
+    let done = transfers.env.timeout(timeout, meter.while_ticking(&transfers.env, wire::receive(&mut stream))).await;
     let PushDone(done) = done.ok_or(PushError::Silent)??;
     let receipt = done.map_err(PushError::Refused)?;
     crash_point!("push.receipt");

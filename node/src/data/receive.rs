@@ -1,7 +1,6 @@
 //! The holder's side of a push: stores the bytes, then the block table, and only then issues the receipt (R10).
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::wire::{self, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
@@ -13,69 +12,69 @@ use cairn_store::segment::{Receipt, SIZE_MAX};
 use cairn_store::time::LogTime;
 use tokio::io::AsyncReadExt;
 
+use super::Transfers;
 use super::draft::{Check, Draft};
-use super::refusal;
-use crate::core::Core;
 use crate::env::Stream;
+use crate::storage::refusal;
 
 /// Receives one copy. An error closes the connection and discards the partial copy.
 pub async fn receive(
-    core: &Arc<Core>,
+    transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     push: Push,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_permit) = core.acquire_serve_permit().await else {
+    let Some(_permit) = transfers.acquire_serve_permit().await else {
         let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
-        core.send_reply(&mut stream, &PushAnswer(Err(busy))).await?;
+        transfers.send_reply(&mut stream, &PushAnswer(Err(busy))).await?;
         return Ok(stream);
     };
-    let draft = match begin(core, &push).await {
+    let draft = match begin(transfers, &push).await {
         Ok(draft) => draft,
         Err(refused) => {
-            core.send_reply(&mut stream, &PushAnswer(Err(refused))).await?;
+            transfers.send_reply(&mut stream, &PushAnswer(Err(refused))).await?;
             return Ok(stream);
         }
     };
     crash_point!("receive.begin");
-    let received = take_bytes(core, stream, &push, &draft).await;
+    let received = take_bytes(transfers, stream, &push, &draft).await;
     match received {
         Ok((mut stream, arrived)) => {
             crash_point!("receive.arrived");
-            let done = publish(core, &push, draft, arrived).await;
+            let done = publish(transfers, &push, draft, arrived).await;
             crash_point!("receive.published");
             let Push { name, request, copy, size, .. } = &push;
             match &done {
                 Ok(_) => tracing::info!(%name, %request, %copy, size, "received a copy and made it durable"),
                 Err(refused) => {
                     tracing::warn!(%name, %request, %copy, %refused, "received a copy but refused it");
-                    core.discard(push.copy).await;
+                    transfers.storage.discard(push.copy).await;
                 }
             }
-            core.send_reply(&mut stream, &PushDone(done)).await?;
+            transfers.send_reply(&mut stream, &PushDone(done)).await?;
             crash_point!("receive.told");
             Ok(stream)
         }
         Err(e) => {
             tracing::warn!(name = %push.name, request = %push.request, copy = %push.copy, error = %e, "failed to receive a copy");
-            core.discard(push.copy).await;
+            transfers.storage.discard(push.copy).await;
             Err(e)
         }
     }
 }
 
 /// Validates the push and reserves space for the copy.
-async fn begin(core: &Core, push: &Push) -> Result<Draft<Hashing>, Refusal> {
+async fn begin(transfers: &Transfers, push: &Push) -> Result<Draft<Hashing>, Refusal> {
     if push.size > SIZE_MAX {
         let message = format!("the version has {} bytes, more than the limit of {SIZE_MAX}", push.size);
         return Err(refusal(RefusalCode::Other, message));
     }
-    let known = core.view.borrow().state.segments.get(&push.segment).map(|s| s.epoch);
+    let known = transfers.cluster.view.borrow().state.segments.get(&push.segment).map(|s| s.epoch);
     // Check the epoch for saves only: a repair or a load of an old version is legitimate (R16).
     if push.save && known.is_some_and(|known| known > push.epoch) {
         return Err(refusal(RefusalCode::StaleEpoch, "the owner has changed"));
     }
     let check = Hashing(Some(TableBuilder::new(push.size)));
-    Draft::begin(core, push.copy, push.size, check).await.map_err(|e| core.refuse_io(&e))
+    Draft::begin(transfers, push.copy, push.size, check).await.map_err(|e| transfers.storage.refuse_io(&e))
 }
 
 /// Lowest hashing rate expected of a sender, in bytes per second.
@@ -89,40 +88,40 @@ struct Arrived {
 }
 
 async fn take_bytes(
-    core: &Core,
+    transfers: &Transfers,
     stream: Box<dyn Stream>,
     push: &Push,
     draft: &Draft<Hashing>,
 ) -> Result<(Box<dyn Stream>, Result<Arrived, Refusal>), WireError> {
-    let limits = core.limits.payload();
+    let limits = transfers.limits.payload();
     let mut stream = stream;
-    core.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
-    let mut stream = match stream.receive_payload(&core.env, push.size, draft.sink(), limits).await {
+    transfers.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
+    let mut stream = match stream.receive_payload(&transfers.env, push.size, draft.sink(), limits).await {
         Ok(stream) => stream,
         Err(e) => {
             // A disk error, unlike a connection error, may have to stop the node.
             if let Some(fault) = draft.take_fault() {
                 tracing::warn!(copy = %push.copy, error = %fault, "failed to write a copy");
-                core.refuse_io(&fault);
+                transfers.storage.refuse_io(&fault);
             }
             return Err(e.into());
         }
     };
-    let idle = core.limits.idle;
+    let idle = transfers.limits.idle;
     let timed_out = || WireError::Io(io::ErrorKind::TimedOut.into());
     // The sender may hash more slowly than it sends.
     let timeout = idle.saturating_add(Duration::from_secs(push.size / HASH_RATE_MIN));
-    let sealed: Sealed = core.env.timeout(timeout, wire::receive(&mut stream)).await.ok_or_else(timed_out)??;
+    let sealed: Sealed = transfers.env.timeout(timeout, wire::receive(&mut stream)).await.ok_or_else(timed_out)??;
     if sealed.table != table_len(push.size) {
         return Err(WireError::Body("the length of the block table does not match the size of the copy".into()));
     }
     let mut bytes = vec![0; usize::try_from(sealed.table).unwrap_or(0)];
-    core.env.timeout(idle, stream.read_exact(&mut bytes)).await.ok_or_else(timed_out)??;
+    transfers.env.timeout(idle, stream.read_exact(&mut bytes)).await.ok_or_else(timed_out)??;
     // The receiver computes its own block table. The sender's is used only for comparison.
     let table = draft.with(|check| check.0.take()).and_then(TableBuilder::finish);
     let table = table.filter(|own| own.digest() == sealed.digest && own.as_bytes() == bytes);
     if table.is_none() {
-        core.metrics.checksum_failures.inc();
+        transfers.metrics.checksum_failures.inc();
     }
     let arrived = table.map(|table| Arrived { table, time: sealed.time });
     Ok((stream, arrived.ok_or_else(|| refusal(RefusalCode::Corrupt, "the data was corrupted in transit"))))
@@ -130,17 +129,17 @@ async fn take_bytes(
 
 /// Syncs the bytes, publishes the block table and returns the receipt, in that order.
 async fn publish(
-    core: &Core,
+    transfers: &Transfers,
     push: &Push,
     draft: Draft<Hashing>,
     arrived: Result<Arrived, Refusal>,
 ) -> Result<Receipt, Refusal> {
     let Arrived { table, time } = arrived?;
-    draft.sync(core).await.map_err(|e| core.refuse_io(&e))?;
+    draft.sync(transfers).await.map_err(|e| transfers.storage.refuse_io(&e))?;
     crash_point!("receive.synced");
     let toc = Toc {
-        cluster: core.identity.cluster,
-        node: core.me(),
+        cluster: transfers.cluster.id(),
+        node: transfers.cluster.me(),
         copy: push.copy,
         segment: push.segment,
         name: push.name.clone(),
@@ -149,9 +148,9 @@ async fn publish(
         digest: table.digest(),
         table,
         // This node's log may be far behind. A receipt based only on its own log time could expire as it catches up.
-        until: core.commit_window().max(time.after(COMMIT_WINDOW)),
+        until: transfers.cluster.commit_window().max(time.after(COMMIT_WINDOW)),
     };
-    core.publish(toc).await.map_err(|e| core.refuse_io(&e))
+    transfers.storage.publish(toc).await.map_err(|e| transfers.storage.refuse_io(&e))
 }
 
 /// Builds the block table of the incoming blocks.

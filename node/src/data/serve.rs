@@ -9,11 +9,10 @@ use cairn_store::digest::{BLOCK_BYTES, block_count};
 use cairn_store::disk::{Toc, is_unreadable};
 use tokio::io::AsyncWriteExt;
 
-use super::{QUARANTINED, refusal};
+use super::{QUARANTINED, Transfers};
 use crate::admit::Speaker;
-use crate::core::Core;
-use crate::env::{Progress, ReadAt, Stream};
-use crate::storage::is_transient;
+use crate::env::{Progress, ReadAt, Stream, is_transient};
+use crate::storage::refusal;
 
 /// The block table and the open file of a local copy.
 type Opened = (Toc, Arc<dyn ReadAt>);
@@ -23,20 +22,20 @@ type Opened = (Toc, Arc<dyn ReadAt>);
 /// A copy that appears damaged is verified in the background. An absent copy triggers that check only if a member
 /// requested it, because a client can invent ids.
 pub async fn serve(
-    core: &Arc<Core>,
+    transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     pull: Pull,
     speaker: Speaker,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_permit) = core.acquire_serve_permit().await else {
+    let Some(_permit) = transfers.acquire_serve_permit().await else {
         let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
-        core.send_reply(&mut stream, &PullAnswer(Err(busy))).await?;
+        transfers.send_reply(&mut stream, &PullAnswer(Err(busy))).await?;
         return Ok(stream);
     };
-    let (toc, source) = match open(core, &pull, speaker).await? {
+    let (toc, source) = match open(transfers, &pull, speaker).await? {
         Ok(opened) => opened,
         Err(refused) => {
-            core.send_reply(&mut stream, &PullAnswer(Err(refused))).await?;
+            transfers.send_reply(&mut stream, &PullAnswer(Err(refused))).await?;
             return Ok(stream);
         }
     };
@@ -50,15 +49,15 @@ pub async fn serve(
         Ok(stream.flush().await?)
     };
     let late = || Err(WireError::Io(io::ErrorKind::TimedOut.into()));
-    core.env.timeout(core.limits.idle, sent).await.unwrap_or_else(late)?;
+    transfers.env.timeout(transfers.limits.idle, sent).await.unwrap_or_else(late)?;
     let offset = pull.from_block.saturating_mul(BLOCK_BYTES as u64).min(size);
-    let limits = core.limits.payload();
-    let counted = core.metrics.sent.clone();
+    let limits = transfers.limits.payload();
+    let counted = transfers.metrics.sent.clone();
     let progress: Progress = Arc::new(move |bytes| {
         counted.inc_by(bytes);
         Ok(())
     });
-    let sent = stream.send_payload(&core.env, source, offset, limits, progress).await;
+    let sent = stream.send_payload(&transfers.env, source, offset, limits, progress).await;
     crash_point!("serve.sent");
     let Pull { request, copy, .. } = pull;
     let bytes = size.saturating_sub(offset);
@@ -69,15 +68,15 @@ pub async fn serve(
         }
     }
     if sent.as_ref().err().is_some_and(is_unreadable) {
-        core.suspect(pull.copy);
+        transfers.storage.suspect(pull.copy);
     }
     Ok(sent?)
 }
 
 /// Opens a copy and holds it open, so that it is sent completely even if it is unlinked meanwhile (R13).
-async fn open(core: &Arc<Core>, pull: &Pull, speaker: Speaker) -> io::Result<Result<Opened, Refusal>> {
-    let (disk, copy) = (core.env.disk.clone(), pull.copy);
-    let opened = core.env.blocking(move || {
+async fn open(transfers: &Transfers, pull: &Pull, speaker: Speaker) -> io::Result<Result<Opened, Refusal>> {
+    let (disk, copy) = (transfers.env.disk.clone(), pull.copy);
+    let opened = transfers.env.blocking(move || {
         let opened = disk.read_toc(copy).and_then(|toc| Ok((toc, disk.open_copy(copy)?)));
         let gone = opened.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
         // Distinguish a quarantined copy from one that never existed.
@@ -89,7 +88,7 @@ async fn open(core: &Arc<Core>, pull: &Pull, speaker: Speaker) -> io::Result<Res
         Err((_, true)) => return Ok(Err(refusal(RefusalCode::Corrupt, QUARANTINED))),
         Err((e, false)) => {
             if e.kind() != io::ErrorKind::NotFound || matches!(speaker, Speaker::Node(_)) {
-                core.suspect(copy);
+                transfers.storage.suspect(copy);
             }
             return Ok(Err(match e.kind() {
                 io::ErrorKind::NotFound => refusal(RefusalCode::Gone, "this node has no such copy"),
@@ -101,7 +100,7 @@ async fn open(core: &Arc<Core>, pull: &Pull, speaker: Speaker) -> io::Result<Res
     };
     let size = toc.table.size();
     if source.size() != size {
-        core.suspect(copy);
+        transfers.storage.suspect(copy);
         return Ok(Err(refusal(RefusalCode::Corrupt, "the copy has the wrong size")));
     }
     // A bad offset is no fault of the copy, and must not let a peer trigger a full verification.

@@ -38,7 +38,7 @@ pub fn live(core: &Core) -> Result<(), String> {
     if let Some(why) = core.stop.why() {
         return Err(format!("the node cannot continue: {why}"));
     }
-    let silent = core.env.clock.now().saturating_sub(core.space.seen().at);
+    let silent = core.env.clock.now().saturating_sub(core.storage.space.seen().at);
     if silent > DISK_SILENCE_MAX {
         return Err(format!("the disk has not responded for {} s", silent.as_secs()));
     }
@@ -50,7 +50,7 @@ pub async fn ready(core: &Core) -> Vec<Check> {
     let check = |name, done: Result<(), String>| Check { name, failed: done.err() };
     let ending = if core.stop.is_set() { Err("it is shutting down".to_owned()) } else { Ok(()) };
     let deadline = core.env.clock.now() + READY_TIMEOUT;
-    let index = core.read_index(deadline).await;
+    let index = core.cluster.read_index(deadline).await;
     let state = match &index {
         Ok(index) => caught_up(core, *index, deadline).await,
         Err(_) => Err("the commit index is unknown without a leader".into()),
@@ -64,8 +64,8 @@ pub async fn ready(core: &Core) -> Vec<Check> {
 }
 
 async fn caught_up(core: &Core, index: Option<crate::raft::types::LogId>, deadline: Duration) -> Result<(), String> {
-    let Some(view) = core.applied(index, deadline).await else {
-        let applied = core.raft_metrics.borrow_watched().last_applied.map_or(0, |log| log.index());
+    let Some(view) = core.cluster.applied(index, deadline).await else {
+        let applied = core.cluster.raft_metrics.borrow_watched().last_applied.map_or(0, |log| log.index());
         let committed = index.map_or(0, |log| log.index());
         return Err(format!("applied only {applied} of {committed} committed entries"));
     };
@@ -76,7 +76,7 @@ async fn caught_up(core: &Core, index: Option<crate::raft::types::LogId>, deadli
 }
 
 fn disk(core: &Core) -> Result<(), String> {
-    let seen = core.space.seen();
+    let seen = core.storage.space.seen();
     match seen.free {
         None => Err("its free space is not known yet".into()),
         Some(free) if seen.low => Err(format!("{free} bytes are free, but {} are kept as a reserve", seen.reserve)),

@@ -35,11 +35,11 @@ type Seconds = Gauge<f64, AtomicU64>;
 /// The node is stopping.
 pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<String> {
     // A leader that has lost its quorum still considers itself the leader, so only a fresh read index counts.
-    let committed = core.read_index(core.env.clock.now() + LEADER_TIMEOUT).await.ok();
+    let committed = core.cluster.read_index(core.env.clock.now() + LEADER_TIMEOUT).await.ok();
     let alone = counting.clone().lock_owned().await;
     let (view, now) = (core.now(), core.env.clock.wall());
     let applied = view.applied.map_or(0, |log| log.index());
-    let rule = core.archive_rule(&view.state, false);
+    let rule = core.tier.archive_rule(&view.state, false);
     let census = core.env.blocking(move || {
         // Hold the lock until the scan ends, even if the request is cancelled.
         let _alone = alone;
@@ -47,7 +47,7 @@ pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<S
         (Census::of(&view.state, now), waiting)
     });
     let (census, waiting) = census.await?;
-    let known = core.raft_metrics.borrow_watched().last_log_index.unwrap_or(0);
+    let known = core.cluster.raft_metrics.borrow_watched().last_log_index.unwrap_or(0);
     let newest = committed.flatten().map_or(0, |log| log.index()).max(known);
 
     let mut registry = Registry::default();
@@ -70,7 +70,7 @@ pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<S
     let help = "Versions in the cluster that are waiting for upload to global storage";
     whole("cairn_global_backlog_versions", help, waiting.waiting);
     whole("cairn_global_backlog_bytes", "Bytes that are waiting for upload to global storage", waiting.bytes);
-    if let Some(free) = core.space.seen().free {
+    if let Some(free) = core.storage.space.seen().free {
         whole("cairn_store_free_bytes", "Free bytes on the file system of this node's data directory", free);
     }
     let lag = Seconds::default();

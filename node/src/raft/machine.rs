@@ -8,12 +8,11 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_store::crash_point;
 use cairn_store::level::Level;
 use cairn_store::meta::apply::Position;
 use cairn_store::meta::{History, State, Watched};
-use cairn_store::record;
 use cairn_store::time::LogTime;
+use cairn_store::{crash_point, record};
 use futures::{Stream, TryStreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -23,8 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::types::{AppReply, LogId, Types};
-use crate::env::{Disk, Env};
-use crate::storage::is_transient;
+use crate::env::{Disk, Env, is_transient};
 
 /// Kind of the first record of a snapshot file, which holds the snapshot's position in the log.
 pub const PLACE_KIND: record::Kind = record::Kind { tag: *b"RAFT", version: 1 };

@@ -1,22 +1,18 @@
-//! The tarpc service between members: Raft's messages, and requests to the leader or to a holder.
+//! The contract between members: Raft's messages, and requests to the leader or to a holder. `service::member`
+//! serves it.
 
 use cairn_client::api::{Adopted, LoadRequest, Loaded, Progress};
-pub use cairn_client::codec::context;
+use cairn_store::archive::ObjectReceipt;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::{Command, Reply};
-use cairn_store::segment::Version;
+use cairn_store::segment::{Receipt, Version};
 use cairn_store::time::LogTime;
 use serde::{Deserialize, Serialize};
-use tarpc::context::Context;
 
 use super::message::{AppendReply, AppendRequest, TransferRefusal, TransferRequest, VoteReply, VoteRequest};
 use super::types::LogId;
-use crate::core::Core;
-use crate::errand::{Errand, Report};
-use crate::service::Service;
-use crate::service::global::TierWord;
-use crate::stop::Fault;
-use crate::storage::Renewal;
+
+pub use cairn_client::codec::context;
 
 /// Raft has stopped on the other node, which is shutting down.
 #[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
@@ -82,103 +78,84 @@ pub trait Peer {
     async fn tier() -> TierWord;
 }
 
-/// The server side of [`Peer`].
-#[derive(Clone)]
-pub struct PeerServer(pub Service);
-
-impl PeerServer {
-    fn core(&self) -> &Core {
-        &self.0.core
-    }
+/// A task for a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Errand {
+    /// Fetch a copy of a version into local storage and register it with the cluster.
+    Fetch {
+        /// The segment.
+        segment: SegmentId,
+        /// The version.
+        version: Version,
+    },
+    /// Verify a local copy.
+    Verify {
+        /// The copy.
+        copy: CopyId,
+    },
+    /// Upload a local copy to global storage.
+    Deposit {
+        /// The copy.
+        copy: CopyId,
+    },
+    /// Archive a version in global storage and register the object with the cluster.
+    Archive {
+        /// The segment.
+        segment: SegmentId,
+        /// The version.
+        version: Version,
+    },
+    /// Like `Fetch`, on behalf of a member that cannot reach global storage. Must not be relayed to a third member.
+    Recall {
+        /// The segment.
+        segment: SegmentId,
+        /// The version.
+        version: Version,
+    },
 }
 
-fn stopped(error: impl std::fmt::Display) -> Stopped {
-    Stopped(error.to_string())
+/// The result of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Report {
+    /// The member holds a verified copy that the cluster refers to.
+    Fetched,
+    /// The result of verifying the copy.
+    Verified(Verdict),
+    /// Global storage has confirmed the upload.
+    Deposited(ObjectReceipt),
+    /// The object and its manifest are in global storage.
+    Archived,
 }
 
-impl Peer for PeerServer {
-    async fn append(self, _: Context, request: AppendRequest) -> Result<AppendReply, Stopped> {
-        let core = self.core();
-        let replaced = {
-            let view = core.view.borrow();
-            let sent = request.prev_log_id.iter().copied().chain(request.entries.iter().map(|entry| entry.log_id));
-            sent.take_while(|id| view.covers(id)).any(|id| view.is_replaced_by(&id))
-        };
-        let reply = core.raft.append_entries(request.into()).await.map_err(stopped)?.into();
-        // A former leader may still send entries that were never committed.
-        if replaced && !matches!(reply, AppendReply::HigherVote(_)) {
-            core.stop.fault(Fault::Forgotten);
-            // The leader must not count this node for entries that it does not have.
-            return Err(stopped(Fault::Forgotten));
-        }
-        Ok(reply)
-    }
+/// The result of verifying a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    /// Every block matches.
+    Good,
+    /// The copy is damaged or unreadable.
+    Corrupt,
+    /// There is no such copy.
+    Missing,
+    /// The copy could not be verified for now.
+    Unknown,
+}
 
-    async fn vote(self, _: Context, request: VoteRequest) -> Result<VoteReply, Stopped> {
-        self.core().raft.vote(request.into()).await.map(Into::into).map_err(stopped)
-    }
+/// A holder's reply to a request to renew a receipt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Renewal {
+    /// The new receipt.
+    Renewed(Receipt),
+    /// The copy does not exist, or has already been referenced.
+    Gone,
+    /// The renewal failed for now. The old receipt remains valid.
+    NotNow,
+}
 
-    async fn pre_vote(self, _: Context, request: VoteRequest) -> Result<VoteReply, Stopped> {
-        self.core().raft.pre_vote(request.into()).await.map(Into::into).map_err(stopped)
-    }
-
-    async fn transfer(self, _: Context, request: TransferRequest) -> Result<Result<(), TransferRefusal>, Stopped> {
-        let reply = self.core().raft.handle_transfer_leader(request.into()).await.map_err(stopped)?;
-        Ok(reply.map_err(Into::into))
-    }
-
-    async fn propose(self, _: Context, command: Command) -> Result<Decided, NotNow> {
-        self.core().propose_here(command).await
-    }
-
-    async fn read_index(self, _: Context) -> Result<Option<LogId>, NotNow> {
-        self.core().read_index_here().await
-    }
-
-    async fn heard(self, _: Context) -> Result<Vec<(NodeId, u64)>, NotNow> {
-        self.core().heartbeat_ages()
-    }
-
-    async fn suspect(self, _: Context, copy: CopyId) {
-        self.0.core.suspect(copy);
-    }
-
-    async fn renew(self, _: Context, copy: CopyId, time: LogTime) -> Renewal {
-        self.core().renew(copy, time).await
-    }
-
-    async fn load(self, _: Context, request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::api::Error> {
-        self.0.load_here(request).await
-    }
-
-    async fn ping(self, _: Context) {}
-
-    async fn has_room(self, _: Context) -> bool {
-        self.core().has_room_now().await
-    }
-
-    async fn errand(
-        self,
-        _: Context,
-        request: RequestId,
-        errand: Errand,
-    ) -> Result<Progress<Report>, cairn_client::api::Error> {
-        self.0.core.run_errand(request, errand).await
-    }
-
-    async fn is_pushed(self, _: Context, segment: SegmentId, version: Version) -> bool {
-        self.core().pushed.is_held(segment, version)
-    }
-
-    async fn repairing(self, _: Context) -> Vec<(SegmentId, Version)> {
-        self.core().repair_jobs.at_work()
-    }
-
-    async fn tier(self, _: Context) -> TierWord {
-        self.0.core.tier_status()
-    }
-
-    async fn adopted(self, _: Context) -> Adopted {
-        self.core().foreign_copies.report()
-    }
+/// A member's report on its global storage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierWord {
+    /// Address of the member's global storage. `None` if it has none configured.
+    pub address: Option<String>,
+    /// The most recent error. `None` if an operation has succeeded since.
+    pub failure: Option<String>,
 }

@@ -21,8 +21,8 @@ const HEALTH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Service {
     pub(super) async fn list_nodes(&self, wait: Duration) -> Result<Vec<NodeInfo>, Error> {
-        let view = self.core.read(self.deadline(wait)).await?;
-        let (leader, heard) = (self.core.leader(), self.last_contacts().await.unwrap_or_default());
+        let view = self.core.cluster.read(self.deadline(wait)).await?;
+        let (leader, heard) = (self.core.cluster.leader(), self.last_contacts().await.unwrap_or_default());
         let voters = voters(&view);
         let info = |m: &std::sync::Arc<Member>| {
             let usage = view.state.usage_of(m.id);
@@ -46,12 +46,12 @@ impl Service {
     }
 
     pub(super) async fn cluster_status(&self, wait: Duration) -> Result<ClusterStatus, Error> {
-        let view = self.core.read(self.deadline(wait)).await?;
+        let view = self.core.cluster.read(self.deadline(wait)).await?;
         let state = &view.state;
         let Some(cluster) = state.cluster else {
             return Err(Error::unavailable("the cluster has not been created yet"));
         };
-        let leader = self.core.leader().and_then(|id| state.members.get(&id));
+        let leader = self.core.cluster.leader().and_then(|id| state.members.get(&id));
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         let scanned = state.clone();
         let thin = move || scanned.segments.values().filter(|segment| scanned.under_replicated(segment)).count();
@@ -59,7 +59,7 @@ impl Service {
         Ok(ClusterStatus {
             cluster,
             leader: leader.map(|m| m.profile.name.clone()),
-            term: self.core.raft_metrics.borrow_watched().current_term,
+            term: self.core.cluster.raft_metrics.borrow_watched().current_term,
             nodes: count(state.members.len()),
             voters: count(voters(&view).len()),
             segments: count(state.segments.len()),
@@ -74,7 +74,7 @@ impl Service {
         let core = &self.core;
         let mut reasons = Vec::new();
         let deadline = core.env.clock.now() + HEALTH_TIMEOUT;
-        let read = core.read(deadline).await;
+        let read = core.cluster.read(deadline).await;
         if let Err(error) = &read {
             reasons.push(format!("no leader with a quorum: {}", error.message));
         }
@@ -84,7 +84,7 @@ impl Service {
         let state = &view.state;
         // Query the members now, because their state may just have changed. Members marked down are reported anyway.
         let asked = || state.members.values().filter(|member| member.up || member.id == core.me()).map(|m| m.id);
-        let (answers, too_old) = tokio::join!(core.with_room(asked()), core.too_old(state));
+        let (answers, too_old) = tokio::join!(core.cluster.with_room(asked()), core.cluster.too_old(state));
         for member in state.members.values() {
             let name = &member.profile.name;
             if !member.up {
@@ -99,18 +99,22 @@ impl Service {
         if state.is_recovering() {
             reasons.push(RECOVERING.into());
         }
-        if let Err(error) = core.check_restored().await {
+        if let Err(error) = core.storage.check_restored().await {
             reasons.push(error.message);
         }
         for node in asked() {
             match answers.get(&node) {
                 Some(true) => {}
-                Some(false) => reasons.push(format!("the disk of node {} is below its reserve", core.name_of(node))),
-                None if is_stale => reasons.push(format!("node {} is down: it does not answer", core.name_of(node))),
+                Some(false) => {
+                    reasons.push(format!("the disk of node {} is below its reserve", core.cluster.name_of(node)))
+                }
+                None if is_stale => {
+                    reasons.push(format!("node {} is down: it does not answer", core.cluster.name_of(node)))
+                }
                 None => {}
             }
         }
-        reasons.extend(core.agents.reasons(core.profile.name.as_str(), core.env.clock.wall()));
+        reasons.extend(core.agents.reasons(core.cluster.profile.name.as_str(), core.env.clock.wall()));
         reasons.extend(self.tier_reasons(state).await);
         let state = view.state.clone();
         match self.blocking(move || segment_reasons(&state)).await {
@@ -129,16 +133,16 @@ impl Service {
         wait: Duration,
     ) -> Result<Joined, Error> {
         // A new node knows nothing of the lost cluster, so it would accept new names before the restore.
-        self.core.check_restored().await?;
+        self.core.storage.check_restored().await?;
         let deadline = self.deadline(wait);
         let admit = Command::Admit { incarnation, profile: profile.clone(), supports };
-        let level = self.core.read(deadline).await?.state.level;
+        let level = self.core.cluster.read(deadline).await?.state.level;
         let command = if admit.level() <= level { admit.clone() } else { Command::Join { incarnation, profile } };
-        let reply = match self.core.propose_and_see(command, deadline).await? {
+        let reply = match self.core.cluster.propose_and_see(command, deadline).await? {
             // The level was raised in between.
             Err(Rejection::TooOld(needed)) if supports >= needed => {
-                self.core.read(deadline).await?;
-                self.core.propose(admit, deadline).await?
+                self.core.cluster.read(deadline).await?;
+                self.core.cluster.propose(admit, deadline).await?
             }
             reply => reply,
         };
@@ -159,12 +163,12 @@ impl Service {
     /// Returns the milliseconds since the leader's last contact with each member.
     pub(super) async fn last_contacts(&self) -> Option<BTreeMap<NodeId, u64>> {
         let core = &self.core;
-        let leader = core.leader()?;
+        let leader = core.cluster.leader()?;
         if leader == core.me() {
-            return core.heartbeat_ages().ok().map(|heard| heard.into_iter().collect());
+            return core.cluster.heartbeat_ages().ok().map(|heard| heard.into_iter().collect());
         }
         let ask = |peer: rpc::PeerClient| async move { peer.heard(rpc::context()).await };
-        let heard = core.links.ask(leader, HEALTH_TIMEOUT, ask).await.ok()?.ok()?;
+        let heard = core.cluster.links.ask(leader, HEALTH_TIMEOUT, ask).await.ok()?.ok()?;
         Some(heard.into_iter().collect())
     }
 }

@@ -20,9 +20,9 @@ use crate::planning::survey_of;
 impl Service {
     pub(super) async fn drain_node(&self, node: NodeName, draining: bool, wait: Duration) -> Result<(), Error> {
         let deadline = self.deadline(wait);
-        let state = self.core.read(deadline).await?.state;
+        let state = self.core.cluster.read(deadline).await?.state;
         let member = state.node_named(&node).ok_or_else(|| no_such_node(&node))?;
-        let reply = self.core.propose(Command::Drain { node: member.id, draining }, deadline).await?;
+        let reply = self.core.cluster.propose(Command::Drain { node: member.id, draining }, deadline).await?;
         reply.map(drop).map_err(|rejection| refused(&node, &rejection))
     }
 
@@ -32,7 +32,7 @@ impl Service {
         foretell: bool,
         wait: Duration,
     ) -> Result<Drain, Error> {
-        let state = self.core.read(self.deadline(wait)).await?.state;
+        let state = self.core.cluster.read(self.deadline(wait)).await?.state;
         let member = state.node_named(&node).ok_or_else(|| no_such_node(&node))?.clone();
         let begun = member.draining;
         let foretold = || state.preview_drain(member.id).map_err(|rejection| refused(&node, &rejection));

@@ -8,12 +8,10 @@ use cairn_store::meta::State;
 use cairn_store::plan::archive::Plan;
 use cairn_store::segment::CopyState;
 use futures::StreamExt;
-use serde::{Deserialize, Serialize};
 
 use super::Service;
-use crate::core::Core;
 use crate::planning::backlog;
-use crate::raft::rpc;
+use crate::raft::rpc::{self, TierWord};
 
 /// Time-out for a member's status reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,33 +20,17 @@ const CONCURRENT_REQUESTS: usize = 32;
 /// A version that has waited this long for its upload is reported as a health problem.
 const OVERDUE_AFTER: Duration = Duration::from_secs(600);
 
-/// A member's report on its global storage.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TierWord {
-    /// Address of the member's global storage. `None` if it has none configured.
-    pub address: Option<String>,
-    /// The most recent error. `None` if an operation has succeeded since.
-    pub failure: Option<String>,
-}
-
-impl Core {
-    /// Returns this node's report on its global storage.
-    pub fn tier_status(&self) -> TierWord {
-        TierWord { address: self.tier.objects().map(|objects| objects.address()), failure: self.tier.last_failure() }
-    }
-}
-
 impl Service {
     pub(super) async fn global_status(&self, wait: Duration) -> Result<GlobalStatus, Error> {
         let core = &self.core;
-        let state = core.read(self.deadline(wait)).await?.state;
+        let state = core.cluster.read(self.deadline(wait)).await?.state;
         let members: Vec<NodeId> = state.tiers.keys().copied().collect();
         let asked = members.into_iter().map(|node| async move {
             let ask = |peer: rpc::PeerClient| async move { peer.tier(rpc::context()).await };
             let status = if node == core.me() {
-                Some(core.tier_status())
+                Some(core.tier.status())
             } else {
-                core.links.ask(node, REPLY_TIMEOUT, ask).await.ok()
+                core.cluster.links.ask(node, REPLY_TIMEOUT, ask).await.ok()
             };
             (node, status)
         });
@@ -90,9 +72,12 @@ impl Service {
                 let own = core.tier.last_failure().filter(|_| *node == core.me());
                 let why = own.map_or_else(String::new, |why| format!(": {why}"));
                 let what = if reach.readable().is_some() { "can only read" } else { "cannot reach" };
-                reasons.push(format!("node {} {what} global storage{why}", core.name_of(*node)));
+                reasons.push(format!("node {} {what} global storage{why}", core.cluster.name_of(*node)));
             } else if reach.tier() != state.tier() {
-                reasons.push(format!("node {} uses different global storage from the majority", core.name_of(*node)));
+                reasons.push(format!(
+                    "node {} uses different global storage from the majority",
+                    core.cluster.name_of(*node)
+                ));
             }
         }
         let Ok((plan, totals, oldest)) = self.count_tier(state).await else {
@@ -113,7 +98,8 @@ impl Service {
 
     /// Returns the upload backlog, the totals of global storage, and the age of the oldest waiting version.
     async fn count_tier(&self, state: &State) -> Result<(Plan, Totals, Option<Duration>), Error> {
-        let (rule, now, scanned) = (self.core.archive_rule(state, false), self.core.env.clock.wall(), state.clone());
+        let (rule, now, scanned) =
+            (self.core.tier.archive_rule(state, false), self.core.env.clock.wall(), state.clone());
         let (plan, totals) = self.blocking(move || (backlog(&scanned, &rule), Totals::of(&scanned))).await?;
         let oldest = plan.oldest.map(|oldest| Duration::from_millis(now.0.saturating_sub(oldest.0)));
         Ok((plan, totals, oldest))

@@ -28,7 +28,7 @@ impl CairnJson for JsonServer {
                 reply::<Join>(&service.join_node(incarnation, profile, supports, wait).await?)
             }
             _ => {
-                let (node, version) = (&service.core.profile.name, env!("CARGO_PKG_VERSION"));
+                let (node, version) = (&service.core.cluster.profile.name, env!("CARGO_PKG_VERSION"));
                 let message = format!("node {node} runs cairnd {version}, which does not know the request {name:?}");
                 Err(Error::new(Code::Invalid, message).hint("use a node that runs a newer release"))
             }

@@ -11,14 +11,14 @@ use cairn_store::name::Name;
 use cairn_store::node::Role;
 use cairn_store::segment::{CopyState, Epoch, Segment, Standing, Version, VersionRecord};
 
-use super::errors::{no_such_name, no_such_node, unexpected, without_version};
+use super::errors::{self, no_such_name, no_such_node, unexpected, without_version};
 use super::names::claim_of;
 use super::step::{in_time, until};
 use super::{Service, WAIT_MAX};
+use crate::cluster::links::AskError;
 use crate::core::Core;
 use crate::fetch::{Delivered, Fetch, Obtained, Sources};
 use crate::jobs::Meter;
-use crate::links::AskError;
 use crate::raft::rpc;
 use crate::storage::RENEW_BEFORE;
 
@@ -31,12 +31,12 @@ impl Service {
     /// Loads on this node, or forwards the request to the node that it names.
     pub(super) async fn load_anywhere(&self, request: LoadRequest) -> Result<Progress<Loaded>, Error> {
         let Some(name) = &request.on else { return self.load_here(request).await };
-        if *name == self.core.profile.name {
+        if *name == self.core.cluster.profile.name {
             return self.load_here(request).await;
         }
         let state = match request.stale {
             true => self.core.now().state,
-            false => self.core.read(self.deadline(request.wait)).await?.state,
+            false => self.core.cluster.read(self.deadline(request.wait)).await?.state,
         };
         let member = state.node_named(name).ok_or_else(|| no_such_node(name))?;
         let name = name.clone();
@@ -45,7 +45,7 @@ impl Service {
         // connection's idle time-out, so give up on an unresponsive node earlier than that.
         let limit = POLL * FORWARD_TIMEOUT_FACTOR;
         let ask = |peer: rpc::PeerClient| async move { peer.load(rpc::context(), request).await };
-        match self.core.links.ask(member.id, limit, ask).await {
+        match self.core.cluster.links.ask(member.id, limit, ask).await {
             Ok(answer) => answer,
             Err(e @ AskError::Link(_)) => Err(no_reply(e)),
             Err(e) => Err(no_reply(e).unknown()),
@@ -74,7 +74,7 @@ impl Service {
             loaded
         };
         let id = asked.request;
-        self.core.loads.run(&self.core.env, id, format!("{asked:?}"), begin).await
+        self.core.requests.loads.run(&self.core.env, id, format!("{asked:?}"), begin).await
     }
 }
 
@@ -84,7 +84,7 @@ async fn owned_or(core: &Core, request: &LoadRequest, error: Error) -> Error {
         return error;
     }
     let deadline = core.env.clock.now() + request.wait;
-    let Ok(view) = core.read(deadline).await else { return error.unknown() };
+    let Ok(view) = core.cluster.read(deadline).await else { return error.unknown() };
     if step_that_took_over(&view.state, request).is_some() { error.unknown() } else { error }
 }
 
@@ -105,20 +105,29 @@ fn step_that_took_over(state: &State, request: &LoadRequest) -> Option<RequestId
 
 async fn run(core: &Arc<Core>, request: &LoadRequest, meter: Arc<Meter>) -> Result<Loaded, Error> {
     check(core, request)?;
-    let _permit = meter.while_queued(&core.env, core.loading.acquire()).await;
+    let _permit = meter.while_queued(&core.env, core.transfers.loading.acquire()).await;
     for attempt in 1..=ATTEMPTS_MAX {
         // Each attempt gets a new deadline: the previous one may have taken hours.
         let deadline = core.env.clock.now() + request.wait;
-        let view = if request.stale { core.now() } else { core.read(deadline).await? };
+        let view = if request.stale { core.now() } else { core.cluster.read(deadline).await? };
         let segment = view.state.by_name(&request.name).ok_or_else(|| no_such_name(&request.name))?;
         let (version, record) = wanted(segment, request)?;
         crash_point!("load.begin");
         let limits = core.limits.payload();
         let from = if request.from_tier { Sources::Tier } else { Sources::Any };
         let (request_id, state) = (request.request, &view.state);
-        let fetch =
-            Fetch { core, request: request_id, state, segment, version, record, limits, counted: false, from };
-        let loading = Loading { request, fetch };
+        let fetch = Fetch {
+            transfers: &core.transfers,
+            request: request_id,
+            state,
+            segment,
+            version,
+            record,
+            limits,
+            counted: false,
+            from,
+        };
+        let loading = Loading { core, request, fetch };
         // Protect the copy until the reply: hours may pass before a quorum records it.
         let _kept = core.storage.keep(segment.id, version).await;
         // The head keeps moving. Claim first, so that no other node can move it.
@@ -157,8 +166,8 @@ fn busy(request: &LoadRequest) -> Error {
 }
 
 fn check(core: &Core, request: &LoadRequest) -> Result<(), Error> {
-    if core.profile.role == Role::Storage {
-        let message = format!("cannot load on {}: it is a storage-only node", core.profile.name);
+    if core.cluster.profile.role == Role::Storage {
+        let message = format!("cannot load on {}: it is a storage-only node", core.cluster.profile.name);
         return Err(Error::new(Code::Conflict, message).hint("load on an executor node; see `cairn node ls`"));
     }
     if request.claim && request.stale {
@@ -197,6 +206,7 @@ fn wanted<'a>(segment: &'a Segment, request: &LoadRequest) -> Result<(Version, &
 
 /// One attempt at a load.
 struct Loading<'a> {
+    core: &'a Core,
     request: &'a LoadRequest,
     fetch: Fetch<'a>,
 }
@@ -204,7 +214,8 @@ struct Loading<'a> {
 impl Loading<'_> {
     /// Claims the name at the loaded head and returns the new epoch. `None` if the head has moved.
     async fn claim(&self, attempt: u32, deadline: Duration) -> Result<Option<Epoch>, Error> {
-        let Fetch { core, state, segment, .. } = self.fetch;
+        let core = self.core;
+        let Fetch { state, segment, .. } = self.fetch;
         let Segment { name, epoch, .. } = segment;
         // An earlier try may have claimed in a different attempt. A request takes ownership only once (F).
         let taken = step_that_took_over(state, self.request);
@@ -215,7 +226,7 @@ impl Loading<'_> {
         let deadline = deadline.max(core.env.clock.now() + self.request.wait);
         let propose = || {
             let command = claim_of(until(core, step, deadline), segment, *epoch, core.me(), self.request.lease);
-            core.propose_and_see(command, deadline)
+            core.cluster.propose_and_see(command, deadline)
         };
         crash_point!("claim.begin");
         let reply = in_time(core, deadline, propose).await?.reply();
@@ -227,7 +238,7 @@ impl Loading<'_> {
                 let message = format!("{name} was removed and registered again since this request was first sent");
                 Err(Error::new(Code::Conflict, message).hint("load it with a new request").unknown())
             }
-            reply => match core.answer(name, reply)? {
+            reply => match errors::answer(core, name, reply)? {
                 // This is the remembered reply to an earlier try. It does not apply to the bytes loaded now.
                 Outcome::Claimed { epoch: taken, .. } if taken < *epoch => Err(lost_since(name)),
                 Outcome::Claimed { epoch, .. } => Ok(Some(epoch)),
@@ -244,7 +255,8 @@ impl Loading<'_> {
         deadline: Duration,
         meter: &Arc<Meter>,
     ) -> Result<Obtained, Error> {
-        let Fetch { core, segment, version, .. } = self.fetch;
+        let core = self.core;
+        let Fetch { segment, version, .. } = self.fetch;
         let state = core.now().state;
         let ended = state.standing(segment.id, version, obtained.copy) == Standing::Ended;
         let now = state.segments.get(&segment.id);
@@ -257,8 +269,8 @@ impl Loading<'_> {
     }
 
     async fn finish(&self, obtained: Obtained, claimed: Option<Epoch>) -> Result<Loaded, Error> {
-        let Self { request, fetch } = self;
-        let Fetch { core, state, segment, version, record, .. } = *fetch;
+        let Self { core, request, fetch } = self;
+        let Fetch { state, segment, version, record, .. } = *fetch;
         // A stale load does not contact the cluster. It links its copy into the spool instead.
         if let Some(mut receipt) = obtained.receipt.filter(|_| !request.stale) {
             // A good copy replaces a bad one on the same node.
@@ -297,9 +309,9 @@ impl Loading<'_> {
             claimed: claimed.is_some(),
             stale: request.stale,
             sources: obtained.sources.into_iter().filter_map(source).collect(),
-            node: core.profile.name.clone(),
-            incarnation: core.identity.incarnation,
-            data: core.profile.data.clone(),
+            node: core.cluster.profile.name.clone(),
+            incarnation: core.cluster.identity.incarnation,
+            data: core.cluster.profile.data.clone(),
             copy: obtained.copy,
             path: self.path(obtained.copy).await?,
         })
@@ -308,7 +320,7 @@ impl Loading<'_> {
     /// Returns the path of the file for the application. A stale load links the copy into the spool, because the
     /// cluster will never refer to it.
     async fn path(&self, copy: CopyId) -> Result<std::path::PathBuf, Error> {
-        let core = self.fetch.core;
+        let core = self.core;
         if !self.request.stale {
             return Ok(core.env.disk.seg(copy));
         }

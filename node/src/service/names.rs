@@ -13,14 +13,14 @@ use cairn_store::node::Role;
 use cairn_store::segment::{Epoch, Kind, Segment, Version};
 
 use super::Service;
-use super::errors::{no_such_name, unexpected};
+use super::errors::{self, no_such_name, unexpected};
 use super::step::{propose_step, until};
 
 impl Service {
     pub(super) async fn claim_here(&self, request: ClaimRequest) -> Result<Claimed, Error> {
         let (core, name) = (&self.core, &request.name);
-        if core.profile.role == Role::Storage {
-            let message = format!("{} is a storage-only node and cannot own segments", core.profile.name);
+        if core.cluster.profile.role == Role::Storage {
+            let message = format!("{} is a storage-only node and cannot own segments", core.cluster.profile.name);
             return Err(
                 Error::new(Code::Conflict, message).hint("claim through an executor node; see `cairn node ls`")
             );
@@ -42,12 +42,12 @@ impl Service {
         // linearizable read in the common case.
         crash_point!("claim.begin");
         if let Some(segment) = core.now().state.by_name(name) {
-            let reply = core.propose_and_see(claim(first_of(segment), segment), deadline).await?;
+            let reply = core.cluster.propose_and_see(claim(first_of(segment), segment), deadline).await?;
             if !reply.as_ref().is_err_and(outdated) {
                 return self.claimed(&request, reply);
             }
         }
-        let state = core.read(deadline).await?.state;
+        let state = core.cluster.read(deadline).await?.state;
         // An earlier try may have run either step. Their replies are remembered, including rejections.
         let answers = [second, first].map(|step| state.answer(step));
         if let Some(reply) = answers.into_iter().flatten().find(|reply| !reply.as_ref().is_err_and(outdated)) {
@@ -61,37 +61,37 @@ impl Service {
         // Use the second id only after the first was rejected. Otherwise a retry would run the first step and claim
         // again.
         if state.answer(first).is_none() {
-            let reply = core.propose_and_see(claim(first_of(segment), segment), deadline).await?;
+            let reply = core.cluster.propose_and_see(claim(first_of(segment), segment), deadline).await?;
             if !reply.as_ref().is_err_and(outdated) {
                 return self.claimed(&request, reply);
             }
         }
         // The second step is final: a retry ends here too.
-        let state = core.read(deadline).await?.state;
+        let state = core.cluster.read(deadline).await?.state;
         let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?;
-        self.claimed(&request, core.propose_and_see(claim(second, segment), deadline).await?)
+        self.claimed(&request, core.cluster.propose_and_see(claim(second, segment), deadline).await?)
     }
 
     /// Registers a name without a version, so that it can be claimed. Succeeds too if the name is already taken.
     async fn register(&self, request: &ClaimRequest, kind: Kind, deadline: Duration) -> Result<State, Error> {
         let (core, name) = (&self.core, &request.name);
-        core.check_restored().await?;
+        core.storage.check_restored().await?;
         let step = request.request.step(&format!("register {name} {}", core.me()));
         let (segment, owner) = (SegmentId(core.env.uuid()), core.me());
         let register = |request| Command::Register { request, name: name.clone(), segment, owner, kind };
         match propose_step(core, name, step, deadline, register).await? {
             Err(Rejection::NameTaken { .. }) => {}
             reply => {
-                core.answer(name, reply)?;
+                errors::answer(core, name, reply)?;
             }
         }
-        Ok(core.read(deadline).await?.state)
+        Ok(core.cluster.read(deadline).await?.state)
     }
 
     fn claimed(&self, request: &ClaimRequest, reply: Reply) -> Result<Claimed, Error> {
         crash_point!("claim.done");
         let name = &request.name;
-        match self.core.answer(name, reply)? {
+        match errors::answer(&self.core, name, reply)? {
             Outcome::Claimed { epoch, head } => {
                 let head = Some(head).filter(|head| *head != Version::NONE);
                 let state = self.core.now().state;
@@ -101,7 +101,7 @@ impl Service {
                     Some(segment) => state.lease(segment.id).map(|lease| lease.span),
                     None => request.lease,
                 };
-                Ok(Claimed { name: name.clone(), owner: self.core.profile.name.clone(), epoch, head, lease })
+                Ok(Claimed { name: name.clone(), owner: self.core.cluster.profile.name.clone(), epoch, head, lease })
             }
             other => Err(unexpected(&other)),
         }
@@ -129,10 +129,10 @@ impl Service {
         let RemoveRequest { request: id, wait, name, version, dry_run } = request;
         let scope = version.map_or(Scope::Segment, Scope::Version);
         if dry_run {
-            let state = self.core.read(self.deadline(wait)).await?.state;
+            let state = self.core.cluster.read(self.deadline(wait)).await?.state;
             let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
             let foretold = state.can_unregister(segment.id, scope);
-            return self.core.answer(&name, foretold.map(|()| Outcome::Done)).map(drop);
+            return errors::answer(&self.core, &name, foretold.map(|()| Outcome::Done)).map(drop);
         }
         let what = format!("remove {scope:?}");
         self.change(&name, id, &what, wait, |request, segment| Command::Unregister { request, segment, scope })
@@ -169,7 +169,7 @@ impl Service {
     ) -> Result<Outcome, Error> {
         let (core, deadline) = (&self.core, self.deadline(wait));
         let step = request.step(&format!("{what} {name}"));
-        let state = core.read(deadline).await?.state;
+        let state = core.cluster.read(deadline).await?.state;
         let reply = match state.answer(step) {
             Some(reply) => reply.clone(),
             None => {
@@ -177,7 +177,7 @@ impl Service {
                 propose_step(core, name, step, deadline, |request| command(request, segment)).await?
             }
         };
-        core.answer(name, reply)
+        errors::answer(core, name, reply)
     }
 }
 

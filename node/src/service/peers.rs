@@ -39,7 +39,7 @@ impl Service {
             return Some(Duration::ZERO);
         }
         let asked = async {
-            let peer = core.links.open(to, None).await.ok()?;
+            let peer = core.cluster.links.open(to, None).await.ok()?;
             let start = core.env.clock.now();
             peer.ping(rpc::context()).await.ok()?;
             Some(core.env.clock.now().saturating_sub(start))

@@ -17,21 +17,21 @@ const CONCURRENT_REQUESTS: usize = 32;
 
 impl Service {
     pub(super) async fn restore_step(&self, request: RestoreRequest) -> Result<(), Error> {
-        let reply = self.core.propose_and_see(request.step.into(), self.deadline(request.wait)).await?;
+        let reply = self.core.cluster.propose_and_see(request.step.into(), self.deadline(request.wait)).await?;
         reply.map(drop).map_err(|rejection| refused(&rejection))
     }
 
     pub(super) async fn recovery_status(&self, wait: Duration) -> Result<Option<Recovery>, Error> {
         let core = &self.core;
-        let state = core.read(self.deadline(wait)).await?.state;
+        let state = core.cluster.read(self.deadline(wait)).await?.state;
         let Some(origin) = state.origin.clone() else { return Ok(None) };
         let members: Vec<NodeId> = state.members.keys().copied().collect();
         let asked = members.into_iter().map(|node| async move {
             let ask = |peer: rpc::PeerClient| async move { peer.adopted(rpc::context()).await };
             let report = if node == core.me() {
-                Some(core.foreign_copies.report())
+                Some(core.storage.foreign_copies.report())
             } else {
-                core.links.ask(node, REPLY_TIMEOUT, ask).await.ok()
+                core.cluster.links.ask(node, REPLY_TIMEOUT, ask).await.ok()
             };
             (node, report)
         });
@@ -57,7 +57,7 @@ impl Service {
     }
 
     pub(super) async fn end_recovery(&self, wait: Duration) -> Result<(), Error> {
-        let reply = self.core.propose_and_see(Command::Resume, self.deadline(wait)).await?;
+        let reply = self.core.cluster.propose_and_see(Command::Resume, self.deadline(wait)).await?;
         reply.map(drop).map_err(|rejection| refused(&rejection))
     }
 }

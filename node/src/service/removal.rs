@@ -15,7 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use super::Service;
 use super::cluster::{reason, voters};
 use super::drain::refused;
-use super::errors::no_such_node;
+use super::errors::{self, no_such_node};
 use crate::raft::View;
 
 /// Number of removal steps that are proposed concurrently.
@@ -45,7 +45,7 @@ impl Service {
         let core = &self.core;
         let deadline = self.deadline(request.wait);
         let until = core.env.clock.now() + POLL;
-        let view = core.read(deadline).await?;
+        let view = core.cluster.read(deadline).await?;
         let Some(member) = view.state.members.get(&request.node).cloned() else {
             return self.end_removal(&view, request.node, until).await;
         };
@@ -69,13 +69,13 @@ impl Service {
                 return Err(Error::new(Code::Conflict, what).hint(hint));
             }
             let command = Command::Drain { node: member.id, draining: true };
-            core.propose(command, deadline).await?.map_err(|e| refused(name, &e))?;
+            core.cluster.propose(command, deadline).await?.map_err(|e| refused(name, &e))?;
         }
         let running = |left: u64| Ok(Progress::Running { done: 0, total: left, steps: 0 });
         let left = foretold.copies.saturating_add(foretold.owned).saturating_add(2);
         // Hand over the leadership first, and the vote if there is a successor, so that nothing waits for an
         // election.
-        if !self.wait_until(until, |view| !has_to_hand_over(view, core.leader(), member.id)).await {
+        if !self.wait_until(until, |view| !has_to_hand_over(view, core.cluster.leader(), member.id)).await {
             return running(left);
         }
         let state = core.now().state;
@@ -86,7 +86,7 @@ impl Service {
             return running(left);
         }
         let command = Command::Remove { node: member.id, incarnation: member.incarnation };
-        match core.propose(command, deadline).await.map_err(|error| half_way(name, &error))? {
+        match core.cluster.propose(command, deadline).await.map_err(|error| half_way(name, &error))? {
             // `NotEmptied`: a concurrent save added a copy on the node, or a name was registered.
             Ok(_) | Err(Rejection::NotEmptied { .. }) => running(left),
             Err(rejection) => Err(half_way(name, &refused(name, &rejection))),
@@ -126,10 +126,10 @@ impl Service {
             owned.chain(copies.map(abandon)).take(STEPS_MAX).collect::<Vec<_>>()
         });
         let take = |(name, command)| async move {
-            match self.core.propose(command, deadline).await? {
+            match self.core.cluster.propose(command, deadline).await? {
                 // The segment or version has been removed meanwhile. A leased segment waits until its lease expires.
                 Err(Rejection::NoSuchSegment | Rejection::NoSuchVersion(_) | Rejection::Leased { .. }) => Ok(()),
-                reply => self.core.answer(&name, Reply::from(reply)).map(drop),
+                reply => errors::answer(&self.core, &name, Reply::from(reply)).map(drop),
             }
         };
         let steps = futures::stream::iter(steps.await?.into_iter().map(take));
@@ -156,13 +156,13 @@ impl Service {
     /// Returns the current state, with members marked down if the leader has had no recent contact with them. The log
     /// still shows a node as up shortly after it has stopped.
     async fn live_view(&self, deadline: Duration) -> Result<View, Error> {
-        let mut view = self.core.read(deadline).await?;
+        let mut view = self.core.cluster.read(deadline).await?;
         let contacts = self
             .last_contacts()
             .await
             .ok_or_else(|| Error::unavailable("no leader is available to report which nodes are up"))?;
         let fresh = u64::try_from((self.core.limits.down_after / FRESH_DIVISOR).as_millis()).unwrap_or(u64::MAX);
-        let leader = self.core.leader();
+        let leader = self.core.cluster.leader();
         let silent = |id: &NodeId| leader != Some(*id) && contacts.get(id).is_none_or(|silence| *silence > fresh);
         view.state = view.state.preview_down(view.state.members.keys().copied().filter(silent));
         Ok(view)

@@ -20,7 +20,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 impl Service {
     pub(super) async fn list_repairs(&self, wait: Duration) -> Result<Repairs, Error> {
         let core = &self.core;
-        let state = core.read(self.deadline(wait)).await?.state;
+        let state = core.cluster.read(self.deadline(wait)).await?.state;
         // If the leader does not reply, no repair is shown as running.
         let running = self.running().await.unwrap_or_default();
         let after = core.limits.repair_after;
@@ -33,12 +33,12 @@ impl Service {
 
     async fn running(&self) -> Option<BTreeSet<(SegmentId, Version)>> {
         let core = &self.core;
-        let leader = core.leader()?;
+        let leader = core.cluster.leader()?;
         if leader == core.me() {
             return Some(core.repair_jobs.at_work().into_iter().collect());
         }
         let ask = |peer: rpc::PeerClient| async move { peer.repairing(rpc::context()).await };
-        Some(core.links.ask(leader, REPLY_TIMEOUT, ask).await.ok()?.into_iter().collect())
+        Some(core.cluster.links.ask(leader, REPLY_TIMEOUT, ask).await.ok()?.into_iter().collect())
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - `transfer`: makes the copies and replaces targets that fail;
 //! - `own`: makes the owner's copy;
+//! - `push`: makes the copy on one target;
 //! - `global`: waits for global storage;
 //! - `inherit`: takes over a first save from a node that has stopped;
 //! - `settled`: finds the result of an earlier try, and makes a refusal final.
@@ -9,6 +10,7 @@
 mod global;
 mod inherit;
 mod own;
+mod push;
 mod settled;
 mod transfer;
 
@@ -28,17 +30,15 @@ use cairn_store::plan::place::{Unable, Wish, place, unable};
 use cairn_store::segment::{
     Ack, Epoch, KEEP_MAX, LABEL_BYTES_MAX, LABELS_MAX, REPLICAS_MAX, SIZE_MAX, Segment, Version,
 };
-
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::errors::unexpected;
+use super::errors::{self, unexpected};
 use super::step::{Answered, in_time, propose_step, until};
 use super::{Service, WAIT_MAX};
 use crate::core::Core;
-use crate::env::ReadAt;
+use crate::env::{ReadAt, is_transient};
 use crate::jobs::Meter;
 use crate::planning::candidates;
-use crate::storage::is_transient;
 use transfer::{Order, Source, Transfer};
 
 impl Service {
@@ -56,7 +56,7 @@ impl Service {
             }
             saved
         };
-        self.core.saves.run(&self.core.env, id, format!("{asked:?}"), begin).await
+        self.core.requests.saves.run(&self.core.env, id, format!("{asked:?}"), begin).await
     }
 }
 
@@ -115,17 +115,17 @@ struct Save {
 impl Save {
     async fn run(&self) -> Result<Saved, Error> {
         let Self { core, request, meter } = self;
-        if core.profile.role == Role::Storage {
-            let message = format!("{} is a storage-only node and cannot own segments", core.profile.name);
+        if core.cluster.profile.role == Role::Storage {
+            let message = format!("{} is a storage-only node and cannot own segments", core.cluster.profile.name);
             return Err(
                 Error::new(Code::Conflict, message).hint("save through an executor node; see `cairn node ls`")
             );
         }
-        let _turn = meter.while_queued(&core.env, core.names.wait(&request.name)).await;
-        let permit = meter.while_queued(&core.env, core.saving.clone().acquire_owned()).await;
+        let _turn = meter.while_queued(&core.env, core.requests.names.wait(&request.name)).await;
+        let permit = meter.while_queued(&core.env, core.transfers.saving.clone().acquire_owned()).await;
         let permit = permit.map_err(|_| Error::unavailable("the node is stopping"))?;
         let deadline = self.deadline();
-        let state = core.read(deadline).await?.state;
+        let state = core.cluster.read(deadline).await?.state;
         if let Some(done) = self.committed(&state) {
             // Archiving may take long and must not block other saves.
             drop(permit);
@@ -204,7 +204,7 @@ impl Save {
         let name = file.clone();
         let opened: Arc<dyn ReadAt> = match core.env.on_disk(move |disk| disk.open_spool(&name)).await {
             Ok(opened) => opened.into(),
-            Err(e) if is_transient(&e) => return Err(core.storage_failed(&e, "")),
+            Err(e) if is_transient(&e) => return Err(core.storage.storage_failed(&e, "")),
             Err(e) => {
                 return Err(Error::new(Code::Invalid, format!("the file {file:?} of the spool cannot be used: {e}"))
                     .hint("write a regular file to the node's spool first"));
@@ -215,7 +215,7 @@ impl Save {
                 .hint("save it in parts, under several names"));
         }
         // The bytes are already on the disk. If they cannot be linked, copying them checks for space.
-        if !core.has_room(opened.size(), 0).await {
+        if !core.storage.has_room(opened.size(), 0).await {
             return Err(no_room());
         }
         Ok(Source { file, opened })
@@ -264,12 +264,12 @@ impl Save {
 
     async fn register(&self, step: RequestId, deadline: Duration) -> Result<Target, Error> {
         let Self { core, request, .. } = self;
-        core.check_restored().await?;
+        core.storage.check_restored().await?;
         let (name, segment, owner, kind) =
             (request.name.clone(), SegmentId(core.env.uuid()), core.me(), request.kind);
         let register = |request| Command::Register { request, name: name.clone(), segment, owner, kind };
         let reply = propose_step(core, &request.name, step, deadline, register).await?;
-        match core.answer(&request.name, reply)? {
+        match errors::answer(core, &request.name, reply)? {
             Outcome::Registered { segment, epoch } => {
                 Ok(Target { segment, registered: step, epoch, head: Version::NONE, new: true })
             }
@@ -324,18 +324,18 @@ impl Save {
         };
         let propose = || {
             let step = until(core, self.step("commit"), deadline);
-            core.propose(self.command(step, commit.clone(), object, &core.now().state), deadline)
+            core.cluster.propose(self.command(step, commit.clone(), object, &core.now().state), deadline)
         };
         let reply = match in_time(core, deadline, propose).await? {
             Answered::Again(Err(refused)) if !self.is_unchanged(target) => {
                 // The first proposal may have been applied, and its version removed since.
-                return Err(core.explain(&request.name, &refused).unknown());
+                return Err(errors::explain(core, &request.name, &refused).unknown());
             }
             // Proposing twice is harmless: a commit names the version that it follows.
             answered => answered.reply(),
         };
         crash_point!("save.committed");
-        let (version, epoch, digest) = match core.answer(&request.name, reply)? {
+        let (version, epoch, digest) = match errors::answer(core, &request.name, reply)? {
             Outcome::Committed { version, epoch, digest, .. } => (version, epoch, digest),
             other => return Err(unexpected(&other)),
         };
@@ -349,7 +349,7 @@ impl Save {
             epoch,
             size: table.size(),
             digest,
-            owner: Some(core.profile.name.clone()),
+            owner: Some(core.cluster.profile.name.clone()),
             replicas,
             ack: request.ack,
             bytes_sent: meter.done(),
@@ -367,11 +367,11 @@ impl Save {
 
     /// Waits while the commit would remove an earlier version whose first replica is still being pushed.
     async fn earlier_copies(&self, target: Target) {
-        let (core, mut view) = (&self.core, self.core.view.clone());
+        let (core, mut view) = (&self.core, self.core.cluster.view.clone());
         loop {
             let state = view.borrow_and_update().state.clone();
             let stays = |node| state.stays(node);
-            let is_pushed = |version| core.pushed.is_held(target.segment, version);
+            let is_pushed = |version| core.transfers.pushed.is_held(target.segment, version);
             // If the name was taken over, the commit reports that.
             let ours = state.segments.get(&target.segment).filter(|known| known.epoch == target.epoch);
             if !ours.is_some_and(|known| runs_ahead(known, self.request.keep, stays, is_pushed)) {
@@ -391,12 +391,12 @@ impl Save {
         let deadline = self.deadline().max(core.env.clock.now() + UNREGISTER_TIMEOUT);
         // Without a quorum, the entry could be committed later, during a retry of this save. Let the registration
         // expire instead.
-        if core.read(deadline).await.is_err() {
+        if core.cluster.read(deadline).await.is_err() {
             return;
         }
         let request = until(core, self.step(&format!("unregister {}", target.segment)), deadline);
         let command = Command::Unregister { request, segment: target.segment, scope: Scope::IfEmpty };
-        let _ = core.propose(command, deadline).await;
+        let _ = core.cluster.propose(command, deadline).await;
     }
 }
 
@@ -408,14 +408,15 @@ fn no_room() -> Error {
 
 fn check_segment(core: &Core, state: &State, segment: &Segment, request: &SaveRequest) -> Result<(), Error> {
     let name = &segment.name;
-    let refuse =
-        |rejection| Err(core.answer(name, Err(rejection)).err().unwrap_or_else(|| unexpected(&Outcome::Done)));
+    let refuse = |rejection| {
+        Err(errors::answer(core, name, Err(rejection)).err().unwrap_or_else(|| unexpected(&Outcome::Done)))
+    };
     if segment.owner != Some(core.me()) {
         let refused = refuse(Rejection::NotOwner { owner: segment.owner });
         // There is nothing to take over while the first save is running.
         return match segment.head {
             Version::NONE if segment.owner.is_some() => {
-                refused.map_err(|error| error.hint(super::errors::without_version(name)))
+                refused.map_err(|error| error.hint(errors::without_version(name)))
             }
             _ => refused,
         };

@@ -15,7 +15,7 @@ use super::errors::{no_such_name, no_such_node};
 
 impl Service {
     pub(super) async fn list_segments(&self, request: ListRequest) -> Result<Vec<SegmentSummary>, Error> {
-        let state = self.core.read(self.deadline(request.wait)).await?.state;
+        let state = self.core.cluster.read(self.deadline(request.wait)).await?.state;
         let limit = request.limit.min(PAGE_MAX) as usize;
         let owner = match &request.owner {
             Some(name) => Some(state.node_named(name).ok_or_else(|| no_such_node(name))?.id),
@@ -31,7 +31,7 @@ impl Service {
     }
 
     pub(super) async fn show_segment(&self, name: Name, wait: Duration) -> Result<SegmentDetail, Error> {
-        let state = self.core.read(self.deadline(wait)).await?.state;
+        let state = self.core.cluster.read(self.deadline(wait)).await?.state;
         let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
         let head = segment.versions.get(&segment.head);
         let policy = state.archive(segment.id).and_then(|archive| archive.policy).unwrap_or(self.core.limits.archive);

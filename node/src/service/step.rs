@@ -7,6 +7,7 @@ use cairn_store::id::RequestId;
 use cairn_store::meta::{Command, Rejection, Reply, Request};
 use cairn_store::name::Name;
 
+use super::errors;
 use crate::core::Core;
 
 /// Log time for which a reply is kept beyond the client's deadline.
@@ -23,11 +24,11 @@ pub async fn propose_step(
     deadline: Duration,
     command: impl Fn(Request) -> Command,
 ) -> Result<Reply, Error> {
-    let propose = || core.propose(command(until(core, step, deadline)), deadline);
+    let propose = || core.cluster.propose(command(until(core, step, deadline)), deadline);
     match in_time(core, deadline, propose).await? {
         Answered::First(reply) => Ok(reply),
         // An earlier proposal may have been applied, and its reply forgotten.
-        Answered::Again(reply) => core.answer(name, reply).map(Ok).map_err(Error::unknown),
+        Answered::Again(reply) => errors::answer(core, name, reply).map(Ok).map_err(Error::unknown),
     }
 }
 
@@ -62,12 +63,12 @@ pub async fn in_time<F: Future<Output = Result<Reply, Error>>>(
     if reply != Err(Rejection::RequestExpired) {
         return Ok(Answered::First(reply));
     }
-    core.read(deadline).await.map_err(Error::unknown)?;
+    core.cluster.read(deadline).await.map_err(Error::unknown)?;
     propose().await.map(Answered::Again).map_err(Error::unknown)
 }
 
 /// Returns the [`Request`] for a step. Its reply is kept until a client that waits until `deadline` has received it.
 pub fn until(core: &Core, step: RequestId, deadline: Duration) -> Request {
     let left = deadline.saturating_sub(core.env.clock.now());
-    Request { id: step, until: core.view.borrow().state.time.after(left + ANSWER_MARGIN) }
+    Request { id: step, until: core.cluster.view.borrow().state.time.after(left + ANSWER_MARGIN) }
 }

@@ -19,12 +19,12 @@ impl Service {
         let deadline = self.deadline(request.wait);
         // Revisions count from 1.
         let Some(mut from) = request.from.map(|from| from.max(1)) else {
-            let next = core.read(deadline).await?.state.revision.saturating_add(1);
-            return Ok(Watched { cluster: core.identity.cluster, events: Vec::new(), next, relist: false });
+            let next = core.cluster.read(deadline).await?.state.revision.saturating_add(1);
+            return Ok(Watched { cluster: core.cluster.id(), events: Vec::new(), next, relist: false });
         };
-        let other_cluster = request.cluster.is_some_and(|cluster| cluster != core.identity.cluster);
+        let other_cluster = request.cluster.is_some_and(|cluster| cluster != core.cluster.id());
         let quiet_until = self.deadline(request.wait / 2);
-        let mut views = core.view.clone();
+        let mut views = core.cluster.view.clone();
         let mut confirmed = false;
         loop {
             let known = {
@@ -49,14 +49,14 @@ impl Service {
             // A watcher that asks for a later revision may be ahead of this node.
             let changed = from <= known && core.env.timeout(left, views.changed()).await.is_some_and(|c| c.is_ok());
             if !changed {
-                core.read(deadline).await?;
+                core.cluster.read(deadline).await?;
                 confirmed = true;
             }
         }
     }
 
     fn relist(&self, next: u64) -> Watched {
-        Watched { cluster: self.core.identity.cluster, events: Vec::new(), next, relist: true }
+        Watched { cluster: self.core.cluster.id(), events: Vec::new(), next, relist: true }
     }
 
     /// Returns the changes starting at revision `from` that fit into one reply. `None` if the history lacks some.
@@ -72,7 +72,7 @@ impl Service {
             let meant = entry.iter().filter(|event| event.name.as_str().starts_with(prefix));
             events.extend(meant.map(|event| api_event(view, event)));
         }
-        Some(Watched { cluster: self.core.identity.cluster, events, next, relist: false })
+        Some(Watched { cluster: self.core.cluster.id(), events, next, relist: false })
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::backoff::Backoff;
 use cairn_store::archive::ObjectReceipt;
 use cairn_store::archive::key::{Part, Stem};
 use cairn_store::crash_point;
@@ -12,11 +13,10 @@ use cairn_store::digest::{BLOCK_BYTES, BlockTable};
 use cairn_store::disk::Toc;
 use cairn_store::id::CopyId;
 
-use super::{TierError, call, is_there};
-use crate::core::Core;
+use super::{Tier, TierError, call, is_there};
 use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits, ReadAt};
 use crate::jobs::Meter;
-use crate::work::verify::verify;
+use crate::storage::verify::verify;
 
 /// The data source of an upload.
 #[derive(Clone)]
@@ -58,76 +58,77 @@ const TRIES: u32 = 2;
 /// Number of checks that the store is still present after an upload. A brief outage must not waste the upload.
 const PRESENCE_CHECKS: u32 = 3;
 /// Delay between those checks.
-const PRESENCE_CHECK_DELAY: Duration = Duration::from_secs(5);
+const PRESENCE_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(5));
 
 /// Uploads a copy and returns the receipt for the object. A repeated call resumes an interrupted upload.
 ///
 /// # Errors
 /// See [`TierError`]. The sweep removes any partial object.
 pub async fn deposit(
-    core: &Arc<Core>,
+    global: &Tier,
     copy: CopyId,
     limits: PayloadLimits,
     meter: &Arc<Meter>,
 ) -> Result<ObjectReceipt, TierError> {
     for _ in 1..TRIES {
-        match deposit_once(core, copy, limits, meter).await {
+        match deposit_once(global, copy, limits, meter).await {
             Err(TierError::Silent | TierError::Store(ObjectError::Failed(_))) => {}
             done => return done,
         }
     }
-    deposit_once(core, copy, limits, meter).await
+    deposit_once(global, copy, limits, meter).await
 }
 
 async fn deposit_once(
-    core: &Arc<Core>,
+    global: &Tier,
     copy: CopyId,
     limits: PayloadLimits,
     meter: &Arc<Meter>,
 ) -> Result<ObjectReceipt, TierError> {
-    let (objects, tier) = core.tier.reached()?;
-    let attempt = core.tier.attempt(core, copy, tier);
+    let (objects, tier) = global.reached()?;
+    let attempt = global.attempt(copy, tier);
     if let Some(receipt) = attempt.receipt {
         return Ok(receipt);
     }
-    let (toc, supply) = open(core, copy).await.inspect_err(|_| core.suspect(copy))?;
+    let (toc, supply) = open(global, copy).await.inspect_err(|_| global.storage.suspect(copy))?;
     meter.expect(meter.done().saturating_add(supply.size()));
-    let cluster = core.identity.cluster;
+    let cluster = global.cluster.id();
     let Toc { segment, version, digest, .. } = toc;
     let stem = Stem { cluster, segment, version, digest, object: attempt.object };
-    let mut until = core.commit_window();
-    let bytes = Upload { core, objects: &*objects, limits, meter };
+    let mut until = global.cluster.commit_window();
+    let bytes = Upload { global, objects: &*objects, limits, meter };
     // The receipt's validity must start before the object becomes visible (R1).
-    let appears = || until = core.tier.appears(copy, attempt.until.unwrap_or_else(|| core.commit_window()));
+    let appears = || until = global.appears(copy, attempt.until.unwrap_or_else(|| global.cluster.commit_window()));
     let put = bytes.put(&stem.key(Part::Bytes).to_string(), supply, appears).await;
     if let Err(TierError::Copy(_)) = put {
-        let verdict = verify(core, copy, Arc::default()).await;
-        core.act_on(copy, Some(segment), verdict).await;
+        let verdict = verify(&global.storage, copy, Arc::default()).await;
+        global.storage.act_on(copy, Some(segment), verdict).await;
     }
     put?;
     crash_point!("deposit.bytes");
     let table = Supply::Bytes(Bytes::copy_from_slice(toc.table.as_bytes()));
     bytes.put(&stem.key(Part::Table).to_string(), table, || {}).await?;
     if !objects.compares() {
-        same(core, &*objects, &stem.key(Part::Table).to_string(), toc.table.as_bytes()).await?;
-        compare(core, &*objects, &stem, &toc.table, meter).await?;
+        same(global, &*objects, &stem.key(Part::Table).to_string(), toc.table.as_bytes()).await?;
+        compare(global, &*objects, &stem, &toc.table, meter).await?;
     }
     // The store may have been replaced or unmounted meanwhile.
     let mut checks = 1;
-    while !is_there(core, &*objects, tier).await {
+    let mut backoff = PRESENCE_BACKOFF;
+    while !is_there(global, &*objects, tier).await {
         if checks == PRESENCE_CHECKS {
             return Err(TierError::Changed);
         }
         checks += 1;
-        meter.while_ticking(&core.env, core.env.clock.sleep(PRESENCE_CHECK_DELAY)).await;
+        meter.while_ticking(&global.env, global.env.clock.sleep(backoff.next_delay())).await;
     }
     let receipt = ObjectReceipt { object: stem.object, tier, until };
-    core.tier.arrived(copy, receipt);
+    global.arrived(copy, receipt);
     Ok(receipt)
 }
 
-async fn open(core: &Core, copy: CopyId) -> Result<(Toc, Supply), TierError> {
-    let opened = core.env.on_disk(move |disk| Ok((disk.read_toc(copy)?, disk.open_copy(copy)?))).await;
+async fn open(global: &Tier, copy: CopyId) -> Result<(Toc, Supply), TierError> {
+    let opened = global.env.on_disk(move |disk| Ok((disk.read_toc(copy)?, disk.open_copy(copy)?))).await;
     let (toc, file) = opened.map_err(|e| TierError::Copy(e.to_string()))?;
     let supply = Supply::Copy(file.into(), Arc::new(toc.table.clone()));
     if supply.size() == toc.table.size() {
@@ -139,7 +140,7 @@ async fn open(core: &Core, copy: CopyId) -> Result<(Toc, Supply), TierError> {
 
 /// Uploads objects under common limits.
 struct Upload<'a> {
-    core: &'a Core,
+    global: &'a Tier,
     objects: &'a dyn Objects,
     limits: PayloadLimits,
     meter: &'a Arc<Meter>,
@@ -148,9 +149,9 @@ struct Upload<'a> {
 impl Upload<'_> {
     /// Uploads one object. Calls `last` just before the object becomes visible.
     async fn put(&self, key: &str, supply: Supply, last: impl FnOnce()) -> Result<(), TierError> {
-        let Self { core, objects, limits, meter } = *self;
-        let (env, size) = (&core.env, supply.size());
-        let mut upload = self.within(0, call(core, objects.upload(key, size))).await?;
+        let Self { global, objects, limits, meter } = *self;
+        let (env, size) = (&global.env, supply.size());
+        let mut upload = self.within(0, call(&global.env, objects.upload(key, size))).await?;
         meter.add(upload.offset());
         let mut pace = Pace::new(limits, env.clock.now());
         while upload.offset() < size {
@@ -163,7 +164,7 @@ impl Upload<'_> {
             self.within(length, sent).await?;
             let sent = u64::try_from(length).unwrap_or(u64::MAX);
             meter.add(sent);
-            core.metrics.archived.inc_by(sent);
+            global.metrics.archived.inc_by(sent);
             // Ignore the minimum rate here: each part has its own time-out.
             let _ = pace.moved(sent, env.clock.now());
             let early = pace.early(env.clock.now());
@@ -185,21 +186,21 @@ impl Upload<'_> {
         let PayloadLimits { idle, rate_min, .. } = self.limits;
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let most = idle.saturating_add(Duration::from_secs(bytes / rate_min.max(1)));
-        let done = self.core.env.timeout(most, self.meter.while_ticking(&self.core.env, step)).await;
+        let done = self.global.env.timeout(most, self.meter.while_ticking(&self.global.env, step)).await;
         done.ok_or(TierError::Silent)?
     }
 }
 
 /// Reads a small object back and compares it with `bytes`. For stores that do not verify uploads.
-pub(super) async fn same(core: &Core, objects: &dyn Objects, key: &str, bytes: &[u8]) -> Result<(), TierError> {
+pub(crate) async fn same(global: &Tier, objects: &dyn Objects, key: &str, bytes: &[u8]) -> Result<(), TierError> {
     let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-    let read = call(core, objects.read(key, 0..size)).await?;
+    let read = call(&global.env, objects.read(key, 0..size)).await?;
     if read == bytes { Ok(()) } else { Err(TierError::Differs) }
 }
 
 /// Reads an object back and verifies it against its block table. For stores that do not verify uploads.
 async fn compare(
-    core: &Core,
+    global: &Tier,
     objects: &dyn Objects,
     stem: &Stem,
     table: &BlockTable,
@@ -208,10 +209,11 @@ async fn compare(
     let (key, part) = (stem.key(Part::Bytes).to_string(), PART_BYTES as u64);
     let mut offset = 0;
     while offset < table.size() {
-        let read = call(core, objects.read(&key, offset..offset.saturating_add(part).min(table.size()))).await?;
+        let read =
+            call(&global.env, objects.read(&key, offset..offset.saturating_add(part).min(table.size()))).await?;
         let expected = table.clone();
         let (length, first) = (read.len() as u64, offset / BLOCK_BYTES as u64);
-        let same = core.env.blocking(move || {
+        let same = global.env.blocking(move || {
             (first..).zip(read.chunks(BLOCK_BYTES)).all(|(nth, block)| expected.verify(nth, block).is_ok())
         });
         if !same.await.unwrap_or(false) {

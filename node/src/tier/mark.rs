@@ -5,8 +5,7 @@ use cairn_store::archive::key::{MARK, probes};
 use cairn_store::id::TierId;
 use serde::{Deserialize, Serialize};
 
-use super::{TierError, call};
-use crate::core::Core;
+use super::{Tier, TierError, call};
 use crate::env::{ObjectError, Objects};
 
 /// The format version that is written, and the newest that can be read.
@@ -27,17 +26,18 @@ struct Mark {
 ///
 /// # Errors
 /// The store is unreachable, or its mark is invalid or unexpectedly missing.
-pub async fn find(core: &Core, objects: &dyn Objects) -> Result<TierId, TierError> {
+pub async fn find(global: &Tier, objects: &dyn Objects) -> Result<TierId, TierError> {
     for _ in 0..2 {
-        match call(core, objects.size(MARK)).await {
+        match call(&global.env, objects.size(MARK)).await {
             Ok(size) => {
-                let bytes = call(core, objects.read(MARK, 0..size.min(MARK_BYTES_MAX))).await?;
+                let bytes = call(&global.env, objects.read(MARK, 0..size.min(MARK_BYTES_MAX))).await?;
                 return read(&bytes).map_err(|why| failed(&format!("{MARK} cannot be used: {why}")));
             }
             Err(TierError::Store(ObjectError::Missing)) => {}
             Err(error) => return Err(error),
         }
-        let state = core.read(core.env.clock.now() + core.limits.idle).await.map_err(TierError::Cluster)?.state;
+        let state =
+            global.cluster.read(global.env.clock.now() + global.limits.idle).await.map_err(TierError::Cluster)?.state;
         let elsewhere = state.tiers.values().any(|reach| reach.known().is_some());
         if elsewhere || state.cluster.is_none() || state.archives.values().any(|archive| !archive.objects.is_empty())
         {
@@ -45,10 +45,10 @@ pub async fn find(core: &Core, objects: &dyn Objects) -> Result<TierId, TierErro
                 "there is no {MARK}, but this cluster already uses global storage: check that the store is the right one and is mounted (see docs/global.md to switch to a new one)"
             )));
         }
-        let tier = TierId(core.env.uuid());
+        let tier = TierId(global.env.uuid());
         let text = written(tier).map_err(|e| failed(&e.to_string()))?;
         // If another node was first, its mark wins.
-        call(core, objects.create(MARK, Bytes::from(text))).await?;
+        call(&global.env, objects.create(MARK, Bytes::from(text))).await?;
     }
     Err(failed(&format!("{MARK} is missing although it was just written")))
 }
@@ -57,15 +57,15 @@ pub async fn find(core: &Core, objects: &dyn Objects) -> Result<TierId, TierErro
 ///
 /// # Errors
 /// The write failed.
-pub async fn probe(core: &Core, objects: &dyn Objects) -> Result<(), TierError> {
+pub async fn probe(global: &Tier, objects: &dyn Objects) -> Result<(), TierError> {
     // The key cannot collide with a version or a backup, and nothing reads it.
-    let key = format!("{}/{}", probes(core.identity.cluster), core.me().0);
-    let text = Bytes::from(format!("{}\n", core.profile.name));
-    let mut upload = call(core, objects.upload(&key, text.len() as u64)).await?;
-    call(core, upload.part(text)).await?;
-    call(core, upload.finish()).await?;
+    let key = format!("{}/{}", probes(global.cluster.id()), global.cluster.me().0);
+    let text = Bytes::from(format!("{}\n", global.cluster.profile.name));
+    let mut upload = call(&global.env, objects.upload(&key, text.len() as u64)).await?;
+    call(&global.env, upload.part(text)).await?;
+    call(&global.env, upload.finish()).await?;
     // If the delete fails, the sweep removes the probe.
-    let _ = call(core, objects.delete(&key)).await;
+    let _ = call(&global.env, objects.delete(&key)).await;
     Ok(())
 }
 

@@ -10,8 +10,7 @@ use cairn_store::meta::salvage::{Salvage, salvage};
 use cairn_store::meta::{Backup, BackupError};
 use futures::{StreamExt, TryStreamExt};
 
-use super::{TierError, call};
-use crate::core::Core;
+use super::{Tier, TierError, call};
 use crate::env::{Listed, Objects, PART_BYTES};
 
 /// Number of manifests that are read concurrently.
@@ -21,14 +20,14 @@ const CONCURRENT_READS: usize = 64;
 ///
 /// # Errors
 /// Global storage is unreachable, or no cluster was named and there is not exactly one candidate.
-pub async fn former(core: &Core, named: Option<ClusterId>) -> Result<ClusterId, Error> {
-    let (objects, _) = core.tier.readable().map_err(unavailable)?;
+pub async fn former(global: &Tier, named: Option<ClusterId>) -> Result<ClusterId, Error> {
+    let (objects, _) = global.readable().map_err(unavailable)?;
     if let Some(named) = named {
         return Ok(named);
     }
-    let folders = call(core, objects.folders()).await.map_err(unavailable)?;
+    let folders = call(&global.env, objects.folders()).await.map_err(unavailable)?;
     let others: BTreeSet<ClusterId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
-    let others: Vec<ClusterId> = others.into_iter().filter(|cluster| *cluster != core.identity.cluster).collect();
+    let others: Vec<ClusterId> = others.into_iter().filter(|cluster| *cluster != global.cluster.id()).collect();
     match others.as_slice() {
         [one] => Ok(*one),
         [] => Err(Error::new(Code::NotFound, "global storage holds no data of another cluster")
@@ -45,9 +44,9 @@ pub async fn former(core: &Core, named: Option<ClusterId>) -> Result<ClusterId, 
 ///
 /// # Errors
 /// Global storage is unreachable.
-pub async fn from_manifests(core: &Core, cluster: ClusterId) -> Result<Salvage, Error> {
-    let (objects, tier) = core.tier.readable().map_err(unavailable)?;
-    let list = |part| listed(core, &*objects, cluster, part);
+pub async fn from_manifests(global: &Tier, cluster: ClusterId) -> Result<Salvage, Error> {
+    let (objects, tier) = global.readable().map_err(unavailable)?;
+    let list = |part| listed(global, &*objects, cluster, part);
     let bytes = list(Part::Bytes).await.map_err(unavailable)?;
     let tables = list(Part::Table).await.map_err(unavailable)?;
     let tables: BTreeSet<Stem> = tables.into_iter().map(|(stem, _)| stem).collect();
@@ -57,7 +56,7 @@ pub async fn from_manifests(core: &Core, cluster: ClusterId) -> Result<Salvage, 
     let read = futures::stream::iter(stems).map(|(stem, _)| {
         let (objects, there) = (&objects, &there);
         async move {
-            let manifest = read(core, &**objects, &stem).await?;
+            let manifest = read(global, &**objects, &stem).await?;
             let size = there.get(&stem);
             let sound = manifest.filter(|manifest| manifest.stem() == stem && size == Some(&manifest.size));
             if sound.is_none() {
@@ -72,18 +71,18 @@ pub async fn from_manifests(core: &Core, cluster: ClusterId) -> Result<Salvage, 
     // Sort, so that the backup does not depend on the order in which the reads finished.
     manifests.sort_by_key(Manifest::stem);
     let there = there.keys().map(|stem| stem.object).collect();
-    Ok(Salvage { there, ..salvage(cluster, tier, core.env.clock.wall(), manifests) })
+    Ok(Salvage { there, ..salvage(cluster, tier, global.env.clock.wall(), manifests) })
 }
 
 /// Lists one part of each of a cluster's objects, with its size.
 async fn listed(
-    core: &Core,
+    global: &Tier,
     objects: &dyn Objects,
     cluster: ClusterId,
     part: Part,
 ) -> Result<Vec<(Stem, u64)>, TierError> {
     let (mut list, mut found) = (objects.list(&folder(cluster, part)), Vec::new());
-    while let Some(one) = call(core, async { list.try_next().await }).await? {
+    while let Some(one) = call(&global.env, async { list.try_next().await }).await? {
         if let Ok(Key::Object(stem, _)) = one.key.parse() {
             found.push((stem, one.size));
         }
@@ -92,11 +91,11 @@ async fn listed(
 }
 
 /// Reads a manifest. `None` if it is corrupt.
-async fn read(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<Option<Manifest>, TierError> {
+async fn read(global: &Tier, objects: &dyn Objects, stem: &Stem) -> Result<Option<Manifest>, TierError> {
     let key = stem.key(Part::Manifest).to_string();
     let most = u64::try_from(MANIFEST_BYTES_MAX).unwrap_or(u64::MAX);
-    let size = call(core, objects.size(&key)).await?;
-    let bytes = call(core, objects.read(&key, 0..size.min(most))).await?;
+    let size = call(&global.env, objects.size(&key)).await?;
+    let bytes = call(&global.env, objects.read(&key, 0..size.min(most))).await?;
     Ok(Manifest::decode(&bytes).ok())
 }
 
@@ -104,15 +103,15 @@ async fn read(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<Option<
 ///
 /// # Errors
 /// Global storage is unreachable or has no intact backup.
-pub async fn newest_backup(core: &Core, cluster: ClusterId) -> Result<Backup, Error> {
-    let (objects, _) = core.tier.readable().map_err(unavailable)?;
+pub async fn newest_backup(global: &Tier, cluster: ClusterId) -> Result<Backup, Error> {
+    let (objects, _) = global.readable().map_err(unavailable)?;
     let listed =
-        call(core, objects.list(&backups(cluster)).try_collect::<Vec<Listed>>()).await.map_err(unavailable)?;
+        call(&global.env, objects.list(&backups(cluster)).try_collect::<Vec<Listed>>()).await.map_err(unavailable)?;
     let keys = listed.into_iter().filter(|one| matches!(one.key.parse(), Ok(Key::Backup(..))));
     let mut keys: Vec<Listed> = keys.collect();
     keys.sort_by(|a, b| b.key.cmp(&a.key));
     for one in keys {
-        match read_backup(core, &*objects, &one).await? {
+        match read_backup(global, &*objects, &one).await? {
             Ok(backup) => return Ok(backup),
             Err(error) => {
                 tracing::warn!(key = %one.key, %error, "skipping an unusable backup and trying an older one")
@@ -125,17 +124,19 @@ pub async fn newest_backup(core: &Core, cluster: ClusterId) -> Result<Backup, Er
 
 /// Reads one backup. The inner error means that it cannot be decoded.
 async fn read_backup(
-    core: &Core,
+    global: &Tier,
     objects: &dyn Objects,
     newest: &Listed,
 ) -> Result<Result<Backup, BackupError>, Error> {
     let (mut bytes, mut offset) = (Vec::new(), 0);
     while offset < newest.size {
         let end = newest.size.min(offset.saturating_add(PART_BYTES as u64));
-        bytes.extend_from_slice(&call(core, objects.read(&newest.key, offset..end)).await.map_err(unavailable)?);
+        bytes.extend_from_slice(
+            &call(&global.env, objects.read(&newest.key, offset..end)).await.map_err(unavailable)?,
+        );
         offset = end;
     }
-    let read = core.env.blocking(move || Backup::read(&mut bytes.as_slice())).await;
+    let read = global.env.blocking(move || Backup::read(&mut bytes.as_slice())).await;
     read.map_err(|e| Error::unavailable(e.to_string()))
 }
 

@@ -3,11 +3,11 @@
 //! Each copy is verified, its `.toc` is rewritten for this cluster with a new receipt, and it is then confirmed like
 //! any new copy. Copies that match no known version are left in place.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use cairn_client::api::{Adopted, Error, LEFTOVERS_MAX, Leftover};
+use cairn_client::api::Leftover;
 use cairn_store::crash_point;
 use cairn_store::disk::Toc;
 use cairn_store::id::{ClusterId, CopyId};
@@ -17,143 +17,28 @@ use cairn_store::segment::Standing;
 
 use crate::catalogue::Held;
 use crate::core::Core;
-use crate::env::Disk;
-use crate::storage::is_transient;
-use crate::work::verify::{Verdict, verify};
+use crate::env::is_transient;
+use crate::raft::rpc::Verdict;
+use crate::storage::foreign::Done;
+use crate::storage::verify::verify;
 
 /// Number of catalogue entries that are read in one step.
 const PAGE: usize = 256;
-
-/// The copies of former clusters on this node.
-#[derive(Debug, Default)]
-pub struct ForeignCopies(Mutex<Inner>);
-
-#[derive(Debug, Default)]
-struct Inner {
-    waiting: VecDeque<CopyId>,
-    /// Waiting copies whose `.toc` may have been rewritten but that are not confirmed yet, possibly since before a
-    /// restart.
-    unfinished: BTreeSet<CopyId>,
-    /// Whether the catalogue has been scanned for unfinished copies.
-    scanned: bool,
-    /// Copies that have passed verification since the node started.
-    verified: BTreeSet<CopyId>,
-    progress: Adopted,
-}
-
-impl ForeignCopies {
-    /// Queues the foreign copies that were found when the node started.
-    pub fn new(foreign: Vec<CopyId>) -> Self {
-        Self(Mutex::new(Inner { waiting: foreign.into(), ..Inner::default() }))
-    }
-
-    /// Returns the progress of the adoption.
-    pub fn report(&self) -> Adopted {
-        let inner = self.lock();
-        Adopted { waiting: u64::try_from(inner.waiting.len()).unwrap_or(u64::MAX), ..inner.progress.clone() }
-    }
-
-    /// Returns whether a copy may have a rewritten `.toc` but no confirmation yet. Such a copy looks orphaned.
-    pub fn is_unfinished(&self, copy: CopyId) -> bool {
-        let inner = self.lock();
-        !inner.scanned || inner.unfinished.contains(&copy)
-    }
-
-    /// Records that a verified copy's `.toc` is about to be rewritten. It looks orphaned until it is confirmed.
-    fn begin(&self, copy: CopyId) {
-        let mut inner = self.lock();
-        inner.verified.insert(copy);
-        inner.unfinished.insert(copy);
-    }
-
-    /// Whether the copy passed verification in an earlier try that failed to rewrite or confirm it.
-    fn is_verified(&self, copy: CopyId) -> bool {
-        self.lock().verified.contains(&copy)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn waiting(&self) -> usize {
-        self.lock().waiting.len()
-    }
-
-    /// Returns the next copy. It stays queued until it is settled, so that reports always count it.
-    fn next(&self) -> Option<CopyId> {
-        self.lock().waiting.front().copied()
-    }
-
-    fn settle(&self, done: Done) {
-        let mut inner = self.lock();
-        let copy = inner.waiting.pop_front();
-        match done {
-            Done::Later => {
-                inner.waiting.extend(copy);
-                return;
-            }
-            Done::Adopted => inner.progress.adopted += 1,
-            Done::Spare => inner.progress.spare += 1,
-            Done::Gone => {}
-            Done::Left(leftover) => {
-                let Leftover { path, why, .. } = &leftover;
-                tracing::warn!(path = %path.display(), %why, "did not adopt a copy from a former cluster");
-                inner.progress.left += 1;
-                if inner.progress.leftovers.len() < LEFTOVERS_MAX {
-                    inner.progress.leftovers.push(leftover);
-                }
-            }
-        }
-        if let Some(copy) = copy {
-            inner.unfinished.remove(&copy);
-            inner.verified.remove(&copy);
-        }
-    }
-}
-
-impl Core {
-    /// Refuses new names and nodes while the data directory holds a lost cluster's metadata and no restore has begun.
-    /// A restore needs a cluster without names, and agents may be faster than the operator.
-    ///
-    /// # Errors
-    /// Returns `Unavailable` until the restore has begun.
-    pub async fn check_restored(&self) -> Result<(), Error> {
-        if self.now().state.origin.is_some() {
-            return Ok(());
-        }
-        let awaits = self.env.on_disk(Disk::has_former).await.unwrap_or(false);
-        if !awaits {
-            return Ok(());
-        }
-        let message = "this cluster accepts no new names or nodes until the metadata of the lost cluster is restored";
-        Err(Error::unavailable(message).hint("run `cairn meta restore`; if there is nothing to restore, move former/ out of this node's data directory"))
-    }
-}
-
-/// The result of trying to adopt a copy.
-enum Done {
-    /// The copy could not be read or confirmed, and is retried later.
-    Later,
-    Adopted,
-    Spare,
-    Gone,
-    Left(Leftover),
-}
 
 /// Adopts queued copies until the node stops.
 pub async fn adopt(core: Arc<Core>) {
     while !core.stop.is_set() {
         // Continue after the recovery has ended: a node may join late with the last copy of a version.
         if core.now().state.phase().is_some_and(|phase| phase != Phase::Loading) {
-            if !core.foreign_copies.lock().scanned
+            if !core.storage.foreign_copies.is_scanned()
                 && let Err(e) = queue_unfinished(&core).await
             {
                 tracing::warn!(error = %e, "failed to scan for unfinished adoptions; will retry");
             }
-            for _ in 0..core.foreign_copies.waiting() {
-                let Some(copy) = core.foreign_copies.next() else { break };
+            for _ in 0..core.storage.foreign_copies.waiting() {
+                let Some(copy) = core.storage.foreign_copies.next() else { break };
                 let done = take_over(&core, copy).await;
-                core.foreign_copies.settle(done);
+                core.storage.foreign_copies.settle(done);
                 if core.stop.is_set() {
                     return;
                 }
@@ -175,7 +60,7 @@ async fn queue_unfinished(core: &Core) -> io::Result<()> {
         let Some(floor) = state.origin.as_ref().map(|origin| origin.floor) else { break };
         let fits = |held: &&Held| {
             state.standing(held.segment, held.version, held.copy) == Standing::Open
-                && fate_of(core, core.identity.cluster, held) == Fate::Adopt
+                && fate_of(core, core.cluster.id(), held) == Fate::Adopt
         };
         for copy in page.iter().filter(fits).map(|held| held.copy) {
             // Skip copies that were created in this cluster, for example by a load.
@@ -186,10 +71,7 @@ async fn queue_unfinished(core: &Core) -> io::Result<()> {
             }
         }
     }
-    let mut inner = core.foreign_copies.lock();
-    inner.waiting.extend(&unfinished);
-    inner.unfinished = unfinished;
-    inner.scanned = true;
+    core.storage.foreign_copies.record_scan(unfinished);
     Ok(())
 }
 
@@ -200,7 +82,7 @@ fn fate_of(core: &Core, cluster: ClusterId, held: &Held) -> Fate {
     let Some(origin) = &state.origin else { return Fate::Stranger };
     let record = state.version(held.segment, held.version);
     let Held { copy, size, digest, .. } = *held;
-    let lineage = Lineage { cluster: core.identity.cluster, ancestors: &origin.ancestors };
+    let lineage = Lineage { cluster: core.cluster.id(), ancestors: &origin.ancestors };
     fate(&Found { cluster, copy, size, digest }, core.me(), lineage, record.map(Arc::as_ref))
 }
 
@@ -233,15 +115,18 @@ async fn take_over(core: &Core, copy: CopyId) -> Done {
         Fate::Adopt => {}
     }
     // Verify only once, even if a full disk keeps preventing the rewrite of the block table.
-    let verdict =
-        if core.foreign_copies.is_verified(copy) { Verdict::Good } else { verify(core, copy, Arc::default()).await };
+    let verdict = if core.storage.foreign_copies.is_verified(copy) {
+        Verdict::Good
+    } else {
+        verify(&core.storage, copy, Arc::default()).await
+    };
     match verdict {
         Verdict::Good => {}
         Verdict::Unknown => return Done::Later,
         Verdict::Missing => return Done::Gone,
         Verdict::Corrupt => return left("its data is damaged"),
     }
-    core.foreign_copies.begin(copy);
+    core.storage.foreign_copies.begin(copy);
     crash_point!("adopt.verified");
     match make_ours(core, &toc).await {
         Ok(done) => done,
@@ -255,8 +140,9 @@ async fn take_over(core: &Core, copy: CopyId) -> Done {
 /// The cluster rejected the copy permanently.
 async fn make_ours(core: &Core, toc: &Toc) -> Result<Done, Rejection> {
     let Toc { copy, segment, version, digest, .. } = *toc;
-    let ours = Toc { cluster: core.identity.cluster, node: core.me(), until: core.commit_window(), ..toc.clone() };
-    let receipt = match core.write_toc(ours).await {
+    let ours =
+        Toc { cluster: core.cluster.id(), node: core.me(), until: core.cluster.commit_window(), ..toc.clone() };
+    let receipt = match core.storage.write_toc(ours).await {
         Ok(receipt) => receipt,
         Err(e) if is_transient(&e) || e.kind() == io::ErrorKind::StorageFull => {
             tracing::warn!(%copy, error = %e, "failed to adopt a copy from a former cluster; will retry");
@@ -269,7 +155,7 @@ async fn make_ours(core: &Core, toc: &Toc) -> Result<Done, Rejection> {
     };
     crash_point!("adopt.published");
     let command = Command::Confirm { segment, version, digest, receipt };
-    match core.propose(command, core.env.clock.now() + core.limits.idle).await {
+    match core.cluster.propose(command, core.env.clock.now() + core.limits.idle).await {
         Ok(Ok(_)) => {
             tracing::info!(name = %toc.name, %version, %copy, "adopted a copy from a former cluster");
             Ok(Done::Adopted)

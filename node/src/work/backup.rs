@@ -28,7 +28,7 @@ pub async fn back_up(core: Arc<Core>) {
         }
         due = core.env.clock.now() + core.limits.backup_every;
         if core.tier.reached().is_ok()
-            && core.is_keeper()
+            && core.tier.is_keeper()
             && let Err(error) = take(&core, &*objects).await
         {
             tracing::warn!(%error, "failed to back up the metadata to global storage");
@@ -37,12 +37,12 @@ pub async fn back_up(core: Arc<Core>) {
 }
 
 async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), TierError> {
-    let Ok(view) = core.read(core.env.clock.now() + core.limits.idle).await else { return Ok(()) };
-    let (state, cluster) = (view.state, core.identity.cluster);
+    let Ok(view) = core.cluster.read(core.env.clock.now() + core.limits.idle).await else { return Ok(()) };
+    let (state, cluster) = (view.state, core.cluster.id());
     if state.phase() == Some(Phase::Loading) {
         return Ok(());
     }
-    let listed = call(core, objects.list(&backups(cluster)).try_collect::<Vec<Listed>>()).await?;
+    let listed = call(&core.env, objects.list(&backups(cluster)).try_collect::<Vec<Listed>>()).await?;
     let ours = |key: &String| matches!(key.parse(), Ok(Key::Backup(..)));
     let mut kept: Vec<String> = listed.into_iter().map(|one| one.key).filter(ours).collect();
     kept.sort_unstable();
@@ -55,7 +55,7 @@ async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), TierError> 
     }
     let surplus = kept.len().saturating_sub(core.limits.backups);
     for old in kept.iter().take(surplus) {
-        call(core, objects.delete(old)).await?;
+        call(&core.env, objects.delete(old)).await?;
     }
     Ok(())
 }
@@ -67,7 +67,7 @@ async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> 
     let size = core.env.blocking(move || counted.records().map(|record| record.map(|r| r.len() as u64)).sum());
     let size: Result<u64, RecordError> = size.await.map_err(|e| failed(&e))?;
     let size = size.map_err(|e| failed(&e))?;
-    let mut upload = call(core, objects.upload(key, size)).await?;
+    let mut upload = call(&core.env, objects.upload(key, size)).await?;
     let mut hasher = blake3::Hasher::new();
     let (part, mut records) = (upload.part_bytes(), backup.records());
     let (mut piece, mut skip) = (BytesMut::new(), upload.offset());
@@ -78,7 +78,7 @@ async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> 
         while piece.len() >= part || (next.is_none() && !piece.is_empty()) {
             let bytes = piece.split_to(part.min(piece.len())).freeze();
             if skip == 0 {
-                call(core, upload.part(bytes)).await?;
+                call(&core.env, upload.part(bytes)).await?;
             } else {
                 // An earlier try has uploaded this part.
                 skip = skip.saturating_sub(bytes.len() as u64);
@@ -89,7 +89,7 @@ async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> 
         }
     }
     crash_point!("backup.sent");
-    call(core, upload.finish()).await?;
+    call(&core.env, upload.finish()).await?;
     if objects.compares() { Ok(()) } else { compare(core, objects, key, size, hasher.finalize().into()).await }
 }
 
@@ -104,7 +104,7 @@ async fn compare(
     let (mut hasher, mut offset) = (blake3::Hasher::new(), 0);
     while offset < size {
         let end = size.min(offset.saturating_add(PART_BYTES as u64));
-        hasher.update(&call(core, objects.read(key, offset..end)).await?);
+        hasher.update(&call(&core.env, objects.read(key, offset..end)).await?);
         offset = end;
     }
     if digest == *hasher.finalize().as_bytes() { Ok(()) } else { Err(TierError::Differs) }

@@ -14,9 +14,8 @@ use futures::future::join_all;
 
 use crate::catalogue::Held;
 use crate::core::Core;
-use crate::env::Disk;
-use crate::storage::is_transient;
-use crate::work::verify::verify;
+use crate::env::{Disk, is_transient};
+use crate::storage::verify::verify;
 
 /// Number of catalogue entries that are read in one step.
 const PAGE: usize = 256;
@@ -35,7 +34,7 @@ const COMPARE_EVERY: Duration = Duration::from_secs(30);
 /// Collects copies until the node stops.
 pub async fn collect(core: Arc<Core>) {
     // Catch up first: only a current state shows which copies should be here.
-    while !core.stop.is_set() && core.read(core.env.clock.now() + core.limits.idle).await.is_err() {}
+    while !core.stop.is_set() && core.cluster.read(core.env.clock.now() + core.limits.idle).await.is_err() {}
     let mut compared: Option<Duration> = None;
     while !core.stop.is_set() {
         let begun = core.env.clock.now();
@@ -76,12 +75,12 @@ async fn pass(core: &Arc<Core>) -> io::Result<usize> {
         after = Some(*last);
         let state = core.now().state;
         // The catalogue lists no copies of other clusters.
-        let due = |held: &Held| core.may_collect(&state, held, core.identity.cluster, held.until);
+        let due = |held: &Held| may_collect(core, &state, held, core.cluster.id(), held.until);
         let due: Vec<Held> = page.into_iter().filter(due).collect();
         for some in due.chunks(DELETIONS_MAX) {
             // Receipts may have been renewed since the catalogue was read. The lock blocks renewals during deletion.
             let _guard = core.storage.deleting.lock().await;
-            let ended = join_all(some.iter().map(|held| core.delete_copy(*held))).await;
+            let ended = join_all(some.iter().map(|held| delete_copy(core, *held))).await;
             let ended = ended.into_iter().collect::<io::Result<Vec<bool>>>()?;
             gone += ended.into_iter().filter(|deleted| *deleted).count();
         }
@@ -104,8 +103,8 @@ async fn compare(core: &Core) -> io::Result<()> {
     // These copies were quarantined while the cluster was unreachable, or deleted from outside.
     for (segment, copy) in core.env.on_disk(gone).await? {
         // If the report fails, the next comparison repeats it.
-        let verdict = verify(core, copy, Arc::default()).await;
-        core.act_on(copy, Some(segment), verdict).await;
+        let verdict = verify(&core.storage, copy, Arc::default()).await;
+        core.storage.act_on(copy, Some(segment), verdict).await;
     }
     // A copy quarantined in a former cluster is not listed in any state, but may be all that is left of a version.
     if quarantined.is_empty() || core.env.on_disk(Disk::has_former).await? {
@@ -120,46 +119,40 @@ async fn compare(core: &Core) -> io::Result<()> {
     Ok(())
 }
 
-impl Core {
-    /// Whether a copy may be deleted, according to one applied state that was read after the copy was seen (R1).
-    fn may_collect(&self, state: &State, held: &Held, cluster: ClusterId, until: LogTime) -> bool {
-        // An unreferenced copy may be missing elsewhere, or be the last resort after this node's removal.
-        let all_stay = state.is_recovering() || state.removed.contains_key(&self.me());
-        // An adopted copy may not have been confirmed yet (R12).
-        let unconfirmed = state.origin.is_some() && self.foreign_copies.is_unfinished(held.copy);
-        let standing = state.standing(held.segment, held.version, held.copy);
-        !all_stay
-            && !unconfirmed
-            && collectable(Found { cluster, standing, until }, self.identity.cluster, state.time)
-    }
+/// Whether a copy may be deleted, according to one applied state that was read after the copy was seen (R1).
+fn may_collect(core: &Core, state: &State, held: &Held, cluster: ClusterId, until: LogTime) -> bool {
+    // An unreferenced copy may be missing elsewhere, or be the last resort after this node's removal.
+    let all_stay = state.is_recovering() || state.removed.contains_key(&core.me());
+    // An adopted copy may not have been confirmed yet (R12).
+    let unconfirmed = state.origin.is_some() && core.storage.foreign_copies.is_unfinished(held.copy);
+    let standing = state.standing(held.segment, held.version, held.copy);
+    !all_stay && !unconfirmed && collectable(Found { cluster, standing, until }, core.cluster.id(), state.time)
+}
 
-    /// Deletes a copy if its current `.toc` still allows that and no load protects it. Returns whether it was
-    /// deleted.
-    async fn delete_copy(&self, held: Held) -> io::Result<bool> {
-        if self.storage.is_kept(held.segment, held.version) {
-            return Ok(false);
-        }
-        let (cluster, until) = match self.env.on_disk(move |disk| disk.read_toc(held.copy)).await {
-            Ok(toc) => (toc.cluster, toc.until),
-            // Without a `.toc` the file is no longer a copy. If the `.toc` is corrupt, the last known expiry applies.
-            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
-                (self.identity.cluster, held.until)
-            }
-            Err(e) => return Err(e),
-        };
-        if !self.may_collect(&self.now().state, &held, cluster, until) {
-            return Ok(false);
-        }
-        tracing::info!(copy = %held.copy, "deleting a copy");
-        crash_point!("retire.decided");
-        let catalogue = self.env.catalogue.clone();
-        let removed = move |disk: &Disk| {
-            disk.unlink(held.copy)?;
-            crash_point!("retire.removed");
-            catalogue.remove(&held)?;
-            crash_point!("retire.unlisted");
-            Ok(true)
-        };
-        self.env.on_disk(removed).await
+/// Deletes a copy if its current `.toc` still allows that and no load protects it. Returns whether it was
+/// deleted.
+async fn delete_copy(core: &Core, held: Held) -> io::Result<bool> {
+    if core.storage.is_kept(held.segment, held.version) {
+        return Ok(false);
     }
+    let (cluster, until) = match core.env.on_disk(move |disk| disk.read_toc(held.copy)).await {
+        Ok(toc) => (toc.cluster, toc.until),
+        // Without a `.toc` the file is no longer a copy. If the `.toc` is corrupt, the last known expiry applies.
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => (core.cluster.id(), held.until),
+        Err(e) => return Err(e),
+    };
+    if !may_collect(core, &core.now().state, &held, cluster, until) {
+        return Ok(false);
+    }
+    tracing::info!(copy = %held.copy, "deleting a copy");
+    crash_point!("retire.decided");
+    let catalogue = core.env.catalogue.clone();
+    let removed = move |disk: &Disk| {
+        disk.unlink(held.copy)?;
+        crash_point!("retire.removed");
+        catalogue.remove(&held)?;
+        crash_point!("retire.unlisted");
+        Ok(true)
+    };
+    core.env.on_disk(removed).await
 }

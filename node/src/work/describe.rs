@@ -18,8 +18,8 @@ pub async fn describe(core: Arc<Core>) {
         let known = core.now().state.members.get(&core.me()).map(|m| m.profile.clone());
         // The applied state may be stale: a wrong address may have been registered since.
         let deadline = core.env.clock.now() + PROPOSE_TIMEOUT;
-        if known.as_ref() == Some(&core.profile) && core.read(deadline).await.is_ok() {
-            if core.now().state.members.get(&core.me()).is_some_and(|m| m.profile == core.profile) {
+        if known.as_ref() == Some(&core.cluster.profile) && core.cluster.read(deadline).await.is_ok() {
+            if core.now().state.members.get(&core.me()).is_some_and(|m| m.profile == core.cluster.profile) {
                 return;
             }
             continue;
@@ -32,9 +32,9 @@ pub async fn describe(core: Arc<Core>) {
                 ));
                 return;
             }
-            let (node, incarnation) = (core.me(), core.identity.incarnation);
-            let command = Command::Describe { node, incarnation, profile: core.profile.clone() };
-            match core.propose(command, core.env.clock.now() + PROPOSE_TIMEOUT).await {
+            let (node, incarnation) = (core.me(), core.cluster.identity.incarnation);
+            let command = Command::Describe { node, incarnation, profile: core.cluster.profile.clone() };
+            match core.cluster.propose(command, core.env.clock.now() + PROPOSE_TIMEOUT).await {
                 // The node was removed. `leave` detects that and stops it properly.
                 Ok(Err(Rejection::NoSuchNode(_))) => return,
                 Ok(Err(rejection)) => {
@@ -51,6 +51,6 @@ pub async fn describe(core: Arc<Core>) {
 
 /// Returns the id of another process that answers as this node at `address`, if there is one.
 async fn twin(core: &Core, address: &str) -> Option<Uuid> {
-    let hello = core.links.hello(address).await?;
-    (hello.incarnation == core.identity.incarnation && hello.process != core.process).then_some(hello.process)
+    let hello = core.cluster.links.hello(address).await?;
+    (hello.incarnation == core.cluster.identity.incarnation && hello.process != core.process).then_some(hello.process)
 }

@@ -38,14 +38,14 @@ impl Handover {
     /// has handed over.
     pub async fn run_round(&mut self, core: &Core, view: &View) -> bool {
         let leaves = view.state.members.get(&core.me()).is_some_and(|member| member.draining);
-        if !(core.nearly_full() || leaves) || core.env.clock.now() < self.due {
+        if !(core.storage.space.is_low() || leaves) || core.env.clock.now() < self.due {
             return false;
         }
         let voters: BTreeSet<NodeId> =
             view.membership.voter_ids().map(NodeId).filter(|id| *id != core.me()).collect();
         let members = || view.state.members.values().filter(|member| voters.contains(&member.id));
         let ready = |member: &cairn_store::node::Member| member.up && !member.draining && caught_up(core, member.id);
-        let room = core.with_room(members().filter(|member| ready(member)).map(|member| member.id)).await;
+        let room = core.cluster.with_room(members().filter(|member| ready(member)).map(|member| member.id)).await;
         let voter = |member: &std::sync::Arc<cairn_store::node::Member>| Successor {
             node: member.id,
             ready: ready(member),
@@ -68,8 +68,8 @@ impl Handover {
         self.tried.insert(to);
         self.due = now + RETRY_DELAY;
         let why = if leaves { "this node is being drained" } else { "the leader's disk is full" };
-        tracing::warn!(to = %core.name_of(to), why, "handing over the leadership");
+        tracing::warn!(to = %core.cluster.name_of(to), why, "handing over the leadership");
         // This fails only if Raft has stopped, and then the node stops too.
-        core.raft.trigger().transfer_leader(to.0).await.is_ok()
+        core.cluster.raft.trigger().transfer_leader(to.0).await.is_ok()
     }
 }

@@ -39,7 +39,7 @@ pub async fn lead(core: Arc<Core>) {
     let mut handover = Handover::default();
     let mut hurry_until = Duration::ZERO;
     while !core.stop.is_set() {
-        leadership = core.leading().map(|term| match leadership.take() {
+        leadership = core.cluster.leading().map(|term| match leadership.take() {
             Some(known) if known.term == term => known,
             _ => Leadership::begin(&core, term),
         });
@@ -49,7 +49,7 @@ pub async fn lead(core: Arc<Core>) {
             if reshape(&core, &core.now(), &mut handover).await {
                 hurry_until = core.env.clock.now() + HURRY;
             }
-        } else if core.leader().is_some_and(|leader| leader != core.me()) {
+        } else if core.cluster.leader().is_some_and(|leader| leader != core.me()) {
             handover.succeeded();
         }
         let hurry = core.env.clock.now() < hurry_until;
@@ -115,7 +115,7 @@ async fn reshape(core: &Core, view: &View, handover: &mut Handover) -> bool {
 
 /// Proposes a command and returns whether it was applied. If not, the next round proposes it again.
 pub(super) async fn propose(core: &Core, command: Command) -> bool {
-    match core.env.timeout(PROPOSE_TIMEOUT, core.propose_here(command)).await {
+    match core.env.timeout(PROPOSE_TIMEOUT, core.cluster.propose_here(command)).await {
         Some(Ok(_)) => true,
         Some(Err(e)) => {
             tracing::debug!(error = ?e, "failed to apply a command of the leader; will retry");
@@ -126,7 +126,7 @@ pub(super) async fn propose(core: &Core, command: Command) -> bool {
 }
 
 async fn mark(core: &Core, state: &State, leading: Duration) {
-    let Some(silence) = core.silence() else { return };
+    let Some(silence) = core.cluster.silence() else { return };
     let sign = |m: &Arc<cairn_store::node::Member>| {
         let silent = if m.id == core.me() { Some(Duration::ZERO) } else { silence.get(&m.id).copied().flatten() };
         Sign { node: m.id, up: m.up, silent }
@@ -134,7 +134,7 @@ async fn mark(core: &Core, state: &State, leading: Duration) {
     let signs: Vec<Sign> = state.members.values().map(sign).collect();
     for (node, up) in marks(&signs, leading, core.limits.down_after) {
         if propose(core, Command::Mark { node, up }).await {
-            tracing::info!(node = %core.name_of(node), up, "marked a node up or down");
+            tracing::info!(node = %core.cluster.name_of(node), up, "marked a node up or down");
         }
     }
 }
@@ -150,7 +150,7 @@ async fn expire(core: &Core, state: &State) {
 
 /// Ends expired leases, so that watchers get an event. Claims do not wait for this.
 async fn lapse(core: &Core, view: &View) {
-    let Some(term) = core.leading() else { return };
+    let Some(term) = core.cluster.leading() else { return };
     let now = view.clock(term, core.env.clock.now());
     let over = view.state.leases.iter().filter(|(_, lease)| !lease.is_live(now)).map(|(segment, _)| *segment);
     for segment in over.take(LAPSES_MAX).collect::<Vec<_>>() {
@@ -175,12 +175,12 @@ async fn membership(core: &Core, view: &View) -> Result<bool, String> {
         match known.get(&member.id.0) {
             None => {
                 tracing::info!(node = %member.profile.name, "adding a member as a learner");
-                let added = core.raft.add_learner(member.id.0, peer, false);
+                let added = core.cluster.raft.add_learner(member.id.0, peer, false);
                 return within(core, added).await.map(|()| true);
             }
             Some(now) if *now != peer => {
                 let change = ChangeMembers::SetNodes([(member.id.0, peer)].into());
-                return within(core, core.raft.change_membership(change, true)).await.map(|()| true);
+                return within(core, core.cluster.raft.change_membership(change, true)).await.map(|()| true);
             }
             Some(_) => {}
         }
@@ -188,19 +188,19 @@ async fn membership(core: &Core, view: &View) -> Result<bool, String> {
     // The leader that starts a joint configuration normally ends it. If it did not, a later leader does.
     if let [_, .., last] = membership.get_joint_config().as_slice() {
         tracing::info!(voters = ?last, "completing a change of voters");
-        return within(core, core.raft.change_membership(last.clone(), true)).await.map(|()| true);
+        return within(core, core.cluster.raft.change_membership(last.clone(), true)).await.map(|()| true);
     }
     let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     let removed = |id: &u64| view.state.removed.contains_key(&NodeId(*id));
     if let Some(id) = known.keys().find(|id| removed(id) && !voters.contains(&NodeId(**id))) {
         tracing::info!(node = %NodeId(*id), "dropping a removed node from Raft's membership");
         let change = ChangeMembers::RemoveNodes([*id].into());
-        return within(core, core.raft.change_membership(change, true)).await.map(|()| true);
+        return within(core, core.cluster.raft.change_membership(change, true)).await.map(|()| true);
     }
     if let Some(voters) = choose(&electors(core, view), &voters) {
         tracing::info!(?voters, "changing the voters");
         let ids: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
-        return within(core, core.raft.change_membership(ids, true)).await.map(|()| true);
+        return within(core, core.cluster.raft.change_membership(ids, true)).await.map(|()| true);
     }
     Ok(false)
 }
@@ -220,7 +220,7 @@ fn electors(core: &Core, view: &View) -> Vec<Elector> {
 
 /// Whether a member's log is within `LAG_MAX` entries of this leader's.
 pub(super) fn caught_up(core: &Core, id: NodeId) -> bool {
-    let metrics = core.raft_metrics.borrow_watched();
+    let metrics = core.cluster.raft_metrics.borrow_watched();
     let last = metrics.last_log_index.unwrap_or(0);
     let matched = metrics.replication.as_ref().and_then(|all| all.get(&id.0).cloned().flatten());
     id == core.me() || matched.is_some_and(|log| last.saturating_sub(log.index()) <= LAG_MAX)

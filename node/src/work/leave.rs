@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use cairn_store::id::NodeId;
 
+use crate::cluster::links::Port;
 use crate::core::Core;
-use crate::links::Port;
 use crate::stop::Fault;
 
 /// Time that a removed node keeps running, so that it can reply to a client that requested the removal through it.
@@ -24,7 +24,7 @@ pub async fn leave(core: Arc<Core>) {
         let now = core.env.clock.now();
         let (removed, votes) = standing(&core);
         // A member that reports the removal has also removed this node's vote.
-        let notified = core.links.was_removed();
+        let notified = core.cluster.links.was_removed();
         let (removed, votes) = (removed || notified, votes && !notified);
         // A node that was offline during its removal learns of it from any member that it contacts. A follower that
         // the leader has dropped opens no connections, so every node greets another member periodically.
@@ -48,14 +48,15 @@ pub async fn leave(core: Arc<Core>) {
 }
 
 async fn mark(core: &Core) {
-    let incarnation = core.identity.incarnation;
+    let incarnation = core.cluster.identity.incarnation;
     if let Err(error) = core.env.on_disk(move |disk| disk.mark_removed(incarnation)).await {
         // The node stops anyway, and learns of its removal again after a restart.
         tracing::warn!(%error, "failed to record this node's removal on disk");
     }
 }
 
-/// Greets the member after `last`, round robin. [`crate::links::Links`] records a reply that this node was removed.
+/// Greets the member after `last`, round robin. [`crate::cluster::links::Links`] records a reply that this node
+/// was removed.
 async fn greet_next(core: &Core, last: NodeId) -> NodeId {
     let members = core.now().state.members;
     let others = || members.values().filter(|member| member.id != core.me());
@@ -64,13 +65,13 @@ async fn greet_next(core: &Core, last: NodeId) -> NodeId {
     let ids = || others().filter(|member| member.up || !any_up).map(|member| member.id);
     let Some(next) = ids().find(|id| *id > last).or_else(|| ids().next()) else { return last };
     // If the member is unreachable, the next call tries another one.
-    let _ = core.links.dial(next, Port::Rpc, None).await;
+    let _ = core.cluster.links.dial(next, Port::Rpc, None).await;
     next
 }
 
 /// Returns whether this node is removed, and whether it is a voter, according to its applied state.
 fn standing(core: &Core) -> (bool, bool) {
-    let view = core.view.borrow();
+    let view = core.cluster.view.borrow();
     let votes = view.membership.voter_ids().map(NodeId).any(|id| id == core.me());
     (view.state.removed.contains_key(&core.me()), votes)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::contact::ADVICE;
+use crate::cluster::contact::ADVICE;
 use crate::core::Core;
 
 /// Time without a quorum before the first log line. An election or a node restart takes less.
@@ -15,7 +15,7 @@ const REPEAT_EVERY: Duration = Duration::from_secs(60);
 pub async fn report(core: Arc<Core>) {
     let mut lines = Lines::default();
     while !core.stop.is_set() {
-        let reason = core.explain_no_quorum();
+        let reason = core.cluster.explain_no_quorum();
         if lines.is_due(reason.is_some(), core.env.clock.now())
             && let Some(reason) = reason
         {

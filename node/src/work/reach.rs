@@ -31,8 +31,8 @@ pub async fn reach(core: Arc<Core>) {
         if !state.tiers.contains_key(&core.me()) {
             report(&core, Some(Reach::Down(None))).await;
         }
-        let found = match mark::find(&core, &*objects).await {
-            Ok(tier) if core.tier.last_write_failed() => match mark::probe(&core, &*objects).await {
+        let found = match mark::find(&core.tier, &*objects).await {
+            Ok(tier) if core.tier.last_write_failed() => match mark::probe(&core.tier, &*objects).await {
                 Ok(()) => {
                     core.tier.wrote();
                     Found::Tier(tier)
@@ -72,7 +72,7 @@ pub async fn reach(core: Arc<Core>) {
 async fn report_until_done(core: &Core, reach: Option<Reach>) {
     // Catch up first, to compare with the cluster's current record of this node.
     while !core.stop.is_set() {
-        let caught_up = core.read(core.env.clock.now() + PROPOSE_TIMEOUT).await.is_ok();
+        let caught_up = core.cluster.read(core.env.clock.now() + PROPOSE_TIMEOUT).await.is_ok();
         if caught_up && report(core, reach).await {
             return;
         }
@@ -86,8 +86,8 @@ async fn report(core: &Core, reach: Option<Reach>) -> bool {
     if !state.members.contains_key(&core.me()) || state.tiers.get(&core.me()).copied() == reach {
         return true;
     }
-    let command = Command::Reach { node: core.me(), incarnation: core.identity.incarnation, reach };
-    match core.propose_and_see(command, core.env.clock.now() + PROPOSE_TIMEOUT).await {
+    let command = Command::Reach { node: core.me(), incarnation: core.cluster.identity.incarnation, reach };
+    match core.cluster.propose_and_see(command, core.env.clock.now() + PROPOSE_TIMEOUT).await {
         Ok(Ok(_)) => true,
         Ok(Err(rejection)) => {
             tracing::debug!(%rejection, "the cluster rejected this node's global storage status");

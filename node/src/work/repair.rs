@@ -4,138 +4,24 @@
 //! Each step is checked against the latest state before it runs, and again in `apply`. A stale plan or two
 //! overlapping leaders are therefore harmless: at worst they create a surplus copy, which is retired later.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::Error;
-use cairn_store::id::{CopyId, NodeId, SegmentId};
+use cairn_store::id::CopyId;
 use cairn_store::meta::{Command, State};
-use cairn_store::plan::repair::{Case, Rule, Step};
-use cairn_store::segment::Version;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use cairn_store::plan::repair::{Case, Step};
 
 use crate::core::Core;
-use crate::errand::{Errand, Report};
 use crate::planning::{is_still_planned, repairs_of, survey};
-use crate::raft::rpc;
-use crate::work::verify::Verdict;
+use crate::raft::rpc::{self, Errand, Report, Verdict};
 
-/// Maximum number of steps in a plan.
-const STEPS_MAX: usize = 4096;
-/// Time for which this leader must have seen the need for a step before it acts. A save's last pushes may still be
-/// running, and a node that is marked down may return.
-const SETTLE: Duration = Duration::from_secs(5);
-/// Back-off before a node that failed to take or retire a copy gets the same step again.
-const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
-/// Maximum number of failures that are remembered.
-const FAILED_MAX: usize = 4096;
 /// After planning, the next plan waits this many times as long as the planning took.
 const PLAN_DELAY_FACTOR: u32 = 20;
 /// Interval at which a retirement checks whether its version has become under-replicated during verification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum delay between two plans.
 const PLAN_DELAY_MAX: Duration = Duration::from_secs(30);
-
-type Key = (SegmentId, Version);
-
-/// The repair steps that this leader has delegated.
-#[derive(Clone, Debug, Default)]
-pub struct RepairJobs {
-    inner: Arc<Mutex<Inner>>,
-    /// Notified when a step has ended.
-    ended: Arc<Notify>,
-}
-
-#[derive(Debug, Default)]
-struct Inner {
-    /// Running steps. A step that makes a copy has its target node and size in bytes.
-    steps: BTreeMap<Key, Option<(NodeId, u64)>>,
-    /// End of the back-off for each failed step.
-    failed: BTreeMap<(SegmentId, Version, NodeId), Duration>,
-    /// Permits for each node, separately for making copies (`true`) and for retiring them (`false`). A retirement
-    /// lasts as long as the verification of the remaining copies.
-    permits: BTreeMap<(NodeId, bool), Arc<Semaphore>>,
-    /// When this leader first saw that each version needs a step.
-    seen: BTreeMap<Key, Duration>,
-}
-
-impl RepairJobs {
-    /// Returns the versions that have a running step.
-    pub fn at_work(&self) -> Vec<(SegmentId, Version)> {
-        self.lock().steps.keys().copied().collect()
-    }
-
-    /// Returns the parameters for the next plan.
-    fn rule(&self, now: Duration) -> Rule {
-        let mut inner = self.lock();
-        inner.failed.retain(|_, until| *until > now);
-        let mut arriving: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for (node, bytes) in inner.steps.values().flatten() {
-            *arriving.entry(*node).or_default() += bytes;
-        }
-        let busy = inner.steps.keys().copied().collect();
-        let failed = inner.failed.keys().copied().collect();
-        Rule { most: STEPS_MAX, busy, arriving, failed, ..Rule::default() }
-    }
-
-    /// Returns the steps that have been planned continuously for at least `SETTLE`.
-    fn settled(&self, steps: Vec<Step>, now: Duration) -> Vec<Step> {
-        let mut inner = self.lock();
-        let keys: BTreeSet<Key> = steps.iter().map(|step| key(step.case())).collect();
-        inner.seen.retain(|key, _| keys.contains(key));
-        let mut due = |step: &Step| now.saturating_sub(*inner.seen.entry(key(step.case())).or_insert(now)) >= SETTLE;
-        steps.into_iter().filter(|step| due(step)).collect()
-    }
-
-    /// Marks a step as running. `None` if its node has no free permit.
-    fn begin(&self, step: &Step, transfers: usize) -> Option<Begun> {
-        let (node, bytes) = match step {
-            Step::Make { of, to } => (*to, Some((*to, of.size))),
-            Step::Retire { node, .. } => (*node, None),
-        };
-        let mut inner = self.lock();
-        let permits =
-            inner.permits.entry((node, bytes.is_some())).or_insert_with(|| Arc::new(Semaphore::new(transfers)));
-        let permit = permits.clone().try_acquire_owned().ok()?;
-        inner.steps.insert(key(step.case()), bytes);
-        Some(Begun { repair_jobs: self.clone(), key: key(step.case()), _permit: permit })
-    }
-
-    fn note_failure(&self, of: &Case, node: NodeId, now: Duration) {
-        let mut inner = self.lock();
-        if inner.failed.len() < FAILED_MAX {
-            inner.failed.insert((of.segment, of.version, node), now + FAILURE_BACKOFF);
-        }
-    }
-
-    /// Forgets when steps were first seen: observations from an earlier term must not trigger action in the next.
-    fn forget(&self) {
-        self.lock().seen.clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn key(of: &Case) -> Key {
-    (of.segment, of.version)
-}
-
-/// Marks a step as running until it is dropped.
-struct Begun {
-    repair_jobs: RepairJobs,
-    key: Key,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for Begun {
-    fn drop(&mut self) {
-        self.repair_jobs.lock().steps.remove(&self.key);
-        self.repair_jobs.ended.notify_one();
-    }
-}
 
 /// The steps of the last plan that have not started yet.
 #[derive(Default)]
@@ -150,7 +36,7 @@ struct Queue {
 pub async fn repair(core: Arc<Core>) {
     let mut queue = Queue::default();
     while !core.stop.is_set() {
-        match core.leading() {
+        match core.cluster.leading() {
             // During a recovery, missing copies may be on nodes that have not rejoined yet (R12).
             Some(term) if core.now().stamped_in(term) && !core.now().state.is_recovering() => {
                 queue.advance(&core).await
@@ -161,7 +47,7 @@ pub async fn repair(core: Arc<Core>) {
             }
         }
         // Wake up as soon as a permit is released.
-        core.env.timeout(core.limits.work, core.repair_jobs.ended.notified()).await;
+        core.env.timeout(core.limits.work, core.repair_jobs.ended()).await;
     }
 }
 
@@ -178,7 +64,7 @@ impl Queue {
             self.due = planned + delay.max(core.limits.work);
         }
         // A leader with a full disk would refuse the confirmation of a new copy.
-        let full = core.nearly_full();
+        let full = core.storage.space.is_low();
         self.steps.retain(|step| {
             if full && matches!(step, Step::Make { .. }) {
                 return true;
@@ -196,7 +82,7 @@ impl Queue {
 
 async fn carry_out(core: &Arc<Core>, step: Step) {
     let state = core.now().state;
-    if core.leading().is_none() || !is_still_planned(&state, core.limits.repair_after, &step) {
+    if core.cluster.leading().is_none() || !is_still_planned(&state, core.limits.repair_after, &step) {
         return;
     }
     let of = *step.case();
@@ -208,10 +94,10 @@ async fn carry_out(core: &Arc<Core>, step: Step) {
             if still_pushed(core, &state, &of).await {
                 return;
             }
-            let (target, live, wanted) = (core.name_of(to), of.live, of.wanted);
+            let (target, live, wanted) = (core.cluster.name_of(to), of.live, of.wanted);
             tracing::info!(%name, version = %of.version, %target, live, wanted, "re-replicating a version");
             let errand = Errand::Fetch { segment: of.segment, version: of.version };
-            if let Err(error) = core.delegate(to, errand).await {
+            if let Err(error) = core.errands.delegate(to, errand).await {
                 tracing::warn!(%name, version = %of.version, %target, %error, "failed to re-replicate a version");
                 core.repair_jobs.note_failure(&of, to, core.env.clock.now());
             }
@@ -225,7 +111,7 @@ async fn carry_out(core: &Arc<Core>, step: Step) {
             };
             match retired {
                 Ok(true) => {
-                    tracing::info!(%name, version = %of.version, %copy, node = %core.name_of(node), "retired a surplus copy");
+                    tracing::info!(%name, version = %of.version, %copy, node = %core.cluster.name_of(node), "retired a surplus copy");
                 }
                 // Back off, because verifying the remaining copies is expensive.
                 Ok(false) => core.repair_jobs.note_failure(&of, node, core.env.clock.now()),
@@ -244,12 +130,12 @@ async fn still_pushed(core: &Arc<Core>, state: &State, of: &Case) -> bool {
         return false;
     };
     if saver == core.me() {
-        return core.pushed.is_held(of.segment, of.version);
+        return core.transfers.pushed.is_held(of.segment, of.version);
     }
     let (segment, version) = (of.segment, of.version);
     let ask = |peer: rpc::PeerClient| async move { peer.is_pushed(rpc::context(), segment, version).await };
     // A node that does not reply is down, or will soon be marked down.
-    core.links.ask(saver, core.limits.handshake, ask).await.unwrap_or(false)
+    core.cluster.links.ask(saver, core.limits.handshake, ask).await.unwrap_or(false)
 }
 
 /// Waits until the version needs another copy.
@@ -265,7 +151,7 @@ async fn retire(core: &Arc<Core>, step: &Step, copy: CopyId) -> Result<bool, Err
     let Step::Retire { of, stay, .. } = step else { return Ok(false) };
     let mut good = Vec::new();
     for (node, one) in stay {
-        if core.delegate(*node, Errand::Verify { copy: *one }).await? == Report::Verified(Verdict::Good) {
+        if core.errands.delegate(*node, Errand::Verify { copy: *one }).await? == Report::Verified(Verdict::Good) {
             good.push(*one);
         }
     }
@@ -275,5 +161,5 @@ async fn retire(core: &Arc<Core>, step: &Step, copy: CopyId) -> Result<bool, Err
     }
     let command = Command::Retire { segment: of.segment, version: of.version, copy, stay: good };
     let deadline = core.env.clock.now() + core.limits.idle;
-    Ok(core.propose(command, deadline).await?.is_ok())
+    Ok(core.cluster.propose(command, deadline).await?.is_ok())
 }

@@ -10,10 +10,10 @@ use cairn_store::segment::Standing;
 
 use crate::catalogue::Held;
 use crate::core::Core;
-use crate::env::PayloadLimits;
+use crate::env::{PayloadLimits, is_transient};
 use crate::jobs::Meter;
-use crate::storage::is_transient;
-use crate::work::verify::{Verdict, verify_slowly};
+use crate::raft::rpc::Verdict;
+use crate::storage::verify::verify_slowly;
 
 /// Number of catalogue entries that are read in one step.
 const PAGE: usize = 64;
@@ -48,12 +48,12 @@ async fn round(core: &Arc<Core>) -> io::Result<()> {
         let page = core.env.blocking(move || catalogue.page(from.as_ref(), PAGE)).await??;
         for held in &page {
             let begun = core.env.clock.now();
-            let verdict = verify_slowly(core, held.copy, limits, &Meter::default()).await;
+            let verdict = verify_slowly(&core.storage, held.copy, limits, &Meter::default()).await;
             let counts = core.now().state.standing(held.segment, held.version, held.copy) == Standing::Referenced;
             if counts && verdict != Verdict::Good {
                 tracing::warn!(copy = %held.copy, ?verdict, "the scrub could not verify a copy");
             }
-            core.act_on(held.copy, Some(held.segment), verdict).await;
+            core.storage.act_on(held.copy, Some(held.segment), verdict).await;
             core.metrics.scrubbed.inc_by(held.size);
             // Save the position after each copy: a restart resumes here, and a page may take days.
             save_position(core, Some(*held)).await?;

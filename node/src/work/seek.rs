@@ -2,8 +2,9 @@
 //!
 //! If all addresses change together, the replicated state still has the old ones, and no leader can be elected to
 //! replace them. A node therefore asks each given address which member it belongs to, and uses it for that member
-//! ([`Links::redirect`](crate::links::Links::redirect)). A leader is then elected and every node registers its new
-//! address ([`describe`](super::describe)). The search ends when the member answers at its registered address.
+//! ([`Links::redirect`](crate::cluster::links::Links::redirect)). A leader is then elected and every node
+//! registers its new address ([`describe`](super::describe)). The search ends when the member answers at its
+//! registered address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,20 +31,20 @@ pub fn seek(core: &Arc<Core>, addresses: &[String]) {
 async fn find(core: Arc<Core>, address: String) {
     let (mut found, mut failed) = (None, 0_u32);
     while !core.stop.is_set() {
-        match classify(core.links.hello(&address).await, &core.identity) {
+        match classify(core.cluster.links.hello(&address).await, &core.cluster.identity) {
             Answer::Own => return,
-            Answer::Member(hello) if core.links.is_registered(hello.id).await => {
-                core.links.redirect(hello.id, None);
+            Answer::Member(hello) if core.cluster.links.is_registered(hello.id).await => {
+                core.cluster.links.redirect(hello.id, None);
                 tracing::info!(node = %hello.node, %address, "a member answers at its registered address");
                 return;
             }
             Answer::Member(hello) => {
                 if let Some(other) = found.filter(|found| *found != hello.id) {
                     // The address now belongs to a different member.
-                    core.links.redirect(other, None);
+                    core.cluster.links.redirect(other, None);
                 }
                 let peer = Peer { rpc: address.clone(), data: hello.data, incarnation: Some(hello.incarnation) };
-                if core.links.redirect(hello.id, Some(peer)) {
+                if core.cluster.links.redirect(hello.id, Some(peer)) {
                     tracing::info!(node = %hello.node, %address, "a member was found at a new address");
                 }
                 (found, failed) = (Some(hello.id), 0);
@@ -51,7 +52,7 @@ async fn find(core: Arc<Core>, address: String) {
             Answer::Nobody(why) => {
                 // The member may have moved again and registered its new address.
                 if let Some(node) = found.take() {
-                    core.links.redirect(node, None);
+                    core.cluster.links.redirect(node, None);
                 }
                 failed = failed.saturating_add(1);
                 if failed == WARN_AFTER {

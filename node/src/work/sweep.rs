@@ -13,7 +13,7 @@ use cairn_store::archive::key::{Key, Part, Stem, folder, probes};
 use cairn_store::crash_point;
 use cairn_store::id::TierId;
 use cairn_store::meta::state::COMMIT_WINDOW;
-use cairn_store::meta::{Command, Finding, State};
+use cairn_store::meta::{Finding, State};
 use cairn_store::plan::collect::{Found, collectable};
 use cairn_store::segment::{CopyState, Standing};
 use cairn_store::time::LogTime;
@@ -41,7 +41,7 @@ pub async fn sweep(core: Arc<Core>) {
             continue;
         }
         due = core.env.clock.now() + core.limits.sweep_every;
-        if core.is_keeper()
+        if core.tier.is_keeper()
             && let Err(error) = pass(&core, &*objects, &mut seen).await
         {
             tracing::warn!(%error, "failed to sweep global storage; will retry");
@@ -51,13 +51,13 @@ pub async fn sweep(core: Arc<Core>) {
 
 /// Makes one pass over all of this cluster's objects.
 async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogTime>) -> Result<(), TierError> {
-    let (cluster, (_, tier)) = (core.identity.cluster, core.tier.readable()?);
+    let (cluster, (_, tier)) = (core.cluster.id(), core.tier.readable()?);
     // List each part separately, to find the remains of incomplete objects too.
     let mut there: BTreeMap<Stem, Parts> = BTreeMap::new();
     let before = core.now().state;
     for part in Part::ALL {
         let mut listed = objects.list(&folder(cluster, part));
-        while let Some(one) = call(core, async { listed.try_next().await }).await? {
+        while let Some(one) = call(&core.env, async { listed.try_next().await }).await? {
             // Ignore keys that Cairn did not create.
             if let Ok(Key::Object(stem, part)) = one.key.parse() {
                 there.entry(stem).or_default().add(part, one.size);
@@ -65,12 +65,12 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
         }
     }
     // An unmounted directory also yields an empty listing.
-    if !is_there(core, objects, tier).await {
+    if !is_there(&core.tier, objects, tier).await {
         return Ok(());
     }
     report_lost_objects(core, &before, objects, tier, &there).await;
     // Read the state after the listing, so that no receipt for a listed object is based on a later log time.
-    let Ok(view) = core.read(core.env.clock.now() + core.limits.idle).await else { return Ok(()) };
+    let Ok(view) = core.cluster.read(core.env.clock.now() + core.limits.idle).await else { return Ok(()) };
     if let Some((stem, _)) = there.iter().find(|(stem, there)| there.manifest && is_ahead(&view.state, stem)) {
         tracing::error!(
             key = %stem.key(Part::Manifest),
@@ -112,8 +112,8 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
         }
     }
     let mut tried = objects.list(&probes(cluster));
-    while let Some(one) = call(core, async { tried.try_next().await }).await? {
-        call(core, objects.delete(&one.key)).await?;
+    while let Some(one) = call(&core.env, async { tried.try_next().await }).await? {
+        call(&core.env, objects.delete(&one.key)).await?;
     }
     Ok(())
 }
@@ -127,7 +127,7 @@ fn is_ahead(state: &State, stem: &Stem) -> bool {
 /// Deletes an object, starting with its manifest so that no manifest refers to missing data.
 async fn remove(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<(), TierError> {
     for part in Part::ALL {
-        call(core, objects.delete(&stem.key(part).to_string())).await?;
+        call(&core.env, objects.delete(&stem.key(part).to_string())).await?;
         crash_point!("sweep.removed");
     }
     Ok(())
@@ -142,7 +142,7 @@ async fn report_lost_objects(
     tier: TierId,
     there: &BTreeMap<Stem, Parts>,
 ) {
-    let cluster = core.identity.cluster;
+    let cluster = core.cluster.id();
     for (id, archive) in &state.archives {
         let Some(segment) = state.segments.get(id) else { continue };
         for (version, object) in &archive.objects {
@@ -153,7 +153,7 @@ async fn report_lost_objects(
             let stem = object.stem(*id, *version, record.digest);
             let missing = match there.get(&stem).copied().unwrap_or_default() {
                 Parts { bytes: Some(size), .. } if size != record.size => {
-                    core.lose_object(&stem, Finding::Corrupt).await;
+                    core.tier.lose_object(&stem, Finding::Corrupt).await;
                     continue;
                 }
                 Parts { bytes: None, .. } => Part::Bytes,
@@ -162,21 +162,9 @@ async fn report_lost_objects(
                 Parts { .. } => continue,
             };
             // Check again: the store may have been briefly unavailable during the listing.
-            if is_missing(core, objects, tier, &stem.key(missing).to_string()).await {
-                core.lose_object(&stem, Finding::Missing).await;
+            if is_missing(&core.tier, objects, tier, &stem.key(missing).to_string()).await {
+                core.tier.lose_object(&stem, Finding::Missing).await;
             }
         }
-    }
-}
-
-impl Core {
-    /// Reports a corrupt or missing object to the cluster. Gives up after the idle time-out.
-    pub async fn lose_object(&self, stem: &Stem, finding: Finding) {
-        let Stem { segment, version, object, .. } = *stem;
-        tracing::warn!(key = %stem.key(Part::Bytes), ?finding, "an object in global storage is corrupt or missing");
-        self.metrics.checksum_failures.inc();
-        let command = Command::LoseObject { segment, version, object, finding };
-        // If the report fails, the next check finds the problem again.
-        let _ = self.propose(command, self.env.clock.now() + self.limits.idle).await;
     }
 }

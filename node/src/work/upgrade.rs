@@ -11,8 +11,8 @@ use cairn_store::level::Level;
 use uuid::Uuid;
 
 use super::lead::propose;
+use crate::cluster::members::{members, raise};
 use crate::core::Core;
-use crate::service::upgrade::{members, raise};
 
 /// Interval at which the leader asks the members which release they run.
 const ASK_EVERY: Duration = Duration::from_secs(60);
@@ -25,11 +25,11 @@ pub async fn finish_upgrade(core: Arc<Core>) {
     while !core.stop.is_set() {
         core.env.clock.sleep(ASK_EVERY).await;
         let state = core.now().state;
-        if core.leading().is_none() || state.cluster.is_none() || state.level >= Level::NEWEST {
+        if core.cluster.leading().is_none() || state.cluster.is_none() || state.level >= Level::NEWEST {
             settled = Settled::default();
             continue;
         }
-        let asked = core.hellos(members(&state), core.limits.handshake).await.into_iter();
+        let asked = core.cluster.hellos(members(&state), core.limits.handshake).await.into_iter();
         let answer = |hello: Hello| (Level::of_program(&hello.version) >= Level::NEWEST).then_some(hello.process);
         let answers: Vec<_> = asked.map(|hello| hello.map(answer)).collect();
         if settled.record(core.env.clock.now(), &answers) && propose(&core, raise(&state)).await {
@@ -42,8 +42,8 @@ pub async fn finish_upgrade(core: Arc<Core>) {
 /// message before they touch anything else. If the rewrite fails, they are still unable to read the log.
 pub async fn bar_older_programs(core: Arc<Core>) {
     let raised =
-        core.view.clone().wait_for(|view| view.state.level > Level::FIRST).await.map(|view| view.state.level);
-    let Ok(text) = raised.map(|level| core.identity.to_toml_at(level)) else { return };
+        core.cluster.view.clone().wait_for(|view| view.state.level > Level::FIRST).await.map(|view| view.state.level);
+    let Ok(text) = raised.map(|level| core.cluster.identity.to_toml_at(level)) else { return };
     let written = match text {
         Ok(text) => {
             core.env.on_disk(move |disk| disk.rewrite_identity(&text)).await.map_err(|error| error.to_string())

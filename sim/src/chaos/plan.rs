@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_node::core::Limits;
+use cairn_node::limits::Limits;
 use cairn_node::node::RaftTimes;
 
 use crate::rng::SplitMix;

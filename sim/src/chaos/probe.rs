@@ -30,7 +30,7 @@ pub(super) async fn probe(desk: &Desk, name: &Name, rng: &SplitMix) -> anyhow::R
     let Some(command) = probe.command() else { return Ok(()) };
     let what = format!("{command:?}").chars().take_while(|c| c.is_alphanumeric()).collect::<String>();
     let sent = command.clone();
-    let proposed = leader.send(move |core| async move { core.propose_here(sent).await });
+    let proposed = leader.send(move |core| async move { core.cluster.propose_here(sent).await });
     let proposed = tokio::time::timeout(KEPT, proposed).await;
     desk.tally.call(format!("probe {what}"));
     match (command, proposed) {

@@ -251,19 +251,19 @@ impl Machine {
 
     /// Returns the node's applied revision, or `None` if no node is running.
     pub fn revision(&self) -> Option<u64> {
-        self.node.borrow().as_ref().map(|node| node.core.view.borrow().state.revision)
+        self.node.borrow().as_ref().map(|node| node.core.cluster.view.borrow().state.revision)
     }
 
     /// Returns the name of the leader that the node follows.
     pub fn leader(&self) -> Option<String> {
         let node = self.node.borrow();
         let core = &node.as_ref()?.core;
-        core.leader().map(|leader| core.name_of(leader))
+        core.cluster.leader().map(|leader| core.cluster.name_of(leader))
     }
 
     /// Returns the current term if the node is the leader.
     pub fn leads(&self) -> Option<u64> {
-        self.node.borrow().as_ref()?.core.leading()
+        self.node.borrow().as_ref()?.core.cluster.leading()
     }
 
     /// Whether the node is running but has learnt of no member since it joined, because it has neither a log nor a
@@ -271,14 +271,14 @@ impl Machine {
     pub fn knows_no_member(&self) -> bool {
         let node = self.node.borrow();
         node.as_ref().is_some_and(|node| {
-            let metrics = node.core.raft_metrics.borrow_watched();
+            let metrics = node.core.cluster.raft_metrics.borrow_watched();
             metrics.last_log_index.is_none() && metrics.snapshot.is_none()
         })
     }
 
     /// Returns the node's vote, or `None` if no node is running or it has not read its vote yet.
     pub fn vote(&self) -> Option<Vote> {
-        let vote = self.node.borrow().as_ref()?.core.raft_metrics.borrow_watched().vote;
+        let vote = self.node.borrow().as_ref()?.core.cluster.raft_metrics.borrow_watched().vote;
         (vote.leader_id.term > 0).then_some(vote)
     }
 

@@ -11,11 +11,11 @@ use cairn_store::segment::{Ack, Version};
 
 use super::Save;
 use super::transfer::Transfer;
+use crate::archive::archive;
 use crate::core::Core;
-use crate::errand::{Errand, Report};
 use crate::planning::candidates;
+use crate::raft::rpc::{Errand, Report};
 use crate::tier::TierError;
-use crate::tier::archive::archive;
 use crate::tier::deposit::deposit;
 
 impl Save {
@@ -29,8 +29,8 @@ impl Save {
         if self.request.ack != Ack::Global {
             return Ok(());
         }
-        core.tier.wait_for_first_check(&core.env).await;
-        if core.reaches_tier(state, core.me()) || archivist_for(core, state, wish).is_some() {
+        core.tier.wait_for_first_check().await;
+        if core.tier.is_writable_by(state, core.me()) || archivist_for(core, state, wish).is_some() {
             return Ok(());
         }
         Err(self.nobody_reaches("no node that can take a copy can reach it"))
@@ -57,15 +57,15 @@ impl Save {
         let holder = holder.ok_or_else(|| self.nobody_reaches("no live holder can reach it"))?;
         // Slow global storage must not block other saves.
         transfer.release_permit();
-        tracing::info!(name = %request.name, request = %request.request, by = %core.name_of(holder.node), "uploading to global storage");
+        tracing::info!(name = %request.name, request = %request.request, by = %core.cluster.name_of(holder.node), "uploading to global storage");
         if holder.node == core.me() {
             let permit = meter.while_queued(&core.env, core.tier.foreground_uploads.acquire());
             let _permit = transfer.keep_while(permit).await?;
-            let done = transfer.keep_while(deposit(core, holder.copy, core.limits.payload(), meter)).await?;
+            let done = transfer.keep_while(deposit(&core.tier, holder.copy, core.limits.payload(), meter)).await?;
             core.tier.record_upload(done.as_ref().map(drop));
             return done.map(Some).map_err(not_reached);
         }
-        let errand = core.delegate(holder.node, Errand::Deposit { copy: holder.copy });
+        let errand = core.errands.delegate(holder.node, Errand::Deposit { copy: holder.copy });
         match transfer.keep_while(meter.while_queued(&core.env, errand)).await? {
             Ok(Report::Deposited(receipt)) => Ok(Some(receipt)),
             Ok(other) => Err(not_reached(TierError::Unreached(format!("{other:?}")))),
@@ -98,18 +98,18 @@ impl Save {
             return Ok(saved);
         }
         let Self { core, request, meter } = self;
-        let state = core.read(self.deadline()).await.map_err(Error::unknown)?.state;
+        let state = core.cluster.read(self.deadline()).await.map_err(Error::unknown)?.state;
         if is_archived(&state, saved.segment, saved.version) {
             return Ok(Saved { archived: true, ..saved });
         }
         let done = match archivist(core, &state, saved.segment, saved.version) {
             Some(node) if node == core.me() => {
                 let limits = core.limits.payload();
-                archive(core, saved.segment, saved.version, limits, meter).await.map_err(|e| e.to_string())
+                archive(&core.transfers, saved.segment, saved.version, limits, meter).await.map_err(|e| e.to_string())
             }
             Some(node) => {
                 let errand = Errand::Archive { segment: saved.segment, version: saved.version };
-                let done = meter.while_queued(&core.env, core.delegate(node, errand)).await;
+                let done = meter.while_queued(&core.env, core.errands.delegate(node, errand)).await;
                 done.map(drop).map_err(|error| error.message)
             }
             // The version has been removed meanwhile.
@@ -118,7 +118,7 @@ impl Save {
         };
         match done {
             Ok(()) => {
-                let state = core.read(self.deadline()).await.map_err(Error::unknown)?.state;
+                let state = core.cluster.read(self.deadline()).await.map_err(Error::unknown)?.state;
                 if is_archived(&state, saved.segment, saved.version) {
                     return Ok(Saved { archived: true, ..saved });
                 }
@@ -147,7 +147,7 @@ impl Save {
 
 /// Chooses a target that can upload its copy to global storage.
 pub(super) fn archivist_for(core: &Core, state: &State, wish: &Wish) -> Option<NodeId> {
-    let others = state.members.keys().copied().filter(|node| !core.reaches_tier(state, *node));
+    let others = state.members.keys().copied().filter(|node| !core.tier.is_writable_by(state, *node));
     let without = wish.without.iter().copied().chain(others).collect();
     place(&candidates(state), &Wish { count: 1, without, ..wish.clone() }).first().copied()
 }
@@ -167,7 +167,7 @@ fn is_listed(state: &State, segment: SegmentId, version: Version) -> bool {
 /// Chooses a node that can reach global storage to finish archiving: this node, else a live holder, else any other.
 fn archivist(core: &Arc<Core>, state: &State, segment: SegmentId, version: Version) -> Option<NodeId> {
     let record = state.version(segment, version)?;
-    let reaches = |node: &NodeId| state.stays(*node) && core.reaches_tier(state, *node);
+    let reaches = |node: &NodeId| state.stays(*node) && core.tier.is_writable_by(state, *node);
     let holders = record.durable().map(|copy| copy.node);
     let all = [core.me()].into_iter().chain(holders).chain(state.tiers.keys().copied());
     all.into_iter().find(reaches)

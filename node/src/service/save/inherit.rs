@@ -21,7 +21,8 @@ impl Save {
             return Ok(state);
         }
         if state.is_up(owner) {
-            let message = format!("node {} is running this save or has only just stopped", core.name_of(owner));
+            let message =
+                format!("node {} is running this save or has only just stopped", core.cluster.name_of(owner));
             return Err(Error::unavailable(message));
         }
         let id = segment.id;
@@ -31,7 +32,7 @@ impl Save {
             // The other node was faster. The next try finds its result.
             return Err(Error::unavailable(format!("the save continued on another node: {refused}")));
         }
-        Ok(core.read(deadline).await?.state)
+        Ok(core.cluster.read(deadline).await?.state)
     }
 
     /// Whether an earlier try of this request registered the segment.

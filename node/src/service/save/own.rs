@@ -21,14 +21,14 @@ pub(super) async fn keep_own<T>(order: Order, listener: &mpsc::Sender<T>) -> Res
     let copy = core.env.copy_id();
     let kept = keep(order, copy, listener).await;
     if kept.is_err() {
-        core.discard(copy).await;
+        core.storage.discard(copy).await;
     }
     kept
 }
 
 async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
     let Order { core, request, target, source, mut table, .. } = order;
-    let spare = core.reserve();
+    let spare = core.storage.space.reserve();
     let adopt = move |disk: &Disk| disk.adopt(&source.file, source.opened.as_ref(), copy, spare);
     core.env.on_disk(adopt).await.map_err(|e| failed(&core, &e))?;
     crash_point!("own.adopted");
@@ -43,7 +43,7 @@ async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Resu
         None => return Err(Error::unavailable("the node is stopping")),
     };
     let toc = Toc {
-        cluster: core.identity.cluster,
+        cluster: core.cluster.id(),
         node: core.me(),
         copy,
         segment: target.segment,
@@ -52,12 +52,12 @@ async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Resu
         epoch: target.epoch,
         digest: table.digest(),
         table: BlockTable::clone(&table),
-        until: core.commit_window(),
+        until: core.cluster.commit_window(),
     };
     if listener.is_closed() {
         return Err(over());
     }
-    let receipt = core.publish(toc).await.map_err(|e| failed(&core, &e))?;
+    let receipt = core.storage.publish(toc).await.map_err(|e| failed(&core, &e))?;
     crash_point!("own.published");
     Ok(receipt)
 }
@@ -70,6 +70,6 @@ fn failed(core: &Core, error: &io::Error) -> Error {
         | io::ErrorKind::InvalidData
         | io::ErrorKind::UnexpectedEof => source_failed(&error.to_string()),
         io::ErrorKind::StorageFull => no_room(),
-        _ => core.storage_failed(error, ""),
+        _ => core.storage.storage_failed(error, ""),
     }
 }

@@ -9,6 +9,7 @@ use cairn_store::segment::{Ack, Epoch, Segment, Version};
 use uuid::Uuid;
 
 use super::{Save, WAIT_MAX, until};
+use crate::service::errors;
 
 impl Save {
     /// Returns the result of this request if any node committed it, even if the version has since been removed.
@@ -55,7 +56,7 @@ impl Save {
                 let message = format!("a save of {name} with this request id was refused before");
                 Some(Error::new(Code::Conflict, message).hint("save with a new request id"))
             }
-            rejection => self.core.answer(name, Err(rejection.clone())).err(),
+            rejection => errors::answer(&self.core, name, Err(rejection.clone())).err(),
         }
     }
 
@@ -94,7 +95,7 @@ impl Save {
         let (core, deadline) = (&self.core, self.deadline());
         let unsettled = |error| Err(Error { retryable: true, ..error }.unknown());
         // Without a quorum, the empty commit could be committed later and would then fail a retry of the save.
-        if core.stop.is_set() || core.read(deadline).await.is_err() {
+        if core.stop.is_set() || core.cluster.read(deadline).await.is_err() {
             return unsettled(error);
         }
         let nothing = Commit {
@@ -113,17 +114,18 @@ impl Save {
         // An earlier try may have had a longer time-out. The rejection must be remembered until its commit has
         // expired.
         let request = until(core, self.step("commit"), deadline + WAIT_MAX);
-        let ruled_out = core.propose(Command::Commit { request, commit: nothing }, deadline).await;
+        let ruled_out = core.cluster.propose(Command::Commit { request, commit: nothing }, deadline).await;
         match ruled_out {
             // Rejected as intended, or an earlier try already has a reply.
-            Ok(Ok(_) | Err(Rejection::NoSuchSegment | Rejection::RequestMismatch)) => match core.read(deadline).await
-            {
-                Ok(view) => match self.committed(&view.state) {
-                    Some(saved) => self.archived(saved).await,
-                    None => Err(error),
-                },
-                Err(_) => unsettled(error),
-            },
+            Ok(Ok(_) | Err(Rejection::NoSuchSegment | Rejection::RequestMismatch)) => {
+                match core.cluster.read(deadline).await {
+                    Ok(view) => match self.committed(&view.state) {
+                        Some(saved) => self.archived(saved).await,
+                        None => Err(error),
+                    },
+                    Err(_) => unsettled(error),
+                }
+            }
             // The cluster has not recorded a reply.
             Ok(Err(_)) | Err(_) => unsettled(error),
         }

@@ -19,23 +19,19 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
 use super::global::archivist_for;
 use super::own::keep_own;
+use super::push::{push_with_retries, until_lost};
 use super::{Target, describe_unable};
 use crate::core::Core;
 use crate::data::digest::table_of;
-use crate::data::push::{PushError, TableWatch, push};
+use crate::data::push::{PushError, TableWatch};
 use crate::env::ReadAt;
 use crate::jobs::Meter;
 use crate::planning::candidates;
-use crate::raft::rpc;
-use crate::storage::{RENEW_BEFORE, Renewal};
+use crate::raft::rpc::{self, Renewal};
+use crate::storage::RENEW_BEFORE;
 
 /// Interval at which a waiting save checks for receipts that are about to expire.
 const RENEW_EVERY: Duration = Duration::from_secs(300);
-
-/// Number of pushes to a busy target before it is replaced.
-const BUSY_TRIES: u32 = 4;
-/// Delay before a busy target is retried, in addition to the time that it takes to refuse.
-const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A spool file. It is opened once and held open until the save ends (R13).
 #[derive(Clone)]
@@ -184,7 +180,7 @@ impl Transfer {
 
     /// Waits until one of the other current holders is up and not draining.
     fn until_elsewhere(&self) -> impl Future<Output = ()> + use<> {
-        let (core, mut view) = (&self.order.core, self.order.core.view.clone());
+        let (core, mut view) = (&self.order.core, self.order.core.cluster.view.clone());
         let others: Vec<NodeId> = self.receipts.keys().copied().filter(|node| *node != core.me()).collect();
         async move {
             if view.wait_for(|view| others.iter().any(|node| view.state.stays(*node))).await.is_err() {
@@ -207,7 +203,7 @@ impl Transfer {
     /// Returns the other nodes that have issued a receipt.
     pub(super) fn replicas(&self) -> Vec<Replica> {
         let core = &self.order.core;
-        let view = core.view.borrow();
+        let view = core.cluster.view.borrow();
         let replica =
             |node: &NodeId| Some(Replica { node: view.state.name_of(*node)?.clone(), state: CopyState::Durable });
         self.receipts.keys().filter(|node| **node != core.me()).filter_map(replica).collect()
@@ -218,7 +214,7 @@ impl Transfer {
         loop {
             let (core, me) = (self.order.core.clone(), self.order.core.me());
             let state = core.now().state;
-            let reaches = |node: &NodeId| core.reaches_tier(&state, *node);
+            let reaches = |node: &NodeId| core.tier.is_writable_by(&state, *node);
             let own = self.receipts.get(&me).filter(|own| reaches(&own.node));
             let found = own.or_else(|| self.receipts.values().find(|receipt| reaches(&receipt.node)));
             if let Some(found) = found {
@@ -234,7 +230,7 @@ impl Transfer {
     /// Whether the save needs another target because no current or pending holder can reach global storage.
     fn lacks_archivist(&self, state: &State) -> bool {
         let core = &self.order.core;
-        let reaches = |node: &NodeId| core.reaches_tier(state, *node);
+        let reaches = |node: &NodeId| core.tier.is_writable_by(state, *node);
         self.order.request.ack == Ack::Global
             && !reaches(&core.me())
             && !self.pending.iter().any(reaches)
@@ -247,7 +243,7 @@ impl Transfer {
             return;
         }
         let (core, segment) = (self.order.core.clone(), self.order.target.segment);
-        let pushed = core.pushed.hold(segment, version);
+        let pushed = core.transfers.pushed.hold(segment, version);
         core.env.clone().spawn(async move {
             let _pushed = pushed;
             let confirm_all = async {
@@ -258,14 +254,14 @@ impl Transfer {
                         continue;
                     };
                     // A copy whose confirmation fails is orphaned.
-                    let _ = core.confirm(segment, version, table.digest(), receipt).await;
+                    let _ = core.cluster.confirm(segment, version, table.digest(), receipt).await;
                 }
             };
             tokio::select! {
                 biased;
                 () = confirm_all => {}
                 // The version has been removed and needs no more copies.
-                () = core.until_deleted(segment, version) => {}
+                () = core.cluster.until_deleted(segment, version) => {}
             }
         });
     }
@@ -305,7 +301,7 @@ impl Transfer {
 
     fn give_up(&mut self, node: NodeId, why: &str) {
         let (core, request) = (&self.order.core, &self.order.request);
-        let target = core.name_of(node);
+        let target = core.cluster.name_of(node);
         tracing::warn!(name = %request.name, request = %request.request, %target, why, "failed to push to a target");
         self.reasons.push(format!("{target}: {why}"));
         self.wish.without.insert(node);
@@ -336,10 +332,10 @@ impl Transfer {
         let mut kept = true;
         for Receipt { copy, node, until } in old {
             let renewed = if node == core.me() {
-                core.renew(copy, time).await
+                core.storage.renew(copy, time).await
             } else {
                 let ask = |peer: rpc::PeerClient| async move { peer.renew(rpc::context(), copy, time).await };
-                core.links.ask(node, core.limits.idle, ask).await.unwrap_or(Renewal::NotNow)
+                core.cluster.links.ask(node, core.limits.idle, ask).await.unwrap_or(Renewal::NotNow)
             };
             match renewed {
                 Renewal::Renewed(receipt) => drop(self.receipts.insert(node, receipt)),
@@ -438,44 +434,6 @@ impl Transfer {
         }
         Error::new(Code::Durability, message).hint("see `cairn node ls`; add nodes, or lower --replicas")
     }
-}
-
-/// Waits until a node is marked down and the push to it has stalled. This is faster than the connection's time-out,
-/// but a push that makes progress outweighs late heartbeats.
-async fn until_lost(core: &Core, node: NodeId, meter: &Meter) {
-    let (mut done, mut since) = (meter.done(), core.env.clock.now());
-    loop {
-        core.env.clock.sleep(core.limits.down_after / 4).await;
-        let now = core.env.clock.now();
-        let is_up = core.view.borrow().state.is_up(node);
-        if is_up || meter.done() != done {
-            (done, since) = (meter.done(), now);
-        }
-        if !is_up && now.saturating_sub(since) >= core.limits.down_after {
-            return;
-        }
-    }
-}
-
-/// Pushes to a target and retries while it is busy, because a busy target still has space.
-async fn push_with_retries(
-    core: &Core,
-    node: NodeId,
-    what: Push,
-    source: Arc<dyn ReadAt>,
-    table: TableWatch,
-    meter: Arc<Meter>,
-) -> Result<Receipt, PushError> {
-    for _ in 1..BUSY_TRIES {
-        match push(core, node, what.clone(), source.clone(), table.clone(), meter.clone()).await {
-            Err(error) if error.is_busy() => {
-                meter.tick(1);
-                core.env.clock.sleep(BUSY_RETRY_DELAY).await;
-            }
-            done => return done,
-        }
-    }
-    push(core, node, what, source, table, meter).await
 }
 
 /// Hashes the source concurrently with the pushes, so that they share the page cache.

@@ -21,12 +21,12 @@ use openraft::type_config::alias::{InstantOf, SerdeInstantOf};
 use openraft::{Instant, ReadPolicy};
 use tarpc::client::RpcError;
 
-use super::rpc::{Decided, NotNow, PeerClient, context};
-use super::types::{AppEntry, LogId};
-use super::{Types, View};
-use crate::contact::ADVICE;
-use crate::core::Core;
-use crate::links::AskError;
+use super::Cluster;
+use super::contact::ADVICE;
+use super::links::AskError;
+use crate::raft::rpc::{Decided, NotNow, PeerClient, context};
+use crate::raft::types::{AppEntry, LogId};
+use crate::raft::{Types, View};
 
 /// Mean delay before a retry. Most retries add jitter.
 const RETRY_DELAY: Duration = Duration::from_millis(60);
@@ -47,7 +47,7 @@ const COMMAND_BYTES_MAX: u64 = 64 << 10;
 /// of versions.
 const READMIT_BYTES_MAX: u64 = 256 << 10;
 
-impl Core {
+impl Cluster {
     /// Proposes a command and waits for its reply, until `deadline` on the env's clock.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ impl Core {
     /// Proposes a command and also waits until this node has applied it, so that later requests to this node see it.
     ///
     /// # Errors
-    /// See [`Core::propose`].
+    /// See [`Cluster::propose`].
     pub async fn propose_and_see(&self, command: Command, deadline: Duration) -> Result<Reply, Error> {
         let Decided { reply, at } = self.decide(command, deadline).await?;
         // The command is committed even if this node does not apply it in time.
@@ -248,7 +248,7 @@ impl Core {
         let Some(term) = self.leading() else {
             return Err(NotNow::NotLeader(self.leader()));
         };
-        if takes_space(&command) && self.nearly_full() {
+        if takes_space(&command) && self.space.is_low() {
             return Err(NotNow::Full);
         }
         // The lock keeps membership changes from being appended between the comparison below and the raise.
@@ -344,26 +344,26 @@ struct Search {
 }
 
 impl Search {
-    fn begin(core: &Core) -> Self {
-        Self { begun: core.env.clock.now(), redirect: None, turns: 0 }
+    fn begin(cluster: &Cluster) -> Self {
+        Self { begun: cluster.env.clock.now(), redirect: None, turns: 0 }
     }
 
     /// Returns the most recently reported leader. After `LOST_AFTER` without success, alternates between it and a
     /// random member, which can point to the leader. A node that restarted at a new address may have no other way to
     /// find the leader, because the leader cannot reach it.
-    fn next(&mut self, core: &Core) -> Option<NodeId> {
+    fn next(&mut self, cluster: &Cluster) -> Option<NodeId> {
         if self.redirect.is_some() {
             return self.redirect.take();
         }
         self.turns += 1;
-        let known = core.leader();
-        let lost = core.env.clock.now().saturating_sub(self.begun) >= LOST_AFTER;
+        let known = cluster.leader();
+        let lost = cluster.env.clock.now().saturating_sub(self.begun) >= LOST_AFTER;
         if !lost || (known.is_some() && self.turns.is_multiple_of(2)) {
             return known;
         }
-        let view = core.view.borrow();
-        let others: Vec<NodeId> = view.state.members.keys().copied().filter(|id| *id != core.me()).collect();
-        let drawn = core.env.rng.next() % u64::try_from(others.len().max(1)).unwrap_or(1);
+        let view = cluster.view.borrow();
+        let others: Vec<NodeId> = view.state.members.keys().copied().filter(|id| *id != cluster.me()).collect();
+        let drawn = cluster.env.rng.next() % u64::try_from(others.len().max(1)).unwrap_or(1);
         others.get(usize::try_from(drawn).unwrap_or(0)).copied().or(known)
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{RPCOption, RPCTypes, v2::RaftNetworkV2};
+use openraft::network::v2::RaftNetworkV2;
+use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
@@ -16,12 +17,12 @@ use openraft::{AnyError, OptionalSend, RaftNetworkFactory};
 use tarpc::client::RpcError;
 use tokio::sync::oneshot;
 
-use super::machine::Snapshot;
-use super::rpc::{PeerClient, Stopped, context};
-use super::types::{Peer, Types, Vote};
-use crate::data;
+use super::links::{LinkError, Links, Port};
+use super::snapshot;
 use crate::env::Env;
-use crate::links::{LinkError, Links};
+use crate::raft::machine::Snapshot;
+use crate::raft::rpc::{PeerClient, Stopped, context};
+use crate::raft::types::{Peer, Types, Vote};
 
 /// Creates connections for Raft.
 pub struct Network {
@@ -174,10 +175,10 @@ impl RaftNetworkV2<Types> for Link {
         let work = async {
             let stream = self
                 .links
-                .dial(self.target, crate::links::Port::Data, Some(&self.node))
+                .dial(self.target, Port::Data, Some(&self.node))
                 .await
                 .map_err(|e| StreamingError::Unreachable(Unreachable::new(&e)))?;
-            data::snapshot::send(&self.env, stream, vote, snapshot, option.hard_ttl())
+            snapshot::send(&self.env, stream, vote, snapshot, option.hard_ttl())
                 .await
                 .map(|reply| SnapshotResponse::new(reply.vote))
                 .map_err(|e| StreamingError::Network(NetworkError::new(&AnyError::error(e))))

@@ -6,23 +6,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_store::digest::{BLOCK_BYTES, block_count, block_len};
 use cairn_store::disk::{Toc, forget_cached, is_unreadable};
-use cairn_store::id::{CopyId, NodeId, SegmentId};
+use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::meta::{Command, Finding};
 use cairn_store::segment::{Copy, CopyState, Segment};
-use serde::{Deserialize, Serialize};
 
-use crate::core::Core;
-use crate::env::{Disk, Pace, PayloadLimits, ReadAt};
+use super::Storage;
+use crate::env::{Disk, Pace, PayloadLimits, ReadAt, is_transient};
 use crate::jobs::Meter;
-use crate::raft::rpc;
-use crate::storage::is_transient;
+use crate::raft::rpc::Verdict;
 
 /// Maximum number of concurrent background verifications. Further requests are dropped, and recur later.
 const VERIFICATIONS_MAX: usize = 8;
 
 /// The copies that are being verified in the background. Each has at most one verification at a time.
 #[derive(Clone, Debug, Default)]
-pub struct Verifications(Arc<Mutex<BTreeSet<CopyId>>>);
+pub(super) struct Verifications(Arc<Mutex<BTreeSet<CopyId>>>);
 
 /// Marks a copy as being verified until it is dropped.
 struct Verification {
@@ -48,21 +46,8 @@ impl Drop for Verification {
     }
 }
 
-/// The result of verifying a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
-    /// Every block matches.
-    Good,
-    /// The copy is damaged or unreadable.
-    Corrupt,
-    /// There is no such copy.
-    Missing,
-    /// The copy could not be verified for now.
-    Unknown,
-}
-
 /// Reads a whole copy and verifies it against its block table.
-pub async fn verify(core: &Core, copy: CopyId, meter: Arc<Meter>) -> Verdict {
+pub async fn verify(storage: &Storage, copy: CopyId, meter: Arc<Meter>) -> Verdict {
     let check = move |disk: &Disk| {
         let read = Reading::open(disk, copy).and_then(|mut reading| {
             loop {
@@ -74,24 +59,24 @@ pub async fn verify(core: &Core, copy: CopyId, meter: Arc<Meter>) -> Verdict {
         });
         Ok(verdict_of(disk, copy, read))
     };
-    core.count_verdict(core.env.on_disk(check).await.unwrap_or(Verdict::Unknown))
+    storage.count_verdict(storage.env.on_disk(check).await.unwrap_or(Verdict::Unknown))
 }
 
 /// Like [`verify`], but reads at most `limits.rate_max` bytes per second.
-pub async fn verify_slowly(core: &Core, copy: CopyId, limits: PayloadLimits, meter: &Meter) -> Verdict {
-    let mut pace = Pace::new(limits, core.env.clock.now());
+pub async fn verify_slowly(storage: &Storage, copy: CopyId, limits: PayloadLimits, meter: &Meter) -> Verdict {
+    let mut pace = Pace::new(limits, storage.env.clock.now());
     let open = move |disk: &Disk| {
         let reading = Reading::open(disk, copy)?;
         // Verify the data on the disk, not in the page cache.
         forget_cached(reading.source.as_ref());
         Ok(reading)
     };
-    let opened = core.env.on_disk(open).await;
+    let opened = storage.env.on_disk(open).await;
     let read = async {
         let mut reading = opened?;
         loop {
             let step;
-            (reading, step) = core
+            (reading, step) = storage
                 .env
                 .blocking(move || {
                     let step = reading.read(BLOCKS_PER_STEP);
@@ -101,18 +86,18 @@ pub async fn verify_slowly(core: &Core, copy: CopyId, limits: PayloadLimits, met
             match step? {
                 Read::More(bytes) => {
                     meter.tick(bytes);
-                    let now = core.env.clock.now();
+                    let now = storage.env.clock.now();
                     // Ignore the minimum rate: a slow disk does not make the copy bad.
                     let _ = pace.moved(bytes, now);
-                    core.env.clock.sleep(pace.early(now)).await;
+                    storage.env.clock.sleep(pace.early(now)).await;
                 }
                 Read::End(good) => return Ok(good),
             }
         }
     };
     let read = read.await;
-    let verdict = core.env.on_disk(move |disk| Ok(verdict_of(disk, copy, read))).await;
-    core.count_verdict(verdict.unwrap_or(Verdict::Unknown))
+    let verdict = storage.env.on_disk(move |disk| Ok(verdict_of(disk, copy, read))).await;
+    storage.count_verdict(verdict.unwrap_or(Verdict::Unknown))
 }
 
 /// Converts the result of reading a copy into a verdict.
@@ -185,7 +170,7 @@ impl Reading {
     }
 }
 
-impl Core {
+impl Storage {
     /// Counts a corrupt verdict in the metrics and returns the verdict.
     fn count_verdict(&self, verdict: Verdict) -> Verdict {
         if verdict == Verdict::Corrupt {
@@ -197,21 +182,11 @@ impl Core {
     /// Verifies a suspect local copy in the background, unless it is already being verified.
     pub fn suspect(self: &Arc<Self>, copy: CopyId) {
         let Some(check) = self.verifications.begin(copy) else { return };
-        let core = self.clone();
+        let storage = self.clone();
         self.env.spawn(async move {
             let _check = check;
-            let verdict = verify(&core, copy, Arc::default()).await;
-            core.act_on(copy, None, verdict).await;
-        });
-    }
-
-    /// Asks a holder to verify its copy, without waiting for the result.
-    pub fn request_verification(self: &Arc<Self>, holder: NodeId, copy: CopyId) {
-        let core = self.clone();
-        self.env.spawn(async move {
-            let ask = |peer: rpc::PeerClient| async move { peer.suspect(rpc::context(), copy).await };
-            // If this request is lost, the holder gets another chance to notice when it next serves the copy.
-            let _ = core.links.ask(holder, core.limits.idle, ask).await;
+            let verdict = verify(&storage, copy, Arc::default()).await;
+            storage.act_on(copy, None, verdict).await;
         });
     }
 
@@ -225,11 +200,11 @@ impl Core {
         };
         // Catch up, because the reporter may have newer state. Without a leader, the collector reports the copy
         // later.
-        let _ = self.read(self.env.clock.now() + self.limits.idle).await;
-        let state = self.now().state;
+        let _ = self.cluster.read(self.env.clock.now() + self.limits.idle).await;
+        let state = self.cluster.now().state;
         // Match only durable copies: a quarantined copy appears missing to the next reader, which is not a new
         // finding.
-        let me = self.me();
+        let me = self.cluster.me();
         let mine = move |c: &Copy| c.id == copy && c.node == me && c.state == CopyState::Durable;
         let found_in = move |segment: &Segment| {
             let version = segment.versions.iter().find(|(_, record)| record.copies.iter().any(mine))?;
@@ -249,7 +224,7 @@ impl Core {
             return;
         }
         let catalogue = self.env.catalogue.clone();
-        let guard = self.storage.deleting.lock().await;
+        let guard = self.deleting.lock().await;
         let quarantined = self.env.on_disk(move |disk| {
             // The `.toc` itself may be corrupt, in which case only the catalogue describes the copy.
             let held = match referenced {
@@ -271,14 +246,14 @@ impl Core {
                 return;
             }
             Err(e) => {
-                self.stop.fault(format!("failed to quarantine a bad copy: {e}"));
+                self.cluster.stop.fault(format!("failed to quarantine a bad copy: {e}"));
                 return;
             }
         }
         tracing::error!(%copy, ?finding, "a local copy is corrupt or missing");
         if let Some((segment, version)) = referenced {
             let deadline = self.env.clock.now() + self.limits.idle;
-            let _ = self.propose(Command::Lose { segment, version, copy, finding }, deadline).await;
+            let _ = self.cluster.propose(Command::Lose { segment, version, copy, finding }, deadline).await;
         }
     }
 }

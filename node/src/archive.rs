@@ -11,63 +11,64 @@ use cairn_store::id::SegmentId;
 use cairn_store::meta::{Command, Rejection, State};
 use cairn_store::segment::{CopyState, Segment, Version, VersionRecord};
 
-use super::deposit::{deposit, same};
-use super::{TierError, call, is_there};
-use crate::core::Core;
+use crate::data::Transfers;
 use crate::env::{ObjectError, Objects, PayloadLimits};
-use crate::errand::fetch_copy;
+use crate::fetch::register::fetch_copy;
 use crate::jobs::Meter;
+use crate::tier::deposit::{deposit, same};
+use crate::tier::{TierError, call, is_there};
 
 /// Archives a version, skipping the steps that are already done. Does nothing if the version has been removed.
 ///
 /// # Errors
 /// See [`TierError`]. Partial results are either reused or swept.
 pub async fn archive(
-    core: &Arc<Core>,
+    transfers: &Transfers,
     segment: SegmentId,
     version: Version,
     limits: PayloadLimits,
     meter: &Arc<Meter>,
 ) -> Result<(), TierError> {
-    let (objects, tier) = core.tier.reached()?;
+    let (objects, tier) = transfers.tier.reached()?;
     // Use a linearizable read: stale state could report the version as removed to a waiting caller.
-    let state = core.read(core.env.clock.now() + core.limits.idle).await.map_err(TierError::Cluster)?.state;
+    let deadline = transfers.env.clock.now() + transfers.limits.idle;
+    let state = transfers.cluster.read(deadline).await.map_err(TierError::Cluster)?.state;
     let Some((segment, record)) = known(&state, segment, version) else { return Ok(()) };
-    let (cluster, here) = (core.identity.cluster, (tier, core.identity.cluster));
+    let (cluster, here) = (transfers.cluster.id(), (tier, transfers.cluster.id()));
     let good = |object: &&Object| object.state == CopyState::Durable && (object.tier, object.cluster) == here;
     let receipt = match state.object_of(segment.id, version).filter(good) {
         Some(object) if object.published => return Ok(()),
         // The object is already referenced, so the expiry of its receipt does not matter.
-        Some(object) => ObjectReceipt { object: object.id, tier, until: core.commit_window() },
+        Some(object) => ObjectReceipt { object: object.id, tier, until: transfers.cluster.commit_window() },
         None => {
-            let mine = record.durable().find(|copy| copy.node == core.me()).map(|copy| copy.id);
+            let mine = record.durable().find(|copy| copy.node == transfers.cluster.me()).map(|copy| copy.id);
             let copy = match mine {
                 Some(copy) => copy,
                 // No holder can reach global storage. Fetch an extra copy, which is retired later as surplus.
-                None => fetch_copy(core, segment.id, version, meter).await.map_err(TierError::Cluster)?,
+                None => fetch_copy(transfers, segment.id, version, meter).await.map_err(TierError::Cluster)?,
             };
-            deposit(core, copy, limits, meter).await?
+            deposit(&transfers.tier, copy, limits, meter).await?
         }
     };
     crash_point!("archive.deposited");
     let stem = Stem { cluster, segment: segment.id, version, digest: record.digest, object: receipt.object };
-    publish(core, &*objects, &state, segment, record, &stem).await?;
-    if !is_there(core, &*objects, tier).await {
-        core.tier.spent(receipt.object);
+    publish(transfers, &*objects, &state, segment, record, &stem).await?;
+    if !is_there(&transfers.tier, &*objects, tier).await {
+        transfers.tier.spent(receipt.object);
         return Err(TierError::Changed);
     }
     crash_point!("archive.published");
     let command = Command::Deposited { segment: segment.id, version, digest: record.digest, receipt };
-    match core.propose_and_see(command, core.env.clock.now() + core.limits.idle).await {
+    match transfers.cluster.propose_and_see(command, transfers.env.clock.now() + transfers.limits.idle).await {
         // If another node was faster or the version has been removed, this object is orphaned.
         Ok(Ok(_) | Err(Rejection::Archived | Rejection::NoSuchVersion(_) | Rejection::NoSuchSegment)) => {
             tracing::info!(name = %segment.name, %version, object = %receipt.object, "archived a version in global storage");
             // If the object is lost later, a new one replaces it.
-            core.tier.spent(receipt.object);
+            transfers.tier.spent(receipt.object);
             Ok(())
         }
         Ok(Err(rejection)) => {
-            core.tier.spent(receipt.object);
+            transfers.tier.spent(receipt.object);
             Err(TierError::Rejected(rejection))
         }
         Err(error) => Err(TierError::Cluster(error)),
@@ -81,7 +82,7 @@ fn known(state: &State, segment: SegmentId, version: Version) -> Option<(&Arc<Se
 
 /// Writes the manifest, which marks the object as a committed version. Idempotent.
 async fn publish(
-    core: &Core,
+    transfers: &Transfers,
     objects: &dyn Objects,
     state: &State,
     segment: &Segment,
@@ -93,26 +94,26 @@ async fn publish(
     let encoded = manifest.encode().map_err(|e| TierError::Store(ObjectError::Failed(e.to_string())))?;
     let key = stem.key(Part::Manifest).to_string();
     let encoded = Bytes::from(encoded);
-    if call(core, objects.create(&key, encoded.clone())).await? {
-        return if objects.compares() { Ok(()) } else { same(core, objects, &key, &encoded).await };
+    if call(&transfers.env, objects.create(&key, encoded.clone())).await? {
+        return if objects.compares() { Ok(()) } else { same(&transfers.tier, objects, &key, &encoded).await };
     }
     // An earlier try wrote the manifest, possibly with other labels or another retention count.
-    let size = call(core, objects.size(&key)).await?;
+    let size = call(&transfers.env, objects.size(&key)).await?;
     let most = u64::try_from(MANIFEST_BYTES_MAX).unwrap_or(u64::MAX);
-    let bytes = call(core, objects.read(&key, 0..size.min(most))).await?;
+    let bytes = call(&transfers.env, objects.read(&key, 0..size.min(most))).await?;
     match Manifest::decode(&bytes) {
         Ok(found) if found.stem() == *stem && found.size == record.size => Ok(()),
         // The manifest was corrupted in transit. Its key belongs only to this object, so overwriting is safe.
-        _ => replace(core, objects, &key, encoded).await,
+        _ => replace(transfers, objects, &key, encoded).await,
     }
 }
 
-async fn replace(core: &Core, objects: &dyn Objects, key: &str, bytes: Bytes) -> Result<(), TierError> {
+async fn replace(transfers: &Transfers, objects: &dyn Objects, key: &str, bytes: Bytes) -> Result<(), TierError> {
     let put = async {
         let mut upload = objects.upload(key, bytes.len() as u64).await?;
         upload.part(bytes.clone()).await?;
         upload.finish().await
     };
-    call(core, put).await?;
-    same(core, objects, key, &bytes).await
+    call(&transfers.env, put).await?;
+    same(&transfers.tier, objects, key, &bytes).await
 }

@@ -1,6 +1,5 @@
 //! Transfers the replicated state to a member that is far behind, in checksummed frames of bounded size.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::Options;
@@ -10,9 +9,9 @@ use cairn_store::record::bincode_options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::pieces;
-use crate::core::Core;
-use crate::env::{Env, Stream};
+use super::Cluster;
+use crate::env::{Disk, Env, Stream};
+use crate::pieces;
 use crate::raft::machine::{SNAPSHOT_MARGIN, Snapshot};
 use crate::raft::message::{SnapshotHeader, SnapshotReply};
 use crate::raft::types::Vote;
@@ -41,17 +40,17 @@ pub async fn send(
 
 /// Receives and installs a snapshot. `head` is its first frame, which the caller has already read.
 pub async fn receive(
-    core: &Arc<Core>,
+    cluster: &Cluster,
     mut stream: Box<dyn Stream>,
     head: &[u8],
 ) -> Result<Box<dyn Stream>, WireError> {
     let head: SnapshotHeader = decode(head).map_err(WireError::Body)?;
     let mut loader = Loader::default();
     // The new snapshot must fit on the disk beside the current one.
-    let free = core.space_left().await.map_or(u64::MAX, |space| space.free);
+    let free = cluster.env.on_disk(Disk::space).await.map_or(u64::MAX, |space| space.free);
     let mut room = free.saturating_sub(SNAPSHOT_MARGIN);
     loop {
-        let piece = core.env.timeout(core.limits.idle, wire::receive_bytes(&mut stream)).await;
+        let piece = cluster.env.timeout(cluster.limits.idle, wire::receive_bytes(&mut stream)).await;
         let (kind, piece) = piece.ok_or_else(|| WireError::Io(std::io::ErrorKind::TimedOut.into()))??;
         if kind != Kind::SnapshotPiece as u16 {
             return Err(WireError::Kind { found: kind, wanted: Kind::SnapshotPiece as u16 });
@@ -59,19 +58,19 @@ pub async fn receive(
         if piece.is_empty() {
             break;
         }
-        let Some(left) = room.checked_sub(piece.len() as u64) else { return Err(no_room(core).await) };
+        let Some(left) = room.checked_sub(piece.len() as u64) else { return Err(no_room(cluster).await) };
         room = left;
         loader.add(&piece).map_err(|e| WireError::Body(e.to_string()))?;
     }
     let state = loader.finish().map_err(|e| WireError::Body(e.to_string()))?;
     // Everything in a snapshot is committed.
-    if head.last_log_id.is_some_and(|last| core.view.borrow().is_replaced_by(&last)) {
-        core.stop.fault(Fault::Forgotten);
+    if head.last_log_id.is_some_and(|last| cluster.view.borrow().is_replaced_by(&last)) {
+        cluster.stop.fault(Fault::Forgotten);
         return Err(WireError::Body(Fault::Forgotten.to_string()));
     }
     let vote = head.vote;
     let snapshot = Snapshot { meta: head.into_meta(), snapshot: state };
-    let installed = core.raft.install_full_snapshot(vote, snapshot).await;
+    let installed = cluster.raft.install_full_snapshot(vote, snapshot).await;
     let installed = installed.map(|reply| SnapshotReply { vote: reply.vote }).map_err(|e| e.to_string());
     let body = encode(&installed).map_err(WireError::Body)?;
     wire::send_bytes(&mut stream, Kind::SnapshotDone, &body).await?;
@@ -80,9 +79,9 @@ pub async fn receive(
 
 /// Rejects a snapshot that does not fit, after a delay because the leader retries immediately. The node keeps serving
 /// what it has.
-async fn no_room(core: &Core) -> WireError {
+async fn no_room(cluster: &Cluster) -> WireError {
     tracing::warn!("not enough disk space for a metadata snapshot: this node cannot catch up");
-    core.env.clock.sleep(core.limits.idle).await;
+    cluster.env.clock.sleep(cluster.limits.idle).await;
     WireError::Io(std::io::ErrorKind::StorageFull.into())
 }
 

@@ -11,7 +11,7 @@ use crate::env::{Env, Stream};
 const PIECE_BYTES: usize = 512 << 10;
 
 /// Sends all records. `limit` is the time-out for each frame.
-pub(super) async fn send(
+pub(crate) async fn send(
     env: &Env,
     stream: &mut Box<dyn Stream>,
     kind: Kind,

@@ -16,7 +16,7 @@ use cairn_store::level::Level;
 use tarpc::client::RpcError;
 use tokio::sync::watch;
 
-use crate::contact::Contacts;
+use super::contact::Contacts;
 use crate::env::{Env, Stream};
 use crate::identity::Identity;
 use crate::raft::View;

@@ -11,10 +11,8 @@ use std::time::Duration;
 use cairn_client::fault::Cause;
 use cairn_client::wire::RefusalCode;
 use cairn_store::id::NodeId;
-use openraft::async_runtime::WatchReceiver;
 
-use crate::core::Core;
-use crate::links::LinkError;
+use super::links::LinkError;
 
 /// Time for which a failed attempt is reported. Without a quorum, Raft retries every second or two.
 const RECENT: Duration = Duration::from_secs(10);
@@ -43,7 +41,7 @@ impl Contacts {
     }
 
     /// Returns the address and the error of the last attempt, if it was recent and failed.
-    fn failed(&self, node: NodeId, now: Duration) -> Option<(String, String)> {
+    pub(super) fn failed(&self, node: NodeId, now: Duration) -> Option<(String, String)> {
         let attempts = self.lock();
         let attempt = attempts.get(&node).filter(|attempt| now.saturating_sub(attempt.at) <= RECENT)?;
         Some((attempt.address.clone(), attempt.failed.clone()?))
@@ -92,24 +90,6 @@ pub fn explain(voters: usize, unreachable: &[Unreachable], moved: Option<(&str, 
         "{count} of {voters} voters do not answer at their known addresses: {each}{}",
         own.unwrap_or_default()
     ))
-}
-
-impl Core {
-    /// Returns why this node cannot reach a majority of the voters. `None` if it may reach one.
-    pub fn explain_no_quorum(&self) -> Option<String> {
-        let now = self.env.clock.now();
-        let voters: Vec<NodeId> =
-            self.raft_metrics.borrow_watched().membership_config.voter_ids().map(NodeId).collect();
-        let unreachable = voters.iter().filter(|voter| **voter != self.me()).filter_map(|voter| {
-            let (address, why) = self.links.contacts.failed(*voter, now)?;
-            Some(Unreachable { name: self.name_of(*voter), address, why })
-        });
-        let unreachable: Vec<_> = unreachable.collect();
-        let view = self.view.borrow();
-        let registered = view.state.members.get(&self.me()).map(|member| member.profile.rpc.as_str());
-        let moved = registered.filter(|old| *old != self.profile.rpc).map(|old| (old, self.profile.rpc.as_str()));
-        explain(voters.len(), &unreachable, moved)
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,139 @@
+//! This node's place in the cluster: Raft, the applied state, and the connections to other members.
+//!
+//! - [`propose`]: proposals to the leader, and linearizable reads;
+//! - [`members`]: requests to other members;
+//! - [`links`]: connections to other members; [`contact`]: their reachability;
+//! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind.
+
+pub mod contact;
+pub mod links;
+pub mod members;
+pub mod network;
+pub mod propose;
+pub mod snapshot;
+
+use std::sync::Arc;
+
+use cairn_store::id::{ClusterId, NodeId, SegmentId};
+use cairn_store::meta::state::COMMIT_WINDOW;
+use cairn_store::node::Profile;
+use cairn_store::segment::Version;
+use cairn_store::time::LogTime;
+use openraft::async_runtime::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
+use tokio::sync::{Mutex, watch};
+
+use crate::env::Env;
+use crate::identity::Identity;
+use crate::limits::Limits;
+use crate::raft::{Raft, Types, View};
+use crate::space::Space;
+use crate::stop::Stop;
+use contact::Unreachable;
+use links::Links;
+
+/// This node's handle to the cluster.
+pub struct Cluster {
+    env: Env,
+    limits: Limits,
+    /// Identity of this node.
+    pub identity: Identity,
+    /// The profile that this node registers with the cluster.
+    pub profile: Profile,
+    /// Handle of the Raft instance.
+    pub raft: Raft,
+    /// Raft's current status: term, leader and log positions.
+    pub raft_metrics: WatchReceiverOf<Types, openraft::RaftMetrics<Types>>,
+    /// The newest applied state.
+    pub view: watch::Receiver<View>,
+    /// Connections to other members.
+    pub links: Arc<Links>,
+    /// The node's shutdown signal.
+    pub(crate) stop: Stop,
+    /// Free disk space. A leader below its reserve refuses commands that need space (R17).
+    pub(crate) space: Arc<Space>,
+    /// Lock that the leader holds while it appends a command that changes or lists the members.
+    members: Mutex<()>,
+}
+
+impl Cluster {
+    /// Creates the handle for a running Raft instance.
+    pub fn new(
+        env: Env,
+        limits: Limits,
+        identity: Identity,
+        profile: Profile,
+        raft: Raft,
+        view: watch::Receiver<View>,
+        links: Arc<Links>,
+    ) -> Self {
+        Self {
+            space: Arc::new(Space::new(env.clock.now(), limits.reserve)),
+            env,
+            limits,
+            identity,
+            profile,
+            raft_metrics: raft.metrics(),
+            raft,
+            view,
+            links,
+            stop: Stop::default(),
+            members: Mutex::default(),
+        }
+    }
+
+    /// Returns the cluster's id.
+    pub fn id(&self) -> ClusterId {
+        self.identity.cluster
+    }
+
+    /// Returns the newest locally applied state, which may be stale.
+    pub fn now(&self) -> View {
+        self.view.borrow().clone()
+    }
+
+    /// Waits until a committed version is deleted. Never returns if this node stops first.
+    pub async fn until_deleted(&self, segment: SegmentId, version: Version) {
+        let went = |view: &View| match view.state.segments.get(&segment) {
+            // This node may not have applied the version's commit yet.
+            Some(segment) => segment.head >= version && !segment.versions.contains_key(&version),
+            None => view.state.gone.contains_key(&segment),
+        };
+        if self.view.clone().wait_for(went).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    /// Returns this node's id.
+    pub fn me(&self) -> NodeId {
+        self.identity.node
+    }
+
+    /// Returns a node's name for messages, or its id if the name is unknown.
+    pub fn name_of(&self, node: NodeId) -> String {
+        let view = self.view.borrow();
+        view.state.name_of(node).map_or_else(|| node.to_string(), ToString::to_string)
+    }
+
+    /// Returns the log time until which a copy that becomes durable now may become referenced (R1), based on this
+    /// node's applied log time.
+    pub fn commit_window(&self) -> LogTime {
+        self.view.borrow().state.time.after(COMMIT_WINDOW)
+    }
+
+    /// Returns why this node cannot reach a majority of the voters. `None` if it may reach one.
+    pub fn explain_no_quorum(&self) -> Option<String> {
+        let now = self.env.clock.now();
+        let voters: Vec<NodeId> =
+            self.raft_metrics.borrow_watched().membership_config.voter_ids().map(NodeId).collect();
+        let unreachable = voters.iter().filter(|voter| **voter != self.me()).filter_map(|voter| {
+            let (address, why) = self.links.contacts.failed(*voter, now)?;
+            Some(Unreachable { name: self.name_of(*voter), address, why })
+        });
+        let unreachable: Vec<_> = unreachable.collect();
+        let view = self.view.borrow();
+        let registered = view.state.members.get(&self.me()).map(|member| member.profile.rpc.as_str());
+        let moved = registered.filter(|old| *old != self.profile.rpc).map(|old| (old, self.profile.rpc.as_str()));
+        contact::explain(voters.len(), &unreachable, moved)
+    }
+}

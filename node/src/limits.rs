@@ -1,0 +1,102 @@
+//! Limits, time-outs and intervals of a node.
+
+use std::time::Duration;
+
+use cairn_store::archive::Policy;
+
+use crate::env::PayloadLimits;
+
+/// Limits, time-outs and intervals of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Maximum number of concurrent transfers. Applies separately to transfers that peers start, to this node's
+    /// pushes, to saves, and to loads.
+    pub transfers: usize,
+    /// Maximum number of client connections per port.
+    pub connections: usize,
+    /// Maximum number of concurrent requests per connection.
+    pub requests: usize,
+    /// Time-out of a connection's handshake.
+    pub handshake: Duration,
+    /// Time without progress after which a transfer is aborted.
+    pub idle: Duration,
+    /// Minimum average rate of a transfer, in bytes per second. Slower transfers are aborted.
+    pub rate_min: u64,
+    /// Disk space that saves leave free, in bytes (R17).
+    pub reserve: u64,
+    /// Time without a heartbeat reply after which the leader marks a node down.
+    pub down_after: Duration,
+    /// Log time for which a node must be down before its copies are re-replicated.
+    pub repair_after: Duration,
+    /// Maximum rate of repair transfers to a node, in bytes per second.
+    pub repair_rate: u64,
+    /// Maximum number of concurrent repair transfers to a node.
+    pub repair_transfers: usize,
+    /// Period in which every copy on this node is scrubbed once.
+    pub scrub_period: Duration,
+    /// Maximum rate of scrubbing, in bytes per second.
+    pub scrub_rate: u64,
+    /// Archive policy of segments that have none of their own.
+    pub archive: Policy,
+    /// Maximum number of concurrent background uploads to global storage.
+    pub archive_transfers: usize,
+    /// Maximum rate of background uploads, in bytes per second.
+    pub archive_rate: u64,
+    /// Interval between scans of global storage for unreferenced objects.
+    pub sweep_every: Duration,
+    /// Interval between metadata backups to global storage.
+    pub backup_every: Duration,
+    /// Number of metadata backups to keep.
+    pub backups: usize,
+    /// Interval at which an idle leader appends an empty entry to advance log time (R4).
+    pub tick: Duration,
+    /// Polling interval of the background workers.
+    pub work: Duration,
+}
+
+impl Limits {
+    /// Returns the limits of one transfer.
+    pub fn payload(&self) -> PayloadLimits {
+        PayloadLimits { idle: self.idle, rate_min: self.rate_min, rate_max: 0 }
+    }
+
+    /// Returns the limits of one repair transfer, which gets an equal share of the repair rate.
+    pub fn repair_payload(&self) -> PayloadLimits {
+        let transfers = u64::try_from(self.repair_transfers).unwrap_or(u64::MAX).max(1);
+        PayloadLimits { rate_max: (self.repair_rate / transfers).max(1), ..self.payload() }
+    }
+
+    /// Returns the limits of one background upload, which gets an equal share of the node's upload rate.
+    pub fn archive_payload(&self) -> PayloadLimits {
+        let transfers = u64::try_from(self.archive_transfers).unwrap_or(u64::MAX).max(1);
+        PayloadLimits { rate_max: (self.archive_rate / transfers).max(1), ..self.payload() }
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            transfers: 64,
+            connections: 4096,
+            requests: 1024,
+            handshake: Duration::from_secs(5),
+            idle: Duration::from_secs(15),
+            rate_min: 64 << 10,
+            reserve: 64 << 20,
+            down_after: Duration::from_secs(3),
+            repair_after: Duration::from_secs(600),
+            repair_rate: 32 << 20,
+            repair_transfers: 2,
+            scrub_period: Duration::from_secs(7 * 24 * 3600),
+            scrub_rate: 32 << 20,
+            archive: Policy::Background,
+            archive_transfers: 2,
+            archive_rate: 64 << 20,
+            sweep_every: Duration::from_secs(3600),
+            backup_every: Duration::from_secs(3600),
+            backups: 24,
+            tick: Duration::from_secs(10),
+            work: Duration::from_millis(500),
+        }
+    }
+}
