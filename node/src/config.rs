@@ -30,9 +30,9 @@ pub use address::split as split_address;
 pub use keys::{KEYS, Key};
 pub use values::{Origin, Value, Values};
 
-use crate::core::Limits;
 use crate::env::Objects;
 use crate::env::real::StoredObjects;
+use crate::limits::Limits;
 use crate::node::{RaftTimes, Settings};
 
 /// The contents of `deploy/config.example.toml`: every key with its default and a description.

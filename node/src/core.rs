@@ -14,7 +14,7 @@ use crate::data::Transfers;
 use crate::env::Env;
 use crate::errand::Errands;
 use crate::jobs::Jobs;
-pub use crate::limits::Limits;
+use crate::limits::Limits;
 use crate::metrics::Metrics;
 use crate::name_locks::Turns;
 use crate::raft::View;

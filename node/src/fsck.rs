@@ -9,7 +9,7 @@
 //! - `temp_copy`: temporary copies of directories that cannot be opened without writing.
 //!
 //! The check needs as much memory as a start: the replicated state and one block. The findings describe the behaviour
-//! of `node::tidy`, `work::collect` and `work::verify`, so update their texts when that changes.
+//! of `node::tidy`, `work::collect` and `storage::verify`, so update their texts when that changes.
 
 #![allow(clippy::disallowed_methods, reason = "checks real files and never runs in the simulation")]
 

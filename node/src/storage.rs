@@ -22,7 +22,7 @@ use cairn_store::time::LogTime;
 
 use crate::catalogue::Held;
 use crate::cluster::Cluster;
-pub use crate::env::is_transient;
+use crate::env::is_transient;
 use crate::env::{Disk, Env, SegmentWriter};
 use crate::limits::Limits;
 use crate::metrics::Metrics;

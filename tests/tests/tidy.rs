@@ -1,7 +1,7 @@
 //! Checks the structure that ARCHITECTURE.md describes: imports run one way, the core has no side effects, and files
 //! are small.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -45,6 +45,18 @@ const UNSAFE: [&str; 1] = ["client/src/writers.rs"];
 /// Maximum number of lines in a source file, not counting its tests.
 const LINES_MAX: usize = 500;
 
+/// The libraries whose imports are checked for circles. `client` is absent: the files of its `agent` form a circle.
+const LAYERED: [&str; 2] = ["store", "node"];
+
+/// Maximum number of files that import each other in a circle.
+const CIRCLE_MAX: usize = 4;
+
+/// The path of a module within its crate. The crate's root has the empty path.
+type Module = Vec<String>;
+
+/// Each module and the modules that it imports.
+type Imports = BTreeMap<Module, BTreeSet<Module>>;
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
@@ -86,6 +98,134 @@ fn code(path: &Path) -> Vec<String> {
 
 fn is_test(path: &Path) -> bool {
     path.components().any(|c| c.as_os_str() == "tests") || path.file_name().is_some_and(|name| name == "tests.rs")
+}
+
+/// Returns the paths in `text` that start with `crate::` or `super::`, relative to the crate's root. `module` is the
+/// module that contains the text.
+fn paths_in(text: &str, module: &[String]) -> Vec<Module> {
+    let mut paths = Vec::new();
+    for (start, _) in text.match_indices("crate::").chain(text.match_indices("super::")) {
+        if text[..start].ends_with(|c: char| c == ':' || c == '_' || c.is_alphanumeric()) {
+            continue;
+        }
+        let mut path = module.to_vec();
+        // The path in front of each open brace.
+        let mut prefixes: Vec<Module> = Vec::new();
+        for piece in text[start..].split_inclusive(|c: char| c != '_' && !c.is_alphanumeric()) {
+            let word = piece.trim_end_matches(|c: char| c != '_' && !c.is_alphanumeric());
+            match word {
+                "" => {}
+                "crate" => path.clear(),
+                "super" => path.truncate(path.len().saturating_sub(1)),
+                _ => path.push(word.to_owned()),
+            }
+            match (&piece[word.len()..], prefixes.last()) {
+                (":", _) => {}
+                ("{", _) => prefixes.push(path.clone()),
+                (_, None) => break,
+                (",", Some(prefix)) => paths.push(std::mem::replace(&mut path, prefix.clone())),
+                ("}", Some(_)) if prefixes.len() == 1 => break,
+                ("}", Some(_)) => prefixes.truncate(prefixes.len() - 1),
+                _ => {}
+            }
+        }
+        paths.push(path);
+    }
+    paths
+}
+
+/// Returns the imports between the files of a crate's library, without its tests.
+fn imports(name: &str) -> Imports {
+    let src = folder(name).join("src");
+    let mut files = BTreeMap::new();
+    for path in sources(&src) {
+        let relative = path.strip_prefix(&src).unwrap();
+        if !relative.starts_with("bin") && !is_test(relative) {
+            let stem = relative.with_extension("");
+            let parts = stem.iter().map(|part| part.to_str().unwrap().to_owned());
+            let module: Module = parts.filter(|part| part != "lib" && part != "mod").collect();
+            files.insert(module, code(&path).join("\n"));
+        }
+    }
+    let file_of = |mut path: Module| {
+        while !files.contains_key(&path) {
+            path.pop().unwrap();
+        }
+        path
+    };
+    let mut imports = Imports::new();
+    for (module, text) in &files {
+        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        imports.insert(module.clone(), paths_in(text, module).into_iter().map(&file_of).collect());
+    }
+    assert!(imports.values().flatten().count() > files.len(), "found too few imports in {name}");
+    imports
+}
+
+/// Returns the groups of two or more modules in which each imports all others, directly or indirectly.
+fn circles(imports: &Imports) -> BTreeSet<Vec<String>> {
+    let mut reached: BTreeMap<&Module, BTreeSet<&Module>> = BTreeMap::new();
+    for start in imports.keys() {
+        let found = reached.entry(start).or_default();
+        let mut pending = vec![start];
+        while let Some(module) = pending.pop() {
+            pending.extend(imports[module].iter().filter(|imported| found.insert(*imported)));
+        }
+    }
+    let mut circles = BTreeSet::new();
+    for (module, others) in &reached {
+        let circle = others.iter().filter(|other| reached[**other].contains(module));
+        circles.insert(circle.map(|member| member.join("::")).collect::<Vec<_>>());
+    }
+    circles.retain(|circle| circle.len() > 1);
+    circles
+}
+
+#[test]
+fn grouped_and_relative_paths_are_resolved() {
+    let text = "use crate::{a::{B, c}, d};\nuse super::super::e::F;\nfn g() { super::h(my_crate::I) }";
+    let paths = paths_in(text, &["x", "y", "z"].map(str::to_owned));
+    let paths: Vec<_> = paths.iter().map(|path| path.join("::")).collect();
+    assert_eq!(paths, ["a::B", "a::c", "d", "x::e::F", "x::y::h"]);
+}
+
+#[test]
+fn a_circle_contains_only_modules_that_import_each_other() {
+    let module = |name: &str| vec![name.to_owned()];
+    let edges = [("a", "b"), ("b", "c"), ("c", "a"), ("d", "a"), ("e", "e")];
+    let imports = Imports::from(edges.map(|(from, to)| (module(from), BTreeSet::from([module(to)]))));
+    assert_eq!(Vec::from_iter(circles(&imports)), [["a", "b", "c"]]);
+}
+
+/// A module's root and its children are one unit, so the root's imports of its own children do not count. The next
+/// test finds the circles between such units.
+#[test]
+fn at_most_four_files_import_each_other_in_a_circle() {
+    for name in LAYERED {
+        let mut imports = imports(name);
+        for (module, imported) in &mut imports {
+            imported.retain(|other| !other.starts_with(module));
+        }
+        for circle in circles(&imports) {
+            assert!(circle.len() <= CIRCLE_MAX, "these files of {name} import each other: {circle:?}");
+        }
+    }
+}
+
+/// In `node`, this keeps the parts from importing `core`, `service` or `work`, which import them.
+#[test]
+fn top_level_modules_import_each_other_one_way_only() {
+    let top = |module: Module| -> Module { module.into_iter().take(1).collect() };
+    for name in LAYERED {
+        let mut units = Imports::new();
+        for (module, imported) in imports(name) {
+            units.entry(top(module)).or_default().extend(imported.into_iter().map(top));
+        }
+        // The crate's root only lists and re-exports its modules.
+        units.insert(Module::new(), BTreeSet::new());
+        let circles = circles(&units);
+        assert!(circles.is_empty(), "these modules of {name} import each other: {circles:?}");
+    }
 }
 
 #[test]

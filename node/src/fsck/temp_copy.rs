@@ -92,5 +92,5 @@ fn own(path: &Path) -> impl FnOnce(io::Error) -> Trouble {
 /// Whether an error is a problem of the check itself and says nothing about the checked data.
 pub(super) fn ours(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::StorageFull | ErrorKind::OutOfMemory)
-        || crate::storage::is_transient(error)
+        || crate::env::is_transient(error)
 }
