@@ -1,7 +1,7 @@
 //! Index of the copies on this node: a cache of the `.toc` files, kept in sled.
 //!
-//! If the catalogue is lost, it is rebuilt from the `.toc` files ([`Catalogue::replace`]). Only the replicated state
-//! decides whether a copy exists for the cluster.
+//! Every start fills the catalogue from the `.toc` files ([`Catalogue::replace`]). Only the replicated state decides
+//! whether a copy exists for the cluster.
 
 mod sled_catalogue;
 
@@ -14,7 +14,7 @@ use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::LogTime;
 use serde::{Deserialize, Serialize};
 
-pub use sled_catalogue::{Inspection, SledCatalogue, Trust};
+pub use sled_catalogue::SledCatalogue;
 
 /// One copy on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +72,6 @@ pub trait Catalogue: Send + Sync {
     fn set_scrubbed(&self, last: Option<&Held>) -> io::Result<()>;
     /// Replaces all entries with `all`.
     fn replace(&self, all: &[Held]) -> io::Result<()>;
-    /// Makes all earlier writes durable.
+    /// Makes the scrub position durable. The entries never are.
     fn flush(&self) -> io::Result<()>;
 }

@@ -4,9 +4,10 @@
 //! - `finding`: the reported findings;
 //! - `state`: identity, Raft log and snapshot, and the copies that they expect on this node;
 //! - `copies`: every block of every copy, quarantined copies, and missing copies;
-//! - `listed`: comparison of the catalogue with the files;
 //! - `tier`: the cluster's objects in global storage;
-//! - `temp_copy`: temporary copies of directories that cannot be opened without writing.
+//! - `temp_copy`: a temporary copy of the log, which cannot be opened without writing.
+//!
+//! The catalogue is not checked, because a start never reads the previous one.
 //!
 //! The check needs as much memory as a start: the replicated state and one block. The findings describe the behaviour
 //! of `node::tidy`, `work::collect` and `storage::verify`, so update their texts when that changes.
@@ -15,7 +16,6 @@
 
 mod copies;
 mod finding;
-mod listed;
 mod state;
 mod temp_copy;
 mod tier;
@@ -59,28 +59,21 @@ pub fn newest_state(dir: &Path, report: &mut OnFinding<'_>) -> io::Result<Option
     Ok(state::read(&Disk::unchecked(dir), report)?.into_newest())
 }
 
-/// Checks everything under `dir`, which the caller must have locked. `boot_id` is the kernel's boot id, and `moved`
-/// receives the number of newly read bytes of copies.
+/// Checks everything under `dir`, which the caller must have locked. `moved` receives the number of newly read
+/// bytes of copies.
 ///
 /// # Errors
-/// The check itself failed: permission was denied, or there is no space for a copy of the log or the catalogue. A
-/// read error of the disk is a finding, not an error.
-pub fn fsck(
-    dir: &Path,
-    boot_id: &str,
-    report: &mut OnFinding<'_>,
-    moved: &mut dyn FnMut(u64),
-) -> io::Result<Summary> {
+/// The check itself failed: permission was denied, or there is no space for a copy of the log. A read error of the
+/// disk is a finding, not an error.
+pub fn fsck(dir: &Path, report: &mut OnFinding<'_>, moved: &mut dyn FnMut(u64)) -> io::Result<Summary> {
     let disk = Disk::unchecked(dir);
     let known = state::read(&disk, report)?;
     // A removed node never starts again, so it takes none of the usual actions.
     let report: &mut OnFinding<'_> = &mut |finding| {
         report(if known.removed { Finding { node_will: state::REMOVED.into(), ..finding } } else { finding });
     };
-    let catalogue = listed::Listed::open(&disk, boot_id, report)?;
-    let (copies, bytes) = copies::check(&disk, &known, &catalogue, report, moved)?;
+    let (copies, bytes) = copies::check(&disk, &known, report, moved)?;
     known.check_log(&disk, copies, report)?;
-    catalogue.compare(&disk, report)?;
     Ok(Summary {
         dir: dir.display().to_string(),
         node: known.name(),

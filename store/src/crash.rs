@@ -130,14 +130,9 @@ pub const POINTS: &[(&str, Way)] = &[
     ("snapshot.install", Way::Behind),
     ("snapshot.installed", Way::Behind),
     // The catalogue.
-    ("sled.replace", Way::Start),
-    ("sled.flush", Way::Start),
-    ("sled.flushed", Way::Start),
-    ("sled.durable", Way::Start),
-    ("sled.mark", Way::Start),
-    ("sled.marked", Way::Start),
-    ("sled.close", Way::End),
-    ("sled.closed", Way::End),
+    ("catalogue.cleared", Way::Start),
+    ("catalogue.replace", Way::Start),
+    ("catalogue.flush", Way::End),
 ];
 
 /// Returns the name of a crash point in an atomic file replacement, such as `toc.renamed` or `snapshot.renamed`.

@@ -176,7 +176,6 @@ fn check_copies(stopped: &Stopped, digest: &str) {
     let all = findings(&dir, 6);
     assert_has(only(&all, "copy"), "problem", "the cluster refers to this copy, but it does not exist");
     assert_eq!(only(&all, "orphan")["bad"], false);
-    assert_eq!(only(&all, "catalogue")["bad"], false);
 
     let dir = stopped.damaged("strays", |dir| {
         fs::write(dir.join("segments/00/notes.txt"), "mine").unwrap();
@@ -251,19 +250,6 @@ fn check_metadata(stopped: &Stopped) {
 
     let dir = stopped.damaged("no-identity", |dir| fs::remove_file(dir.join("node.toml")).unwrap());
     assert_has(only(&findings(&dir, 6), "identity"), "problem", "it is missing");
-
-    let dir = stopped.damaged("flipped-catalogue", |dir| {
-        let db = dir.join("catalogue/db");
-        let bytes = fs::read(&db).unwrap();
-        fs::write(&db, vec![0x5a; bytes.len()]).unwrap();
-    });
-    assert_has(only(&findings(&dir, 6), "catalogue"), "node_will", "rebuild it");
-
-    let dir = stopped.damaged("no-catalogue", |dir| {
-        fs::remove_dir_all(dir.join("catalogue")).unwrap();
-        fs::create_dir(dir.join("catalogue")).unwrap();
-    });
-    assert_eq!(findings(&dir, 0), [Value::Null; 0], "the catalogue is only a cache");
 }
 
 fn check_directories(stopped: &Stopped) {
@@ -317,8 +303,9 @@ fn check_read_errors(stopped: &Stopped, digest: &str) {
         assert_has(only(&findings(&dir, 6), what), "problem", problem);
         drop(bad);
     }
+    fs::write(dir.join("catalogue/db"), "").unwrap();
     let db = Mount::unreadable(&dir.join("catalogue/db")).unwrap();
-    assert_has(only(&findings(&dir, 6), "catalogue"), "node_will", "rebuild it");
+    assert_eq!(findings(&dir, 0), [Value::Null; 0], "the catalogue is never read");
     drop(db);
     assert_eq!(findings(&dir, 0), [Value::Null; 0]);
 
@@ -406,45 +393,30 @@ fn about<'a>(findings: &'a [Value], words: &str) -> &'a Value {
     findings.iter().find(has_words).unwrap_or_else(|| panic!("{words:?} is missing from {findings:?}"))
 }
 
-/// The node rebuilds its catalogue automatically after any kind of damage.
 #[test]
-fn damaged_catalogue_is_rebuilt() {
+fn damaged_catalogue_is_no_finding_and_is_rebuilt() {
     let mut cluster = prepared::start(1, 0, &[]);
     let file = files::random(&cluster.scratch(), "file", SIZE, 7);
     let words = ["save".as_ref(), "app/state".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];
     cluster.cairn("n1", words).expect(0);
     let node = cluster.node("n1").dir;
-    let (db, marker) = (node.join("catalogue/db"), node.join("catalogue/marker"));
-    let garbage = |path: &Path| fs::write(path, vec![0x5a; fs::read(path).unwrap().len()]).unwrap();
-    // The flag is true if fsck can detect the damage. Without a marker, the catalogue may simply never have been
-    // built.
-    let damages: [(&str, bool, &dyn Fn()); 7] = [
-        ("garbage", true, &|| garbage(&db)),
-        ("truncated", true, &|| shorten(&db, fs::metadata(&db).unwrap().len() / 2)),
-        ("a corrupt entry", true, &|| {
-            let at = fs::read(&db).unwrap().windows(4).position(|tag| tag == b"HELD").unwrap();
-            flip(&db, at as u64 + 20);
-        }),
-        ("no database", true, &|| fs::remove_file(&db).unwrap()),
-        ("a corrupt marker", true, &|| flip(&marker, 12)),
-        ("no marker", false, &|| fs::remove_file(&marker).unwrap()),
-        ("an empty directory", false, &|| {
+    let db = node.join("catalogue/db");
+    let garbage = |path: &Path| fs::write(path, [0x5a; 4096]).unwrap();
+    let damages: [(&str, &dyn Fn()); 4] = [
+        ("garbage", &|| garbage(&db)),
+        ("no database", &|| fs::remove_file(&db).unwrap()),
+        ("a corrupt scrub position", &|| garbage(&node.join("catalogue/scrubbed"))),
+        ("an empty directory", &|| {
             fs::remove_dir_all(node.join("catalogue")).unwrap();
             fs::create_dir(node.join("catalogue")).unwrap();
         }),
     ];
-    for (what, is_detectable, damage) in damages {
+    for (what, damage) in damages {
         let pid = cluster.node("n1").pid;
         cluster.signal("n1", Signal::TERM);
         until("the node has exited", || gone(pid).then_some(()));
-        fsck(&node, "json").expect(0);
         damage();
-        let run = fsck(&node, "json");
-        let found = run.json()["findings"].as_array().unwrap().clone();
-        assert_eq!(!found.is_empty(), is_detectable, "{what}: {run:?}");
-        if is_detectable {
-            assert_has(only(&found, "catalogue"), "node_will", "rebuild it from the .toc files");
-        }
+        assert_eq!(findings(&node, 0), [Value::Null; 0], "{what}");
         cluster.revive("n1");
         let out = cluster.scratch().join("loaded");
         cluster.cairn("n1", ["load".as_ref(), "app/state".as_ref(), "--out".as_ref(), out.as_os_str()]).expect(0);

@@ -8,7 +8,6 @@ use cairn_store::disk::{Disk, Found, Toc, forget_cached};
 use cairn_store::id::CopyId;
 use cairn_store::segment::Standing;
 
-use super::listed::Listed;
 use super::state::Known;
 use super::temp_copy::ours;
 use super::{Finding, OnFinding, What};
@@ -21,7 +20,6 @@ const INHERITED: &str = "adopt it if it is intact and the cluster knows its vers
 pub(super) fn check(
     disk: &Disk,
     known: &Known,
-    catalogue: &Listed,
     report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<(u64, u64)> {
@@ -33,7 +31,6 @@ pub(super) fn check(
                 if !foreign {
                     copies += 1;
                     bytes += toc.table.size();
-                    catalogue.expect(&toc)?;
                 }
                 copy(disk, known, &toc, foreign, report, moved)?;
             }

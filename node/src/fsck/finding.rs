@@ -25,8 +25,6 @@ pub enum What {
     Orphan,
     /// A quarantined copy.
     Quarantine,
-    /// The catalogue of local copies.
-    Catalogue,
     /// An object in global storage.
     Object,
 }

@@ -1,4 +1,4 @@
-//! Temporary copies of directories, because neither sled nor raft-log can be opened without writing.
+//! A temporary copy of the log's directory, because raft-log cannot be opened without writing.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -8,8 +8,6 @@ use tempfile::TempDir;
 
 /// The log's ballast and lock files, which hold no data.
 const LEFT_OUT: [&str; 2] = ["ballast", "LOCK"];
-/// Maximum depth of subdirectories. sled has one for large values.
-const DEPTH_MAX: u32 = 3;
 /// Size of the copy buffer, in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -37,22 +35,21 @@ pub(super) fn copied(from: &Path) -> io::Result<Copied> {
         return Ok(Copied::Absent);
     }
     let beside = tempfile::Builder::new().prefix("cairnd-fsck-").tempdir()?;
-    match copy(from, beside.path(), DEPTH_MAX) {
+    match copy(from, beside.path()) {
         Ok(()) => Ok(Copied::Whole(beside)),
         Err(Trouble::Theirs(error)) => Ok(Copied::Unreadable(error)),
         Err(Trouble::Ours(error)) => Err(error),
     }
 }
 
-fn copy(from: &Path, to: &Path, depth: u32) -> Result<(), Trouble> {
+fn copy(from: &Path, to: &Path) -> Result<(), Trouble> {
     for entry in fs::read_dir(from).map_err(theirs(from))? {
         let entry = entry.map_err(theirs(from))?;
         let (path, to) = (entry.path(), to.join(entry.file_name()));
         // Follow links as the node would, but skip special files, which could block.
         let found = fs::metadata(&path).map_err(theirs(&path))?;
-        if found.is_dir() && depth > 0 {
+        if found.is_dir() {
             fs::create_dir(&to).map_err(own(&to))?;
-            copy(&path, &to, depth - 1)?;
         } else if found.is_file() && !LEFT_OUT.iter().any(|left_out| entry.file_name() == *left_out) {
             copy_file(&path, &to)?;
         }

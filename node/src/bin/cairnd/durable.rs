@@ -7,8 +7,6 @@ use std::path::Path;
 
 use cairn_store::disk::read_text;
 
-use crate::data_dir::new_id;
-
 /// Reads a text file. Returns `None` if it does not exist. Fails without blocking if it is not a regular file.
 pub(crate) fn read(path: &Path) -> io::Result<Option<String>> {
     match read_text(path) {
@@ -45,10 +43,4 @@ fn sync_parent(path: &Path) -> io::Result<()> {
         Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),
         _ => File::open(".")?.sync_all(),
     }
-}
-
-/// Returns the kernel's boot id. Falls back to a random id, which only costs a check of the catalogue.
-pub(crate) fn boot_id() -> String {
-    let read = fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    read.map_or_else(|_| new_id().to_string(), |text| text.trim().to_owned())
 }

@@ -12,7 +12,6 @@ use serde::Serialize;
 
 use crate::args::FsckArgs;
 use crate::data_dir::Folder;
-use crate::durable::boot_id;
 use crate::failure::{CORRUPT, Failure, USAGE};
 use crate::output::{self, Format};
 
@@ -60,7 +59,7 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
             bar.set_draw_target(ProgressDrawTarget::stderr());
         }
     };
-    let checked = fsck::fsck(folder.disk.dir(), &boot_id(), &mut report, &mut moved);
+    let checked = fsck::fsck(folder.disk.dir(), &mut report, &mut moved);
     let global = match (&checked, store) {
         (Ok(_), Some(store)) => Some(check_tier(&folder, &store, &mut report, &mut moved)),
         _ => None,
@@ -68,8 +67,8 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
     bar.finish_and_clear();
     let summary = checked.map_err(|error| {
         Failure::from(error).hint(
-            "make the whole data directory readable, and leave enough space in TMPDIR for a copy of its log and \
-             catalogue; the check was aborted, and nothing was changed",
+            "make the whole data directory readable, and leave enough space in TMPDIR for a copy of its log; the \
+             check was aborted, and nothing was changed",
         )
     })?;
     let hint = "check the URL, the credentials and the network; the check of the data directory has finished";

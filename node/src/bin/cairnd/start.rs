@@ -21,7 +21,6 @@ use crate::args::StartArgs;
 #[cfg(all(feature = "crash-points", debug_assertions))]
 use crate::crash;
 use crate::data_dir::{Folder, advice, is_removed};
-use crate::durable::boot_id;
 use crate::failure::{CONFLICT, Failure};
 use crate::signals::Signals;
 use crate::{descriptors, logs, parent, spool};
@@ -92,10 +91,8 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     #[cfg(all(feature = "crash-points", debug_assertions))]
     let tuning = crash::tuned(tuning)?;
     let log = WalLog::open(&config.dir.join("log"), tuning).map_err(unusable)?;
-    let (catalogue, trust) = SledCatalogue::open(&config.dir.join("catalogue"), &boot_id()).map_err(unusable)?;
-    tracing::debug!(?trust, "opened the catalogue");
-    let catalogue = Arc::new(catalogue);
-    // Never drop the catalogue; only `close` shuts it down. sled writes on drop and panics if the disk fails.
+    let catalogue = Arc::new(SledCatalogue::create(&config.dir.join("catalogue")).map_err(unusable)?);
+    // Never drop the catalogue: sled writes on drop, and panics if the disk fails.
     std::mem::forget(catalogue.clone());
     let env = Env {
         clock: Arc::new(SystemClock::default()),
@@ -103,7 +100,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         spawn: Arc::new(TokioSpawn),
         net: Arc::new(SocketNet::default()),
         disk: Arc::new(Disk::open(folder.disk.dir()).map_err(unusable)?),
-        catalogue: catalogue.clone(),
+        catalogue,
         objects: config.objects()?,
     };
     let node = tokio::select! {
@@ -132,10 +129,6 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         // A failed write may detect the missing directory before the periodic check does.
         let is_gone = matches!(fault, Fault::Local(_)) && is_gone(&config.dir).await;
         return Err(if is_gone { folder_gone(&config.dir) } else { failure(id, &fault) });
-    }
-    // Not reached after a fault: the node then writes nothing more, and the next start checks the catalogue.
-    if let Err(error) = catalogue.close() {
-        tracing::warn!(%error, "cannot close the catalogue; the next start will check it");
     }
     tracing::info!("stopped");
     Ok(())
