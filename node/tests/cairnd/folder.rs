@@ -37,3 +37,24 @@ fn interrupted_init_can_be_repeated_but_a_lost_identity_is_not_replaced() {
     fs::remove_file(&identity).unwrap();
     refused(&run(&["init", "--config", config_path]), 4, &["node.toml is missing"]);
 }
+
+#[test]
+fn mistakes_with_directories_and_ports_have_the_code_io() {
+    let dir = TempDir::new().unwrap();
+    let file = config(dir.path(), "");
+    let config_path = file.to_str().unwrap();
+    let assert_io = |words: &[&str]| {
+        let output = run(&[words, &["-o", "json"]].concat());
+        let (exit, stderr) = code_and_stderr(&output);
+        let error: serde_json::Value = serde_json::from_str(stderr.lines().last().unwrap()).unwrap();
+        assert_eq!((exit, error["error"]["code"].as_str()), (1, Some("io")), "{words:?}: {stderr}");
+    };
+    assert_io(&["start", "--config", config_path]);
+    assert_io(&["recover", "--config", config_path]);
+    assert_io(&["fsck", "--config", config_path]);
+    assert_io(&["fsck", "--dir", dir.path().to_str().unwrap()]);
+    assert_io(&["man", dir.path().join("absent").to_str().unwrap()]);
+    assert!(run(&["init", "--config", config_path]).status.success());
+    let held = TcpListener::bind("127.0.0.1:0").unwrap();
+    assert_io(&["start", "--config", config_path, "--set", &format!("listen.rpc={}", held.local_addr().unwrap())]);
+}

@@ -41,7 +41,7 @@ impl Folder {
     pub(crate) fn open(dir: &Path, config: &Path) -> Result<(Self, Identity), Failure> {
         let file = config.display();
         let no_node = || {
-            Failure::new(format!("{} holds no node yet", dir.display())).hint(format!(
+            Failure::local(ErrorKind::NotFound, format!("{} holds no node yet", dir.display())).hint(format!(
                 "to add a node to a cluster or replace a lost disk, run \
                  `cairnd join --config {file} --seed HOST:PORT`; to create a new cluster, run \
                  `cairnd init --config {file}`"
@@ -80,11 +80,13 @@ impl Folder {
     fn of_stopped(dir: &Path, take: impl Fn(&Disk) -> io::Result<Option<File>>) -> Result<Self, Failure> {
         let hint = "specify the directory in node.dir; `cairnd config print` shows it";
         if !dir.is_dir() {
-            return Err(Failure::new(format!("{}: no such directory", dir.display())).hint(hint));
+            return Err(
+                Failure::local(ErrorKind::NotFound, format!("{}: no such directory", dir.display())).hint(hint)
+            );
         }
         let gone = |name: &str| matches!(dir.join(name).try_exists(), Ok(false));
         if gone("node.toml") && !has_log(dir) {
-            return Err(Failure::new(format!("{} holds no node", dir.display())).hint(hint));
+            return Err(Failure::local(ErrorKind::NotFound, format!("{} holds no node", dir.display())).hint(hint));
         }
         Self::lock(Disk::unchecked(dir), take)
     }
@@ -99,7 +101,7 @@ impl Folder {
                 }
                 // This condition is temporary, so the exit code lets a service manager retry.
                 Err(e) if e.kind() == ErrorKind::ResourceBusy => {
-                    return Err(Failure::new(e.to_string()).hint("try again when `cairnd fsck` has finished"));
+                    return Err(Failure::from(e).hint("try again when `cairnd fsck` has finished"));
                 }
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
                     return Err(Failure::new(e.to_string())
@@ -149,7 +151,8 @@ pub(crate) fn identity(dir: &Path) -> Result<Option<Identity>, Failure> {
     Identity::from_toml(&text).map(Some).map_err(|e| {
         // Keep only the first line. The rest is an excerpt that would invite editing the file.
         let why = e.to_string();
-        Failure::new(format!("{}: {}", dir.display(), why.lines().next().unwrap_or_default())).hint(match e {
+        let message = format!("{}: {}", dir.display(), why.lines().next().unwrap_or_default());
+        Failure::local(ErrorKind::InvalidData, message).hint(match e {
             IdentityError::Version(_) => "use the cairnd that wrote it, or a newer one; nothing was changed",
             _ => "restore the original node.toml, or use an empty data directory; nothing was changed",
         })
@@ -186,7 +189,9 @@ impl Joining {
     pub(crate) fn read(&self) -> Result<Option<Incarnation>, Failure> {
         let path = self.0.display();
         let Some(text) = durable::read(&self.0).map_err(damaged_dir)? else { return Ok(None) };
-        let damaged = |_| Failure::new(format!("{path} is damaged")).hint("use an empty data directory");
+        let damaged = |_| {
+            Failure::local(ErrorKind::InvalidData, format!("{path} is damaged")).hint("use an empty data directory")
+        };
         text.trim().parse().map(Some).map_err(damaged)
     }
 

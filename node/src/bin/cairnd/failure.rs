@@ -36,11 +36,18 @@ pub(crate) struct Failure {
     pub(crate) hint: Option<String>,
     /// Whether the operation may have taken effect despite the error.
     pub(crate) outcome: Outcome,
+    /// Kind of the error, if its cause is a local file, directory or port.
+    pub(crate) local: Option<io::ErrorKind>,
 }
 
 impl Failure {
     pub(crate) fn new(message: impl Into<String>) -> Self {
-        Self { exit: OTHER, message: message.into(), hint: None, outcome: Outcome::None }
+        Self { exit: OTHER, message: message.into(), hint: None, outcome: Outcome::None, local: None }
+    }
+
+    /// Creates an error about a local file, directory or port.
+    pub(crate) fn local(kind: io::ErrorKind, message: impl Into<String>) -> Self {
+        Self { local: Some(kind), ..Self::new(message) }
     }
 
     pub(crate) fn hint(self, hint: impl Into<String>) -> Self {
@@ -62,6 +69,7 @@ impl Failure {
             DURABILITY => "durability",
             DENIED => "denied",
             CONFIG => "configuration",
+            _ if self.local.is_some() => "io",
             _ => "internal",
         }
     }
@@ -74,7 +82,7 @@ impl Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Self::new(Cause(&error).to_string())
+        Self::local(error.kind(), Cause(&error).to_string())
     }
 }
 
@@ -86,7 +94,13 @@ impl From<ConfigError> for Failure {
 
 impl From<api::Error> for Failure {
     fn from(error: api::Error) -> Self {
-        Self { exit: error.code.exit(), message: error.message, hint: error.hint, outcome: error.outcome }
+        Self {
+            exit: error.code.exit(),
+            message: error.message,
+            hint: error.hint,
+            outcome: error.outcome,
+            local: None,
+        }
     }
 }
 
@@ -97,6 +111,7 @@ impl From<Fault> for Failure {
             message: fault.to_string(),
             hint: fault.hint().map(str::to_owned),
             outcome: fault.outcome(),
+            local: matches!(fault, Fault::File(_)).then_some(io::ErrorKind::Other),
         }
     }
 }

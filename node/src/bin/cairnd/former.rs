@@ -114,8 +114,8 @@ impl Former {
                 .hint("recover on another node; nothing was changed. Run `cairnd fsck` to list all damage"));
         }
         let known = newest.filter(|(state, _)| state.cluster.is_some()).ok_or_else(|| {
-            Failure::new(format!("{} contains no segments: its node has never run", self.dir.display()))
-                .hint("recover on another node; nothing was changed")
+            let message = format!("{} contains no segments: its node has never run", self.dir.display());
+            Failure::local(ErrorKind::NotFound, message).hint("recover on another node; nothing was changed")
         });
         let (state, term) = known?;
         Ok((Backup { taken: SystemClock::default().wall(), state }, Some(term)))

@@ -38,7 +38,7 @@ static LOST: OnceLock<String> = OnceLock::new();
 
 /// Fails if any write to stdout has failed.
 pub(crate) fn check() -> Result<(), Failure> {
-    LOST.get().map_or(Ok(()), |why| Err(Failure::new(format!("cannot print: {why}"))))
+    LOST.get().map_or(Ok(()), |why| Err(Failure::local(io::ErrorKind::Other, format!("cannot print: {why}"))))
 }
 
 /// Prints a line to stderr.

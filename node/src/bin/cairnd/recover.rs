@@ -111,7 +111,7 @@ fn no_node(config: &Config) -> Failure {
                 "run `cairnd init --config {file}`, start the node, then run `cairn meta restore {}`",
                 backup.display()
             )),
-        None => Failure::new(format!("{dir} holds no node")).hint(
+        None => Failure::local(io::ErrorKind::NotFound, format!("{dir} holds no node")).hint(
             "recover on the most up-to-date node: run `cairnd recover --dry-run` on each, and pick the highest term, \
              then the highest revision",
         ),

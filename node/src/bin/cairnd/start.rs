@@ -165,7 +165,8 @@ async fn is_gone(dir: &Path) -> bool {
 }
 
 fn folder_gone(dir: &Path) -> Failure {
-    Failure::new(format!("the node cannot continue: its data directory {} has disappeared", dir.display()))
+    let message = format!("the node cannot continue: its data directory {} has disappeared", dir.display());
+    Failure::local(io::ErrorKind::NotFound, message)
         .hint("restore the directory, or remove the node and join with an empty data directory")
 }
 

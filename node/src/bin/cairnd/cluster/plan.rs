@@ -141,7 +141,7 @@ impl Plan {
                 "choose other ports with --base-port P (three per node), or free ports with --base-port 0"
             };
             let message = format!("{address} {why}, but node {} needs it as its {what} address", node.name);
-            return Err(Failure::new(message).hint(hint));
+            return Err(Failure::local(e.kind(), message).hint(hint));
         }
         Ok(())
     }
