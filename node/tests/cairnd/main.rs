@@ -9,6 +9,7 @@ mod dev;
 mod folder;
 mod harness;
 mod join;
+mod owner;
 mod start;
 
 use tempfile::TempDir;

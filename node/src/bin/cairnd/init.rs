@@ -9,11 +9,13 @@ use crate::data_dir::{Folder, Joining, check_unused, identity, is_removed, new_i
 use crate::failure::{CONFLICT, Failure};
 use crate::former::Former;
 use crate::output::{self, Format};
+use crate::owner::act_as_owner;
 
 pub(crate) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
     let InitArgs { node: args, adopt } = args;
     let mut config = Config::read(&args.config, &args.set)?;
     config.warnings.extend(config.dir_warning());
+    config.warnings.extend(act_as_owner(&config.dir)?);
     output::warn(&config.warnings, format);
     if *adopt
         && let Some(former) = Former::of(&config.dir)?

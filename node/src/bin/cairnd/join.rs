@@ -15,6 +15,7 @@ use crate::data_dir::{Folder, Joining, check_unused, identity, new_id};
 use crate::failure::{CONFLICT, Failure, UNAVAILABLE, USAGE};
 use crate::former::{Former, clusters};
 use crate::output::{self, Format};
+use crate::owner::act_as_owner;
 use crate::small_runtime;
 
 /// Time-out of requests to the cluster.
@@ -27,6 +28,7 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
     let mut config = Config::read(&args.node.config, &args.node.set)?;
     config.warnings.extend(config.dir_warning());
+    config.warnings.extend(act_as_owner(&config.dir)?);
     output::warn(&config.warnings, format);
     let seeds = Client::new(args.seed.clone(), REQUEST_TIMEOUT);
     let runtime = small_runtime()?;

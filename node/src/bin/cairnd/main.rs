@@ -1,8 +1,9 @@
 //! `cairnd`: runs one node of a cluster, or a whole local cluster for testing.
 //!
 //! - `args`: the command line;
-//! - `init`, `join`, `start`: set up and run a node; `folder`: its data directory; `logs`: logging; `descriptors`:
-//!   the limit on open files; `spool`: leftovers of dead clients, and the status of agents;
+//! - `init`, `join`, `start`: set up and run a node; `data_dir`: its data directory; `owner`: the user who owns it;
+//!   `logs`: logging; `descriptors`: the limit on open files; `spool`: leftovers of dead clients, and the status of
+//!   agents;
 //! - `recover`: creates a new cluster from a node of a lost one; `former`: the lost cluster's data in the data
 //!   directory;
 //! - `dev`, `demo`: a local cluster on loopback; `cluster`: plans, starts, monitors and stops it;
@@ -32,6 +33,7 @@ mod join;
 mod logs;
 mod man;
 mod output;
+mod owner;
 mod parent;
 mod recover;
 mod signals;

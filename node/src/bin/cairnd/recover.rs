@@ -14,6 +14,7 @@ use crate::failure::{CONFLICT, Failure, USAGE};
 use crate::former::{Former, awaits_restore, left_behind};
 use crate::init::found;
 use crate::output::{self, Format};
+use crate::owner::act_as_owner;
 
 /// Start of the year 10000, which RFC 3339 cannot represent, in milliseconds since the epoch.
 const YEAR_10000_MS: u64 = 253_402_300_800_000;
@@ -50,7 +51,8 @@ struct Document {
 }
 
 pub(crate) fn run(args: &RecoverArgs, format: Format) -> Result<(), Failure> {
-    let config = Config::read(&args.node.config, &args.node.set)?;
+    let mut config = Config::read(&args.node.config, &args.node.set)?;
+    config.warnings.extend(act_as_owner(&config.dir)?);
     output::warn(&config.warnings, format);
     let file = config.file.display();
     let former = Former::of(&config.dir)?.ok_or_else(|| no_node(&config))?;

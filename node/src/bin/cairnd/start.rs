@@ -23,7 +23,7 @@ use crate::crash;
 use crate::data_dir::{Folder, advice, is_removed};
 use crate::failure::{CONFLICT, Failure};
 use crate::signals::Signals;
-use crate::{descriptors, logs, parent, spool};
+use crate::{descriptors, logs, owner, parent, spool};
 
 /// Bounds of the number of worker threads, which is otherwise one per core. Each thread has its own allocator memory.
 const WORKERS_MIN: usize = 2;
@@ -66,7 +66,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         .map_err(Failure::io("cannot start"))?;
     let ended = runtime.block_on(serve(&config, &args.peer));
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-    ended
+    ended.map_err(|failure| owner::explain(failure, &config.dir))
 }
 
 async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
