@@ -14,7 +14,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 /// Returns a demo command that creates its temporary directory in `folder`.
 fn demo(folder: &Path) -> Command {
     let mut command = Command::new(bins::cairnd());
-    command.arg("demo").env("TMPDIR", folder);
+    command.arg("demo").env("TMPDIR", folder).env_remove("CARGO_MANIFEST_DIR");
     command
 }
 
@@ -41,7 +41,9 @@ fn assert_cleaned_up(folder: &Path) {
 #[test]
 fn demo_without_arguments_saves_and_restores_its_own_executable() {
     let folder = tempfile::tempdir().unwrap();
-    let output = Run::of(&mut demo(folder.path())).expect(0).text();
+    // As under `cargo run -- demo`.
+    let output = Run::of(demo(folder.path()).env("CARGO_MANIFEST_DIR", "node")).expect(0).text();
+    assert!(output.contains("\n  cargo build") && output.trim_end().ends_with("\n  cairnd dev"), "{output}");
     let digest = files::digest(&bins::cairnd());
     assert!(output.matches(&digest).count() >= 2, "both the save and the load must print the digest: {output}");
     for word in ["n1", "n2", "n3", "s1", "pid", "SIGKILL", "durable", "identical"] {
@@ -61,8 +63,13 @@ fn demo_accepts_any_regular_file() {
     let file = files::sqlite(input.path(), "accounts.db", 500);
     let output = Run::of(demo(folder.path()).arg(&file)).expect(0).text();
     assert!(output.contains(&files::digest(&file)), "{output}");
+    assert!(!output.contains("cargo") && output.trim_end().ends_with("\n  cairnd dev"), "{output}");
     let empty = files::random(input.path(), "empty", 0, 0);
-    Run::of(demo(folder.path()).arg(&empty)).expect(0);
+    let summary = Run::of(demo(folder.path()).arg(&empty).args(["-o", "json"])).expect(0).json();
+    assert_eq!(summary["identical"], true);
+    assert_eq!(summary["loaded"]["digest"], files::digest(&empty));
+    assert_eq!(summary["killed"]["node"], summary["saved"]["owner"]);
+    assert_ne!(summary["loaded"]["owner"], summary["saved"]["owner"]);
     assert_cleaned_up(folder.path());
 }
 

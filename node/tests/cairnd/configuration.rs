@@ -139,3 +139,19 @@ fn json_output_covers_warnings_and_usage_errors() {
         assert!(error["error"]["hint"].is_string(), "{error}");
     }
 }
+
+#[test]
+fn config_default_as_json_lists_every_key_with_its_default() {
+    let print = |format| String::from_utf8(run(&["config", "default", "-o", format]).stdout).unwrap();
+    let document: Value = serde_json::from_str(&print("json")).unwrap();
+    assert_eq!(document["toml"], print("table"));
+    let keys = document["keys"].as_array().unwrap();
+    for (key, value, required) in
+        [("node.name", None, true), ("node.zone", None, false), ("log.level", Some("info"), false)]
+    {
+        let row = keys.iter().find(|row| row["key"] == key).unwrap();
+        assert_eq!((row["value"].as_str(), row["required"].as_bool()), (value, Some(required)), "{row}");
+    }
+    let lines: Vec<Value> = print("jsonl").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(&lines, keys);
+}

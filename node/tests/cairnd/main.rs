@@ -21,7 +21,18 @@ fn help_lists_exactly_the_public_commands() {
     let help = String::from_utf8(run(&["--help"]).stdout).unwrap();
     let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
     let names: Vec<&str> = commands.filter_map(|line| line.split_whitespace().next()).collect();
-    assert_eq!(names, ["demo", "dev", "init", "join", "start", "config", "recover", "fsck"]);
+    assert_eq!(names, ["demo", "dev", "init", "join", "start", "config", "recover", "fsck", "completions", "man"]);
+}
+
+#[test]
+fn completions_offer_the_public_commands_for_every_shell() {
+    for shell in ["bash", "elvish", "fish", "powershell", "zsh"] {
+        let output = run(&["completions", shell]);
+        let script = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.success() && script.contains("recover") && script.contains("adopt"), "{shell}");
+        assert!(!script.contains("demo-app"), "{shell}");
+    }
+    refused(&run(&["completions", "csh"]), 2, &["bash"]);
 }
 
 #[test]

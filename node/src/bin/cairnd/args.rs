@@ -6,6 +6,7 @@ use cairn_node::config::split_address;
 use cairn_store::name::Name;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
+use clap_complete::Shell;
 
 use crate::failure::{Failure, USAGE};
 use crate::output::{self, Format};
@@ -52,8 +53,12 @@ pub(crate) enum Command {
     #[cfg(all(feature = "crash-points", debug_assertions))]
     #[command(hide = true)]
     CrashPoints,
+    /// Print completions for a shell.
+    Completions {
+        /// Shell to print completions for.
+        shell: Shell,
+    },
     /// Write the manual pages to a directory.
-    #[command(hide = true)]
     Man {
         /// Output directory.
         dir: PathBuf,

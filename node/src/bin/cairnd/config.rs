@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use cairn_node::config::{Config, EXAMPLE};
+use cairn_node::config::{Config, EXAMPLE, KEYS, Key};
 use cairn_store::node::NodeName;
 use serde::Serialize;
+use serde_json::json;
 
 use crate::args::{ConfigCommand, NodeArgs};
 use crate::failure::Failure;
@@ -15,9 +16,23 @@ pub(crate) fn run(command: &ConfigCommand, format: Format) -> Result<(), Failure
         ConfigCommand::Check(args) => check(args, format),
         ConfigCommand::Print(args) => print(args, format),
         ConfigCommand::Default => {
-            output::text(EXAMPLE);
+            print_default(format);
             Ok(())
         }
+    }
+}
+
+/// Prints the example file, or in the JSON formats every key with its default.
+fn print_default(format: Format) {
+    let row = |key: &Key| {
+        let value = key.default.filter(|text| !text.is_empty());
+        json!({"key": key.name, "value": value, "required": key.default.is_none(), "description": key.about})
+    };
+    let keys: Vec<_> = KEYS.iter().map(row).collect();
+    match format {
+        Format::Table => output::text(EXAMPLE),
+        Format::Json => output::line(&format!("{:#}", json!({"keys": keys, "toml": EXAMPLE}))),
+        Format::Jsonl => keys.iter().for_each(|key| output::line(&key.to_string())),
     }
 }
 

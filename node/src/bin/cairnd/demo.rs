@@ -18,10 +18,11 @@ use crate::args::DemoArgs;
 use crate::cluster::{BasePort, Cluster, Plan, Spec};
 use crate::dev::temporary_dir;
 use crate::failure::{Failure, USAGE};
+use crate::output::Format;
 use crate::signals::Signals;
 use crate::{output, small_runtime};
 
-pub(crate) fn run(args: DemoArgs) -> Result<u8, Failure> {
+pub(crate) fn run(args: DemoArgs, format: Format) -> Result<u8, Failure> {
     let file = match args.file {
         Some(file) => file,
         None => std::env::current_exe().map_err(Failure::io("cannot find the cairnd executable"))?,
@@ -34,7 +35,7 @@ pub(crate) fn run(args: DemoArgs) -> Result<u8, Failure> {
     let spec = Spec { dir: folder.path(), executors: 3, storage: 1, base: BasePort::Free, capacity: None, set: &[] };
     let mut plan = Plan::make(&spec)?;
     plan.write()?;
-    let ended = runtime.block_on(until_signal(plan, &file, signals));
+    let ended = runtime.block_on(until_signal(plan, &file, signals, format));
     // The order matters: remove the directory only after all writers have stopped.
     drop(runtime);
     drop(folder);
@@ -51,16 +52,47 @@ fn check(file: &Path) -> Result<(), Failure> {
     regular.map_err(|error| Failure::io(file.display())(error).exit(USAGE).hint(hint))
 }
 
-async fn until_signal(plan: Plan, file: &Path, mut signals: Signals) -> Result<u8, Failure> {
+async fn until_signal(plan: Plan, file: &Path, mut signals: Signals, format: Format) -> Result<u8, Failure> {
     let file: PathBuf = std::path::absolute(file).map_err(Failure::io(file.display()))?;
     let mut cluster = Cluster::new(plan)?;
     let ended = tokio::select! {
-        result = steps::run(&mut cluster, &file) => result.map(|()| 0),
-        code = signals.next() => Ok(code),
+        result = steps::run(&mut cluster, &file, format) => Ok(result),
+        code = signals.next() => Err(code),
     };
     cluster.stop().await;
-    if matches!(ended, Ok(0)) {
-        output::line("\nAll processes have exited, and the temporary directory is removed.");
+    let summary = match ended {
+        Ok(result) => result?,
+        Err(code) => return Ok(code),
+    };
+    output::line(&match format {
+        Format::Table => format!(
+            "\nAll processes have exited, and the temporary directory is removed.\n\n\
+             Next, start a cluster of your own. It prints commands to try:\n  {}",
+            next_commands().join("\n  ")
+        ),
+        Format::Json => format!("{summary:#}"),
+        Format::Jsonl => summary.to_string(),
+    });
+    Ok(0)
+}
+
+/// Returns the shell commands that lead from the demo to a running `cairnd dev`.
+fn next_commands() -> Vec<String> {
+    let program = std::env::current_exe().unwrap_or_default();
+    let mut commands = Vec::new();
+    if let Some(dir) = program.parent() {
+        // `cargo run` sets this variable, and builds only `cairnd`. The directory is named after the profile.
+        if std::env::var_os("CARGO_MANIFEST_DIR").is_some() {
+            commands.push(match dir.file_name().and_then(|name| name.to_str()) {
+                None | Some("debug") => "cargo build".to_owned(),
+                Some(profile) => format!("cargo build --profile {profile}"),
+            });
+        }
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        if !std::env::split_paths(&path).any(|listed| listed == dir) {
+            commands.push(format!("export PATH=\"{}:$PATH\"", dir.display()));
+        }
     }
-    ended
+    commands.push("cairnd dev".to_owned());
+    commands
 }

@@ -9,6 +9,7 @@
 //! - `dev`, `demo`: a local cluster on loopback; `cluster`: plans, starts, monitors and stops it;
 //! - `crash`: crash points, in test builds;
 //! - `config`: checks and prints a configuration; `fsck`: checks a stopped node; `man`: manual pages;
+//!   `completions`: shell completions;
 //! - `output`: printing; `failure`: errors and exit codes; `durable`: files that survive a power cut; `parent`: exit
 //!   with the parent process; `signals`: shutdown signals.
 
@@ -17,6 +18,7 @@
 
 mod args;
 mod cluster;
+mod completions;
 mod config;
 #[cfg(all(feature = "crash-points", debug_assertions))]
 mod crash;
@@ -63,7 +65,7 @@ fn main() -> ExitCode {
 
 fn run(command: Command, format: Format) -> Result<u8, Failure> {
     match command {
-        Command::Demo(args) => demo::run(args),
+        Command::Demo(args) => demo::run(args, format),
         Command::Dev(args) => dev::run(args, format),
         Command::Init(args) => init::run(&args, format).map(|()| 0),
         Command::Join(args) => join::run(&args, format).map(|()| 0),
@@ -73,6 +75,7 @@ fn run(command: Command, format: Format) -> Result<u8, Failure> {
         Command::Fsck(args) => fsck::run(&args, format),
         #[cfg(all(feature = "crash-points", debug_assertions))]
         Command::CrashPoints => Ok(crash::list()),
+        Command::Completions { shell } => Ok(completions::run(shell)),
         Command::Man { dir } => man::run(&dir).map(|()| 0),
         Command::DemoApp(args) => demo::app::run(args).map(|()| 0),
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cairn_store::name::Name;
 use cairn_store::node::Role;
+use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -14,14 +15,20 @@ use super::app::{self, Report};
 use super::compare::same_bytes;
 use crate::cluster::{Cluster, NodePlan};
 use crate::failure::Failure;
-use crate::output::{line, table};
+use crate::output::{self, Format, table};
 
 /// The name under which the application saves.
 const NAME: &str = "demo/state";
 /// Time-out of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(cluster: &mut Cluster, file: &Path) -> Result<(), Failure> {
+/// Runs the steps, and describes each in table format. Returns the summary for the JSON formats.
+pub(super) async fn run(cluster: &mut Cluster, file: &Path, format: Format) -> Result<Value, Failure> {
+    let line = |text: &str| {
+        if format == Format::Table {
+            output::line(text);
+        }
+    };
     line("Starting a local cluster: three nodes that run applications and one that only holds copies.\n");
     let begun = Instant::now();
     cluster.start().await?;
@@ -32,6 +39,7 @@ pub(super) async fn run(cluster: &mut Cluster, file: &Path) -> Result<(), Failur
     line(&format!("1. An application on {} saves its state, {}.", owner.name, file.display()));
     let begun = Instant::now();
     let saved = app::start(&owner.rpc, &words("save", file)).await?;
+    let saved_summary = summary(&saved, begun);
     let (version, epoch) = (saved.version, saved.epoch);
     line(&format!(
         "   pid {}: {NAME}, version {version}, epoch {epoch}, {} bytes, {}",
@@ -61,6 +69,7 @@ pub(super) async fn run(cluster: &mut Cluster, file: &Path) -> Result<(), Failur
     line(&format!("4. The application restarts on {}, claims {NAME} and loads it.", next.name));
     let resumed = cluster.plan.dir.join("resumed-state");
     let loaded = app::start(&next.rpc, &words("load", &resumed)).await?;
+    let loaded_summary = summary(&loaded, begun);
     let (version, epoch, from) = (loaded.version, loaded.epoch, loaded.nodes.join(", "));
     line(&format!(
         "   pid {}: version {version} from {from}; the owner is now {}, epoch {epoch}",
@@ -81,7 +90,24 @@ pub(super) async fn run(cluster: &mut Cluster, file: &Path) -> Result<(), Failur
         "5. The loaded state is compared with the original file: all {} bytes are identical.",
         loaded.size
     ));
-    Ok(())
+    Ok(json!({
+        "name": NAME,
+        "file": file.display().to_string(),
+        "saved": saved_summary,
+        "holders": holders.iter().map(|holder| json!({"node": holder.node, "state": holder.state})).collect::<Value>(),
+        "killed": {"node": owner.name, "pid": pid},
+        "loaded": loaded_summary,
+        "identical": true,
+    }))
+}
+
+/// Returns the JSON of a save or a load that has just finished.
+fn summary(report: &Report, begun: Instant) -> Value {
+    let Report { pid, version, epoch, size, digest, owner, nodes, .. } = report;
+    json!({
+        "pid": pid, "version": version, "epoch": epoch, "size": size, "digest": digest, "owner": owner,
+        "nodes": nodes, "elapsed_ms": u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
+    })
 }
 
 fn words<'a>(what: &'a str, file: &'a Path) -> [&'a OsStr; 4] {
