@@ -185,3 +185,20 @@ fn lost_snapshot_is_detected() {
     assert!(said.contains("there is no snapshot"), "{said}");
     node.assert_must_rejoin(&["the snapshot was lost"]);
 }
+
+#[test]
+fn json_of_adopt_names_the_former_metadata_or_says_why_it_has_no_backup() {
+    let node = Node::that_ran();
+    let adopt = || -> serde_json::Value {
+        let output = run(&["init", "--adopt", "-o", "json", "--config", node.config.to_str().unwrap()]);
+        assert_eq!(code_and_stderr(&output), (0, String::new()));
+        serde_json::from_slice(&output.stdout).unwrap()
+    };
+    fs::write(node.data().join("snapshots/state"), "damaged").unwrap();
+    let made = adopt();
+    let former = &made["former"];
+    let dir = node.data().join("former").join(former["cluster"].as_str().unwrap());
+    assert_eq!(former["dir"], dir.to_str().unwrap());
+    assert!(dir.join("node.toml").exists() && former["backup"].is_null(), "{made}");
+    assert!(made["warnings"].to_string().contains("cannot back up"), "{made}");
+}

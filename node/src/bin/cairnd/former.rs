@@ -18,6 +18,7 @@ use cairn_node::identity::Identity;
 use cairn_store::disk::{FORMER, Found};
 use cairn_store::id::ClusterId;
 use cairn_store::meta::{Backup, Phase, State};
+use serde::Serialize;
 
 use crate::data_dir::{Folder, identity};
 use crate::failure::{CORRUPT, Failure};
@@ -49,6 +50,16 @@ const NAMES_PER_PART_MAX: u32 = 16;
 pub(crate) fn awaits_restore(backup: &Backup) -> bool {
     let state = &backup.state;
     state.phase() == Some(Phase::Loading) || (state.origin.is_none() && state.segments.is_empty())
+}
+
+/// Where `--adopt` has put the metadata of a former cluster.
+#[derive(Serialize)]
+pub(crate) struct SetAside {
+    cluster: ClusterId,
+    /// Directory with the node's log, snapshot and identity.
+    dir: String,
+    /// Path of the backup. `None` if the node had no usable metadata.
+    backup: Option<String>,
 }
 
 /// The locked data directory of a node of a former cluster.
@@ -161,25 +172,32 @@ impl Former {
         Ok(place)
     }
 
-    /// Backs up the metadata, moves the former cluster's data aside, and prints the new location.
-    pub(crate) fn back_up_and_set_aside(&self, format: Format) -> Result<(), Failure> {
+    /// Backs up the metadata and moves the former cluster's data aside. A failed backup is added to `warnings`.
+    pub(crate) fn back_up_and_set_aside(
+        &self,
+        format: Format,
+        warnings: &mut Vec<String>,
+    ) -> Result<SetAside, Failure> {
         // This node may be the last one that has the metadata.
-        match self.read_metadata() {
+        let backup = match self.read_metadata() {
             // The node was waiting for a restore, and the older cluster's backup still exists.
-            Ok((backup, _)) if awaits_restore(&backup) => {}
-            Ok((backup, _)) => self.write_backup(&backup)?,
-            Err(error) => {
-                output::warn(&[format!("cannot back up the former cluster's metadata: {}", error.message)], format);
+            Ok((backup, _)) if awaits_restore(&backup) => None,
+            Ok((backup, _)) => {
+                self.write_backup(&backup)?;
+                Some(self.backup().display().to_string())
             }
-        }
-        let (place, cluster) = (self.set_aside()?, self.identity.cluster);
+            Err(error) => {
+                let warning = [format!("cannot back up the former cluster's metadata: {}", error.message)];
+                output::warn(&warning, format);
+                warnings.extend(warning);
+                None
+            }
+        };
+        let (dir, cluster) = (self.set_aside()?.display().to_string(), self.identity.cluster);
         if format == Format::Table {
-            output::line(&format!(
-                "the metadata of cluster {cluster} was moved to {}; its copies stay in place",
-                place.display()
-            ));
+            output::line(&format!("the metadata of cluster {cluster} was moved to {dir}; its copies stay in place"));
         }
-        Ok(())
+        Ok(SetAside { cluster, dir, backup })
     }
 
     fn make_place(&self) -> io::Result<()> {

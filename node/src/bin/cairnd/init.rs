@@ -17,11 +17,12 @@ pub(crate) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
     config.warnings.extend(config.dir_warning());
     config.warnings.extend(act_as_owner(&config.dir)?);
     output::warn(&config.warnings, format);
+    let mut set_aside = None;
     if *adopt
         && let Some(former) = Former::of(&config.dir)?
         && !former.is_new()?
     {
-        former.back_up_and_set_aside(format)?;
+        set_aside = Some(former.back_up_and_set_aside(format, &mut config.warnings)?);
     }
     if *adopt && identity(&config.dir)?.is_none() {
         // Also abandon any unfinished join.
@@ -30,7 +31,7 @@ pub(crate) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
     let identity = found(&config)?;
     let (name, cluster, dir) = (&config.name, identity.cluster, config.dir.display());
     let what = format!("node {name} is the first member of the new cluster {cluster}, with its data in {dir}");
-    output::made(&config, &identity, &what, format);
+    output::made(&config, &identity, set_aside.as_ref(), &what, format);
     Ok(())
 }
 

@@ -40,6 +40,7 @@ pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
     // Contact the seeds before creating anything, so that wrong seeds leave the directory free for another `join` or
     // `init`.
     let cluster = runtime.block_on(first_contact(&args.seed))?;
+    let mut set_aside = None;
     if let Some(former) = &known
         && args.adopt
         && former.cluster != cluster
@@ -47,7 +48,7 @@ pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
         runtime.block_on(check_descends(former, &config.dir, &seeds))?;
         runtime.block_on(check_name(&config, &seeds))?;
         if let Some(former) = Former::of(&config.dir)? {
-            former.back_up_and_set_aside(format)?;
+            set_aside = Some(former.back_up_and_set_aside(format, &mut config.warnings)?);
         }
         known = None;
     }
@@ -61,7 +62,7 @@ pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
         let what = format!("node {} has joined cluster {} as {}", config.name, joined.cluster, joined.node);
         (joined, what)
     };
-    output::made(&config, &identity, &what, format);
+    output::made(&config, &identity, set_aside.as_ref(), &what, format);
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use cairn_node::config::Config;
 use cairn_node::identity::Identity;
 use clap::ValueEnum;
 use comfy_table::{Table, presets};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::failure::{Failure, UNAVAILABLE};
@@ -55,7 +56,13 @@ pub(crate) fn warn(warnings: &[String], format: Format) {
 }
 
 /// Prints the result of `init` or `join`, and the next step.
-pub(crate) fn made(config: &Config, identity: &Identity, what: &str, format: Format) {
+pub(crate) fn made(
+    config: &Config,
+    identity: &Identity,
+    former: Option<&impl Serialize>,
+    what: &str,
+    format: Format,
+) {
     let (dir, file) = (config.dir.display(), config.file.display());
     if format == Format::Table {
         return line(&format!("{what}\nstart it: cairnd start --config {file}"));
@@ -63,6 +70,7 @@ pub(crate) fn made(config: &Config, identity: &Identity, what: &str, format: For
     let Identity { cluster, node, .. } = identity;
     let made = json!({
         "node": config.name, "id": node, "cluster": cluster, "dir": dir.to_string(), "warnings": config.warnings,
+        "former": former,
     });
     line(&made.to_string());
 }
