@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::failure::{Failure, UNAVAILABLE};
+use crate::logs::StderrWriter;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -45,7 +46,7 @@ pub(crate) fn check() -> Result<(), Failure> {
 /// Prints a line to stderr.
 pub(crate) fn note(text: &str) {
     // If stderr fails, there is nowhere to report that.
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = StderrWriter.write_all(format!("{text}\n").as_bytes());
 }
 
 /// Prints warnings in table format only. In the JSON formats, stderr carries only errors, one object each.
