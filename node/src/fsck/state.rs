@@ -220,7 +220,7 @@ fn read_log(disk: &Disk, snapshot: Option<View>, report: &mut OnFinding<'_>) -> 
         }
         Copied::Whole(beside) => beside,
     };
-    let before = lengths(&beside)?;
+    let before = lengths(beside.path())?;
     let tuning = LogTuning { ballast_bytes: 0, ..LogTuning::default() };
     let opened = WalLog::open(beside.path(), tuning).and_then(|log| Ok((log.span()?, log)));
     let bad = |error: io::Error, will: &str| {
@@ -303,7 +303,7 @@ fn replay(log: &WalLog, span: &Span, view: View) -> io::Result<States> {
     Ok(States { agreed, newest, last, blank })
 }
 
-fn lengths(folder: &tempfile::TempDir) -> io::Result<Vec<(std::ffi::OsString, u64)>> {
-    let entries = fs::read_dir(folder.path())?;
+fn lengths(folder: &Path) -> io::Result<Vec<(std::ffi::OsString, u64)>> {
+    let entries = fs::read_dir(folder)?;
     entries.map(|entry| entry.and_then(|entry| Ok((entry.file_name(), entry.metadata()?.len())))).collect()
 }

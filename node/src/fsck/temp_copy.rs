@@ -1,11 +1,16 @@
 //! A temporary copy of the log's directory, because raft-log cannot be opened without writing.
+//!
+//! A copy is locked while it is in use. The next check removes the unlocked copies that interrupted checks have left.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use tempfile::TempDir;
 
+/// Start of the names of temporary copies.
+const PREFIX: &str = "cairnd-log-copy-";
 /// The log's ballast and lock files, which hold no data.
 const LEFT_OUT: [&str; 2] = ["ballast", "LOCK"];
 /// Size of the copy buffer, in bytes.
@@ -18,7 +23,44 @@ pub(super) enum Copied {
     /// The directory cannot be read, perhaps because of a bad sector.
     Unreadable(io::Error),
     /// The complete copy.
-    Whole(TempDir),
+    Whole(TempCopy),
+}
+
+/// A temporary directory that is locked until it is dropped, which removes it.
+pub(super) struct TempCopy {
+    dir: TempDir,
+    _lock: File,
+}
+
+impl TempCopy {
+    /// Creates an empty directory in `parent`, after removing this user's abandoned ones.
+    fn create(parent: &Path) -> io::Result<Self> {
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(PREFIX) {
+                // A leftover that cannot be removed does not affect this check.
+                let _ = remove_if_abandoned(&entry.path());
+            }
+        }
+        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)?;
+        let lock = File::open(dir.path())?;
+        // On a file system without locks, no other check can lock and remove the copy either.
+        let _ = lock.try_lock();
+        Ok(Self { dir, _lock: lock })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.dir.path()
+    }
+}
+
+fn remove_if_abandoned(path: &Path) -> io::Result<()> {
+    let about = fs::symlink_metadata(path)?;
+    let is_own = about.is_dir() && about.uid() == rustix::process::geteuid().as_raw();
+    // An empty directory may belong to a check that is about to lock it.
+    if is_own && fs::read_dir(path)?.next().is_some() && File::open(path)?.try_lock().is_ok() {
+        fs::remove_dir_all(path)?;
+    }
+    Ok(())
 }
 
 /// Reason why a directory could not be copied.
@@ -34,7 +76,7 @@ pub(super) fn copied(from: &Path) -> io::Result<Copied> {
     if !from.is_dir() {
         return Ok(Copied::Absent);
     }
-    let beside = tempfile::Builder::new().prefix("cairnd-fsck-").tempdir()?;
+    let beside = TempCopy::create(&std::env::temp_dir())?;
     match copy(from, beside.path()) {
         Ok(()) => Ok(Copied::Whole(beside)),
         Err(Trouble::Theirs(error)) => Ok(Copied::Unreadable(error)),
@@ -90,4 +132,22 @@ fn own(path: &Path) -> impl FnOnce(io::Error) -> Trouble {
 pub(super) fn ours(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::StorageFull | ErrorKind::OutOfMemory)
         || crate::env::is_transient(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_copy_removes_abandoned_copies_only() {
+        let parent = tempfile::tempdir().unwrap();
+        let in_use = TempCopy::create(parent.path()).unwrap();
+        let (abandoned, unrelated) = (parent.path().join(format!("{PREFIX}left")), parent.path().join("other"));
+        for dir in [in_use.path(), &abandoned, &unrelated] {
+            fs::create_dir_all(dir).unwrap();
+            fs::write(dir.join("r-0.wal"), "entries").unwrap();
+        }
+        TempCopy::create(parent.path()).unwrap();
+        assert_eq!([in_use.path(), &abandoned, &unrelated].map(Path::exists), [true, false, true]);
+    }
 }
