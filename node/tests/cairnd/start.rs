@@ -41,10 +41,34 @@ fn special_files_are_reported_without_blocking() {
             fs::rename(&aside, &path).unwrap();
         }
     }
-    fs::remove_file(data.join("spool/.node")).unwrap();
-    fs::create_dir(data.join("spool/.node")).unwrap();
-    refused(&run(&["start", "--config", config_path]), 1, &["spool/.node"]);
-    fs::remove_dir(data.join("spool/.node")).unwrap();
+}
+
+#[test]
+fn directories_in_place_of_the_spool_marker_are_moved_aside() {
+    let dir = TempDir::new().unwrap();
+    let file = initialised(dir.path());
+    let data = dir.path().join("data");
+    let spool = data.join("spool");
+    let mark = fs::read_to_string(spool.join(".node")).unwrap();
+    fs::remove_file(spool.join(".node")).unwrap();
+    for name in [".node", ".node.tmp"] {
+        fs::create_dir(spool.join(name)).unwrap();
+        fs::write(spool.join(name).join("kept"), "x").unwrap();
+    }
+    let mut start = cairnd(&["start", "--config", file.to_str().unwrap()]);
+    let _node = Running::start(&mut start, &dir.path().join("log"), &data.join("cairnd.sock"));
+    assert_eq!(fs::read_to_string(spool.join(".node")).unwrap(), mark);
+    let entries = fs::read_dir(&spool).unwrap().map(|entry| entry.unwrap().path());
+    assert_eq!(entries.filter(|path| path.join("kept").exists()).count(), 2);
+}
+
+#[test]
+fn node_toml_of_version_zero_is_not_blamed_on_a_newer_release() {
+    let dir = TempDir::new().unwrap();
+    let file = initialised(dir.path());
+    let identity = dir.path().join("data/node.toml");
+    fs::write(&identity, fs::read_to_string(&identity).unwrap().replace("version = 1", "version = 0")).unwrap();
+    refused(&run(&["start", "--config", file.to_str().unwrap()]), 1, &["version 0", "restore the original"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,7 +61,10 @@ impl Disk {
         // Applications can write to the spool, so anything under the marker's name is replaced without being opened.
         let path = disk.spool().join(SPOOL_MARK);
         let text = mark.to_string();
-        disk.replace(&path, &path.with_extension("tmp"), |file| file.append(text.as_bytes()))?;
+        let draft = path.with_extension("tmp");
+        move_directory_aside(&path)?;
+        move_directory_aside(&draft)?;
+        disk.replace(&path, &draft, |file| file.append(text.as_bytes()))?;
         Ok(disk)
     }
 
@@ -354,6 +358,17 @@ fn take_lock(file: &File, path: &Path, how: FlockOperation) -> io::Result<()> {
             Err(io::Error::new(ErrorKind::WouldBlock, text))
         }
         Err(error) => Err(at(path)(error.into())),
+    }
+}
+
+/// Renames a directory at `path`, which a file cannot replace. Its contents may be another user's, so they are kept.
+fn move_directory_aside(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        // The inode number makes the new name unique.
+        Ok(found) if found.is_dir() => {
+            fs::rename(path, path.with_file_name(format!("misplaced-{}", found.ino()))).map_err(at(path))
+        }
+        _ => Ok(()),
     }
 }
 
