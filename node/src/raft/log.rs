@@ -100,8 +100,8 @@ impl WalLog {
     pub fn open(dir: &Path, tuning: LogTuning) -> io::Result<Self> {
         let at = |e: io::Error| io::Error::new(e.kind(), format!("the raft log in {}: {e}", dir.display()));
         make_durable_dir(dir).map_err(at)?;
-        // Opening may need the space, so the ballast is released first, although the lock is not held yet.
-        ballast::release(dir).map_err(at)?;
+        // Opening may need the space.
+        ballast::release_unless_locked(dir).map_err(at)?;
         let files = Files::of(dir).map_err(at)?;
         files.settle().map_err(at)?;
         let config = Arc::new(config(dir, tuning)?);

@@ -1,6 +1,6 @@
 //! A file that reserves disk space. The log cannot be opened on a full disk, so this file is removed first.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::Path;
 
@@ -9,8 +9,25 @@ use rustix::fs::{FallocateFlags, fallocate};
 /// raft-log ignores this file, because the name does not match its chunk names.
 const NAME: &str = "ballast";
 
-/// Releases the reserved space.
-pub(super) fn release(dir: &Path) -> io::Result<()> {
+/// The file that raft-log locks while the log is open.
+const LOCK: &str = "LOCK";
+
+/// Releases the reserved space under the log's lock. Fails with `WouldBlock` if the log is open elsewhere.
+pub(super) fn release_unless_locked(dir: &Path) -> io::Result<()> {
+    let lock = match File::open(dir.join(LOCK)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return release(dir),
+        lock => lock?,
+    };
+    lock.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => io::Error::new(io::ErrorKind::WouldBlock, "locked by another process"),
+        TryLockError::Error(error) => error,
+    })?;
+    let released = release(dir);
+    // raft-log takes the lock itself.
+    lock.unlock().and(released)
+}
+
+fn release(dir: &Path) -> io::Result<()> {
     match fs::remove_file(dir.join(NAME)) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),

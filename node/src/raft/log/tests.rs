@@ -198,6 +198,7 @@ async fn ballast_is_released_before_the_log_opens() {
     let log = open(dir.path()).unwrap();
     assert_eq!(fs::metadata(&ballast).unwrap().len(), 4096);
     assert_eq!(open(dir.path()).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    assert!(ballast.exists(), "a refused open must leave the ballast of the open log");
     drop(log);
     drop(WalLog::open(dir.path(), LogTuning { ballast_bytes: 0, ..tuning() }).unwrap());
     assert!(!ballast.exists());
