@@ -181,6 +181,7 @@ impl Config {
         let listen = address::listen(&values, socket(&values, &dir, &mut warnings)?, &mut warnings)?;
         let log = log(&values)?;
         let (raft, limits) = (raft(&values)?, limits(&values)?);
+        warnings.extend(clamped_counts(&values));
         if limits.down_after < raft.heartbeat * 2 {
             let hint = "raise it: otherwise a healthy node is marked down between two heartbeats";
             return Err(values.wrong("limits.down_after", "is less than twice raft.heartbeat", hint));
@@ -190,7 +191,7 @@ impl Config {
         if let Some(url) = &global {
             // Report a bad URL now instead of at the first upload.
             StoredObjects::check(url).map_err(|why| {
-                let hint = "see docs/global.md for the supported URLs, or use \"\" for no global storage";
+                let hint = "see docs/global-storage.md for the supported URLs, or use \"\" for no global storage";
                 values.wrong("global.url", &format!("invalid value: {why}"), hint)
             })?;
         }
@@ -369,6 +370,17 @@ const REPAIR_RATE_MIN: u64 = 1 << 20;
 
 /// Upper bound of every configured count.
 const PERMITS_MAX: usize = 1 << 20;
+/// The keys to which [`PERMITS_MAX`] applies.
+const COUNT_KEYS: [&str; 5] =
+    ["repair.transfers", "global.transfers", "global.backups", "limits.transfers", "limits.connections"];
+
+/// Returns a warning for each count that is lowered to [`PERMITS_MAX`].
+fn clamped_counts(values: &Values) -> impl Iterator<Item = String> {
+    COUNT_KEYS.into_iter().filter_map(|key| {
+        let value = values.parse(key, count).ok().filter(|value| *value > PERMITS_MAX as u64)?;
+        Some(format!("{key}: {value} exceeds the maximum of {PERMITS_MAX}, which is used instead"))
+    })
+}
 
 fn role(text: &str) -> Result<Role, &'static str> {
     match text {

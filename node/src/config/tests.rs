@@ -185,3 +185,14 @@ fn the_example_shows_every_key_with_its_default() {
         }
     }
 }
+
+#[test]
+fn count_above_the_maximum_is_lowered_with_a_warning() {
+    assert!(parse(MINIMAL, &["limits.connections=1048576"], &[]).unwrap().warnings.is_empty());
+    let config = parse(MINIMAL, &["limits.connections=1048577"], &[]).unwrap();
+    assert_eq!(config.limits.connections, 1 << 20);
+    assert_eq!(
+        config.warnings,
+        ["limits.connections: 1048577 exceeds the maximum of 1048576, which is used instead"]
+    );
+}
