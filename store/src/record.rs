@@ -38,7 +38,7 @@ pub enum RecordError {
         wanted: String,
     },
     /// A version that this build does not know.
-    #[error("the record has version {found}, this build reads up to {known}: a newer cairnd wrote it")]
+    #[error("the record has version {found}, {}", version_problem(*.found, *.known))]
     Version {
         /// The version in the bytes.
         found: u16,
@@ -54,6 +54,14 @@ pub enum RecordError {
     /// The checksum matches but the body does not decode, which indicates a bug rather than corruption.
     #[error("the record's body cannot be decoded: {0}")]
     Body(String),
+}
+
+fn version_problem(found: u16, known: u16) -> String {
+    if found > known {
+        format!("this build reads up to {known}: a newer cairnd wrote it")
+    } else {
+        format!("which is older than any that this build reads (up to {known}): it is damaged or obsolete")
+    }
 }
 
 /// Returns the encoding options for bodies: varint integers, no trailing bytes, limited size.
@@ -149,5 +157,11 @@ mod tests {
         let kind = RecordError::Kind { found: "TEST".into(), wanted: "ELSE".into() };
         assert_eq!(decode::<u8>(other, &bytes), Err(kind));
         assert_eq!(decode::<u8>(newer, &bytes), Err(RecordError::Version { found: 3, known: 2 }));
+    }
+
+    #[test]
+    fn only_a_higher_version_is_blamed_on_a_newer_release() {
+        let is_blamed = |found| RecordError::Version { found, known: 2 }.to_string().contains("a newer cairnd");
+        assert_eq!([0, 1, 3].map(is_blamed), [false, false, true]);
     }
 }

@@ -92,8 +92,8 @@ pub enum BackupError {
     /// The file is not a backup.
     #[error("this is not a backup of a cluster's metadata")]
     Stranger,
-    /// A newer release wrote the backup.
-    #[error("the backup has version {0}, but this build reads up to {known}: a newer release wrote it", known = BACKUP_KIND.version)]
+    /// A newer release wrote the backup. The value is the version of its header or of one of its snapshot records.
+    #[error("the backup has a record of version {0}, which this build cannot read: a newer release wrote it")]
     Newer(u16),
     /// The backup is corrupt or truncated.
     #[error("the backup is damaged: {0}")]
@@ -106,7 +106,7 @@ pub enum BackupError {
 impl From<RecordError> for BackupError {
     fn from(error: RecordError) -> Self {
         match error {
-            RecordError::Version { found, .. } if found > BACKUP_KIND.version => Self::Newer(found),
+            RecordError::Version { found, known } if found > known => Self::Newer(found),
             RecordError::Kind { .. } => Self::Stranger,
             error => Self::Damaged(error.to_string()),
         }
@@ -117,7 +117,7 @@ impl From<SnapshotError> for BackupError {
     fn from(error: SnapshotError) -> Self {
         match error {
             SnapshotError::Io(error) => Self::Io(error),
-            SnapshotError::Record(RecordError::Version { found, .. }) => Self::Newer(found),
+            SnapshotError::Record(RecordError::Version { found, known }) if found > known => Self::Newer(found),
             error => Self::Damaged(error.to_string()),
         }
     }

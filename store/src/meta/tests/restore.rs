@@ -82,6 +82,14 @@ fn foreign_damaged_and_newer_files_get_distinct_errors() {
     assert!(matches!(read(&empty), BackupError::NotFounded));
     let newer = record::encode(record::Kind { version: 2, ..BACKUP_KIND }, &1u64).unwrap();
     assert!(matches!(read(&newer), BackupError::Newer(2)));
+
+    let head = Backup { taken: WallTime(1), state: fixture::state() }.records().next().unwrap().unwrap();
+    let with_snapshot_version = |version| {
+        let item = record::encode(record::Kind { tag: *b"SNAP", version }, &1u64).unwrap();
+        read(&[head.as_slice(), &item].concat())
+    };
+    assert!(matches!(with_snapshot_version(99), BackupError::Newer(99)));
+    assert!(matches!(with_snapshot_version(0), BackupError::Damaged(_)));
 }
 
 proptest! {
