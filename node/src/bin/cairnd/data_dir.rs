@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_client::backoff::Backoff;
 use cairn_node::env::real::{SystemClock, SystemRng};
 use cairn_node::env::{Clock, Rng};
 use cairn_node::identity::{Identity, IdentityError};
@@ -17,7 +18,7 @@ use crate::failure::{CONFLICT, Failure};
 
 /// Number of attempts to take the lock, which a daemon that was just killed may still hold.
 const LOCK_TRIES: u32 = 20;
-const LOCK_RETRY_DELAY: Duration = Duration::from_millis(100);
+const LOCK_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
 /// A locked data directory.
 #[derive(Debug)]
@@ -93,6 +94,7 @@ impl Folder {
 
     fn lock(disk: Disk, take: impl Fn(&Disk) -> io::Result<Option<File>>) -> Result<Self, Failure> {
         let mut tries = LOCK_TRIES;
+        let mut backoff = LOCK_BACKOFF;
         loop {
             match take(&disk) {
                 Ok(lock) => return Ok(Self { disk, _lock: lock }),
@@ -110,7 +112,7 @@ impl Folder {
                 }
                 Err(e) => return Err(damaged_dir(e)),
             }
-            std::thread::sleep(LOCK_RETRY_DELAY);
+            std::thread::sleep(backoff.next_delay());
         }
     }
 

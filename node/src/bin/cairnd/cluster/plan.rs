@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_client::backoff::Backoff;
 use cairn_node::config::{Config, KEYS, Key};
 use cairn_node::env::Rng;
 use cairn_node::env::real::SystemRng;
@@ -24,7 +25,7 @@ const FREE_PORTS: std::ops::Range<u64> = 10_000..32_000;
 const FREE_TRIES: u32 = 200;
 /// Number of attempts to bind the ports of an existing cluster.
 const PORT_TRIES: u32 = 20;
-const PORT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const PORT_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
 /// Choice of the first port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,11 +112,12 @@ impl Plan {
 
     /// Checks that every port is free. Retries for an existing cluster, whose killed nodes may take a moment to exit.
     pub(crate) fn check_ports(&self) -> Result<(), Failure> {
+        let mut backoff = PORT_BACKOFF;
         for _ in 0..if self.settled { PORT_TRIES } else { 0 } {
             if self.try_ports().is_ok() {
                 return Ok(());
             }
-            std::thread::sleep(PORT_RETRY_DELAY);
+            std::thread::sleep(backoff.next_delay());
         }
         self.try_ports()
     }
