@@ -68,7 +68,8 @@ impl Identity {
         let File { version, cluster, node, incarnation, founder, crc } =
             toml::from_str(text).map_err(|e| IdentityError::Damaged(e.to_string()))?;
         if !(FIRST_VERSION..=VERSION).contains(&version) {
-            return Err(IdentityError::Version(version));
+            let damaged = || IdentityError::Damaged(format!("version {version} does not exist"));
+            return Err(if version > VERSION { IdentityError::Version(version) } else { damaged() });
         }
         let identity = Self { cluster, node: NodeId(node), incarnation, founder };
         if identity.crc() == crc { Ok(identity) } else { Err(IdentityError::Checksum) }

@@ -231,7 +231,7 @@ mod tests {
             spawn: Arc::new(TokioSpawn),
             net: Arc::new(SocketNet::default()),
             disk: Arc::new(Disk::create(folder, Incarnation(Uuid::nil())).unwrap()),
-            catalogue: Arc::new(SledCatalogue::open(&folder.join("catalogue"), "boot").unwrap().0),
+            catalogue: Arc::new(SledCatalogue::create(&folder.join("catalogue")).unwrap()),
             objects: None,
         }
     }
