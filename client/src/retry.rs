@@ -14,6 +14,8 @@ use crate::fault::Fault;
 pub const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Maximum back-off between retries. The back-off doubles after each retry.
 pub const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Delays between the attempts of a request.
+const BACKOFF: Backoff = Backoff::doubling(PAUSE_MIN, PAUSE_MAX);
 
 /// Number of times that work may restart and still have its repeated part count as progress.
 const RESTARTS_MAX: u32 = 5;
@@ -75,7 +77,7 @@ impl Retry {
         Self {
             span,
             deadline,
-            backoff: Backoff::doubling(PAUSE_MIN, PAUSE_MAX),
+            backoff: BACKOFF,
             mutating,
             node: None,
             maybe: BTreeSet::new(),

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use super::pins::STEADY;
+use crate::backoff::Backoff;
 
-/// Back-off before the first restart. It doubles with each restart.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// Maximum back-off between restarts.
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Delays before consecutive restarts.
+const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(200), Duration::from_secs(10));
 
 /// The state from which a command is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,12 +32,13 @@ pub(super) struct Restart {
 pub(super) struct Restarts {
     limit: u32,
     count: u32,
+    backoff: Backoff,
 }
 
 impl Restarts {
     /// Allows at most `limit` consecutive restarts.
     pub(super) fn new(limit: u32) -> Self {
-        Self { limit, count: 0 }
+        Self { limit, count: 0, backoff: BACKOFF }
     }
 
     /// Returns the next restart for a command that ran for `lived`, or `None` if the limit is reached.
@@ -47,12 +47,12 @@ impl Restarts {
     /// progressively older versions.
     pub(super) fn next(&mut self, lived: Duration) -> Option<Restart> {
         if lived >= STEADY {
-            self.count = 0;
+            *self = Self::new(self.limit);
         }
         if self.count >= self.limit {
             return None;
         }
-        let pause = BACKOFF_MIN.saturating_mul(1 << self.count.min(16)).min(BACKOFF_MAX);
+        let pause = self.backoff.next_delay();
         self.count += 1;
         let versions = (self.limit - 1).min(3);
         let from = match (self.count + versions).saturating_sub(self.limit) {
@@ -89,6 +89,13 @@ mod tests {
         assert_eq!(from(3), [From::Here, From::Newest, From::Older]);
         assert_eq!(from(4), [From::Here, From::Newest, From::Older, From::Pinned]);
         assert_eq!(from(5), [From::Here, From::Here, From::Newest, From::Older, From::Pinned]);
+    }
+
+    #[test]
+    fn stable_run_resets_the_backoff() {
+        let mut restarts = Restarts::new(3);
+        let lives = [Duration::ZERO, Duration::ZERO, STEADY];
+        assert_eq!(lives.map(|lived| restarts.next(lived).unwrap().pause.as_millis()), [200, 400, 200]);
     }
 
     #[test]

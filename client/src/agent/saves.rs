@@ -14,6 +14,7 @@ use super::action::{Action, Topic};
 use super::event::{Event, Look, Print, Unsaved, Writer};
 use super::machine::Context;
 use super::pins::Good;
+use crate::backoff::Backoff;
 use crate::fault::{Fault, FileFault};
 use crate::status::overdue_after;
 
@@ -413,8 +414,8 @@ pub(super) struct Changes {
     since: Option<Duration>,
     reason: String,
     failures: BTreeMap<String, u64>,
-    /// Time of the next report of the unsaved change, and the interval until the report after that.
-    report: Option<(Duration, Duration)>,
+    /// Time of the next report of the unsaved change, and the intervals between the later ones.
+    report: Option<(Duration, Backoff)>,
 }
 
 /// An agent's status for its node.
@@ -448,7 +449,8 @@ impl Changes {
         why.clone_into(&mut self.reason);
         if self.since.is_none() {
             self.since = Some(context.now);
-            self.report = context.settings.every.map(overdue_after).map(|first| (context.now + first, first));
+            let first = context.settings.every.map(overdue_after);
+            self.report = first.map(|first| (context.now + first, Backoff::doubling(first, REPORT_MAX.max(first))));
         }
     }
 
@@ -461,9 +463,10 @@ impl Changes {
 
     /// Reports an overdue change, at increasing intervals.
     fn report(&mut self, context: &mut Context<'_>, version: Option<Version>) {
-        let (Some(since), Some((at, pause))) = (self.since, self.report) else { return };
+        let (Some(since), Some((at, mut intervals))) = (self.since, self.report) else { return };
         if at <= context.now {
-            self.report = Some((context.now + pause, pause.saturating_mul(2).min(REPORT_MAX.max(pause))));
+            let next = context.now + intervals.next_delay();
+            self.report = Some((next, intervals));
             let span = Duration::from_secs(context.now.saturating_sub(since).as_secs());
             let text = format!("the state was not saved for {}: {}", humantime::format_duration(span), self.reason);
             context.say(Topic::SaveFailed, version, text);
