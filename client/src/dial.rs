@@ -4,6 +4,8 @@
 //! or a retryable error it moves on to the next endpoint. All timers are tokio's, so the same code runs in a
 //! simulation that supplies its own [`Connect`].
 
+mod error;
+
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -21,10 +23,13 @@ use uuid::Uuid;
 
 use crate::api::{CairnClient, Code, Error};
 use crate::codec::{PATIENCE_MAX, context, transport};
-use crate::fault::Cause;
 use crate::introduction::{First, Introduction};
 use crate::retry::{Failure, Retry};
-use crate::wire::{self, Greeting, Pull, PullAnswer, Refusal, RefusalCode, Welcome, WireError};
+use crate::wire::{self, Greeting, Pull, PullAnswer, Welcome};
+use error::format_millis;
+
+pub use error::DialError;
+pub(crate) use error::unreached;
 
 /// Maximum time for connecting and greeting. Less is allowed if the request has less time left.
 pub const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -58,6 +63,9 @@ impl Connect for SocketConnect {
         Box::pin(async move {
             let stream: Box<dyn Stream> = match endpoint.strip_prefix("unix:") {
                 Some(path) => Box::new(UnixStream::connect(path).await?),
+                None if endpoint.contains("://") => {
+                    return Err(io::Error::new(io::ErrorKind::InvalidInput, "an endpoint cannot be a URL"));
+                }
                 None => {
                     let stream = connect_any(tokio::net::lookup_host(endpoint).await?).await?;
                     stream.set_nodelay(true)?;
@@ -86,49 +94,6 @@ pub async fn connect_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io:
 /// dropped.
 pub fn channel<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(stream: S) -> CairnClient {
     CairnClient::new(tarpc::client::Config::default(), transport(stream)).spawn()
-}
-
-/// The reason why a node could not be reached.
-#[derive(Debug, thiserror::Error)]
-pub enum DialError {
-    /// The connection could not be established.
-    #[error("{}", Cause(.0))]
-    Connect(io::Error),
-    /// Connecting and greeting timed out.
-    #[error("no reply within {}", format_millis(*.0))]
-    Timeout(Duration),
-    /// The greeting failed.
-    #[error("{0}")]
-    Greeting(#[from] WireError),
-    /// The node refused the connection.
-    #[error("refused: {0}")]
-    Refused(#[from] Refusal),
-    /// The endpoint is not a valid address.
-    #[error("invalid address: expected HOST:PORT or unix:PATH")]
-    Address,
-}
-
-impl DialError {
-    /// Returns whether the error is transient, so that a retry may succeed.
-    pub fn passing(&self) -> bool {
-        match self {
-            Self::Connect(_) | Self::Timeout(_) | Self::Greeting(WireError::Io(_)) => true,
-            Self::Refused(refusal) => refusal.code == RefusalCode::Busy,
-            Self::Greeting(_) | Self::Address => false,
-        }
-    }
-
-    pub(crate) fn code(&self) -> Code {
-        match self {
-            Self::Address => Code::Invalid,
-            Self::Refused(refusal) if matches!(refusal.code, RefusalCode::Stranger | RefusalCode::Removed) => {
-                Code::Denied
-            }
-            Self::Connect(error) if error.kind() == io::ErrorKind::PermissionDenied => Code::Denied,
-            error if error.passing() => Code::Unavailable,
-            _ => Code::Internal,
-        }
-    }
 }
 
 /// Connects to a node's RPC port or data port and greets it as a client.
@@ -328,7 +293,7 @@ impl Client {
                     state.session = Some(session.clone());
                     return Ok(session);
                 }
-                Err(error) => causes.push((endpoint, error)),
+                Err(error) => causes.push((endpoint.as_str(), error)),
             }
         }
         self.state().first = (first + 1) % self.endpoints.len().max(1);
@@ -444,37 +409,8 @@ impl Client {
     }
 }
 
-/// Formats a duration, truncated to milliseconds.
-fn format_millis(span: Duration) -> humantime::FormattedDuration {
-    humantime::format_duration(Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
-}
-
 pub(crate) fn shortened(span: Duration) -> Duration {
     span - (span / 10).min(Duration::from_millis(500))
-}
-
-fn unreached(causes: &[(&String, DialError)]) -> Error {
-    let is_denied = |error: &DialError| error.code() == Code::Denied;
-    let denied = !causes.is_empty() && causes.iter().all(|(_, error)| is_denied(error));
-    let hint = match denied {
-        true => "check that this user belongs to the group of the node's socket",
-        false => "check that cairnd is running there, and check --endpoint and CAIRN_ENDPOINTS",
-    };
-    let message = match causes {
-        [] => return Error::new(Code::Invalid, "no endpoint is configured").hint(hint),
-        [(endpoint, error)] => format!("cannot reach a node at {endpoint}: {error}"),
-        many => {
-            let each: Vec<String> = many.iter().map(|(endpoint, error)| format!("{endpoint}: {error}")).collect();
-            format!("cannot reach any node: {}", each.join("; "))
-        }
-    };
-    if causes.iter().any(|(_, error)| error.passing()) {
-        // Retry even if access was denied: a socket gets its permissions shortly after it is created.
-        let code = if denied { Code::Denied } else { Code::Unavailable };
-        Error { code, ..Error::unavailable(message) }.hint(hint)
-    } else {
-        Error::new(causes.first().map_or(Code::Internal, |(_, error)| error.code()), message).hint(hint)
-    }
 }
 
 #[cfg(test)]

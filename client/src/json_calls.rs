@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::api::json::{CairnJsonClient, Call, FinishUpgrade, ShowUpgrade, Upgrade};
 use crate::api::{Code, Error, Hello};
 use crate::codec;
-use crate::dial::{CONNECT_MAX, Client, Connect, DialError, channel, dial, introduce};
+use crate::dial::{CONNECT_MAX, Client, Connect, DialError, channel, dial, introduce, unreached};
 use crate::retry::{Failure, Retry};
 use crate::wire::WireError;
 
@@ -54,7 +54,7 @@ impl Client {
     /// only if no newer node replies.
     pub(crate) async fn call_json<C: Call>(&self, mutating: bool, request: &C) -> Result<Answer<C::Reply>, Error> {
         if self.endpoints().is_empty() {
-            return Err(Error::new(Code::Invalid, "no endpoint is configured"));
+            return Err(unreached(&[]));
         }
         let mut retry = Retry::new(self.timeout(), mutating);
         loop {
@@ -94,21 +94,17 @@ async fn attempt<C: Call>(
     limit: Duration,
     request: &C,
 ) -> Result<Answer<C::Reply>, Failure> {
-    let unreached = |error: DialError| {
-        let message = format!("cannot reach a node at {endpoint}: {error}");
-        let error = if error.passing() { Error::unavailable(message) } else { Error::new(error.code(), message) };
-        Failure::unreached(error.hint("check that cairnd is running there, and check --endpoint and CAIRN_ENDPOINTS"))
-    };
+    let failed = |error| Failure::unreached(unreached(&[(endpoint, error)]));
     let stream = match introduce(connect, endpoint, limit.min(CONNECT_MAX)).await {
         Ok(stream) => stream,
         // A 0.1.0 node closes the connection, but so does a node that is shutting down.
         Err(error @ DialError::Greeting(WireError::Io(_))) => {
             return match hello(connect, endpoint, limit).await {
                 Some(hello) if Level::of_program(&hello.version) == Level::FIRST => Ok(Answer::Old(hello)),
-                _ => Err(unreached(error)),
+                _ => Err(failed(error)),
             };
         }
-        Err(error) => return Err(unreached(error)),
+        Err(error) => return Err(failed(error)),
     };
     let internal = |error: serde_json::Error| {
         Failure::answered(Error::new(Code::Internal, format!("{endpoint} sent an unexpected reply: {error}")))

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
 
 mod degraded;
+mod endpoints;
 mod fake;
 mod loads;
 
@@ -311,24 +312,6 @@ async fn read_fails_over_to_a_node_that_replies() {
     let nobody = "127.0.0.1:1".to_owned();
     let client = Client::new(vec![nobody, without.endpoint(), with.endpoint()], TIMEOUT);
     assert_eq!(client.list(ListRequest::default()).await, Ok(vec![]));
-}
-
-#[tokio::test]
-async fn endpoint_that_is_not_a_node_fails_immediately() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        use tokio::io::{AsyncReadExt, AsyncWriteExt};
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let _ = stream.read(&mut [0; 64]).await;
-            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
-        }
-    });
-    let error = Client::new(vec![address], TIMEOUT).status().await.unwrap_err();
-    assert_eq!(error.code, Code::Internal);
-    assert!(error.message.contains("does not speak Cairn's protocol"), "{error}");
-    let error = Client::new(vec!["localhost".into()], TIMEOUT).status().await.unwrap_err();
-    assert_eq!(error.code, Code::Invalid);
 }
 
 #[tokio::test]
