@@ -43,8 +43,10 @@ pub(super) struct Job {
     given: Option<Spooled>,
     /// For each node, the process to which a file was last handed over.
     handed: BTreeMap<Incarnation, Uuid>,
-    /// Endpoints on other machines.
-    remote_endpoints: BTreeSet<String>,
+    /// Endpoints whose spool is on another machine or cannot be read.
+    skipped: BTreeSet<String>,
+    /// The error for the first spool that could not be read. It may belong to the local node.
+    unreadable: Option<Fault>,
     observer: Option<Observer>,
 }
 
@@ -95,7 +97,8 @@ impl Job {
             spooled: Vec::new(),
             given,
             handed: BTreeMap::new(),
-            remote_endpoints: BTreeSet::new(),
+            skipped: BTreeSet::new(),
+            unreadable: None,
             observer: options.observer,
         })
     }
@@ -158,7 +161,15 @@ impl Job {
         let session = client.session(retry.left()).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
-        let Some(spool) = Spool::of(&hello)? else { return Err(self.on_remote_node(client, &session, &hello)) };
+        let spool = match Spool::of(&hello) {
+            Ok(Some(spool)) => spool,
+            Ok(None) => return Err(self.skip(client, &session, &hello)),
+            Err(fault) => {
+                // A remote node may use the path of a local directory that this user cannot enter.
+                self.unreadable.get_or_insert(fault);
+                return Err(self.skip(client, &session, &hello));
+            }
+        };
         let (begun, first) = (Instant::now(), self.spooled.is_empty());
         self.put(spool, hello.process).await?;
         if first && !self.spooled.is_empty() {
@@ -184,12 +195,14 @@ impl Job {
         .await
     }
 
-    /// Handles a node on another machine. The save is retried if another endpoint may be local.
-    fn on_remote_node(&mut self, client: &Client, session: &Session, hello: &Hello) -> Stop {
+    /// Leaves a node whose spool cannot be used. The save is retried if another endpoint may be local. After an
+    /// unreadable spool, each other endpoint gets only one attempt, so that a lack of access is reported promptly.
+    fn skip(&mut self, client: &Client, session: &Session, hello: &Hello) -> Stop {
         let error = elsewhere(hello);
-        self.remote_endpoints.insert(session.endpoint.to_string());
-        if client.endpoints().iter().all(|endpoint| self.remote_endpoints.contains(endpoint)) {
-            return Fault::from(error).into();
+        let is_repeated = !self.skipped.insert(session.endpoint.to_string());
+        let is_last = client.endpoints().iter().all(|endpoint| self.skipped.contains(endpoint));
+        if is_last || (is_repeated && self.unreadable.is_some()) {
+            return Stop::Fault(self.unreadable.take().unwrap_or_else(|| error.into()));
         }
         client.leave(session);
         Failure::unreached(Error { code: Code::Unavailable, retryable: true, ..error }).into()

@@ -20,6 +20,7 @@ use cairn_client::request;
 use cairn_client::save::{SaveOptions, Source};
 use cairn_client::spool::Spool;
 use cairn_client::watch::News;
+use cairn_store::disk::SPOOL_MARK;
 use cairn_store::id::ClusterId;
 use cairn_store::meta::Change;
 use cairn_store::segment::Epoch;
@@ -231,6 +232,25 @@ async fn save_picks_the_local_node_among_the_endpoints() {
     client(&[&elsewhere, &here]).save(SaveOptions::new(name(), file(&path, false))).await.unwrap();
     let fault = client(&[&elsewhere]).save(SaveOptions::new(name(), file(&path, false))).await.unwrap_err();
     assert_eq!(code(&fault), Some(Code::Invalid));
+}
+
+#[tokio::test]
+async fn unreadable_spool_fails_a_save_only_if_no_other_endpoint_is_local() {
+    let unreadable = Fake::start(Script::default()).await;
+    // Unlike missing permissions, a directory in place of the marker also stops root.
+    let mark = unreadable.dir().join("spool").join(SPOOL_MARK);
+    fs::remove_file(&mark).unwrap();
+    fs::create_dir(&mark).unwrap();
+    let here = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
+    let options = || SaveOptions::new(name(), Source::stream(&b"state"[..]));
+    assert_eq!(client(&[&unreadable, &here]).save(options()).await, Ok(saved()));
+
+    let remote = Fake::start(Script { elsewhere: true, ..Script::default() }).await;
+    let down = format!("unix:{}", here.dir().join("nobody").display());
+    for other in [unreadable.endpoint(), remote.endpoint(), down] {
+        let fault = Client::new(vec![unreadable.endpoint(), other], TIMEOUT).save(options()).await.unwrap_err();
+        assert!(fault.to_string().starts_with("cannot recognise the spool"), "{fault}");
+    }
 }
 
 /// Creates the source of a save from a file.
