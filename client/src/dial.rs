@@ -192,6 +192,11 @@ impl Client {
         Self { connect, endpoints: endpoints.into(), timeout, state: Arc::default(), contact: None }
     }
 
+    /// Creates a client for another endpoint that opens connections in the same way.
+    pub(crate) fn redirected(&self, endpoint: String, timeout: Duration) -> Self {
+        Self::with_connect(Arc::clone(&self.connect), vec![endpoint], timeout)
+    }
+
     /// Sets a callback that is notified of each attempt to contact a node and of its result.
     #[must_use]
     pub fn telling(self, contact: OnContact) -> Self {

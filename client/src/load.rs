@@ -4,6 +4,8 @@
 //! [`deliver`](crate::deliver) then copies from the node's local storage if that is on this machine, and otherwise
 //! fetches over the node's data plane. If the copy fails verification during delivery, the load is repeated.
 
+mod link;
+
 use std::time::Duration;
 
 use cairn_store::id::{Incarnation, RequestId};
@@ -117,6 +119,9 @@ impl Client {
                 // If the version does not exist, leave the error to the node.
                 if let Some(meant) = shown.versions.iter().find(|one| Some(one.version) == meant) {
                     check_range(range, &name, meant.size)?;
+                }
+                if let Output::File { path, link: true, .. } = &output {
+                    link::check(self, on.as_ref(), path).await?;
                 }
             }
         }

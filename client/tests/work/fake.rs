@@ -1,5 +1,6 @@
 //! A scripted fake node: the tarpc service, and a data plane that serves one copy.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -19,6 +20,7 @@ use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, Segment
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::{Ack, Epoch, Kind, Version};
+use cairn_store::time::WallTime;
 use futures::StreamExt;
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
@@ -321,8 +323,29 @@ impl Cairn for Fake {
         self.state.lock().unwrap().script.lists.clone().unwrap()
     }
 
-    async fn show(self, _: Context, _: Name, _: Duration) -> Result<SegmentDetail, Error> {
-        panic!("unexpected request")
+    async fn show(self, _: Context, name: Name, _: Duration) -> Result<SegmentDetail, Error> {
+        let summary = SegmentSummary {
+            name,
+            kind: Kind::File,
+            owner: None,
+            epoch: Epoch(1),
+            head: None,
+            size: None,
+            digest: None,
+            modified: WallTime(0),
+            under_replicated: false,
+        };
+        Ok(SegmentDetail {
+            summary,
+            segment: saved().segment,
+            versions: Vec::new(),
+            replicas_wanted: None,
+            waiting_for: None,
+            labels: BTreeMap::new(),
+            lease: None,
+            archive: None,
+            revision: 1,
+        })
     }
 
     async fn watch(self, _: Context, request: WatchRequest) -> Result<Watched, Error> {

@@ -141,6 +141,20 @@ async fn forced_link_replaces_the_output_and_leaves_no_temporary_file() {
 }
 
 #[tokio::test]
+async fn link_to_a_remote_node_is_refused_before_the_claim() {
+    for (local, on) in [(true, None), (true, Some("n1")), (false, None), (false, Some("n1"))] {
+        let node = holder(local).await;
+        let path = node.dir().join("state");
+        let output = Some(Output::File { path: path.clone(), force: false, link: true });
+        let on = on.map(|on| on.parse().unwrap());
+        let loaded = client(&[&node]).load(LoadOptions { claim: true, on, output, ..LoadOptions::new(name()) }).await;
+        let refusal = loaded.err().map(|fault| (code(&fault), fault.outcome()));
+        assert_eq!(refusal, (!local).then_some((Some(Code::Invalid), Outcome::None)));
+        assert_eq!((path.exists(), node.loads().is_empty()), (local, !local));
+    }
+}
+
+#[tokio::test]
 async fn stale_load_removes_its_spool_file_after_delivery() {
     let node = holder(true).await;
     let inside = node.dir().join("spool/stale");
