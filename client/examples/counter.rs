@@ -18,10 +18,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use cairn_client::dial::Client;
-use cairn_client::save::{SaveOptions, Source};
-use cairn_store::name::Name;
-use cairn_store::segment::Epoch;
+use cairn_client::{Ack, Client, Epoch, SaveOptions};
 use serde::{Deserialize, Serialize};
 use tokio::fs;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -71,7 +68,7 @@ impl State {
 
 struct Server {
     client: Client,
-    name: Name,
+    name: String,
     epoch: Epoch,
     path: PathBuf,
     state: Mutex<State>,
@@ -83,7 +80,6 @@ impl Server {
         let var = |variable: &str| {
             env::var(variable).with_context(|| format!("{variable} is not set: run this under cairn run"))
         };
-        let endpoints = var("CAIRN_ENDPOINTS")?.split(',').map(str::to_owned).collect();
         let path = PathBuf::from(var("CAIRN_STATE")?);
         let state = match fs::read(&path).await {
             Ok(bytes) => serde_json::from_slice(&bytes).context("the file is not a counter's state")?,
@@ -92,9 +88,9 @@ impl Server {
             Err(error) => return Err(error).context("cannot read the state"),
         };
         Ok(Self {
-            client: Client::new(endpoints, SAVE_TIMEOUT),
-            name: var("CAIRN_NAME")?.parse()?,
-            epoch: Epoch(var("CAIRN_EPOCH")?.parse()?),
+            client: Client::from_env().with_timeout(SAVE_TIMEOUT),
+            name: var("CAIRN_NAME")?,
+            epoch: var("CAIRN_EPOCH")?.parse()?,
             path,
             state: Mutex::new(state),
         })
@@ -108,9 +104,7 @@ impl Server {
         let new = self.path.with_extension("new");
         fs::write(&new, serde_json::to_vec(&*state)?).await?;
         fs::rename(&new, &self.path).await?;
-        let source = Source::File { path: self.path.clone(), take: false };
-        let options = SaveOptions { epoch: Some(self.epoch), ..SaveOptions::new(self.name.clone(), source) };
-        self.client.save(options).await?;
+        self.client.save_with(&self.name, &self.path, SaveOptions::new().epoch(self.epoch).ack(Ack::All)).await?;
         Ok(answer)
     }
 

@@ -15,10 +15,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use anyhow::{Context, ensure};
-use cairn_client::dial::Client;
-use cairn_client::save::{SaveOptions, Source};
-use cairn_store::name::Name;
-use cairn_store::segment::Epoch;
+use cairn_client::{Ack, Client, Epoch, SaveOptions};
 use rusqlite::Connection;
 use rusqlite::backup::Backup;
 
@@ -36,9 +33,10 @@ async fn main() -> anyhow::Result<()> {
     let var = |variable: &str| {
         env::var(variable).with_context(|| format!("{variable} is not set: run this under cairn run"))
     };
-    let (copy, name): (_, Name) = (PathBuf::from(var("CAIRN_STATE")?), var("CAIRN_NAME")?.parse()?);
-    let epoch = Epoch(var("CAIRN_EPOCH")?.parse()?);
-    let client = Client::new(var("CAIRN_ENDPOINTS")?.split(',').map(str::to_owned).collect(), SAVE_TIMEOUT);
+    let copy = PathBuf::from(var("CAIRN_STATE")?);
+    let name = var("CAIRN_NAME")?;
+    let epoch: Epoch = var("CAIRN_EPOCH")?.parse()?;
+    let client = Client::from_env().with_timeout(SAVE_TIMEOUT);
 
     let database = open(&live, &copy)?;
     println!("begins with {} entries, in epoch {epoch}", entries(&database)?);
@@ -46,10 +44,8 @@ async fn main() -> anyhow::Result<()> {
         write_for(&database, EVERY)?;
         let written = entries(&database)?;
         back_up(&database, &copy)?;
-        let source = Source::File { path: copy.clone(), take: false };
-        let options = SaveOptions { epoch: Some(epoch), ..SaveOptions::new(name.clone(), source) };
-        let saved = client.save(options).await?;
-        println!("saved {written} entries as version {}", saved.version);
+        let saved = client.save_with(&name, &copy, SaveOptions::new().epoch(epoch).ack(Ack::All)).await?;
+        println!("saved {written} entries as version {}", saved.version());
     }
 }
 

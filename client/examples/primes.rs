@@ -13,19 +13,9 @@
 #![allow(clippy::print_stdout, reason = "the example prints its progress")]
 
 use std::env;
-use std::fs;
-use std::io::Write;
-use std::time::Duration;
 
 use anyhow::{Context, bail};
-use cairn_client::api::Code;
-use cairn_client::deliver::Output;
-use cairn_client::dial::Client;
-use cairn_client::fault::Fault;
-use cairn_client::load::LoadOptions;
-use cairn_client::save::{SaveOptions, Source};
-use cairn_store::name::Name;
-use cairn_store::segment::Epoch;
+use cairn_client::{Client, Epoch, Error, ErrorKind, LoadOptions, SaveOptions, Source};
 
 /// Number of candidates tested between saves.
 const STRIDE: u64 = 50_000;
@@ -58,20 +48,18 @@ fn is_prime(number: u64) -> bool {
 async fn main() -> anyhow::Result<()> {
     let mut args = env::args().skip(1);
     let (Some(name), Some(limit)) = (args.next(), args.next()) else { bail!("usage: primes NAME LIMIT") };
-    let (name, limit): (Name, u64) = (name.parse()?, limit.parse()?);
-    let endpoints = env::var("CAIRN_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:7420".into());
-    let client = Client::new(endpoints.split(',').map(str::to_owned).collect(), Duration::from_secs(30));
+    let limit: u64 = limit.parse()?;
+    let client = Client::from_env();
 
     let (mut state, mut epoch) = resume(&client, &name).await?;
     while state.next < limit {
         state.advance(limit.min(state.next + STRIDE));
-        // Passing the epoch makes the save fail if another run has claimed the name since.
         match save(&client, &name, state, epoch).await {
             Ok(saved) => epoch = Some(saved),
-            Err(Fault::Request(error)) if error.code == Code::Conflict => {
+            Err(error) if error.kind() == ErrorKind::Conflict => {
                 bail!("{name} has another owner now, exiting ({error})")
             }
-            Err(fault) => return Err(fault.into()),
+            Err(error) => return Err(error.into()),
         }
         println!("saved at {}", state.next);
     }
@@ -80,27 +68,24 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Claims the name and loads the newest state. Returns the initial state if nothing has been saved yet.
-async fn resume(client: &Client, name: &Name) -> anyhow::Result<(State, Option<Epoch>)> {
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("state");
-    let output = Output::File { path: path.clone(), force: false, link: false };
-    let options = LoadOptions { claim: true, output: Some(output), ..LoadOptions::new(name.clone()) };
-    match client.load(options).await {
-        Ok(loaded) => {
-            let state = State::parse(&fs::read_to_string(&path)?)?;
-            println!("resumed at {}, from version {}", state.next, loaded.version);
-            Ok((state, Some(loaded.epoch)))
+async fn resume(client: &Client, name: &str) -> anyhow::Result<(State, Option<Epoch>)> {
+    match client.load_bytes(name, LoadOptions::new().claim()).await {
+        Ok((loaded, bytes)) => {
+            let state = State::parse(&String::from_utf8(bytes)?)?;
+            println!("resumed at {}, from version {}", state.next, loaded.version());
+            Ok((state, Some(loaded.epoch())))
         }
-        Err(Fault::Request(error)) if error.code == Code::NotFound => Ok((State::default(), None)),
-        Err(fault) => Err(fault.into()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok((State::default(), None)),
+        Err(error) => Err(error.into()),
     }
 }
 
-/// Writes the state directly into the node's spool, and saves it as a replicated version.
-async fn save(client: &Client, name: &Name, state: State, epoch: Option<Epoch>) -> Result<Epoch, Fault> {
-    let mut file = client.spool().await?.writer()?;
-    file.write_all(format!("{} {}\n", state.next, state.found).as_bytes())
-        .map_err(|error| cairn_client::fault::FileFault::new("write the state to", file.path(), &error))?;
-    let options = SaveOptions { epoch, ..SaveOptions::new(name.clone(), Source::Spooled(file.commit())) };
-    Ok(client.save(options).await?.epoch)
+/// Saves the state and returns its epoch. Fails with a conflict if another run has claimed or created the name.
+async fn save(client: &Client, name: &str, state: State, epoch: Option<Epoch>) -> Result<Epoch, Error> {
+    let options = match epoch {
+        Some(epoch) => SaveOptions::new().epoch(epoch),
+        None => SaveOptions::new().if_new(),
+    };
+    let source = Source::bytes(format!("{} {}\n", state.next, state.found));
+    Ok(client.save_with(name, source, options).await?.epoch())
 }

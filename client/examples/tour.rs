@@ -1,4 +1,4 @@
-//! A tour of the client API: save, show, watch, load and claim.
+//! A tour of the client API: save, show, load, watch, claim, pin, list and remove.
 //!
 //! ```sh
 //! cargo run -p cairn-client --example tour -- 127.0.0.1:7420 127.0.0.1:7423
@@ -8,62 +8,58 @@
 
 #![allow(clippy::print_stdout, reason = "the example prints its progress")]
 
-use std::env;
-use std::io::Write;
-use std::sync::Arc;
-use std::sync::Mutex;
 use std::time::Duration;
+use std::{env, process};
 
 use anyhow::{Context, ensure};
-use cairn_client::claim::ClaimOptions;
-use cairn_client::deliver::Output;
-use cairn_client::dial::Client;
-use cairn_client::load::LoadOptions;
-use cairn_client::request;
-use cairn_client::save::{SaveOptions, Source};
-use cairn_client::watch::News;
-use cairn_store::name::Name;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use cairn_client::{Change, ClaimOptions, Client, LoadOptions, Source, Update};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let mut args = env::args().skip(1);
-    let mut node = || Some(Client::new(vec![args.next()?], TIMEOUT));
-    let (here, there) = node().zip(node()).context("usage: tour ENDPOINT ENDPOINT")?;
-    let name: Name = format!("tour/{}", request::new_id()).parse()?;
+    let mut clients = env::args().skip(1).map(|endpoint| Client::new([endpoint]));
+    let (here, there) = clients.next().zip(clients.next()).context("usage: tour ENDPOINT ENDPOINT")?;
+    let name = format!("tour/{}", process::id());
 
-    // Save: write directly into the node's spool, which avoids a local copy.
-    let mut file = here.spool().await?.writer()?;
-    file.write_all(b"the state")?;
-    let saved = here.save(SaveOptions::new(name.clone(), Source::Spooled(file.commit()))).await?;
-    println!("version {} of {} bytes is durable on {} nodes", saved.version, saved.size, saved.replicas.len() + 1);
+    // Save: the source is a path, a reader or bytes.
+    let saved = here.save(&name, Source::bytes("the state")).await?;
+    let nodes = saved.replicas().len() + 1;
+    println!("version {} of {} bytes is durable on {nodes} nodes", saved.version(), saved.size());
 
-    // Show: read the segment's metadata.
+    // Show: any node returns the segment's metadata.
     let shown = there.show(&name).await?;
-    let owner = saved.owner.map_or_else(|| "a node that has since been removed".into(), |owner| owner.to_string());
-    println!("{name} belongs to {owner}");
+    println!("{name} belongs to {}", shown.summary().owner().unwrap_or("nobody"));
 
-    // Load on the other node: verified bytes go to a stream or a file. With `claim`, that node becomes the owner.
-    let bytes = Arc::new(Mutex::new(Vec::new()));
-    let output = Output::Stream(bytes.clone());
-    let options = LoadOptions { claim: true, output: Some(output), ..LoadOptions::new(name.clone()) };
-    let loaded = there.load(options).await?;
-    ensure!(bytes.lock().is_ok_and(|bytes| *bytes == b"the state"), "the loaded bytes differ from the saved ones");
-    println!("epoch {} belongs to {}", loaded.epoch, loaded.node);
+    // Load on the other node, to a path, a writer or memory. With `claim`, that node becomes the owner.
+    let mut watch = here.watch(&name).await?;
+    let (loaded, bytes) = there.load_bytes(&name, LoadOptions::new().claim()).await?;
+    ensure!(bytes == b"the state", "the loaded bytes differ from the saved ones");
+    println!("epoch {} belongs to {}", loaded.epoch(), loaded.owner().unwrap_or("nobody"));
 
-    // Watch: receive the changes since that revision. Any node can serve them.
-    let mut watch = here.watch(name.as_str(), Some(shown.revision));
+    // Watch: receive the changes since the watch started.
     loop {
         match watch.next().await? {
-            News::Event(event) if event.epoch == loaded.epoch => break println!("observed the change of owner"),
-            News::Event(event) => println!("{:?} at revision {}", event.change, event.revision),
-            News::Relist(_) => break println!("the history is no longer available: list the segments again"),
+            Update::Event(event) if event.change() == Change::Owner => {
+                break println!("observed the change of owner");
+            }
+            Update::Event(event) => println!("{:?} at revision {}", event.change(), event.revision()),
+            _ => break println!("the history is no longer available: list the segments again"),
         }
     }
 
-    // Claim: move ownership back without loading any data. Then remove the segment.
-    println!("epoch {} belongs to {}", here.claim(ClaimOptions::new(name.clone())).await?.epoch, owner);
-    here.remove(request::new_id(), &name, None).await?;
+    // Claim: move ownership back without loading. The lease keeps other nodes out until it expires or is released.
+    let claimed = here.claim_with(&name, ClaimOptions::new().lease(Duration::from_secs(60))).await?;
+    println!("epoch {} belongs to {}", claimed.epoch(), claimed.owner());
+    println!("the lease was renewed for {:?}", here.renew(&name, claimed.epoch()).await?);
+    here.release(&name, claimed.epoch()).await?;
+
+    // Pin: retention never removes a pinned version.
+    here.pin(&name, saved.version()).await?;
+    here.unpin(&name, saved.version()).await?;
+
+    // List the names with a prefix, and remove the segment.
+    for segment in here.list("tour/").await? {
+        println!("{} has {} bytes", segment.name(), segment.size().unwrap_or(0));
+    }
+    here.remove(&name).await?;
     Ok(())
 }

@@ -72,11 +72,17 @@ impl Watch {
             if let Some(news) = self.pending.pop_front() {
                 return Ok(news);
             }
-            let Watched { cluster, events, next, relist } = self.ask().await?;
-            (self.cluster, self.from) = (Some(cluster), Some(next));
-            self.pending.extend(relist.then_some(News::Relist(next)));
-            self.pending.extend(events.into_iter().map(News::Event));
+            self.poll().await?;
         }
+    }
+
+    /// Requests the next batch of changes. A watch without a revision gets the current one immediately.
+    pub(crate) async fn poll(&mut self) -> Result<(), Error> {
+        let Watched { cluster, events, next, relist } = self.ask().await?;
+        (self.cluster, self.from) = (Some(cluster), Some(next));
+        self.pending.extend(relist.then_some(News::Relist(next)));
+        self.pending.extend(events.into_iter().map(News::Event));
+        Ok(())
     }
 
     async fn ask(&self) -> Result<Watched, Error> {

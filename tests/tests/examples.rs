@@ -1,8 +1,13 @@
-//! The client crate's examples work as documented, including after a node failure.
+//! The client library and its examples work as documented, including after a node failure.
 
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
+use cairn_client::{
+    Ack, Change, ClaimOptions, Client, ErrorKind, Kind, LoadOptions, SaveOptions, Source, Update, Version,
+};
 use cairn_tests::agent::Agent;
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, bins, prepared};
@@ -64,10 +69,101 @@ fn tour_example_runs_to_completion() {
     assert_eq!(left["segments"], serde_json::json!([]));
 }
 
+#[test]
+fn quickstart_example_saves_two_versions() {
+    let cluster = Cluster::start(2, 1);
+    let state = cluster.scratch().join("state.db");
+    fs::write(&state, "the state").unwrap();
+    let mut quickstart = Command::new(bins::example("quickstart"));
+    Run::of(quickstart.current_dir(cluster.scratch()).env("CAIRN_ENDPOINTS", cluster.node("n1").endpoint)).expect(0);
+    let shown = cluster.show("n2", "app/state");
+    assert_eq!((&shown["head"], &shown["epoch"]), (&2.into(), &2.into()), "{shown}");
+    assert_eq!(fs::read(state).unwrap(), b"the state");
+}
+
+#[tokio::test]
+async fn library_saves_and_loads_files_and_trees_and_manages_versions() {
+    let cluster = Cluster::start(2, 1);
+    let [here, there] = ["n1", "n2"].map(|node| Client::new([cluster.node(node).endpoint]));
+    let [tree, file, restored] = ["tree", "tree/file", "restored"].map(|path| cluster.scratch().join(path));
+    fs::create_dir(&tree).unwrap();
+    fs::write(&file, "one").unwrap();
+    here.save("app/tree", &tree).await.unwrap();
+    assert_eq!(there.load("app/tree", &restored).await.unwrap().kind(), Kind::Tree);
+    assert_eq!(fs::read(restored.join("file")).unwrap(), b"one");
+
+    let options = SaveOptions::new().if_new().label("app", "bank").request_id("first");
+    let first = here.save_with("app/file", Source::moved_file(&file), options.clone()).await.unwrap();
+    assert_eq!((first.version(), first.replicas().len(), file.exists()), (Version::new(1), 2, false));
+    let repeated = here.save_with("app/file", Source::bytes("one"), options).await.unwrap();
+    assert_eq!(repeated.version(), first.version());
+    let taken = here.save_with("app/file", Source::bytes("two"), SaveOptions::new().if_new()).await.unwrap_err();
+    assert_eq!((taken.kind(), taken.may_have_taken_effect()), (ErrorKind::Conflict, false), "{taken:?}");
+
+    here.pin("app/file", first.version()).await.unwrap();
+    for content in ["two", "three"] {
+        here.save_with("app/file", Source::bytes(content), SaveOptions::new().keep(5).ack(Ack::All)).await.unwrap();
+    }
+    here.remove_version("app/file", Version::new(2)).await.unwrap();
+    let shown = there.show("app/file").await.unwrap();
+    let versions: Vec<_> = shown.versions().iter().map(|info| (info.version().get(), info.is_pinned())).collect();
+    assert_eq!(versions, [(1, true), (3, false)]);
+    assert_eq!(shown.labels()["app"], "bank");
+    let oldest = LoadOptions::new().version(first.version());
+    there.load_to_writer("app/file", fs::File::create(&file).unwrap(), oldest).await.unwrap();
+    assert_eq!(fs::read(&file).unwrap(), b"one");
+
+    here.remove("app/tree").await.unwrap();
+    let listed = there.list("app/").await.unwrap();
+    let listed: Vec<_> = listed.iter().map(|segment| (segment.name(), segment.size())).collect();
+    assert_eq!(listed, [("app/file", Some(5))]);
+    assert_eq!(there.show("app/tree").await.unwrap_err().kind(), ErrorKind::NotFound);
+}
+
+#[tokio::test]
+async fn library_lease_excludes_other_nodes_and_its_watch_reports_the_takeover() {
+    const LEASE: Duration = Duration::from_secs(600);
+    let cluster = Cluster::start(2, 1);
+    let [here, there] = ["n1", "n2"].map(|node| Client::new([cluster.node(node).endpoint]));
+    let mut watch = there.watch("app").await.unwrap();
+    let epoch = here.claim_with("app", ClaimOptions::new().create(Kind::File).lease(LEASE)).await.unwrap().epoch();
+    let save = || here.save_with("app", Source::bytes("state"), SaveOptions::new().epoch(epoch));
+    save().await.unwrap();
+    assert_eq!(there.claim("app").await.unwrap_err().kind(), ErrorKind::Conflict);
+    assert_eq!(here.renew("app", epoch).await.unwrap(), LEASE);
+
+    here.release("app", epoch).await.unwrap();
+    let (loaded, bytes) = there.load_bytes("app", LoadOptions::new().lease(LEASE)).await.unwrap();
+    assert!(loaded.epoch() > epoch && bytes == b"state", "{loaded:?}");
+    assert_eq!(save().await.unwrap_err().kind(), ErrorKind::Conflict);
+    assert_eq!(here.renew("app", epoch).await.unwrap_err().kind(), ErrorKind::Conflict);
+
+    let mut events = Vec::new();
+    let takeover = loop {
+        let Update::Event(event) = watch.next().await.unwrap() else { panic!("the history has a gap") };
+        if event.epoch() == loaded.epoch() {
+            break event;
+        }
+        events.push(event);
+    };
+    assert_eq!((takeover.change(), takeover.owner()), (Change::Owner, Some("n2")));
+    assert_eq!(events[0].change(), Change::Created);
+    assert!(events.iter().any(|event| event.change() == Change::Version), "{events:?}");
+    let mut again = here.watch_from("app", takeover.revision()).unwrap();
+    assert_eq!(again.next().await.unwrap(), Update::Event(takeover));
+}
+
+#[tokio::test]
+async fn http_port_as_endpoint_fails_immediately_with_the_right_port() {
+    let cluster = Cluster::start(1, 0);
+    let error = Client::new([cluster.node("n1").http]).list("").await.unwrap_err();
+    assert!(!error.is_retryable() && error.hint().unwrap().contains("not its HTTP port"), "{error:?}");
+}
+
 /// Runs an example under the failover agent on `node`.
 fn agent(cluster: &Cluster, node: &str, name: &str, more: &[&str], words: &[&str]) -> Agent {
     let dir = cluster.scratch().join(node);
-    std::fs::create_dir_all(&dir).unwrap();
+    fs::create_dir_all(&dir).unwrap();
     let mut command = cluster.command(node, ["run", name, "--every", "never", "--lease", "4s", "--state"]);
     command.arg(dir.join("state")).args(more).arg("--").args(words);
     Agent::start(command)

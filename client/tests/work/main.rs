@@ -4,6 +4,7 @@
 
 mod degraded;
 mod endpoints;
+mod facade;
 mod fake;
 mod loads;
 

@@ -1,0 +1,108 @@
+//! The options and the result of a load.
+
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_store::name::Name;
+
+use super::value::{Digest, Epoch, Kind, Version, node_name};
+use crate::deliver::Output;
+use crate::{api, load};
+
+/// Options of [`Client::load_with`](super::Client::load_with).
+///
+/// By default a load returns the newest version, does not change the owner, and fails if the destination exists.
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct LoadOptions {
+    version: Option<Version>,
+    claim: bool,
+    lease: Option<Duration>,
+    overwrite: bool,
+    stale: bool,
+}
+
+impl LoadOptions {
+    /// Creates the default options.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Loads `version` instead of the newest one.
+    pub fn version(self, version: Version) -> Self {
+        Self { version: Some(version), ..self }
+    }
+
+    /// Also makes the node that replies the owner, in a new epoch.
+    pub fn claim(self) -> Self {
+        Self { claim: true, ..self }
+    }
+
+    /// Claims the name under a lease of 1 second to 1 hour. See [`Client::renew`](super::Client::renew).
+    pub fn lease(self, duration: Duration) -> Self {
+        Self { claim: true, lease: Some(duration), ..self }
+    }
+
+    /// Replaces the destination if it exists. A directory is kept as `PATH.replaced`, unless it is the unmodified
+    /// result of an earlier load.
+    pub fn overwrite(self) -> Self {
+        Self { overwrite: true, ..self }
+    }
+
+    /// Loads without a quorum. The version may be out of date, and the name cannot be claimed.
+    pub fn stale(self) -> Self {
+        Self { stale: true, ..self }
+    }
+
+    /// Returns the output that writes to `path`.
+    pub(super) fn output_at(&self, path: &Path) -> Output {
+        Output::File { path: path.into(), force: self.overwrite, link: false }
+    }
+
+    pub(super) fn into_inner(self, name: Name, output: Output) -> load::LoadOptions {
+        load::LoadOptions {
+            version: self.version.map(|version| version.0),
+            claim: self.claim,
+            lease: self.lease,
+            stale: self.stale,
+            output: Some(output),
+            ..load::LoadOptions::new(name)
+        }
+    }
+}
+
+/// The result of a load.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Loaded(pub(super) api::Loaded);
+
+impl Loaded {
+    /// Returns the number of the loaded version.
+    pub fn version(&self) -> Version {
+        Version(self.0.version)
+    }
+
+    /// Returns the current epoch, after the claim if there was one.
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.0.epoch)
+    }
+
+    /// Returns whether the content is a file or a tree.
+    pub fn kind(&self) -> Kind {
+        Kind::wrap(self.0.kind)
+    }
+
+    /// Returns the size of the content, in bytes.
+    pub fn size(&self) -> u64 {
+        self.0.size
+    }
+
+    /// Returns the verified digest of the content.
+    pub fn digest(&self) -> Digest {
+        Digest(self.0.digest)
+    }
+
+    /// Returns the name of the node that owns the segment, if any does.
+    pub fn owner(&self) -> Option<&str> {
+        node_name(&self.0.owner)
+    }
+}
