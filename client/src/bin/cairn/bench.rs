@@ -1,15 +1,17 @@
 //! `cairn bench`: measures the cluster, and compares it with the machine's limits and with other programs.
 //!
+//! The module is closed: the rest of the program uses only [`BenchCommand`] and [`run`].
+//!
 //! - `args`: command-line arguments; `size`: parses sizes;
-//! - `site`: the cluster under test, either a running one or a `cairnd dev` child; `ground`: the scratch directory;
-//! - `transfer`: `bench save` and `bench load`; `shaped`: a save over a rate-limited link; `small`, `meta`, `memory`,
-//!   `many`, `repair`, `lead`: one benchmark each;
+//! - `site`: the cluster under test, either a running one or a `cairnd dev` child; `scratch`: the scratch directory;
+//! - `transfer`: `bench save` and `bench load`; `small`, `meta`, `memory`, `many`, `repair`, `lead`: one benchmark
+//!   each;
+//! - `lab`: the peers (rsync, etcd) and the rate-limited link of `bench shaped`;
 //! - `clients`: concurrent clients that repeat an operation and record its latency;
-//! - `limit`: the machine's limit for the same work; `rsync`, `etcd`: the peers, that is, the programs to compare
-//!   with;
-//! - `stats`: medians; `cpu`: resource usage of processes; `machine`: describes the host; `sheet`: the printed
+//! - `limit`: the machine's limit for the same work;
+//! - `stats`: medians; `cpu`: resource usage of processes; `machine`: describes the host; `results`: the printed
 //!   result;
-//! - `program`: child processes that end with the benchmark; `stage`: the status line on a terminal.
+//! - `program`: child processes that end with the benchmark; `status_line`: the status line on a terminal.
 //!
 //! Runs are interleaved (cairn, limit, peer, cairn, limit, peer), so that background load affects all of them
 //! equally. However a benchmark ends, its segments are removed, its processes stopped and its directory deleted.
@@ -17,7 +19,7 @@
 mod args;
 mod clients;
 mod cpu;
-mod etcd;
+mod lab;
 mod lead;
 mod limit;
 mod machine;
@@ -27,9 +29,7 @@ mod meta;
 mod program;
 mod repair;
 mod results;
-mod rsync;
 mod scratch;
-mod shaped;
 mod site;
 mod size;
 mod small;
@@ -37,9 +37,8 @@ mod stats;
 mod status_line;
 mod transfer;
 
-use std::path::Path;
-
 pub(crate) use self::args::BenchCommand;
+use self::lab::{Peers, shaped};
 use self::results::Sheet;
 use self::scratch::Ground;
 use self::site::{Shape, Site};
@@ -142,27 +141,5 @@ async fn measure(
         BenchCommand::Many(args) => many::run(args, site, ground, stage).await,
         BenchCommand::Repair(args) => repair::run(args, site, ground, stage).await,
         BenchCommand::Lead(args) => lead::run(args, site, ground, stage).await,
-    }
-}
-
-/// The programs that a benchmark compares Cairn with.
-#[derive(Default)]
-struct Peers {
-    rsync: Option<Box<Path>>,
-    etcd: Option<Box<Path>>,
-}
-
-impl Peers {
-    fn find(command: &BenchCommand) -> Result<Self, Report> {
-        if command.common().without_peers {
-            return Ok(Self::default());
-        }
-        Ok(match command {
-            BenchCommand::Save(_) | BenchCommand::Load(_) | BenchCommand::Shaped(_) => {
-                Self { rsync: Some(rsync::find()?), etcd: None }
-            }
-            BenchCommand::Meta(_) => Self { rsync: None, etcd: Some(etcd::find()?) },
-            _ => Self::default(),
-        })
     }
 }

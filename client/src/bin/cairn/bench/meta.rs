@@ -11,7 +11,7 @@ use cairn_store::name::Name;
 
 use super::args::MetaArgs;
 use super::clients::{Repeat, Tally, repeat};
-use super::etcd::{Etcd, Put};
+use super::lab::etcd::{Etcd, Put};
 use super::limit;
 use super::machine::Machine;
 use super::results::Sheet;

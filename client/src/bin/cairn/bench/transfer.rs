@@ -11,9 +11,9 @@ use cairn_client::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 
 use super::args::{SaveArgs, TransferArgs};
+use super::lab::rsync::Rsync;
 use super::machine::Machine;
 use super::results::Sheet;
-use super::rsync::Rsync;
 use super::scratch::{Ground, failed};
 use super::site::Site;
 use super::stats::{Spread, millis};

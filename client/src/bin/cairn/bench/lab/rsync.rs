@@ -13,9 +13,9 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::cpu;
-use super::program::{Running, free_ports, tied};
-use super::scratch::{Ground, failed};
+use crate::bench::cpu;
+use crate::bench::program::{Running, free_ports, tied};
+use crate::bench::scratch::{Ground, failed};
 use crate::daemon::on_path;
 use crate::report::Report;
 
@@ -28,7 +28,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Finds an `rsync` that supports `--fsync`. The error explains how to install one.
-pub(super) fn find() -> Result<Box<Path>, Report> {
+pub(in crate::bench) fn find() -> Result<Box<Path>, Report> {
     let found = on_path("rsync").ok_or_else(|| absent("cannot find rsync on PATH"))?;
     let help = Program::new(found.as_os_str()).arg("--help").output().ok();
     let able = help.is_some_and(|help| String::from_utf8_lossy(&help.stdout).contains("--fsync"));
@@ -53,7 +53,7 @@ fn absent(message: &str) -> Report {
 }
 
 /// An rsync daemon with modules to push to. It is stopped on drop.
-pub(super) struct Rsync {
+pub(in crate::bench) struct Rsync {
     program: Box<Path>,
     port: u16,
     password: String,
@@ -63,7 +63,7 @@ pub(super) struct Rsync {
 
 impl Rsync {
     /// Starts a daemon with `modules` modules in the scratch directory.
-    pub(super) async fn start(program: &Path, ground: &Ground, modules: u8) -> Result<Self, Report> {
+    pub(in crate::bench) async fn start(program: &Path, ground: &Ground, modules: u8) -> Result<Self, Report> {
         let modules: Vec<PathBuf> =
             (0..modules).map(|nth| ground.folder(&format!("rsync-{nth}"))).collect::<Result<_, _>>()?;
         let config = ground.dir().join("rsyncd.conf");
@@ -94,18 +94,18 @@ impl Rsync {
     }
 
     /// Returns the daemon's process id.
-    pub(super) fn pid(&self) -> u32 {
+    pub(in crate::bench) fn pid(&self) -> u32 {
         self.daemon.pid()
     }
 
     /// Pushes `file` to all modules concurrently, and returns when every copy is on disk.
-    pub(super) async fn push(&self, file: &Path) -> Result<(), Report> {
+    pub(in crate::bench) async fn push(&self, file: &Path) -> Result<(), Report> {
         try_join_all((0..self.modules.len()).map(|nth| self.push_to(nth, file))).await.map(drop)
     }
 
     /// Waits until the daemon has reaped the children that served the pushes. Only then is their CPU time added to
     /// its own.
-    pub(super) async fn settled(&self) {
+    pub(in crate::bench) async fn settled(&self) {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while cpu::has_children(self.pid()) == Some(true) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
@@ -125,7 +125,7 @@ impl Rsync {
     }
 
     /// Deletes the pushed copies of `file`.
-    pub(super) fn clear(&self, file: &Path) -> Result<(), Report> {
+    pub(in crate::bench) fn clear(&self, file: &Path) -> Result<(), Report> {
         for module in &self.modules {
             let pushed = module.join(file.file_name().unwrap_or_default());
             fs::remove_file(&pushed).map_err(failed("remove", &pushed))?;

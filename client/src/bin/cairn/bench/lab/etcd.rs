@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-pub(super) use self::put::Put;
-use super::program::{Running, free_ports, tied};
-use super::scratch::Ground;
+pub(in crate::bench) use self::put::Put;
+use crate::bench::program::{Running, free_ports, tied};
+use crate::bench::scratch::Ground;
 use crate::daemon::on_path;
 use crate::report::Report;
 
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Finds the `etcd` program. The error explains how to install it.
-pub(super) fn find() -> Result<Box<Path>, Report> {
+pub(in crate::bench) fn find() -> Result<Box<Path>, Report> {
     on_path("etcd").ok_or_else(|| {
         let hint = "install it (Debian: apt-get install etcd-server), or pass --without-peers";
         Report { hint: Some(hint.into()), ..Report::internal("cannot find etcd on PATH") }
@@ -33,7 +33,7 @@ pub(super) fn find() -> Result<Box<Path>, Report> {
 }
 
 /// A three-member etcd cluster, which is stopped on drop.
-pub(super) struct Etcd {
+pub(in crate::bench) struct Etcd {
     _members: Vec<Running>,
     /// Client endpoints as `HOST:PORT`, with the leader first.
     endpoints: Vec<String>,
@@ -41,7 +41,7 @@ pub(super) struct Etcd {
 
 impl Etcd {
     /// Starts the members with their data in the scratch directory, and waits for a leader.
-    pub(super) async fn start(program: &Path, ground: &Ground) -> Result<Self, Report> {
+    pub(in crate::bench) async fn start(program: &Path, ground: &Ground) -> Result<Self, Report> {
         let addresses = free_ports::<{ 2 * MEMBERS }>()?.map(|port| format!("127.0.0.1:{port}"));
         let (clients, peers) = addresses.split_at(MEMBERS);
         let all: Vec<String> = peers.iter().enumerate().map(|(nth, peer)| format!("m{nth}=http://{peer}")).collect();
@@ -72,7 +72,7 @@ impl Etcd {
     }
 
     /// Returns the endpoint for client `nth`, round-robin from the leader.
-    pub(super) fn endpoint(&self, nth: usize) -> &str {
+    pub(in crate::bench) fn endpoint(&self, nth: usize) -> &str {
         self.endpoints.get(nth % MEMBERS).map_or("", String::as_str)
     }
 }

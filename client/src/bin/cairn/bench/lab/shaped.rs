@@ -8,12 +8,12 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use super::args::ShapedArgs;
-use super::results::Sheet;
-use super::scratch::Ground;
-use super::site::Site;
-use super::status_line::Stage;
-use super::transfer;
+use crate::bench::args::ShapedArgs;
+use crate::bench::results::Sheet;
+use crate::bench::scratch::Ground;
+use crate::bench::site::Site;
+use crate::bench::status_line::Stage;
+use crate::bench::transfer;
 use crate::daemon::on_path;
 use crate::report::Report;
 
@@ -25,7 +25,7 @@ const BURST_BYTES: u32 = 256 << 10;
 const QUEUE: &str = "50ms";
 
 /// Re-executes this program in a new network namespace. In that namespace, limits the link to `--rate` and returns.
-pub(super) fn enter(args: &ShapedArgs) -> Result<(), Report> {
+pub(in crate::bench) fn enter(args: &ShapedArgs) -> Result<(), Report> {
     let [unshare, ip, tc] = [("unshare", "util-linux"), ("ip", "iproute2"), ("tc", "iproute2")].map(tool);
     let (unshare, ip, tc) = (unshare?, ip?, tc?);
     let here = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
@@ -53,7 +53,7 @@ pub(super) fn enter(args: &ShapedArgs) -> Result<(), Report> {
 }
 
 /// Runs the benchmark inside the namespace.
-pub(super) async fn run(
+pub(in crate::bench) async fn run(
     args: &ShapedArgs,
     site: &Site,
     ground: &Ground,
