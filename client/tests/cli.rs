@@ -57,6 +57,7 @@ fn help_lists_exactly_the_implemented_commands() {
         "meta",
         "bench",
         "completions",
+        "man",
     ];
     assert_eq!(listed(&["--help"]), all);
     assert_eq!(listed(&["node", "--help"]), ["ls", "show", "drain", "undrain", "remove", "check"]);
@@ -180,7 +181,49 @@ fn man_writes_a_page_for_each_visible_command() {
         let page = std::fs::read_to_string(dir.path().join(page)).unwrap();
         assert!(page.contains(".TH") && page.contains(word), "{page}");
     }
-    assert!(!dir.path().join("cairn-man.1").exists(), "hidden commands must have no page");
+    assert!(!dir.path().join("cairn-guard.1").exists(), "hidden commands must have no page");
     let output = cairn(&["-o", "json", "man", "/no/such/folder"]);
     assert_eq!((output.status.code(), &error(&output)["code"]), (Some(1), &Value::from("io")));
+}
+
+#[test]
+fn mistyped_command_gets_a_suggestion_that_does_not_mislead() {
+    for (line, hint) in [
+        ("delete a", "did you mean `cairn rm`?"),
+        ("delete node", "did you mean `cairn rm`?"),
+        ("list", "did you mean `cairn ls`?"),
+        ("get a", "did you mean `cairn load`?"),
+        ("put a f", "did you mean `cairn save`?"),
+        ("status", "did you mean `cairn cluster status` or `cairn show NAME`?"),
+        ("health", "did you mean `cairn cluster health`?"),
+        ("start", "did you mean `cairnd start`?"),
+        ("node delete n1", "did you mean `cairn node remove`?"),
+        ("cluster helth", "did you mean `cairn cluster health`?"),
+        ("laod a", "did you mean `cairn load`?"),
+        ("hist a", "did you mean `cairn history`?"),
+        ("rename a b", "see `cairn --help`"),
+        // `guard` is a hidden command.
+        ("guards", "see `cairn --help`"),
+    ] {
+        let output = cairn(&["-o", "json"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
+        assert_eq!((output.status.code(), &error(&output)["hint"]), (Some(2), &Value::from(hint)), "{line}");
+    }
+    let output = cairn(&["delete", "a"]);
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("`cairn rm`") && !stderr.contains("release"), "{stderr}");
+}
+
+#[test]
+fn confusing_out_and_output_gets_a_suggestion() {
+    for (line, tip) in [
+        ("load a --output state.db", "did you mean `--out state.db`?"),
+        ("follow a -o state.json", "did you mean `--out state.json`?"),
+        ("load a -o jsno", "a similar value exists"),
+        ("ls --out json", "did you mean `--output FORMAT`?"),
+        ("--out f load a", "put --out PATH after the subcommand"),
+        ("load a --out jsonl --endpoint unix:/no/such/socket --timeout 10ms", "did you mean `--output jsonl`?"),
+    ] {
+        let output = cairn(&line.split(' ').collect::<Vec<_>>());
+        assert!(!output.status.success() && text(&output.stderr).contains(tip), "{line}: {output:?}");
+    }
 }

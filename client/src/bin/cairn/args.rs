@@ -2,7 +2,8 @@
 //!
 //! - `agent`: `run` and `follow`; `attend`: the agent under a cluster manager;
 //! - `ownership`: claims and leases; `save`: saves and their replication options;
-//! - `global`: global storage; `member`: nodes; `recovery`: metadata backups and restores.
+//! - `global`: global storage; `member`: nodes; `recovery`: metadata backups and restores;
+//! - `suggest`: suggestions for mistyped command lines.
 
 mod agent;
 mod attend;
@@ -11,6 +12,7 @@ mod member;
 mod ownership;
 mod recovery;
 mod save;
+mod suggest;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -197,7 +199,6 @@ pub(crate) enum Command {
         shell: Shell,
     },
     /// Write the manual pages to a directory.
-    #[command(hide = true)]
     Man {
         /// Directory to write the pages to.
         dir: PathBuf,
@@ -395,6 +396,7 @@ pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, E
     parsed.map_err(|mut error| {
         // The usage line that clap generates shows options set by environment variables as required.
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage_of(&words)));
+        suggest::improve(&mut error, &words);
         let asked = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
         let format = format_of(&words);
         if asked || format == Format::Table {
@@ -419,10 +421,14 @@ fn command() -> clap::Command {
 
 /// Returns the usage line of the subcommand named in `words`.
 fn usage_of(words: &[OsString]) -> StyledStr {
+    subcommand_of(words).render_usage()
+}
+
+/// Returns the definition of the innermost subcommand named in `words`.
+fn subcommand_of(words: &[OsString]) -> clap::Command {
     let mut all = Args::command();
     all.build();
-    let meant = words.iter().skip(1).fold(&all, |command, word| command.find_subcommand(word).unwrap_or(command));
-    meant.clone().render_usage()
+    words.iter().skip(1).fold(&all, |command, word| command.find_subcommand(word).unwrap_or(command)).clone()
 }
 
 /// Finds the output format in a command line that failed to parse.

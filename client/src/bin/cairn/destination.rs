@@ -5,8 +5,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use cairn_client::aside::taken;
+use clap::ValueEnum;
 
 use crate::confirm;
+use crate::output::{Format, Output};
 use crate::report::Report;
 
 /// Returns whether `path` means standard output.
@@ -33,6 +35,13 @@ pub(crate) async fn may_replace(path: &Path, force: bool) -> Result<bool, Report
         false => format!("{path} already exists. Overwrite it?"),
     };
     confirm::ask_user(question).await.map(|()| true)
+}
+
+/// Prints a note if the value of `--out` is the name of an output format. The path is valid, but probably a mistake.
+pub(crate) fn note_format_name(path: &Path, output: &Output) {
+    if let Some(name) = path.to_str().filter(|name| Format::from_str(name, false).is_ok()) {
+        output.note(format_args!("note: --out writes to a file named {name}; did you mean `--output {name}`?"));
+    }
 }
 
 /// Reports on stderr that the previous content of `path` was moved to `kept`.

@@ -35,6 +35,7 @@ pub(crate) async fn run(client: &Client, globals: &Globals, args: FollowArgs, ou
             ));
         }
         destination::check(path)?;
+        destination::note_format_name(path, output);
         destination::may_replace(path, args.force).await?;
     }
     // The copy must stay on one node, so use only the first that replies.

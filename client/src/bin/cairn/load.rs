@@ -52,6 +52,7 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
         Some(_) if to_stdout => Some(deliver::Output::stream(Stdout(Arc::clone(&closed)))),
         Some(path) => {
             destination::check(&path)?;
+            destination::note_format_name(&path, output);
             let force = destination::may_replace(&path, args.force).await?;
             Some(deliver::Output::File { path, force, link: args.link })
         }

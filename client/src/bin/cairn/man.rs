@@ -1,4 +1,4 @@
-//! `cairn man`, for packagers.
+//! `cairn man`
 
 use std::path::Path;
 

@@ -60,6 +60,14 @@ impl Output {
         self.write(io::stderr().lock(), view)
     }
 
+    /// Prints a line for people to stderr. Prints nothing with JSON output, where stderr is reserved for the error.
+    pub(crate) fn note(&self, line: impl Display) {
+        if self.format == Format::Table {
+            // A failed write to stderr cannot be reported.
+            let _ = writeln!(io::stderr().lock(), "{line}");
+        }
+    }
+
     /// Prints `bytes` unchanged, regardless of the format.
     pub(crate) fn print_plain(&self, bytes: &[u8]) -> Result<(), Report> {
         write_all(io::stdout().lock(), bytes).map(drop)
