@@ -111,7 +111,7 @@ fn save_prints_its_keys() {
 
 #[test]
 fn load_prints_its_keys() {
-    const LOAD: &str = "name kind version epoch size digest owner claimed stale sources path elapsed_ms";
+    const LOAD: &str = "name kind version epoch size digest owner claimed stale sources path out elapsed_ms";
     let cluster = CLUSTER.get();
     saved(&cluster, "keys/load");
     for more in [&[][..], &["--stale"], &["--on", "n3"], &["--version", "1"], &["--claim"]] {
@@ -128,12 +128,13 @@ fn load_prints_its_keys() {
     let piped = cluster.cairn("n3", ["load", "keys/load", "--out", "-"]).expect(0);
     let report: Value = serde_json::from_str(&piped.stderr).unwrap();
     assert_keys(&report, LOAD);
+    assert_eq!(report["out"], "-");
     assert_eq!(report["digest"], blake3::hash(&piped.stdout).to_hex().as_str());
     let part = cluster.cairn("n3", ["load", "keys/load", "--range", "1048570:20", "--out", "-"]).expect(0);
     assert_eq!(part.stdout, piped.stdout[1_048_570..1_048_590]);
     let out = cluster.scratch().join("linked");
     let args = ["load".as_ref(), "keys/load".as_ref(), "--link".as_ref(), "--out".as_ref(), out.as_os_str()];
-    success(cluster.cairn("n2", args));
+    assert_eq!(success(cluster.cairn("n2", args))["out"], out.to_str().unwrap());
     assert!(std::fs::metadata(&out).unwrap().permissions().readonly());
     files::same(&out, &cluster.scratch().join("keys-load"));
 }

@@ -91,6 +91,7 @@ fn command_line_loads_on_a_node_without_a_copy() {
         "stale",
         "sources",
         "path",
+        "out",
         "elapsed_ms",
     ];
     expected.sort_unstable();

@@ -1,7 +1,7 @@
 //! `cairn load`
 
 use std::io::{self, Write};
-use std::path::absolute;
+use std::path::{PathBuf, absolute};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -85,12 +85,13 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
         Err(_) if closed.load(Ordering::Relaxed) && !claims => return Ok(0),
         loaded => loaded?,
     };
-    let path = match out {
+    let out = out.map(|out| if to_stdout { "-".into() } else { absolute(&out).unwrap_or(out) });
+    let path = match &out {
         // The node keeps the file of a stale load only to deliver it, so print the output path instead.
-        Some(out) if stale => (!to_stdout).then(|| absolute(&out).unwrap_or(out)),
-        _ => Some(loaded.path.clone()),
+        Some(out) if stale => (!to_stdout).then_some(out),
+        _ => Some(&loaded.path),
     };
-    let view = views::Loaded::new(&loaded, path, start.elapsed());
+    let view = views::Loaded::new(&loaded, path.map(PathBuf::as_path), out.as_deref(), start.elapsed());
     if to_stdout {
         output.print_to_stderr(&view)?
     } else {

@@ -117,14 +117,17 @@ fn load_prints_every_key() {
         copy: CopyId(Uuid::from_u128(4)),
         path: PathBuf::from("/n3/spool/x"),
     };
-    let view = Loaded::new(&loaded, Some(loaded.path.clone()), Duration::from_millis(7));
+    let view = Loaded::new(&loaded, Some(&loaded.path), None, Duration::from_millis(7));
     let expected = json!({
         "name": "db/main", "kind": "file", "version": 3, "epoch": 2, "size": 5, "digest": hex(), "owner": null,
         "claimed": false, "stale": true, "sources": [{"node": "n2", "bytes": 5}], "path": "/n3/spool/x",
-        "elapsed_ms": 7,
+        "out": null, "elapsed_ms": 7,
     });
     assert_eq!(json(&view), expected);
-    assert!(view.table().contains("may be out of date"));
+    assert!(view.table().contains("may be out of date") && view.table().contains("/n3/spool/x"));
+    let view = Loaded::new(&loaded, Some(&loaded.path), Some("/app/state".as_ref()), Duration::ZERO);
+    assert_eq!((&json(&view)["path"], &json(&view)["out"]), (&json!("/n3/spool/x"), &json!("/app/state")));
+    assert!(view.table().contains("/app/state") && !view.table().contains("/n3/spool/x"), "{}", view.table());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Output of `cairn save` and `cairn load`.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use cairn_client::api;
@@ -98,12 +98,14 @@ pub(crate) struct Loaded<'a> {
     stale: bool,
     sources: Vec<Source<'a>>,
     path: Option<String>,
+    out: Option<String>,
     elapsed_ms: u64,
 }
 
 impl<'a> Loaded<'a> {
-    /// Creates the view. `path` is the location of the loaded data, or `None` if it was not kept.
-    pub(crate) fn new(loaded: &'a api::Loaded, path: Option<PathBuf>, elapsed: Duration) -> Self {
+    /// Creates the view. `path` is the location of the loaded data, or `None` if it was not kept. `out` is
+    /// the destination given with `--out`.
+    pub(crate) fn new(loaded: &'a api::Loaded, path: Option<&Path>, out: Option<&Path>, elapsed: Duration) -> Self {
         Self {
             name: &loaded.name,
             kind: loaded.kind,
@@ -116,6 +118,7 @@ impl<'a> Loaded<'a> {
             stale: loaded.stale,
             sources: loaded.sources.iter().map(|s| source(s)).collect(),
             path: path.map(|path| path.to_string_lossy().into_owned()),
+            out: out.map(|out| out.to_string_lossy().into_owned()),
             elapsed_ms: millis(elapsed),
         }
     }
@@ -132,7 +135,11 @@ impl View for Loaded<'_> {
             ("digest", self.digest.clone()),
             ("owner", or_dash(self.owner)),
             ("sources", if sources.is_empty() { "already here".into() } else { sources.join(", ") }),
-            ("path", or_dash(self.path.as_ref())),
+            match self.out.as_deref() {
+                Some("-") => ("out", "standard output".into()),
+                Some(out) => ("out", out.into()),
+                None => ("path", or_dash(self.path.as_ref())),
+            },
             ("took", format!("{} ms", self.elapsed_ms)),
         ];
         if self.claimed {
