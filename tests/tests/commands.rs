@@ -12,8 +12,8 @@ use serde_json::Value;
 static CLUSTER: Shared = Shared::new(3, 1);
 static SERIAL: Mutex<()> = Mutex::new(());
 
-const SHOW: &str = "name segment kind owner epoch lease head versions holders replicas_wanted under_replicated \
-                    waiting_for labels archive revision";
+const SHOW: &str = "name segment kind owner epoch lease head versions holders replicas_wanted copies_wanted \
+                    under_replicated waiting_for labels archive revision";
 
 /// Asserts that the object has exactly these keys.
 #[track_caller]

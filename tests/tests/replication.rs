@@ -178,6 +178,7 @@ fn json_output_has_exactly_the_documented_keys() {
         "versions",
         "holders",
         "replicas_wanted",
+        "copies_wanted",
         "under_replicated",
         "waiting_for",
         "labels",

@@ -183,6 +183,18 @@ pub(crate) fn facts(rows: impl IntoIterator<Item = (&'static str, String)>) -> S
     trimmed(&table)
 }
 
+/// Breaks `text` at spaces into lines of at most `width` characters. A longer word stays whole.
+pub(crate) fn wrapped(text: &str, width: usize) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < width => line.extend([" ", word]),
+            _ => lines.push(word.into()),
+        }
+    }
+    lines.join("\n")
+}
+
 /// Renders `table` without the padding at both ends of each line.
 fn trimmed(table: &Table) -> String {
     let lines: Vec<String> =

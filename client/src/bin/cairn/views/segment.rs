@@ -10,8 +10,15 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{CopyState, Epoch, Kind, Version};
 use serde::Serialize;
 
-use super::{Replica, bytes, millis, or_dash, replicas, replicas_text, span, time, yes_or};
-use crate::output::{View, facts, lines_of, table};
+use super::{Replica, bytes, counted, millis, or_dash, replicas, replicas_text, span, time, yes_or};
+use crate::output::{View, facts, lines_of, table, wrapped};
+
+/// Width of the output of `show` and `history`, in columns. Only a single long word, such as a name, exceeds it.
+const LINE_WIDTH: usize = 80;
+/// Width of the longest key of `show` with its padding, in columns. It leaves room for a whole digest.
+const KEY_WIDTH: usize = 16;
+/// Number of hex digits of a digest in the list of versions.
+const SHORT_DIGEST_DIGITS: usize = 8;
 
 #[derive(Debug, Serialize)]
 struct Summary<'a> {
@@ -110,6 +117,8 @@ pub(crate) struct Detail<'a> {
     versions: Vec<VersionView<'a>>,
     holders: Vec<Replica<'a>>,
     replicas_wanted: Option<u8>,
+    /// The replicas and the owner's copy.
+    copies_wanted: Option<u16>,
     under_replicated: bool,
     waiting_for: Option<&'a str>,
     labels: &'a BTreeMap<String, String>,
@@ -145,6 +154,7 @@ impl<'a> Detail<'a> {
             versions: detail.versions.iter().map(version).collect(),
             holders: head.map(|v| replicas(&v.holders)).unwrap_or_default(),
             replicas_wanted: detail.replicas_wanted,
+            copies_wanted: detail.replicas_wanted.map(|replicas| u16::from(replicas) + 1),
             under_replicated: summary.under_replicated,
             waiting_for: detail.waiting_for.as_deref(),
             labels: &detail.labels,
@@ -153,41 +163,73 @@ impl<'a> Detail<'a> {
         }
     }
 
+    /// Renders the versions, newest first. The list of copies wraps to fit [`LINE_WIDTH`].
     fn versions_table(&self) -> String {
-        let rows = self.versions.iter().rev().map(|v| {
-            let (size, created) = (bytes(v.size), or_dash(v.created.as_ref()));
-            let global = v.global.as_ref().map(|object| match object.published {
-                true => object.state.to_string(),
-                false => format!("{}, unpublished", object.state),
+        let render = |copies: &dyn Fn(&VersionView<'_>) -> String| {
+            let rows = self.versions.iter().rev().map(|v| {
+                let version = format!("{}{}", v.version, if v.pinned { "*" } else { "" });
+                let created = v.created.as_ref().and_then(|time| time.split('.').next());
+                let digest = v.digest.chars().take(SHORT_DIGEST_DIGITS).collect();
+                [version, bytes(v.size), or_dash(created.map(|time| format!("{time}Z"))), digest, copies(v)]
             });
-            let (digest, pinned, holders) = (v.digest.clone(), yes_or(v.pinned), replicas_text(&v.holders));
-            [v.version.to_string(), size, created, digest, pinned, holders, or_dash(global)]
+            table(["VERSION", "SIZE", "CREATED", "DIGEST", "COPIES"], rows)
+        };
+        let used = render(&|_| String::new()).find("COPIES").unwrap_or_default();
+        let rows = render(&|version| wrapped(&version.copies_text(), LINE_WIDTH.saturating_sub(used)));
+        if self.versions.iter().any(|v| v.pinned) { format!("{rows}\n\n* pinned") } else { rows }
+    }
+
+    fn replication_text(&self) -> String {
+        match (self.head, self.under_replicated, self.waiting_for) {
+            (None, ..) => "-".into(),
+            (_, false, _) => "complete".into(),
+            (_, true, None) => "under-replicated".into(),
+            (_, true, Some(lacking)) => format!("under-replicated, needs {lacking}"),
+        }
+    }
+}
+
+impl VersionView<'_> {
+    /// Lists the nodes with a copy, and global storage. Only a state other than durable is named.
+    fn copies_text(&self) -> String {
+        let described = |place: &str, state| match state {
+            CopyState::Durable => place.to_owned(),
+            state => format!("{place} ({state})"),
+        };
+        let global = self.global.iter().map(|object| match (object.state, object.published) {
+            (CopyState::Durable, false) => "global (unpublished)".into(),
+            (state, _) => described("global", state),
         });
-        table(["VERSION", "SIZE", "CREATED", "DIGEST", "PINNED", "HOLDERS", "GLOBAL"], rows)
+        let copies: Vec<String> =
+            self.holders.iter().map(|holder| described(holder.node.as_str(), holder.state)).chain(global).collect();
+        if copies.is_empty() { "-".into() } else { copies.join(", ") }
     }
 }
 
 impl View for Detail<'_> {
     fn table(&self) -> String {
         let labels: Vec<String> = self.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
-        let under = if self.under_replicated { self.waiting_for.unwrap_or("yes") } else { "-" };
-        let above = facts([
+        let head = self.versions.iter().find(|v| Some(v.version) == self.head);
+        let wanted = self.copies_wanted.zip(self.replicas_wanted).map(|(copies, replicas)| {
+            format!("{copies}: the owner's copy and {}", counted(replicas.into(), "replica", "replicas"))
+        });
+        let rows = [
             ("name", self.name.to_string()),
             ("segment", self.segment.to_string()),
             ("kind", self.kind.to_string()),
             ("owner", or_dash(self.owner)),
             ("epoch", self.epoch.to_string()),
-            (
-                "lease",
-                self.lease.as_ref().map_or_else(|| "-".into(), |lease| format!("for {}", span(lease.remaining_ms))),
-            ),
+            ("lease", or_dash(self.lease.as_ref().map(|lease| format!("for {}", span(lease.remaining_ms))))),
             ("head", or_dash(self.head)),
-            ("replicas wanted", or_dash(self.replicas_wanted)),
-            ("under-replicated", under.into()),
+            ("digest", or_dash(head.map(|head| &head.digest))),
+            ("holders", replicas_text(&self.holders)),
+            ("copies wanted", or_dash(wanted)),
+            ("replication", self.replication_text()),
             ("archive", or_dash(self.archive.as_ref())),
             ("labels", if labels.is_empty() { "-".into() } else { labels.join(", ") }),
             ("revision", self.revision.to_string()),
-        ]);
+        ];
+        let above = facts(rows.map(|(key, value)| (key, wrapped(&value, LINE_WIDTH - KEY_WIDTH))));
         format!("{above}\n\n{}", self.versions_table())
     }
 }

@@ -161,7 +161,7 @@ fn show_prints_every_key_and_history_its_versions() {
     let expected = json!({
         "name": "db/main", "segment": ID, "kind": "file", "owner": "n1", "epoch": 1, "lease": null, "head": 3,
         "versions": [version], "holders": [{"node": "n2", "state": "durable"}], "replicas_wanted": 2,
-        "under_replicated": false, "waiting_for": null, "labels": {"a": "b"}, "archive": "every:5",
+        "copies_wanted": 3, "under_replicated": false, "waiting_for": null, "labels": {"a": "b"}, "archive": "every:5",
         "revision": 9,
     });
     assert_eq!(json(&Detail::new(&detail)), expected);
@@ -172,6 +172,27 @@ fn show_prints_every_key_and_history_its_versions() {
     let leased = api::SegmentDetail { lease: Some(Duration::from_millis(1500)), ..detail };
     assert_eq!(json(&Detail::new(&leased))["lease"], json!({"owner": "n1", "remaining_ms": 1500}));
     assert!(Detail::new(&leased).table().contains("for 1s 500ms"));
+}
+
+#[test]
+fn show_and_history_fit_80_columns() {
+    let mut detail = detail();
+    detail.summary.under_replicated = true;
+    detail.waiting_for =
+        Some("2 more of 3 durable copies: storage-node-1 is down, storage-node-2 is draining".into());
+    let version = &mut detail.versions[0];
+    (version.size, version.pinned) = ((1 << 30) - (1 << 20), true);
+    version.holders =
+        (1..=4).map(|n| api::Replica { node: node(&format!("storage-node-{n}")), ..replica() }).collect();
+    version.holders[3].state = CopyState::Corrupt;
+    let (shown, history) = (Detail::new(&detail).table(), History::new(&detail).table());
+    assert!(shown.ends_with(&history) && shown.lines().all(|line| line.len() <= 80), "{shown}");
+    for part in ["3*", "2026-01-01T00:00:00Z", "storage-node-4", "(corrupt)", "global", "* pinned"] {
+        assert!(history.contains(part), "{part} is missing from {history}");
+    }
+    for part in [&hex(), "3: the owner's copy and 2 replicas", "under-replicated, needs 2 more of 3"] {
+        assert!(shown.contains(part), "{part} is missing from {shown}");
+    }
 }
 
 #[test]
