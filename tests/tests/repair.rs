@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, files};
+use cairn_tests::{Cluster, Run, bins, files, prepared};
 use serde_json::{Value, json};
 
 /// Returns the nodes with a durable copy of the newest version.
@@ -53,7 +53,8 @@ fn copies_of_a_lost_node_are_re_replicated_and_the_surplus_is_deleted_when_it_re
         assert_eq!(cluster.show("n1", name)["under_replicated"], false, "{name}");
     }
     until("no repair is pending", || {
-        (repairs(&cluster, "n1") == json!({"repairs": [], "versions_lacking": 0, "bytes_lacking": 0})).then_some(())
+        let idle = json!({"repairs": [], "versions_lacking": 0, "bytes_lacking": 0, "deferred": false});
+        (repairs(&cluster, "n1") == idle).then_some(())
     });
 
     // The node returns with its old copies.
@@ -106,10 +107,23 @@ fn repair_without_a_target_is_reported_as_stuck() {
         "name": "stuck", "version": 1, "action": "copy", "state": "stuck", "node": null, "size": 1000, "live": 2,
         "wanted": 3, "why": "no other node is up, not draining and has enough space",
     });
-    let expected = json!({"repairs": [stuck], "versions_lacking": 1, "bytes_lacking": 1000});
+    let expected = json!({"repairs": [stuck], "versions_lacking": 1, "bytes_lacking": 1000, "deferred": false});
     until("the stuck repair is listed", || (repairs(&cluster, "n1") == expected).then_some(()));
     let mut command = Command::new(bins::cairn());
     let table =
         Run::of(command.args(["--endpoint", &cluster.node("n2").endpoint, "cluster", "repairs"])).expect(0).text();
-    assert!(table.contains("2 of 3") && table.contains("1 version lacks copies"), "{table}");
+    assert!(table.contains("2 of 3") && table.contains("1 version is under-replicated"), "{table}");
+}
+
+#[test]
+fn copies_that_wait_for_repair_after_are_reported_as_deferred() {
+    let cluster = prepared::start(3, 0, &["n1", "n2", "n3"].map(|node| (node, "repair.after", "1h")));
+    save(&cluster, "deferred", 1000, 9);
+    cluster.kill("n3");
+    let expected = json!({"repairs": [], "versions_lacking": 0, "bytes_lacking": 0, "deferred": true});
+    until("the repair is deferred", || (repairs(&cluster, "n1") == expected).then_some(()));
+    let mut command = Command::new(bins::cairn());
+    let table =
+        Run::of(command.args(["--endpoint", &cluster.node("n1").endpoint, "cluster", "repairs"])).expect(0).text();
+    assert!(table.contains("under-replicated: version 1 of deferred") && table.contains("repair.after"), "{table}");
 }

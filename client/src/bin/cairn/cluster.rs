@@ -1,5 +1,6 @@
 //! `cairn cluster`
 
+use cairn_client::api::RepairKind;
 use cairn_client::dial::Client;
 
 use crate::args::UpgradeArgs;
@@ -32,6 +33,13 @@ pub(crate) async fn upgrade(client: &Client, args: UpgradeArgs, output: &Output)
 }
 
 pub(crate) async fn repairs(client: &Client, output: &Output) -> Result<u8, Report> {
-    output.print(&views::Repairs::new(&client.repairs().await?))?;
+    let repairs = client.repairs().await?;
+    // Copies on a node that is down still count for the planner until `repair.after`, but not for the health check.
+    let mut deferred = Vec::new();
+    if repairs.repairs.iter().all(|repair| repair.kind != RepairKind::Copy) {
+        deferred = client.health().await?.reasons;
+        deferred.retain(|reason| reason.starts_with("under-replicated"));
+    }
+    output.print(&views::Repairs::new(&repairs, &deferred))?;
     Ok(0)
 }

@@ -9,7 +9,7 @@ use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::Version;
 use serde::Serialize;
 
-use super::{bytes, millis, or_dash, yes_or};
+use super::{bytes, counted, millis, or_dash, yes_or};
 use crate::output::{View, facts, lines_of, table};
 
 #[derive(Debug, Serialize)]
@@ -195,15 +195,24 @@ struct Repair<'a> {
     why: Option<&'a str>,
 }
 
+/// Explanation for under-replicated versions that have no repair yet.
+const DEFERRED: &str = "no new copy is planned yet: a node's copies are replaced once it has been down\n\
+                        for repair.after, and not during a recovery; see `cairn cluster health`";
+
 #[derive(Debug, Serialize)]
 pub(crate) struct Repairs<'a> {
     repairs: Vec<Repair<'a>>,
     versions_lacking: u64,
     bytes_lacking: u64,
+    /// Whether versions are under-replicated although no new copy is listed.
+    deferred: bool,
+    #[serde(skip)]
+    deferred_reasons: &'a [String],
 }
 
 impl<'a> Repairs<'a> {
-    pub(crate) fn new(reply: &'a api::Repairs) -> Self {
+    /// Creates the view. `deferred_reasons` are the reasons of `cluster health` that no listed repair addresses.
+    pub(crate) fn new(reply: &'a api::Repairs, deferred_reasons: &'a [String]) -> Self {
         let repair = |r: &'a api::Repair| Repair {
             name: &r.name,
             version: r.version,
@@ -216,14 +225,16 @@ impl<'a> Repairs<'a> {
             why: r.why.as_deref(),
         };
         let repairs = reply.repairs.iter().map(repair).collect();
-        Self { repairs, versions_lacking: reply.lacking, bytes_lacking: reply.bytes }
+        let deferred = !deferred_reasons.is_empty();
+        Self { repairs, versions_lacking: reply.lacking, bytes_lacking: reply.bytes, deferred, deferred_reasons }
     }
 }
 
 impl View for Repairs<'_> {
     fn table(&self) -> String {
+        let deferred = self.deferred.then(|| format!("{}\n{DEFERRED}", self.deferred_reasons.join("\n")));
         if self.repairs.is_empty() {
-            return "nothing to repair".into();
+            return deferred.unwrap_or_else(|| "nothing to repair".into());
         }
         let rows = self.repairs.iter().map(|r| {
             [
@@ -238,12 +249,11 @@ impl View for Repairs<'_> {
             ]
         });
         let rows = table(["NAME", "VERSION", "ACTION", "NODE", "SIZE", "LIVE", "STATE", "WHY"], rows);
-        let subject = if self.versions_lacking == 1 { "version is" } else { "versions are" };
-        format!(
-            "{rows}\n\n{} {subject} under-replicated, with {} to copy in total",
-            self.versions_lacking,
-            bytes(self.bytes_lacking)
-        )
+        let total = deferred.unwrap_or_else(|| {
+            let subject = counted(self.versions_lacking, "version is", "versions are");
+            format!("{subject} under-replicated, with {} to copy in total", bytes(self.bytes_lacking))
+        });
+        format!("{rows}\n\n{total}\nLIVE includes the owner's copy")
     }
 
     fn lines(&self) -> serde_json::Result<Vec<String>> {
