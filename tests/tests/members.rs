@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use cairn_tests::cluster::gone;
+use cairn_tests::terminal::Terminal;
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, bins, files};
 use serde_json::{Value, json};
@@ -223,4 +224,22 @@ fn impossible_node_operations_fail_with_a_reason() {
     // The dead node can be removed. The other two form a quorum, and one of them remains a voter.
     cluster.cairn("n1", ["node", "remove", "n3", "--yes"]).expect(0);
     assert_eq!((names(&cluster, "n1").len(), voters(&cluster, "n1")), (2, 1));
+}
+
+#[test]
+fn stuck_drain_is_shown_on_a_terminal_with_json_and_after_the_node_is_down() {
+    let cluster = Cluster::start(3, 0);
+    save(&cluster, "n1", "held", "2");
+    let (cairn, endpoint) = (bins::cairn(), cluster.node("n1").endpoint);
+    let terminal = Terminal::start(&format!("{} -o json --endpoint {endpoint} node drain n3 --yes", cairn.display()));
+    terminal.until_shown("waiting: version 1 of held");
+
+    cluster.kill("n3");
+    until("n3 is listed as down and draining", || {
+        let is_listed = |node: &Value| node["name"] == "n3" && node["state"] == "down" && node["draining"] == true;
+        nodes(&cluster, "n1").iter().any(is_listed).then_some(())
+    });
+    cluster.cairn("n1", ["node", "undrain", "n3"]).expect(0);
+    let (code, shown) = terminal.end();
+    assert_eq!(code, 4, "{shown}");
 }

@@ -201,6 +201,7 @@ fn json_output_has_exactly_the_documented_keys() {
         "role",
         "zone",
         "state",
+        "draining",
         "voter",
         "leader",
         "endpoint",

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use cairn_client::api::{Code, Drain, Error};
+use cairn_client::backoff::Backoff;
 use cairn_client::dial::Client;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
@@ -18,6 +19,8 @@ use crate::views;
 
 /// Interval between requests for the progress of the drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Delays after a request that timed out.
+const RETRY: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(5));
 /// Maximum number of stuck items reported while waiting.
 const REPORTED_MAX: usize = 100;
 
@@ -36,11 +39,13 @@ pub(crate) async fn drain(
         let question = format!("Drain node {node}? Its segments will have no owner.");
         confirm(question, format!("{node} was not drained")).await?;
     }
+    let mut backoff = RETRY;
     while let Err(error) = client.drain(&node, true).await {
         // The request is idempotent, so retry it indefinitely unless `--timeout` or `--detach` is given.
         if !is_transient(&error) || globals.timeout.is_some() || detach {
             return Err(error.into());
         }
+        sleep(backoff.next_delay()).await;
     }
     let mut reporter = Reporter::default();
     let begun = Instant::now();
@@ -48,11 +53,12 @@ pub(crate) async fn drain(
         let now = match client.drained(&node, false).await {
             // A drain can take days, so there is no default time-out.
             Err(error) if is_transient(&error) && globals.timeout.is_none() && !detach => {
-                sleep(POLL_INTERVAL).await;
+                sleep(backoff.next_delay()).await;
                 continue;
             }
             now => now.map_err(Error::unknown)?,
         };
+        backoff.reset();
         if detach || now.is_done() {
             reporter.clear();
             output.print(&views::Drain::new(&now, false))?;
@@ -63,7 +69,8 @@ pub(crate) async fn drain(
                 .hint(format!("run `cairn node drain {node}` to start it again"))
                 .into());
         }
-        if globals.output == Format::Table {
+        // With JSON output, a program that reads stderr expects only the error.
+        if globals.output == Format::Table || io::stderr().is_terminal() {
             reporter.report(&now);
         }
         // Without `--timeout`, wait indefinitely.

@@ -1,7 +1,11 @@
 //! `cairn node`, except `drain` and `undrain`
 
-use cairn_client::api::{Code, Error, NodeState};
+use std::time::Duration;
+
+use cairn_client::api::{Code, Error, NodeInfo, NodeState};
 use cairn_client::dial::Client;
+use futures::future::join_all;
+use tokio::time::timeout;
 
 use crate::args::{NodeCheckArgs, NodeLsArgs, NodeNameArgs, NodeRemoveArgs};
 use crate::confirm::confirm;
@@ -9,12 +13,16 @@ use crate::output::Output;
 use crate::report::Report;
 use crate::views;
 
+/// Time-out of the request that checks whether a node that is down is also draining.
+const DRAIN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(crate) async fn ls(client: &Client, args: NodeLsArgs, output: &Output) -> Result<u8, Report> {
     let mut nodes = client.nodes().await?;
     if let Some(state) = args.state.map(NodeState::from) {
         nodes.retain(|node| node.state == state);
     }
-    output.print(&views::Nodes::new(&nodes))?;
+    let draining = join_all(nodes.iter().map(|node| is_draining(client, node))).await;
+    output.print(&views::Nodes::new(&nodes, &draining))?;
     Ok(0)
 }
 
@@ -23,8 +31,18 @@ pub(crate) async fn show(client: &Client, args: NodeNameArgs, output: &Output) -
     let node = nodes.iter().find(|node| node.name == args.node).ok_or_else(|| {
         Error::new(Code::NotFound, format!("no node is named {}", args.node)).hint("see `cairn node ls`")
     })?;
-    output.print(&views::OneNode::new(node))?;
+    output.print(&views::OneNode::new(node, is_draining(client, node).await))?;
     Ok(0)
+}
+
+/// Returns whether `node` is draining, or `None` if that is unknown. The state `down` hides a drain, so such a node
+/// needs another request.
+async fn is_draining(client: &Client, node: &NodeInfo) -> Option<bool> {
+    if node.state != NodeState::Down {
+        return Some(node.state == NodeState::Draining);
+    }
+    let limit = DRAIN_CHECK_TIMEOUT.min(client.timeout());
+    Some(timeout(limit, client.drained(&node.name, false)).await.ok()?.ok()?.draining)
 }
 
 pub(crate) async fn remove(client: &Client, args: NodeRemoveArgs, output: &Output) -> Result<u8, Report> {

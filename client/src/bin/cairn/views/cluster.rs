@@ -19,6 +19,8 @@ pub(crate) struct Node<'a> {
     role: Role,
     zone: &'a str,
     state: api::NodeState,
+    /// Whether the node is draining, even if it is down. `None` if unknown.
+    draining: Option<bool>,
     voter: bool,
     leader: bool,
     endpoint: &'a str,
@@ -30,13 +32,14 @@ pub(crate) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    pub(crate) fn new(node: &'a api::NodeInfo) -> Self {
+    fn new(node: &'a api::NodeInfo, draining: Option<bool>) -> Self {
         Self {
             id: node.id,
             name: &node.name,
             role: node.role,
             zone: &node.zone,
             state: node.state,
+            draining,
             voter: node.voter,
             leader: node.leader,
             endpoint: &node.endpoint,
@@ -45,6 +48,13 @@ impl<'a> Node<'a> {
             bytes: node.bytes,
             capacity: node.capacity,
             last_seen_ms: node.last_seen_ms,
+        }
+    }
+
+    fn state(&self) -> String {
+        match (self.state, self.draining) {
+            (api::NodeState::Down, Some(true)) => "down, draining".into(),
+            (state, _) => state.to_string(),
         }
     }
 
@@ -60,8 +70,8 @@ pub(crate) struct OneNode<'a> {
 }
 
 impl<'a> OneNode<'a> {
-    pub(crate) fn new(node: &'a api::NodeInfo) -> Self {
-        Self { nodes: [Node::new(node)] }
+    pub(crate) fn new(node: &'a api::NodeInfo, draining: Option<bool>) -> Self {
+        Self { nodes: [Node::new(node, draining)] }
     }
 }
 
@@ -73,7 +83,7 @@ impl View for OneNode<'_> {
             ("id", node.id.0.to_string()),
             ("role", node.role.to_string()),
             ("zone", node.zone.to_owned()),
-            ("state", node.state.to_string()),
+            ("state", node.state()),
             ("voter", yes_or(node.voter)),
             ("leader", yes_or(node.leader)),
             ("endpoint", node.endpoint.to_owned()),
@@ -96,8 +106,9 @@ pub(crate) struct Nodes<'a> {
 }
 
 impl<'a> Nodes<'a> {
-    pub(crate) fn new(nodes: &'a [api::NodeInfo]) -> Self {
-        Self { nodes: nodes.iter().map(Node::new).collect() }
+    /// Creates the view. `draining` has one element for each node.
+    pub(crate) fn new(nodes: &'a [api::NodeInfo], draining: &[Option<bool>]) -> Self {
+        Self { nodes: nodes.iter().zip(draining).map(|(node, draining)| Node::new(node, *draining)).collect() }
     }
 }
 
@@ -108,7 +119,7 @@ impl View for Nodes<'_> {
                 n.name.to_string(),
                 n.role.to_string(),
                 n.zone.to_owned(),
-                n.state.to_string(),
+                n.state(),
                 yes_or(n.voter),
                 yes_or(n.leader),
                 n.endpoint.to_owned(),

@@ -239,13 +239,16 @@ fn nodes_and_the_cluster_print_every_key() {
         last_seen_ms: None,
     };
     let expected = json!({"nodes": [{
-        "id": 1, "name": "n1", "role": "storage", "zone": "z", "state": "draining", "voter": true, "leader": false,
-        "endpoint": "h:1", "data_endpoint": "h:2", "copies": 3, "bytes": 4, "capacity": 5, "last_seen_ms": null,
+        "id": 1, "name": "n1", "role": "storage", "zone": "z", "state": "draining", "draining": true, "voter": true,
+        "leader": false, "endpoint": "h:1", "data_endpoint": "h:2", "copies": 3, "bytes": 4, "capacity": 5,
+        "last_seen_ms": null,
     }]});
     let infos = [info];
-    assert_eq!(json(&Nodes::new(&infos)), expected);
-    assert_eq!(json(&OneNode::new(&infos[0]))["nodes"], serde_json::json!([expected["nodes"][0]]));
-    assert_eq!(OneNode::new(&infos[0]).table().lines().count(), 13);
+    assert_eq!(json(&Nodes::new(&infos, &[Some(true)])), expected);
+    assert_eq!(json(&OneNode::new(&infos[0], Some(true)))["nodes"], serde_json::json!([expected["nodes"][0]]));
+    assert_eq!(OneNode::new(&infos[0], Some(true)).table().lines().count(), 13);
+    let down = api::NodeInfo { state: api::NodeState::Down, ..infos[0].clone() };
+    assert!(OneNode::new(&down, Some(true)).table().contains("down, draining"));
     let peer = |name, round_trip| api::PeerInfo { node: node(name), endpoint: "h:1".into(), round_trip };
     let peers = [peer("n1", Some(Duration::from_micros(1260))), peer("n2", None)];
     let view = Peers::new(&peers);
