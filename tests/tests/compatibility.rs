@@ -118,6 +118,9 @@ fn every_command_of_the_daemon_prints_its_keys() {
     store::until_reached(&cluster, "n1", 1);
     cairn(&cluster, "global adopt --dry-run").expect(0).json();
     cairn(&cluster, &format!("meta restore --dry-run {}", recovered["backup"].as_str().unwrap())).expect(0).json();
+    // Without a terminal, `global adopt` needs no `--yes`.
+    let adopted = Run::of(program("cairn global adopt --endpoint").arg(cluster.node("n1").endpoint)).expect(0);
+    assert!(adopted.stderr.contains("adopting 1 segment without confirmation"), "{adopted:?}");
 }
 
 /// Returns the first line of a command that runs until its output is closed.

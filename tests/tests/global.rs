@@ -424,6 +424,11 @@ fn requests_for_global_storage_fail_when_none_is_configured() {
         assert!(error["hint"].as_str().unwrap().contains("global.url"), "{error}");
         cluster.cairn("n1", ["show", "app/state"]).expect(3);
     }
+    for command in [&["global", "backup", "-"][..], &["global", "adopt"]] {
+        let error = cluster.cairn("n1", command).expect(4).error();
+        assert_eq!(message(&error), "no node in this cluster has global storage");
+        assert_eq!(error["hint"], "set global.url on a node");
+    }
     let done = save(&cluster, "app/state", &file, &["--replicas", "0", "--archive", "never"]).expect(0).json();
     assert_eq!(done["archived"], false, "{done}");
     assert_eq!(store::object(&cluster, "n1", "app/state", 1), Value::Null);
@@ -490,4 +495,13 @@ fn invalid_global_settings_fail_the_config_check() {
     ] {
         check("n1", &format!("url = \"{url}\"")).expect(0);
     }
+}
+
+#[test]
+fn global_backup_has_its_hint_apart_from_its_message() {
+    let cluster = CLUSTER.get();
+    store::until_reached(&cluster, "n1", 4);
+    let error = cluster.cairn("n1", ["global", "backup", "-"]).expect(3).error();
+    assert_eq!(message(&error), "global storage holds no data of another cluster");
+    assert!(error["hint"].as_str().unwrap().contains("cairn global status"), "{error}");
 }

@@ -73,12 +73,12 @@ pub(crate) async fn begin(
     let hello = client.hello().await?;
     check_target(client, backup).await?;
     if !dry_run {
+        let total = u64::try_from(backup.state.segments.len()).unwrap_or(u64::MAX);
         if !yes {
-            let count = backup.state.segments.len();
-            let question = format!("Restore the {count} segments of this backup into cluster {}?", hello.cluster);
+            let segments = views::counted(total, "segment", "segments");
+            let question = format!("Restore the {segments} of this backup into cluster {}?", hello.cluster);
             confirm(question, "nothing was restored".into()).await?;
         }
-        let total = u64::try_from(backup.state.segments.len()).unwrap_or(u64::MAX);
         client.restore(backup, counted("restoring", total)).await?;
     }
     output.print(&views::Restored::new(hello.cluster, backup, !dry_run))?;

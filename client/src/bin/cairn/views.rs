@@ -76,7 +76,7 @@ fn bytes(count: u64) -> String {
 }
 
 /// Formats a count with its noun: `1 copy`, `2 copies`.
-fn counted(count: u64, one: &str, many: &str) -> String {
+pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 

@@ -17,6 +17,8 @@ pub(crate) enum GlobalCommand {
     ///
     /// The new cluster must have no segments. Safe to repeat. If a metadata backup exists, prefer `cairn global
     /// backup` and `cairn meta restore`: they also restore pins and versions that are not archived.
+    ///
+    /// Asks for confirmation on a terminal. Without a terminal it proceeds, even without --yes.
     Adopt(AdoptArgs),
 }
 

@@ -5,7 +5,7 @@ use cairn_store::id::TierId;
 use cairn_store::node::NodeName;
 use serde::Serialize;
 
-use super::{bytes, millis, or_dash};
+use super::{bytes, counted, millis, or_dash};
 use crate::output::{View, facts, table};
 
 #[derive(Debug, Serialize)]
@@ -56,15 +56,18 @@ impl<'a> GlobalStatus<'a> {
 impl View for GlobalStatus<'_> {
     fn table(&self) -> String {
         let oldest = self.oldest_ms.map(|ms| format!(", the oldest for {}", super::span(ms))).unwrap_or_default();
+        let versions = |count| counted(count, "version", "versions");
         let above = facts([
             ("storage id", or_dash(self.tier)),
             ("default policy", self.archive.clone()),
-            ("archived", format!("{} versions, {}", self.archived, bytes(self.archived_bytes))),
-            ("waiting", format!("{} versions, {}{oldest}", self.waiting, bytes(self.waiting_bytes))),
+            ("archived", format!("{}, {}", versions(self.archived), bytes(self.archived_bytes))),
+            ("waiting", format!("{}, {}{oldest}", versions(self.waiting), bytes(self.waiting_bytes))),
             ("lost", self.lost.to_string()),
         ]);
         if self.nodes.is_empty() {
-            return format!("{above}\n\nno node has global storage configured: set global.url (see docs/global.md)");
+            return format!(
+                "{above}\n\nno node in this cluster has global storage: set global.url on a node (see docs/global.md)"
+            );
         }
         let rows = self.nodes.iter().map(|node| {
             let reached = if node.reached { "yes" } else { "no" };

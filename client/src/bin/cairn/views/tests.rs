@@ -383,3 +383,20 @@ fn watch_event_and_relist_print_every_key() {
         r#"{"revision":9,"type":"relist","name":null,"version":null,"epoch":null,"owner":null,"at":null}"#
     );
 }
+
+#[test]
+fn global_status_counts_one_version_in_the_singular() {
+    let status = api::GlobalStatus {
+        tier: None,
+        archive: Policy::Always,
+        nodes: Vec::new(),
+        archived: 1,
+        archived_bytes: 5,
+        lost: 0,
+        waiting: 2,
+        waiting_bytes: 10,
+        oldest: None,
+    };
+    let table = GlobalStatus::new(&status).table();
+    assert!(table.contains("1 version, 5 B") && table.contains("2 versions, 10 B"), "{table}");
+}
