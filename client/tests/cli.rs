@@ -123,6 +123,7 @@ fn unreachable_node_is_retried_until_the_timeout() {
         assert!(start.elapsed() >= Duration::from_millis(400) && start.elapsed() < Duration::from_secs(5));
         let error = error(&output);
         assert_eq!((&error["code"], &error["outcome"]), (&Value::from("unavailable"), &Value::from("none")));
+        assert_eq!(error["transient"], true);
         assert!(error["message"].as_str().unwrap().contains(&nobody));
         assert!(error["hint"].as_str().unwrap().contains("cairnd is running"));
     }

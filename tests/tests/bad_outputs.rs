@@ -192,7 +192,7 @@ fn node_with_a_full_disk_refuses_saves_while_other_nodes_keep_working() {
     let others = save("n1", "others", &[]).expect(0).json();
     let replicas = others["replicas"].as_array().unwrap();
     assert!(replicas.len() == 2 && replicas.iter().all(|r| r["node"] != "n4"), "{replicas:?}");
-    cluster.cairn("n4", ["load", "others"]).expect(5);
+    assert_eq!(cluster.cairn("n4", ["load", "others"]).expect(5).error()["transient"], false);
 
     // Removing names frees space.
     for name in &kept {

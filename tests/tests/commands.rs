@@ -50,7 +50,7 @@ fn failure(run: Run, exit: i32, code: &str) -> Value {
     let document: Value = serde_json::from_str(&run.stderr).unwrap_or_else(|e| panic!("{e}: {run:?}"));
     assert_keys(&document, "error");
     let error = document["error"].clone();
-    assert_keys(&error, "code message hint retryable outcome");
+    assert_keys(&error, "code message hint retryable outcome transient");
     assert_eq!(error["code"], code, "{error}");
     assert!(!error["message"].as_str().unwrap().is_empty());
     assert!(error["hint"].is_null() || error["hint"].is_string());

@@ -206,7 +206,8 @@ fn every_exit_code_has_its_meaning() {
     std::fs::set_permissions(&sealed, Permissions::from_mode(0o000)).unwrap();
     let denied = Run::of(&mut denied);
     std::fs::set_permissions(&sealed, Permissions::from_mode(0o700)).unwrap();
-    assert_eq!(denied.expect(8).error()["code"], "denied");
+    let denied = denied.expect(8).error();
+    assert_eq!((&denied["code"], &denied["transient"]), (&"denied".into(), &false.into()));
 }
 
 #[test]

@@ -109,11 +109,18 @@ impl Output {
     pub(crate) fn report(&self, report: &Report) {
         #[derive(Serialize)]
         struct Wrapped<'a> {
-            error: &'a Report,
+            error: Fields<'a>,
         }
+        #[derive(Serialize)]
+        struct Fields<'a> {
+            #[serde(flatten)]
+            report: &'a Report,
+            transient: bool,
+        }
+        let error = Fields { report, transient: report.is_transient() };
         let mut text = match self.format {
             Format::Table => format!("error: {}", report.message),
-            _ => serde_json::to_string(&Wrapped { error: report }).unwrap_or_else(|error| error.to_string()),
+            _ => serde_json::to_string(&Wrapped { error }).unwrap_or_else(|error| error.to_string()),
         };
         if let (Format::Table, Some(hint)) = (self.format, &report.hint) {
             text.push_str("\nhint: ");

@@ -59,6 +59,12 @@ impl Report {
         Self { hint: None, outcome: Outcome::None, ..self }
     }
 
+    /// Returns whether waiting can be enough for the same command to succeed. Denied access is retryable, because a
+    /// new socket gets its permissions a moment later, but it needs an operator once it has outlasted the time-out.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.retryable && self.exit == Code::Unavailable.exit()
+    }
+
     /// Converts a usage error from clap.
     pub(crate) fn usage(error: &clap::Error) -> Self {
         if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
