@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
 
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -226,5 +227,31 @@ fn confusing_out_and_output_gets_a_suggestion() {
     ] {
         let output = cairn(&line.split(' ').collect::<Vec<_>>());
         assert!(!output.status.success() && text(&output.stderr).contains(tip), "{line}: {output:?}");
+    }
+}
+
+#[test]
+fn wait_for_a_node_is_noted_on_stderr_in_a_pipe() {
+    for command in [&["ls"][..], &["watch"], &["follow", "a"]] {
+        let mut child = Command::new(env!("CARGO_BIN_EXE_cairn"));
+        child.args(command).args(["--endpoint", "unix:/no/such/socket", "--timeout", "1m"]);
+        let mut child = child.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut line = String::new();
+        BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(line.starts_with("waiting: cannot reach a node at unix:/no/such/socket"), "{command:?}: {line}");
+    }
+}
+
+#[test]
+fn watch_and_follow_give_up_on_all_endpoints_after_one_timeout() {
+    for command in [&["watch"][..], &["follow", "a"]] {
+        let flags = ["-o", "json", "--endpoint", "unix:/no/such/a,unix:/no/such/b", "--timeout", "300ms"];
+        let output = cairn(&[&flags, command].concat());
+        assert_eq!(output.status.code(), Some(5), "{command:?}");
+        let error = error(&output);
+        let message = error["message"].as_str().unwrap();
+        assert!(message.contains("cannot reach any node") && message.contains("after 300ms"), "{message}");
     }
 }

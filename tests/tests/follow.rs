@@ -4,7 +4,7 @@ use std::fs;
 
 use cairn_tests::follower::Follower;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, files};
+use cairn_tests::{Cluster, Run, files, run};
 use serde_json::{Value, json};
 
 #[test]
@@ -136,4 +136,40 @@ fn storage_only_node_refuses_to_follow() {
     Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "0"]).arg(&file)).expect(0);
     let error = cluster.cairn("s1", ["follow", "app/state"]).expect(4).error();
     assert!(error["message"].as_str().unwrap().contains("storage-only"), "{error}");
+}
+
+#[test]
+fn follower_moves_to_another_endpoint_when_its_node_is_lost() {
+    let cluster = Cluster::start(3, 1);
+    let file = files::random(&cluster.scratch(), "state", 1000, 1);
+    let save = || Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "0"]).arg(&file)).expect(0);
+    save();
+    // The storage-only node cannot load, so the follower skips it.
+    let endpoints = ["n3", "s1", "n2"].map(|node| cluster.node(node).endpoint).join(",");
+    let follower = Follower::start(run::cairn(&endpoints, ["follow", "app/state"]));
+    assert_eq!(follower.until(1)["node"], "n3");
+    cluster.kill("n3");
+    assert_eq!(follower.until(1)["node"], "n2");
+    save();
+    assert_eq!(follower.until(2)["node"], "n2");
+}
+
+#[test]
+fn follow_and_watch_time_out_when_the_quorum_is_lost() {
+    let cluster = Cluster::start(3, 0);
+    let file = files::random(&cluster.scratch(), "state", 1000, 1);
+    Run::of(cluster.command("n1", ["save", "app/state"]).arg(&file)).expect(0);
+    let followers = [&["follow", "app/state"][..], &["watch", "--from", "1"]].map(|args| {
+        let mut command = cluster.command("n1", args);
+        command.args(["--timeout", "5s"]);
+        let follower = Follower::start(command);
+        assert_eq!(follower.next()["name"], "app/state");
+        follower
+    });
+    cluster.kill("n2");
+    cluster.kill("n3");
+    for follower in followers {
+        let report: Value = serde_json::from_str(&follower.next_stderr_line()).unwrap();
+        assert_eq!(report["error"]["code"], "unavailable", "{report}");
+    }
 }

@@ -74,7 +74,7 @@ fn long_load_shows_progress_on_a_terminal_but_not_in_a_pipe() {
 }
 
 #[test]
-fn wait_for_a_node_is_shown_on_a_terminal_but_not_in_a_pipe() {
+fn wait_for_a_node_is_shown_except_with_json_output() {
     // Nothing listens on this port.
     let endpoint = format!("127.0.0.1:{}", prepared::free_ports(1).start);
     let line = format!("{} ls --endpoint {endpoint} --timeout 4s", bins::cairn().display());

@@ -73,7 +73,8 @@ pub(crate) struct Globals {
     /// CAIRN_ENDPOINTS=] [default: 127.0.0.1:7420]
     #[arg(long, global = true, value_delimiter = ',', value_name = "ADDR", value_parser = endpoint)]
     endpoint: Vec<String>,
-    /// How long to keep retrying. For save and load, the longest time without progress.
+    /// How long to keep retrying. For save and load, the longest time without progress. For watch, follow and run,
+    /// the longest time that the cluster may be unreachable, not how long they run.
     /// [default: 30s; none for watch, follow, run and node drain]
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Option<Duration>,
@@ -148,6 +149,8 @@ pub(crate) enum Command {
     /// command. The command is stopped before another node can claim the name, and when the agent dies.
     Run(Box<RunArgs>),
     /// Keep the newest version on the contacted node, and print each new version.
+    ///
+    /// If that node becomes unreachable and other endpoints are given, follows on the first of them that replies.
     Follow(FollowArgs),
     /// Supervise a command on behalf of an agent.
     #[command(hide = true)]

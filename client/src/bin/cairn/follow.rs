@@ -2,31 +2,38 @@
 
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::path::absolute;
+use std::path::{Path, absolute};
 use std::time::Duration;
 
+use cairn_client::backoff::Backoff;
 use cairn_client::deliver::Output as Target;
 use cairn_client::dial::Client;
 use cairn_client::standby::{Standby, may_pass};
-use cairn_store::node::NodeName;
+use cairn_store::name::Name;
+use cairn_store::node::{NodeName, Role};
 use tokio::time::sleep;
 
 use crate::args::{FollowArgs, Globals};
-use crate::destination;
-use crate::output::{Output, stdout_closed};
+use crate::output::{Format, Output};
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::views;
+use crate::waiting::Waiting;
+use crate::{destination, outage, views};
 
-/// Time-out of one request if `--timeout` is not given. When it expires, the wait is reported and the request
-/// retried.
+/// Time-out of one request. When it expires, the wait is reported and the request retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay before the first retry. It doubles with each retry, up to `BACKOFF_MAX`.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Longest delay before a retry.
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Time that each node gets to reply after a request has timed out.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delays after consecutive errors.
+const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(5));
 
-pub(crate) async fn run(client: &Client, globals: &Globals, args: FollowArgs, output: &Output) -> Result<u8, Report> {
+pub(crate) async fn run(
+    client: &Client,
+    globals: &Globals,
+    args: FollowArgs,
+    output: &Output,
+    waiting: &Waiting,
+) -> Result<u8, Report> {
     if let Some(path) = &args.out {
         if destination::is_stdout(path) {
             return Err(Report::invalid(
@@ -38,105 +45,150 @@ pub(crate) async fn run(client: &Client, globals: &Globals, args: FollowArgs, ou
         destination::note_format_name(path, output);
         destination::may_replace(path, args.force).await?;
     }
-    // The copy must stay on one node, so use only the first that replies.
-    let (node, endpoint) = tokio::select! {
-        first = first(client, globals) => first?,
-        () = stdout_closed() => return Ok(0),
-    };
     let path = args.out.map(absolute).transpose();
     let path =
         path.map_err(|error| Report::invalid(format!("invalid path for --out: {error}"), "pass the path of a file"))?;
-    let target = path.clone().map(|path| Target::File { path, force: true, link: false });
-    // A time-out ends the command only if `--timeout` was given.
-    let client = Client::new(vec![endpoint], globals.timeout.unwrap_or(REQUEST_TIMEOUT));
-    let mut standby = Standby::new(client, args.name.clone(), target);
-    let mut last = None;
-    let mut is_started = false;
-    let mut retry = Retry::default();
-    loop {
-        let progress = Progress::new();
-        standby.observe(progress.observer());
-        let next = tokio::select! {
-            next = standby.next() => next.map(|known| known.cloned()),
-            () = stdout_closed() => return Ok(0),
-        };
-        if let (Some(path), Some(kept)) = (&path, standby.take_replaced()) {
-            destination::report_kept(path, &kept);
-        }
-        let known = match next {
-            Ok(known) => known,
-            // The time-out limits how long the cluster may be unreachable.
-            Err(fault) if fault.retryable() && globals.timeout.is_none() => {
-                retry.wait("waiting for a reply", &fault).await;
-                continue;
-            }
-            // An error at the start is more likely a mistake on the command line.
-            Err(fault) if !fault.retryable() && is_started && may_pass(&fault) => {
-                retry.wait("waiting to try again", &fault).await;
-                continue;
-            }
-            Err(fault) => return Err(fault.into()),
-        };
-        is_started = true;
-        retry = Retry::default();
-        let Some(known) = known else {
-            last = None;
-            continue;
-        };
-        let received = Some((known.segment, known.received));
-        if known.received.is_none() || received == last {
-            continue;
-        }
-        last = received;
-        let line = views::Followed::new(&args.name, &known, &node, path.as_deref());
-        drop(progress);
-        if !output.print_item(&line)? {
-            return Ok(0);
-        }
-    }
+    let follower = Follower { name: &args.name, path: path.as_deref(), globals, output, waiting };
+    outage::limit(client, globals, output, follower.run()).await
 }
 
-/// Returns the name and endpoint of the first node that replies. Without `--timeout`, waits indefinitely.
-async fn first(client: &Client, globals: &Globals) -> Result<(NodeName, String), Report> {
-    let mut retry = Retry::default();
-    loop {
+/// The node that keeps the copy.
+struct Host {
+    node: NodeName,
+    endpoint: String,
+}
+
+/// The settings of one `cairn follow`.
+struct Follower<'a> {
+    name: &'a Name,
+    path: Option<&'a Path>,
+    globals: &'a Globals,
+    output: &'a Output,
+    waiting: &'a Waiting,
+}
+
+impl Follower<'_> {
+    /// Follows the name on the first node that replies, and on another one when that becomes unreachable.
+    async fn run(&self) -> Result<u8, Report> {
+        let mut host = self.first_host().await?;
+        let mut standby = self.standby_on(&host);
         let mut last = None;
-        for endpoint in client.endpoints() {
-            match Client::new(vec![endpoint.clone()], globals.timeout.unwrap_or(REQUEST_TIMEOUT)).hello().await {
-                Ok(hello) => return Ok((hello.node, endpoint.clone())),
-                Err(error) => last = Some(error),
+        let mut is_started = false;
+        let mut retry = Retry::new();
+        loop {
+            let progress = Progress::new();
+            standby.observe(progress.observer());
+            let next = standby.next().await.map(|known| known.cloned());
+            standby.observe(None);
+            drop(progress);
+            if let (Some(path), Some(kept)) = (self.path, standby.take_replaced()) {
+                destination::report_kept(path, &kept);
+            }
+            let known = match next {
+                Ok(known) => known,
+                Err(fault) if fault.retryable() => {
+                    match self.replacement_of(&host).await {
+                        Some(other) => {
+                            let (from, to) = (&host.node, &other.node);
+                            self.output.note(format_args!("node {from} is unreachable; following on node {to}"));
+                            (standby, host, last) = (self.standby_on(&other), other, None);
+                        }
+                        None => self.wait_for_reply(&mut retry, &fault).await,
+                    }
+                    continue;
+                }
+                // An error at the start is more likely a mistake on the command line.
+                Err(fault) if is_started && may_pass(&fault) => {
+                    retry.wait("waiting to try again", &fault).await;
+                    continue;
+                }
+                Err(fault) => return Err(fault.into()),
+            };
+            is_started = true;
+            retry = Retry::new();
+            let Some(known) = known else {
+                last = None;
+                continue;
+            };
+            let received = Some((known.segment, known.received));
+            if known.received.is_none() || received == last {
+                continue;
+            }
+            last = received;
+            if !self.output.print_item(&views::Followed::new(self.name, &known, &host.node, self.path))? {
+                return Ok(0);
             }
         }
-        match last {
-            Some(error) if error.retryable && globals.timeout.is_none() => {
-                retry.wait("waiting for a reply", &error).await;
+    }
+
+    /// Waits before the next attempt to reach a node.
+    async fn wait_for_reply(&self, retry: &mut Retry, why: &dyn Display) {
+        // With JSON output, the error of a time-out must be the only text on stderr.
+        retry.is_reported |= self.globals.output != Format::Table && self.globals.timeout.is_some();
+        retry.wait("waiting for a reply", why).await;
+    }
+
+    /// Returns a standby that uses only `host`, so that all versions are loaded to one node.
+    fn standby_on(&self, host: &Host) -> Standby {
+        let target = self.path.map(|path| Target::File { path: path.into(), force: true, link: false });
+        Standby::new(Client::new(vec![host.endpoint.clone()], REQUEST_TIMEOUT), self.name.clone(), target)
+    }
+
+    /// Waits for the first node that replies.
+    async fn first_host(&self) -> Result<Host, Report> {
+        let timeout = self.globals.timeout().min(REQUEST_TIMEOUT);
+        let mut retry = Retry::new();
+        loop {
+            let mut last = None;
+            for endpoint in self.globals.endpoints() {
+                match self.waiting.on(Client::new(vec![endpoint.clone()], timeout)).hello().await {
+                    Ok(hello) => return Ok(Host { node: hello.node, endpoint }),
+                    Err(error) => last = Some(error),
+                }
             }
-            Some(error) => return Err(error.into()),
-            None => return Err(Report::invalid("no endpoint is configured", "set --endpoint or CAIRN_ENDPOINTS")),
+            match last {
+                Some(error) if error.retryable => self.wait_for_reply(&mut retry, &error).await,
+                Some(error) => return Err(error.into()),
+                None => {
+                    return Err(Report::invalid("no endpoint is configured", "set --endpoint or CAIRN_ENDPOINTS"));
+                }
+            }
         }
+    }
+
+    /// Returns another node that replies and may load. Returns `None` if there is none, or if `host` itself replies.
+    async fn replacement_of(&self, host: &Host) -> Option<Host> {
+        let hello = async |endpoint: &str| Client::new(vec![endpoint.into()], HELLO_TIMEOUT).hello().await.ok();
+        let mut others = self.globals.endpoints();
+        others.retain(|endpoint| *endpoint != host.endpoint);
+        if others.is_empty() || hello(&host.endpoint).await.is_some() {
+            return None;
+        }
+        for endpoint in others {
+            if let Some(hello) = hello(&endpoint).await.filter(|hello| hello.role != Role::Storage) {
+                return Some(Host { node: hello.node, endpoint });
+            }
+        }
+        None
     }
 }
 
-/// Exponential back-off for consecutive errors. Only the first error is reported.
+/// The state of a series of consecutive errors. Only the first error is reported.
 struct Retry {
-    backoff: Duration,
+    backoff: Backoff,
     is_reported: bool,
 }
 
-impl Default for Retry {
-    fn default() -> Self {
-        Self { backoff: BACKOFF_MIN, is_reported: false }
-    }
-}
-
 impl Retry {
+    fn new() -> Self {
+        Self { backoff: RETRY, is_reported: false }
+    }
+
     async fn wait(&mut self, doing: &str, why: &dyn Display) {
-        if !self.is_reported {
+        if !std::mem::replace(&mut self.is_reported, true) {
             // A failed write to stderr cannot be reported.
             let _ = writeln!(io::stderr().lock(), "{doing}: {why}");
         }
-        self.is_reported = true;
-        sleep(self.backoff).await;
-        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        sleep(self.backoff.next_delay()).await;
     }
 }

@@ -7,7 +7,8 @@
 //! - `run/`: the failover agent;
 //! - `views`: each command's result, as JSON and as a table; `output`: writes it to stdout or stderr;
 //! - `destination`: checks output paths; `daemon`: locates `cairnd`; `confirm`: asks before irreversible actions;
-//! - `report`: errors; `progress`: the progress bar; `waiting`: the notice shown while no node replies.
+//! - `report`: errors; `progress`: the progress bar; `waiting`: the notice shown while no node replies;
+//! - `outage`: the time-out of `watch` and `follow`.
 
 mod args;
 mod bench;
@@ -26,6 +27,7 @@ mod ls;
 mod man;
 mod meta;
 mod node;
+mod outage;
 mod output;
 mod pin;
 mod progress;
@@ -121,7 +123,7 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
     let handles_signals = matches!(args.command, Command::Bench { .. } | Command::Run(_) | Command::Attend(_));
     // These commands have no default time-out.
     let waits_indefinitely = match &args.command {
-        Command::Watch(_) => true,
+        Command::Watch(_) | Command::Follow(_) => true,
         Command::Node { command: NodeCommand::Drain(args) } => !args.detach && !args.dry_run,
         _ => false,
     };
@@ -133,7 +135,7 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
         // If the command finishes as a signal arrives, prefer its result, which is more precise.
         biased;
         done = dispatch(args, output, &waiting) => done,
-        never = waiting.report(timeout) => match never {},
+        never = waiting.report(timeout, output) => match never {},
         report = Interruptions::next(signals) => Err(if is_read_only { report.without_effect() } else { report }),
     };
     // A read-only command has changed nothing, even if its reply was lost.
@@ -188,7 +190,7 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Run(args) => run::run(&globals, *args).await,
         Command::Attend(args) => run::attend(&globals, *args).await,
         Command::Order(args) => run::order(&globals, args, output).await,
-        Command::Follow(args) => follow::run(&client, &globals, args, output).await,
+        Command::Follow(args) => follow::run(&client, &globals, args, output, waiting).await,
         // Handled in `main`.
         Command::Guard(_) | Command::Ward(_) => Ok(0),
         #[cfg(feature = "sqlite")]

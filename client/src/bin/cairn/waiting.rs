@@ -1,14 +1,15 @@
-//! Prints a notice while no node replies. It appears only on a terminal, never in a pipe.
+//! Prints a notice while no node replies. JSON output has no notice.
 
 use std::convert::Infallible;
-use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cairn_client::dial::{Client, Contact};
 
+use crate::output::Output;
+
 /// Delay before the notice is printed.
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET: Duration = Duration::from_secs(2);
 /// Interval between checks of whether [`QUIET`] has elapsed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -43,20 +44,17 @@ impl Waiting {
 
     /// Prints the notice once a wait has lasted [`QUIET`]. Never returns: the future is dropped when the command
     /// ends. `timeout` is the command's time-out, if it has one.
-    pub(crate) async fn report(&self, timeout: Option<Duration>) -> Infallible {
-        if io::stderr().is_terminal() {
-            let what = loop {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                let now = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-                if now.since.is_some_and(|since| since.elapsed() >= QUIET) {
-                    break now.what.clone();
-                }
-            };
-            let end = timeout.map(humantime::format_duration);
-            let end = end.map_or_else(String::new, |end| format!(" (gives up after {end}, see --timeout)"));
-            // A failed write to stderr cannot be reported.
-            let _ = writeln!(io::stderr().lock(), "waiting: {what}{end}");
-        }
+    pub(crate) async fn report(&self, timeout: Option<Duration>, output: &Output) -> Infallible {
+        let what = loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let now = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if now.since.is_some_and(|since| since.elapsed() >= QUIET) {
+                break now.what.clone();
+            }
+        };
+        let end = timeout.map(humantime::format_duration);
+        let end = end.map_or_else(String::new, |end| format!(" (gives up after {end}, see --timeout)"));
+        output.note(format_args!("waiting: {what}{end}"));
         std::future::pending().await
     }
 }

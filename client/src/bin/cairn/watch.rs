@@ -2,13 +2,13 @@
 
 use cairn_client::api::Code;
 use cairn_client::dial::{Client, TIMEOUT_MAX};
-use cairn_client::watch::News;
+use cairn_client::watch::{News, Watch};
 use cairn_store::name::Name;
 
 use crate::args::{Globals, WatchArgs};
 use crate::output::{Output, stdout_closed};
 use crate::report::Report;
-use crate::views;
+use crate::{outage, views};
 
 pub(crate) async fn run(client: &Client, globals: &Globals, args: WatchArgs, output: &Output) -> Result<u8, Report> {
     let prefix = args.prefix.unwrap_or_default();
@@ -27,17 +27,16 @@ pub(crate) async fn run(client: &Client, globals: &Globals, args: WatchArgs, out
             Err(_) => {}
         }
     }
-    let client = Client::new(globals.endpoints(), globals.timeout.unwrap_or(TIMEOUT_MAX));
-    let mut watch = client.watch(&prefix, args.from);
+    let unlimited = Client::new(globals.endpoints(), TIMEOUT_MAX);
+    outage::limit(client, globals, output, print_changes(unlimited.watch(&prefix, args.from), output)).await
+}
+
+async fn print_changes(mut watch: Watch, output: &Output) -> Result<u8, Report> {
     loop {
-        let news = tokio::select! {
-            news = watch.next() => news?,
-            () = stdout_closed() => return Ok(0),
-        };
-        let line = views::News::new(&news);
+        let news = watch.next().await?;
         // Stop if the reader has closed the pipe. Also stop after a gap, because the reader must list the segments
         // again.
-        if !output.print_line(&line)? || matches!(news, News::Relist(_)) {
+        if !output.print_line(&views::News::new(&news))? || matches!(news, News::Relist(_)) {
             return Ok(0);
         }
     }
