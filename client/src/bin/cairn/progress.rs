@@ -5,19 +5,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cairn_client::observe::{Observer, Phase, Step};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
 /// Delay before a bar appears, so that short operations show none.
 const QUIET: Duration = Duration::from_secs(1);
+/// Shortest time over which a rate is measured.
+const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 
-/// A progress bar that appears after [`QUIET`] and is cleared when dropped.
-pub(crate) struct Progress {
-    bar: Arc<Mutex<Option<(Phase, ProgressBar)>>>,
-}
+/// A progress bar that appears [`QUIET`] after the first report, and is cleared when dropped.
+pub(crate) struct Progress(Arc<Mutex<Option<Transfer>>>);
 
 impl Progress {
     pub(crate) fn new() -> Self {
-        Self { bar: Arc::default() }
+        Self(Arc::default())
     }
 
     /// Returns the observer to pass to the client, or `None` if stderr is not a terminal.
@@ -25,37 +25,68 @@ impl Progress {
         if !std::io::stderr().is_terminal() {
             return None;
         }
-        let (bar, start) = (Arc::clone(&self.bar), Instant::now());
+        let transfer = Arc::clone(&self.0);
         Some(Arc::new(move |step: Step| {
-            if start.elapsed() < QUIET || (step.total, step.done) == (0, 0) {
-                return;
+            if (step.total, step.done) != (0, 0) {
+                let (mut transfer, now) = (transfer.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+                transfer.get_or_insert_with(|| Transfer::new(step, now)).show(step, now);
             }
-            let mut bar = bar.lock().unwrap_or_else(PoisonError::into_inner);
-            let current = match bar.take() {
-                Some((phase, bar)) if phase == step.phase => bar,
-                other => {
-                    if let Some((_, old)) = other {
-                        old.finish_and_clear();
-                    }
-                    new_bar(step.phase, step.total > 0)
-                }
-            };
-            if step.total > 0 {
-                current.set_length(step.total);
-            }
-            // The count can exceed the total, because the bytes are sent again when a target is replaced.
-            current.set_position(if step.total > 0 { step.done.min(step.total) } else { step.done });
-            *bar = Some((step.phase, current));
         }))
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if let Some((_, bar)) = self.bar.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            bar.finish_and_clear();
-        }
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
+}
+
+/// The state of a transfer that has reported progress.
+struct Transfer {
+    visible_from: Instant,
+    /// The first report of the current phase and its time. The rate is the average since then.
+    first: (Step, Instant),
+    bar: Option<ProgressBar>,
+}
+
+impl Transfer {
+    fn new(step: Step, now: Instant) -> Self {
+        Self { visible_from: now + QUIET, first: (step, now), bar: None }
+    }
+
+    fn show(&mut self, step: Step, now: Instant) {
+        let (first, _) = self.first;
+        if (step.phase, step.total > 0) != (first.phase, first.total > 0) || step.done < first.done {
+            self.first = (step, now);
+            self.bar = None;
+        }
+        if now < self.visible_from {
+            return;
+        }
+        let (first, since) = self.first;
+        let estimate = estimate(first, step, now - since);
+        // The count can exceed the total, because the bytes are sent again when a target is replaced.
+        let done = if step.total > 0 { step.done.min(step.total) } else { step.done };
+        // A new bar gets all its figures before it is first drawn.
+        let bar = self.bar.get_or_insert_with(|| new_bar(step).with_position(done).with_message(estimate.clone()));
+        bar.set_length(step.total);
+        bar.set_position(done);
+        bar.set_message(estimate);
+    }
+}
+
+/// Formats the rate between two reports that are `elapsed` apart, and the time left if the total is known. Shows
+/// dashes until bytes have moved and [`RATE_WINDOW_MIN`] has passed.
+fn estimate(first: Step, step: Step, elapsed: Duration) -> String {
+    let moved = step.done.saturating_sub(first.done);
+    let rate = (moved > 0 && elapsed >= RATE_WINDOW_MIN).then(|| moved as f64 / elapsed.as_secs_f64());
+    let speed = rate.map_or_else(|| "-- B".into(), |rate| HumanBytes(rate as u64).to_string());
+    if step.total == 0 {
+        return format!("{speed}/s");
+    }
+    let left =
+        rate.and_then(|rate| Duration::try_from_secs_f64(step.total.saturating_sub(step.done) as f64 / rate).ok());
+    format!("{speed}/s, {} left", left.map_or_else(|| "--".into(), |left| format!("{:#}", HumanDuration(left))))
 }
 
 /// Returns a callback that shows a count out of `total` on a terminal, after [`QUIET`]. Dropping it clears the bar.
@@ -76,17 +107,33 @@ pub(crate) fn counted(what: &'static str, total: u64) -> impl Fn(u64) {
     }
 }
 
-fn new_bar(phase: Phase, sized: bool) -> ProgressBar {
-    let what = match phase {
+/// Returns a bar for the phase of `step`. Dropping the bar clears it.
+fn new_bar(step: Step) -> ProgressBar {
+    let what = match step.phase {
         Phase::Spooling => "reading",
         Phase::Sending => "sending",
         Phase::Delivering => "writing",
     };
     // The templates use no colours, so `NO_COLOR` needs no handling.
-    let template = match sized {
-        true => "{msg} [{bar:24}] {bytes} of {total_bytes}, {binary_bytes_per_sec}, {eta} left",
-        false => "{msg} {bytes}, {binary_bytes_per_sec}",
+    let template = match step.total {
+        0 => "{prefix} {bytes}, {msg}",
+        _ => "{prefix} [{bar:16}] {bytes} of {total_bytes}, {msg}",
     };
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
-    ProgressBar::no_length().with_style(style).with_message(what)
+    ProgressBar::new(step.total).with_style(style).with_prefix(what).with_finish(ProgressFinish::AndClear)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn estimate_counts_only_bytes_that_moved_during_a_measurable_time() {
+        let step = |mebibytes: u64| Step { phase: Phase::Sending, done: mebibytes << 20, total: 100 << 20 };
+        let second = Duration::from_secs(1);
+        assert_eq!(estimate(step(40), step(50), second), "10.00 MiB/s, 5s left");
+        assert_eq!(estimate(step(40), step(40), second), "-- B/s, -- left");
+        assert_eq!(estimate(step(0), step(50), Duration::from_micros(10)), "-- B/s, -- left");
+        assert_eq!(estimate(step(0), Step { total: 0, ..step(2) }, second), "2.00 MiB/s");
+    }
 }
