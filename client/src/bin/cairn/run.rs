@@ -40,6 +40,7 @@ use std::path::Path;
 
 use cairn_client::agent::{Settings, Topic};
 use cairn_client::api::{Code, Error};
+use cairn_client::backoff::Backoff;
 use cairn_client::dial::TIMEOUT_MAX;
 use cairn_client::fault::Fault;
 use cairn_store::name::Name;
@@ -61,8 +62,8 @@ pub(crate) use attend::{attend, order};
 pub(crate) use database::{DatabaseArgs, run as take_snapshot};
 pub(crate) use guard::{become_ward, run as guard};
 
-/// Delay before retrying a node that does not reply.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delays before retrying a node that does not reply.
+const RETRY: Backoff = Backoff::constant(Duration::from_secs(1));
 /// How long the final save is retried if `--timeout` is not given.
 const LAST_SAVE_MAX: Duration = Duration::from_secs(30);
 
@@ -128,6 +129,7 @@ fn check_name(state: &StatePath, name: &Name) -> Result<(), Report> {
 /// Waits until the local node replies, for at most `timeout`.
 async fn find(endpoints: &[String], timeout: Option<Duration>, notes: &Notes) -> Result<Home, Report> {
     let (start, limit) = (Instant::now(), timeout.unwrap_or(TIMEOUT_MAX));
+    let mut backoff = RETRY;
     loop {
         let report = match Home::find(endpoints, REQUEST_MAX.min(limit)).await {
             Ok(home) => return Ok(home),
@@ -137,7 +139,7 @@ async fn find(endpoints: &[String], timeout: Option<Duration>, notes: &Notes) ->
             return Err(report);
         }
         notes.say_once(Topic::Waiting, None, None, &format!("waiting for the node: {}", report.message));
-        sleep(RETRY_DELAY).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

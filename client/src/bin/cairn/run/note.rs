@@ -1,6 +1,6 @@
 //! The agent's messages: one line each on stderr, and the status for systemd. Standard output belongs to the command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -27,6 +27,8 @@ struct Line<'a> {
 
 /// Maximum number of queued lines. Further lines are dropped, so that a slow reader never blocks the agent.
 const LINES_MAX: usize = 1024;
+/// Maximum number of different causes reported for one wait.
+const WAITS_MAX: usize = 16;
 /// By default, at most one successful save is reported in this interval.
 const SAVES_EVERY: Duration = Duration::from_secs(3600);
 /// Longest wait for queued lines to be written when the agent exits.
@@ -39,8 +41,7 @@ pub(super) struct Notes {
     lines: Option<SyncSender<String>>,
     /// Disconnects once the last line has been written.
     written: Mutex<Receiver<()>>,
-    /// The last message of each topic whose repetitions are suppressed.
-    last: Mutex<BTreeMap<Topic, String>>,
+    printed: Mutex<Printed>,
     /// Earliest time at which the next save is reported.
     next_save: Mutex<Option<Instant>>,
 }
@@ -61,7 +62,7 @@ impl Notes {
             format,
             lines: Some(lines),
             written: Mutex::new(written),
-            last: Mutex::default(),
+            printed: Mutex::default(),
             next_save: Mutex::default(),
         }
     }
@@ -80,14 +81,14 @@ impl Notes {
         } else if topic != Topic::Saved || self.is_due() {
             self.say(topic, epoch, version, &text);
         } else {
-            self.forget_troubles();
+            self.printed().forget_troubles();
             Self::show_status(&text);
         }
     }
 
     /// Prints a message unconditionally.
     pub(super) fn say(&self, topic: Topic, epoch: Option<Epoch>, version: Option<Version>, text: &str) {
-        self.forget_troubles();
+        self.printed().forget_troubles();
         self.write(topic, epoch, version, text);
     }
 
@@ -105,13 +106,8 @@ impl Notes {
         due
     }
 
-    /// Forgets reported problems, so that they are printed again if they recur.
-    fn forget_troubles(&self) {
-        self.last().retain(|topic, _| !matches!(topic, Topic::SaveFailed | Topic::Waiting));
-    }
-
-    fn last(&self) -> MutexGuard<'_, BTreeMap<Topic, String>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    fn printed(&self) -> MutexGuard<'_, Printed> {
+        self.printed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn show_status(text: &str) {
@@ -130,12 +126,9 @@ impl Notes {
         }
     }
 
-    /// Prints a message unless it repeats the previous one of its topic.
+    /// Prints a message unless it is a repetition.
     pub(super) fn say_once(&self, topic: Topic, epoch: Option<Epoch>, version: Option<Version>, text: &str) {
-        let before = self.last().insert(topic, text.into());
-        // Print only the first waiting message: later ones differ only in their times.
-        let is_repeat = before.as_deref().is_some_and(|before| before == text || topic == Topic::Waiting);
-        if !is_repeat {
+        if self.printed().is_new(topic, text) {
             self.write(topic, epoch, version, text);
         }
     }
@@ -146,5 +139,46 @@ impl Drop for Notes {
         self.lines = None;
         let written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = written.recv_timeout(END_MAX);
+    }
+}
+
+/// The printed messages whose repetitions are suppressed.
+#[derive(Default)]
+struct Printed {
+    /// The last message of each topic other than waiting.
+    last: BTreeMap<Topic, String>,
+    /// All causes of the current wait. Retries may alternate between them.
+    waits: BTreeSet<String>,
+}
+
+impl Printed {
+    /// Records a message, and returns whether to print it.
+    fn is_new(&mut self, topic: Topic, text: &str) -> bool {
+        if topic != Topic::Waiting {
+            return self.last.insert(topic, text.into()).is_none_or(|before| before != text);
+        }
+        // Messages that differ only in their figures, such as the remaining time of a lease, have the same cause.
+        let cause = text.split(' ').filter(|word| !word.starts_with(|c: char| c.is_ascii_digit())).collect();
+        self.waits.len() < WAITS_MAX && self.waits.insert(cause)
+    }
+
+    /// Forgets reported problems, so that they are printed again if they recur.
+    fn forget_troubles(&mut self) {
+        self.last.remove(&Topic::SaveFailed);
+        self.waits.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cause_of_a_wait_is_printed_once() {
+        let mut printed = Printed::default();
+        let texts = ["leased for 4s 200ms", "leased for 3s", "no leader", "leased for 1s", "no leader"];
+        assert_eq!(texts.map(|text| printed.is_new(Topic::Waiting, text)), [true, false, true, false, false]);
+        printed.forget_troubles();
+        assert!(printed.is_new(Topic::Waiting, "no leader"));
     }
 }
