@@ -363,7 +363,7 @@ fn total(delivered: &[Delivered]) -> u64 {
 }
 
 fn disk_failed(transfers: &Transfers, error: &io::Error) -> Error {
-    transfers.storage.storage_failed(error, "free space, or load on another node with --on")
+    transfers.storage.storage_failed(error, "free space before you retry, or load on another node with --on")
 }
 
 /// Builds the error of a failed fetch: `Unavailable` if a source may still have a good copy, otherwise `Corrupt`.

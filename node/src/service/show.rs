@@ -104,5 +104,5 @@ fn waiting_for(state: &State, segment: &Segment, record: &VersionRecord) -> Opti
         }
     }
     let why = if reasons.is_empty() { "fewer copies were made".to_owned() } else { reasons.join(", ") };
-    Some(format!("{missing} more durable copies: {why}"))
+    Some(format!("{missing} more of {} durable copies: {why}", record.copies_wanted()))
 }
