@@ -5,13 +5,14 @@ use std::io::{self, Write};
 use std::path::{Path, absolute};
 use std::time::Duration;
 
+use cairn_client::api::Hello;
 use cairn_client::backoff::Backoff;
 use cairn_client::deliver::Output as Target;
 use cairn_client::dial::Client;
 use cairn_client::standby::{Standby, may_pass};
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::args::{FollowArgs, Globals};
 use crate::output::{Format, Output};
@@ -23,7 +24,7 @@ use crate::{destination, outage, views};
 /// Time-out of one request. When it expires, the wait is reported and the request retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that each node gets to reply after a request has timed out.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delays after consecutive errors.
 const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(5));
 
@@ -87,14 +88,22 @@ impl Follower<'_> {
             let known = match next {
                 Ok(known) => known,
                 Err(fault) if fault.retryable() => {
-                    match self.replacement_of(&host).await {
-                        Some(other) => {
-                            let (from, to) = (&host.node, &other.node);
-                            self.output.note(format_args!("node {from} is unreachable; following on node {to}"));
-                            (standby, host, last) = (self.standby_on(&other), other, None);
+                    if serving(&host.endpoint).await.is_some() {
+                        retry.unusable_since = None;
+                    } else if let Some(other) = self.replacement_of(&host).await {
+                        let (from, to) = (&host.node, &other.node);
+                        self.output.note(format_args!("node {from} is unreachable; following on node {to}"));
+                        (standby, host, last) = (self.standby_on(&other), other, None);
+                        retry = Retry::new();
+                        continue;
+                    } else {
+                        // The probe of `outage` may still succeed through a storage-only node.
+                        let since = retry.unusable_since.get_or_insert_with(Instant::now);
+                        if self.globals.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
+                            return Err(fault.into());
                         }
-                        None => self.wait_for_reply(&mut retry, &fault).await,
                     }
+                    self.wait_for_reply(&mut retry, &fault).await;
                     continue;
                 }
                 // An error at the start is more likely a mistake on the command line.
@@ -156,16 +165,10 @@ impl Follower<'_> {
         }
     }
 
-    /// Returns another node that replies and may load. Returns `None` if there is none, or if `host` itself replies.
+    /// Returns another node that can keep the copy, if there is one.
     async fn replacement_of(&self, host: &Host) -> Option<Host> {
-        let hello = async |endpoint: &str| Client::new(vec![endpoint.into()], HELLO_TIMEOUT).hello().await.ok();
-        let mut others = self.globals.endpoints();
-        others.retain(|endpoint| *endpoint != host.endpoint);
-        if others.is_empty() || hello(&host.endpoint).await.is_some() {
-            return None;
-        }
-        for endpoint in others {
-            if let Some(hello) = hello(&endpoint).await.filter(|hello| hello.role != Role::Storage) {
+        for endpoint in self.globals.endpoints().into_iter().filter(|endpoint| *endpoint != host.endpoint) {
+            if let Some(hello) = serving(&endpoint).await.filter(|hello| hello.role != Role::Storage) {
                 return Some(Host { node: hello.node, endpoint });
             }
         }
@@ -173,15 +176,24 @@ impl Follower<'_> {
     }
 }
 
+/// Returns the node at `endpoint` if it replies and reaches a quorum.
+async fn serving(endpoint: &str) -> Option<Hello> {
+    let client = Client::new(vec![endpoint.into()], PROBE_TIMEOUT);
+    outage::probe(&client).await.ok()?;
+    client.hello().await.ok()
+}
+
 /// The state of a series of consecutive errors. Only the first error is reported.
 struct Retry {
     backoff: Backoff,
     is_reported: bool,
+    /// Start of the time in which no node could keep the copy.
+    unusable_since: Option<Instant>,
 }
 
 impl Retry {
     fn new() -> Self {
-        Self { backoff: RETRY, is_reported: false }
+        Self { backoff: RETRY, is_reported: false, unusable_since: None }
     }
 
     async fn wait(&mut self, doing: &str, why: &dyn Display) {

@@ -32,7 +32,7 @@ pub(crate) async fn limit(
         output.note("note: --timeout only limits how long the cluster may be unreachable; press Ctrl-C to stop");
     }
     // The probe needs its own task, because a slow reader of stdout blocks this one.
-    let probe = async {
+    let outage = async {
         match globals.timeout {
             Some(_) => tokio::spawn(until_unreachable(client.clone())).await,
             None => std::future::pending().await,
@@ -42,7 +42,7 @@ pub(crate) async fn limit(
         biased;
         done = stream => done,
         () = stdout_closed() => Ok(0),
-        probed = probe => {
+        probed = outage => {
             let error = probed.map_err(|error| Report::internal(format!("cannot probe the cluster: {error}")))?;
             Err(error.into())
         }
@@ -53,11 +53,16 @@ pub(crate) async fn limit(
 async fn until_unreachable(client: Client) -> Error {
     let interval = (client.timeout() / PROBES_PER_TIMEOUT).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
     loop {
-        let request = ListRequest { prefix: String::new(), owner: None, after: None, limit: 1, wait: client.wait() };
-        match client.list(request).await {
+        match probe(&client).await {
             Err(error) if error.retryable => return error,
             // Any other error also ends the stream, which reports it.
             _ => sleep(interval).await,
         }
     }
+}
+
+/// Sends one small read, which needs a quorum.
+pub(crate) async fn probe(client: &Client) -> Result<(), Error> {
+    let request = ListRequest { prefix: String::new(), owner: None, after: None, limit: 1, wait: client.wait() };
+    client.list(request).await.map(drop)
 }
