@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use cairn_store::node::NodeName;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::process::geteuid;
+use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::api::Hello;
 use crate::blocking::blocking;
@@ -49,6 +51,18 @@ fn check_storage(hello: &Hello, target: &Path) -> Result<(), Fault> {
             let message = format!("cannot link to a copy on {node}: {} is on another file system", target.display());
             Err(FileFault::other(message).hint(hint).into())
         }
+        (Ok(from), _) if !may_link_files_of(from.uid()) => {
+            let message =
+                format!("cannot link to a copy on {node}: fs.protected_hardlinks allows that only to its owner");
+            Err(FileFault::other(message).hint(hint).into())
+        }
         _ => Ok(()),
     }
+}
+
+/// Returns whether the kernel lets this user hard-link the read-only files of `owner`.
+fn may_link_files_of(owner: u32) -> bool {
+    let is_protected = fs::read_to_string("/proc/sys/fs/protected_hardlinks").is_ok_and(|value| value.trim() == "1");
+    let is_privileged = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::FOWNER));
+    !is_protected || is_privileged || geteuid().as_raw() == owner
 }
