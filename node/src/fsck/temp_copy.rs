@@ -2,9 +2,9 @@
 //!
 //! A copy is locked while it is in use. The next check removes the unlocked copies that interrupted checks have left.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use tempfile::TempDir;
@@ -41,7 +41,9 @@ impl TempCopy {
                 let _ = remove_if_abandoned(&entry.path());
             }
         }
-        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)?;
+        // The log holds every name and label, and other users can list `parent`.
+        let private = Permissions::from_mode(0o700);
+        let dir = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
         let lock = File::open(dir.path())?;
         // On a file system without locks, no other check can lock and remove the copy either.
         let _ = lock.try_lock();
@@ -137,6 +139,13 @@ pub(super) fn ours(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copy_is_closed_to_other_users() {
+        let parent = tempfile::tempdir().unwrap();
+        let copy = TempCopy::create(parent.path()).unwrap();
+        assert_eq!(fs::metadata(copy.path()).unwrap().mode() & 0o777, 0o700);
+    }
 
     #[test]
     fn new_copy_removes_abandoned_copies_only() {
