@@ -37,7 +37,7 @@ pub(crate) fn init(log: &Log) {
     let filter = log_filter(&directives).unwrap_or_default();
     // Otherwise the subscriber reports a full disk by writing to that same disk, and panics.
     let quiet = tracing_subscriber::fmt().log_internal_errors(false);
-    STDERR.get_or_init(|| Mutex::new(Lossy { out: io::stderr(), format: log.format, dropped: 0 }));
+    STDERR.get_or_init(|| Mutex::new(Lossy { out: io::stderr(), format: log.format, dropped: 0, is_torn: false }));
     let layer = quiet.with_env_filter(filter).with_writer(|| StderrWriter);
     match log.format {
         LogFormat::Text => layer.with_ansi(false).with_target(false).init(),
@@ -66,6 +66,8 @@ struct Lossy<W> {
     format: LogFormat,
     /// Number of lines dropped since the last one that was written.
     dropped: u64,
+    /// Whether the output ends in the middle of a line.
+    is_torn: bool,
 }
 
 impl<W: Write + AsFd> Lossy<W> {
@@ -83,7 +85,11 @@ impl<W: Write + AsFd> Lossy<W> {
     fn try_write(&mut self, bytes: &[u8], timeout: &Timespec) -> bool {
         bytes.chunks(WRITE_BYTES_MAX).all(|chunk| {
             let is_ready = poll(&mut [PollFd::new(&self.out, PollFlags::OUT)], Some(timeout)) == Ok(1);
-            is_ready && self.out.write_all(chunk).is_ok()
+            let is_written = is_ready && self.out.write_all(chunk).is_ok();
+            if is_written {
+                self.is_torn = !chunk.ends_with(b"\n");
+            }
+            is_written
         })
     }
 
@@ -91,13 +97,14 @@ impl<W: Write + AsFd> Lossy<W> {
     fn notice(&self) -> String {
         let message = "dropped log lines that stderr did not accept";
         let timestamp = humantime::format_rfc3339_micros(SystemTime::now()).to_string();
+        let start = if self.is_torn { "\n" } else { "" };
         match self.format {
-            LogFormat::Text => format!("{timestamp}  WARN {message} lines={}\n", self.dropped),
+            LogFormat::Text => format!("{start}{timestamp}  WARN {message} lines={}\n", self.dropped),
             LogFormat::Json => {
                 let fields = json!({"message": message, "lines": self.dropped});
                 let line =
                     json!({"timestamp": timestamp, "level": "WARN", "fields": fields, "target": module_path!()});
-                format!("{line}\n")
+                format!("{start}{line}\n")
             }
         }
     }
@@ -112,7 +119,7 @@ mod tests {
     #[test]
     fn full_pipe_drops_lines_and_reports_their_number_later() {
         let (reader, out) = io::pipe().unwrap();
-        let mut lossy = Lossy { out, format: LogFormat::Text, dropped: 0 };
+        let mut lossy = Lossy { out, format: LogFormat::Text, dropped: 0, is_torn: false };
         // 2 MB, which exceeds the capacity of a pipe.
         let (line, count) = (format!("{}\n", "x".repeat(999)), 2000);
         (0..count).for_each(|_| lossy.write_line(line.as_bytes()));

@@ -36,13 +36,19 @@ pub(crate) fn act_as_owner(dir: &Path) -> Result<Option<String>, Failure> {
         "{} belongs to user {user}, but new files will belong to root, because {obstacle}; to run the node as \
          {user}, first run `{}`",
         existing.display(),
-        chown_command(about.uid(), about.gid(), dir)
+        chown_command(about.uid(), group_of(&about), dir)
     )))
+}
+
+/// Returns the group of a directory. After `chown USER DIR` that is still root's, so the user's own group replaces it.
+fn group_of(about: &Metadata) -> u32 {
+    let primary = || field_in("/etc/passwd", about.uid(), 3)?.parse().ok();
+    if about.gid() == 0 { primary().unwrap_or(0) } else { about.gid() }
 }
 
 /// Changes to the user and group that own `existing`. Returns the reason if the process stays root instead.
 fn switch_user(existing: &Path, dir: &Path, about: &Metadata) -> io::Result<Option<String>> {
-    let (uid, gid) = (Uid::from_raw(about.uid()), Gid::from_raw(about.gid()));
+    let (uid, gid) = (Uid::from_raw(about.uid()), Gid::from_raw(group_of(about)));
     let (real_uid, real_gid, effective_gid, groups) = (getuid(), getgid(), getegid(), getgroups()?);
     if let Err(error) = set_thread_groups(&[]) {
         return Ok(Some(cannot_switch(error)));
@@ -115,9 +121,14 @@ fn user_name(uid: u32) -> String {
     name_in("/etc/passwd", uid)
 }
 
-/// Returns the name for `id` in a file of `NAME:PASSWORD:ID:…` lines, or else the number.
+/// Returns the name for `id` in a user or group database, or else the number.
 fn name_in(file: &str, id: u32) -> String {
+    field_in(file, id, 0).unwrap_or_else(|| id.to_string())
+}
+
+/// Returns a field, counted from 0, of the line for `id` in a file of `NAME:PASSWORD:ID:…` lines.
+fn field_in(file: &str, id: u32, field: usize) -> Option<String> {
     let (text, id) = (fs::read_to_string(file).unwrap_or_default(), id.to_string());
     let line = text.lines().find(|line| line.split(':').nth(2) == Some(id.as_str()));
-    line.and_then(|line| line.split(':').next()).map_or(id, str::to_owned)
+    line?.split(':').nth(field).map(str::to_owned)
 }
