@@ -1,5 +1,5 @@
 //! After the loss of all nodes, a new cluster recovers from global storage, using either the manifests alone or a
-//! metadata backup. Also runs the runbook in `docs/global.md` verbatim.
+//! metadata backup. Also runs the runbook in `docs/global-storage.md` verbatim.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -191,8 +191,8 @@ fn new_cluster_recovers_from_a_backup_in_global_storage() {
 
 #[test]
 fn global_storage_runbook_runs_as_written() {
-    let document = include_str!("../../docs/global.md");
-    let section = document.split("\n## ").find(|section| section.starts_with("When every node is gone"));
+    let document = include_str!("../../docs/global-storage.md");
+    let section = document.split("\n## ").find(|section| section.starts_with("Restore after losing every node"));
     let runbook = walk::blocks(section.expect("the section"), 6);
     let programs = bins::cairn().parent().unwrap().to_owned();
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
