@@ -1,4 +1,4 @@
-# Nodes on the hosts that run applications. README.md explains why they are a StatefulSet on local disks.
+# Nodes on the hosts that run applications. docs/install.md explains why they are a StatefulSet on local disks.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -13,7 +13,7 @@ spec:
   # Start all pods in parallel: the first one cannot become ready without the others.
   podManagementPolicy: Parallel
   minReadySeconds: 10
-  # Update by hand, one node at a time (see README.md): check that the node can be stopped, delete its pod, and wait
+  # Update by hand, one node at a time (see docs/install.md): check that the node can be stopped, delete its pod, and wait
   # for the new pod.
   updateStrategy:
     type: OnDelete

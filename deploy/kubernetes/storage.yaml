@@ -14,7 +14,7 @@ spec:
   # Start all pods in parallel, like the executors: after an outage they must come up together.
   podManagementPolicy: Parallel
   minReadySeconds: 10
-  # Update by hand, one node at a time (see README.md): check that the node can be stopped, delete its pod, and wait
+  # Update by hand, one node at a time (see docs/install.md): check that the node can be stopped, delete its pod, and wait
   # for the new pod.
   updateStrategy:
     type: OnDelete

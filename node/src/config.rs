@@ -191,7 +191,7 @@ impl Config {
         if let Some(url) = &global {
             // Report a bad URL now instead of at the first upload.
             StoredObjects::check(url).map_err(|why| {
-                let hint = "see docs/global.md for the supported URLs, or use \"\" for no global storage";
+                let hint = "see docs/global-storage.md for the supported URLs, or use \"\" for no global storage";
                 values.wrong("global.url", &format!("invalid value: {why}"), hint)
             })?;
         }

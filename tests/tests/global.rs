@@ -472,7 +472,7 @@ fn invalid_global_settings_fail_the_config_check() {
     ] {
         let stderr = check("n1", &format!("url = \"{url}\"")).expect(78).stderr;
         assert!(stderr.contains("global.url") && stderr.contains(why), "{url}: {stderr}");
-        assert!(stderr.contains("hint: ") && stderr.contains("docs/global.md"), "{url}: {stderr}");
+        assert!(stderr.contains("hint: ") && stderr.contains("docs/global-storage.md"), "{url}: {stderr}");
     }
     for (global, why) in [
         ("archive = \"sometimes\"", "every:K"),

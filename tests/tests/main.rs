@@ -36,6 +36,7 @@ mod interrupted;
 mod kubernetes;
 mod leases;
 mod load_elsewhere;
+mod manual;
 mod manual_setup;
 mod members;
 mod memory;

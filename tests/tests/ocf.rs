@@ -535,11 +535,11 @@ fn meta_data_is_valid_and_complete() {
         }
     }
     assert!(open.is_empty(), "{open:?} are not closed");
-    let page = agent().with_file_name("README.md");
+    let page = agent().with_file_name("../../docs/install.md");
     let folder = Path::new(SCHEMAS);
     let page = fs::read_to_string(page).unwrap();
     for parameter in PARAMETERS {
-        assert!(page.contains(&format!("| `{parameter}` |")), "README.md does not document {parameter}");
+        assert!(page.contains(&format!("| `{parameter}` |")), "docs/install.md does not document {parameter}");
     }
 
     let scratch = tempfile::tempdir().unwrap();

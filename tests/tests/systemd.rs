@@ -135,13 +135,13 @@ fn programs_accept_every_flag_in_the_units() {
             assert!(known.contains(flag), "{unit}: `{command} --help` does not list {flag}: {known:?}");
         }
     }
-    // Also check the agent options in the README's examples.
-    let (page, known) = (text("README.md"), flags(&bins::cairn(), &["run"]));
+    // Also check the agent options in the manual's examples.
+    let (page, known) = (text("../../docs/install.md"), flags(&bins::cairn(), &["run"]));
     let documented: Vec<&str> =
         page.lines().filter_map(|line| line.strip_prefix("CAIRN_RUN_OPTIONS=")).flat_map(used_flags).collect();
     assert!(!documented.is_empty());
     for flag in documented {
-        assert!(known.contains(flag), "README.md: `run --help` does not list {flag}: {known:?}");
+        assert!(known.contains(flag), "docs/install.md: `run --help` does not list {flag}: {known:?}");
     }
 }
 

@@ -28,7 +28,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// Returns the exit code of the CLI for this category. `docs/operations.md` lists all exit codes.
+    /// Returns the exit code of the CLI for this category. `docs/cli.md` lists all exit codes.
     pub fn exit(self) -> u8 {
         match self {
             Self::Internal => 1,

@@ -64,7 +64,9 @@ async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {
             let salvage = salvage::from_manifests(&transfers.tier, cluster).await?;
             if salvage.backup.state.segments.is_empty() {
                 let none = format!("cluster {cluster} has no intact manifest in global storage");
-                return Err(Error::new(Code::NotFound, none).hint("see `cairn global status`, and docs/global.md"));
+                return Err(
+                    Error::new(Code::NotFound, none).hint("see `cairn global status`, and docs/global-storage.md")
+                );
             }
             Ok(salvage.backup)
         }

@@ -462,7 +462,7 @@ fn check_tier(core: &Core, state: &State, request: &SaveRequest) -> Result<(), E
     };
     let code = if request.ack == Ack::Global { Code::Durability } else { Code::Invalid };
     Err(Error::new(code, message)
-        .hint("set global.url on a node, or omit --archive and --ack global (docs/global.md)"))
+        .hint("set global.url on a node, or omit --archive and --ack global (docs/global-storage.md)"))
 }
 
 fn check_new(request: &SaveRequest) -> Result<(), Error> {

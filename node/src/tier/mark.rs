@@ -42,7 +42,7 @@ pub async fn find(global: &Tier, objects: &dyn Objects) -> Result<TierId, TierEr
         if elsewhere || state.cluster.is_none() || state.archives.values().any(|archive| !archive.objects.is_empty())
         {
             return Err(failed(&format!(
-                "there is no {MARK}, but this cluster already uses global storage: check that the store is the right one and is mounted (see docs/global.md to switch to a new one)"
+                "there is no {MARK}, but this cluster already uses global storage: check that the store is the right one and is mounted (see docs/global-storage.md to switch to a new one)"
             )));
         }
         let tier = TierId(global.env.uuid());

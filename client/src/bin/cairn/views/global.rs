@@ -66,7 +66,7 @@ impl View for GlobalStatus<'_> {
         ]);
         if self.nodes.is_empty() {
             return format!(
-                "{above}\n\nno node in this cluster has global storage: set global.url on a node (see docs/global.md)"
+                "{above}\n\nno node in this cluster has global storage: set global.url on a node (see docs/global-storage.md)"
             );
         }
         let rows = self.nodes.iter().map(|node| {
