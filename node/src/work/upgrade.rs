@@ -97,4 +97,15 @@ mod tests {
         assert!(settled.record(hours(81), &[runs(1), runs(3)]), "the member is back without a restart");
         assert!(!settled.record(hours(82), &[runs(1), runs(3), runs(4)]), "a node has joined");
     }
+
+    #[test]
+    fn upgrade_that_stops_half_way_waits_for_a_month_and_then_finishes() {
+        let (mut settled, days) = (Settled::default(), |days: u64| Duration::from_secs(days * 24 * 3600));
+        let runs = |number| Some(Some(Uuid::from_u128(number)));
+        for day in 0..31 {
+            assert!(!settled.record(days(day), &[runs(1), Some(None), Some(None)]), "day {day}");
+        }
+        assert!(!settled.record(days(31), &[runs(1), runs(2), runs(3)]));
+        assert!(settled.record(days(32), &[runs(1), runs(2), runs(3)]));
+    }
 }
