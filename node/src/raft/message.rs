@@ -97,6 +97,8 @@ pub struct SnapshotHeader {
     pub last_log_id: Option<LogId>,
     /// Raft's membership at that entry.
     pub membership: StoredMembershipOf<Types>,
+    /// Always empty. Members of 0.1.0 expect the field, in which older versions of openraft sent an id.
+    snapshot_id: String,
 }
 
 /// The reply to a snapshot.
@@ -198,7 +200,7 @@ impl From<TransferRefusal> for raft::TransferLeaderError<Types> {
 impl SnapshotHeader {
     /// Describes a snapshot that the leader with `vote` sends.
     pub fn new(vote: Vote, meta: SnapshotMetaOf<Types>) -> Self {
-        Self { vote, last_log_id: meta.last_log_id, membership: meta.last_membership }
+        Self { vote, last_log_id: meta.last_log_id, membership: meta.last_membership, snapshot_id: String::new() }
     }
 
     /// Returns openraft's description of the snapshot.

@@ -101,7 +101,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let sealed = Sealed { digest: Digest::of(b"x"), table: 32, time: LogTime(7) };
     let offer = Offer { size: 9, digest: Digest::of(b"x"), table: 32 };
     let meta = SnapshotMetaOf::<Types>::default();
-    let head = record::bincode_options().serialize(&(Vote::new_committed(3, 1), meta)).unwrap();
+    let head = record::bincode_options().serialize(&SnapshotHeader::new(Vote::new_committed(3, 1), meta)).unwrap();
     let conversation = [
         sent(&Greeting::Node { cluster: ClusterId(Uuid::from_u128(5)), from: node, to: node }),
         sent(&push),

@@ -19,6 +19,7 @@ use cairn_client::wire::{
     self, AskBackup, BackupAnswer, Body, Greeting, HEADER_BYTES, Header, Pull, PullAnswer, Push, PushAnswer,
     PushDone, Sealed, Welcome,
 };
+use cairn_node::raft::message::{SnapshotHeader, SnapshotReply};
 use cairn_node::raft::rpc::{PeerRequest, PeerResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -112,6 +113,19 @@ fn framed_again<B: Body + Debug>(bytes: &[u8]) -> String {
     let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().unwrap();
     Header::decode(header).unwrap().check(body).unwrap();
     frame::<B>(&wire::decode(body).unwrap())
+}
+
+/// These two frames have no `Body` type. The files hold them as 0.1.0 encoded them.
+#[test]
+fn snapshot_frames_match_the_released_bytes() {
+    fn assert_round_trip<T: Serialize + DeserializeOwned>(file: &str) {
+        let frame = fs::read(path(file)).unwrap();
+        let body = &frame[HEADER_BYTES..];
+        let message: T = options().deserialize(body).unwrap();
+        assert_eq!(options().serialize(&message).unwrap(), body, "{file}");
+    }
+    assert_round_trip::<SnapshotHeader>("snapshot-header.bin");
+    assert_round_trip::<Result<SnapshotReply, String>>("snapshot-reply.bin");
 }
 
 macro_rules! frames {
