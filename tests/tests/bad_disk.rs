@@ -101,7 +101,7 @@ fn read_only_data_directory_is_reported_and_left_unchanged() {
     let data = node.data();
     let Some(_mounted) = Mount::read_only(&data, &data) else { return };
     let before = entries(&data.join("log"));
-    node.assert_start_fails(&["Read-only file system", "hint: nothing was changed. Make the file system writable"]);
+    node.assert_start_fails(&["Read-only file system", "hint: make the file system writable", "nothing was changed"]);
     assert_eq!(entries(&data.join("log")), before);
 }
 
@@ -112,7 +112,7 @@ fn full_disk_fails_the_first_start_but_not_a_restart() {
     let Some(disk) = Mount::small(&data, DISK) else { return };
     Run::of(&mut node.cairnd("init")).expect(0);
     let filler = disk.fill("filler", 0);
-    node.assert_start_fails(&["No space left on device", "hint: make room"]);
+    node.assert_start_fails(&["No space left on device", "hint: free some disk space"]);
     fs::remove_file(&filler).unwrap();
     node.run(Signal::TERM);
 
@@ -155,7 +155,7 @@ fn agent_reports_a_full_disk_and_saves_once_space_is_freed() {
     let filler = disk.fill("filler", 2 << 20);
     agent.signal(Signal::USR2);
     let failed = agent.until("save_failed");
-    assert!(failed["message"].as_str().unwrap().contains("room"), "{failed}");
+    assert!(failed["message"].as_str().unwrap().contains("free some disk space"), "{failed}");
     fs::remove_file(&filler).unwrap();
     assert_eq!(agent.until("saved")["version"], 2);
     assert_eq!((agent.count("started"), agent.count("ended")), (1, 0), "{:?}", agent.all());

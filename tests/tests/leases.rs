@@ -34,7 +34,7 @@ fn lease_blocks_other_claims_until_it_expires_or_is_released() {
         assert!(message.contains("owned by node n2 under a lease for another 59m"), "{args:?}: {message}");
     }
     let error = save(&cluster, "n2", "app/state", &[]).expect(4).error();
-    assert!(error["message"].as_str().unwrap().contains("its epoch, 2 now"), "{error}");
+    assert!(error["message"].as_str().unwrap().contains("its epoch, currently 2"), "{error}");
     assert!(error["hint"].as_str().unwrap().contains("CAIRN_EPOCH"), "{error}");
     save(&cluster, "n2", "app/state", &["--epoch", "1"]).expect(4);
     assert_eq!(save(&cluster, "n2", "app/state", &["--epoch", "2"]).expect(0).json()["version"], 2);

@@ -6,12 +6,15 @@ mod databases;
 use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Waker};
+use std::time::Duration;
 
 use cairn_store::disk::SPOOL_MARK;
 use cairn_store::id::Incarnation;
 use tempfile::TempDir;
 
 use super::*;
+
+const ATTEMPTS_MAX: usize = 1000;
 
 pub(super) struct World {
     dir: TempDir,
@@ -37,6 +40,19 @@ impl World {
         stage(&self.spool, &self.state()).await
     }
 
+    /// Stages the state once it has no writers. A child that another test is starting keeps this process's files open
+    /// until it executes its program, also those that were just closed here.
+    pub(super) async fn stage_closed(&self) -> Staged {
+        for _ in 0..ATTEMPTS_MAX {
+            let staged = self.stage().await.unwrap();
+            if staged.writers == Writers::Absent {
+                return staged;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        panic!("the state still has writers after {ATTEMPTS_MAX} attempts");
+    }
+
     /// Returns the number of copies in the spool.
     fn spooled(&self) -> usize {
         fs::read_dir(self.spool.dir()).unwrap().count() - 1
@@ -53,7 +69,7 @@ async fn file_is_copied_and_its_writer_detected() {
     assert_eq!(fs::read(staged.spooled.path()).unwrap(), b"ten bytes.");
     drop((writer, staged));
     assert_eq!(world.spooled(), 0);
-    assert_eq!(world.stage().await.unwrap().writers, Writers::Absent);
+    assert_eq!(world.stage_closed().await.size, 10);
 }
 
 #[tokio::test]
@@ -61,8 +77,8 @@ async fn directory_is_staged_as_a_tree() {
     let world = World::new();
     fs::create_dir(world.state()).unwrap();
     fs::write(world.state().join("a"), "a").unwrap();
-    let staged = world.stage().await.unwrap();
-    assert_eq!((staged.kind, staged.writers, staged.only_databases), (Kind::Tree, Writers::Absent, false));
+    let staged = world.stage_closed().await;
+    assert_eq!((staged.kind, staged.only_databases), (Kind::Tree, false));
     let packed = fs::read(staged.spooled.path()).unwrap();
     assert_eq!(packed.len() as u64, staged.size);
     let writer = File::create(world.state().join("b")).unwrap();

@@ -47,8 +47,8 @@ async fn databases_in_a_directory_are_replaced_by_snapshots() {
     let (one, two) = (world.state().join("more/one.db"), world.state().join("two.db"));
     let mut writers = [Writer::to(&one, "wal", ROWS), Writer::to(&two, "delete", ROWS)];
     let committed = writers.each_mut().map(Writer::committed);
-    let staged = world.stage().await.unwrap();
-    assert_eq!((staged.kind, staged.writers, staged.only_databases), (Kind::Tree, Writers::Absent, false));
+    let staged = world.stage_closed().await;
+    assert_eq!((staged.kind, staged.only_databases), (Kind::Tree, false));
 
     let restored = tempfile::tempdir().unwrap();
     let root = OwnedFd::from(File::open(restored.path()).unwrap());
