@@ -164,7 +164,9 @@ struct Fields {
 fn one_line(text: &str) -> String {
     let plain = |c: char| if c.is_control() { ' ' } else { c };
     let mut line: String = text.chars().take(REASON_BYTES_MAX).map(plain).collect();
-    line.truncate(line.floor_char_boundary(REASON_BYTES_MAX));
+    while line.len() > REASON_BYTES_MAX {
+        line.pop();
+    }
     line
 }
 
