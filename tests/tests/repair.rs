@@ -105,7 +105,7 @@ fn repair_without_a_target_is_reported_as_stuck() {
     cluster.kill("n3");
     let stuck = json!({
         "name": "stuck", "version": 1, "action": "copy", "state": "stuck", "node": null, "size": 1000, "live": 2,
-        "wanted": 3, "why": "no other node is up, not draining and has enough space",
+        "wanted": 3, "why": "every node without a copy is down, draining or full",
     });
     let expected = json!({"repairs": [stuck], "versions_lacking": 1, "bytes_lacking": 1000, "deferred": false});
     until("the stuck repair is listed", || (repairs(&cluster, "n1") == expected).then_some(()));

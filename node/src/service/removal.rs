@@ -293,7 +293,7 @@ fn no_quorum_without(view: &View, member: &Member) -> Option<String> {
     }
     let up = voters.iter().filter(|id| **id != member.id && view.state.is_up(**id)).count();
     let (all, needed, name) = (voters.len(), voters.len() / 2 + 1, &member.profile.name);
-    (up < needed).then(|| format!("{needed} of {all} voters must be up, and without {name} only {up} are"))
+    (up < needed).then(|| format!("{needed} of {all} voters must be up, and without {name} only {up} would be"))
 }
 
 /// Returns the reasons why a member should not be stopped now.

@@ -64,7 +64,7 @@ fn describe(state: &State, plan: &Plan, running: &BTreeSet<(SegmentId, Version)>
 pub(super) fn why(why: Why) -> &'static str {
     match why {
         Why::NoSource => "no live node has a good copy",
-        Why::NoTarget => "no other node is up, not draining and has enough space",
+        Why::NoTarget => "every node without a copy is down, draining or full",
     }
 }
 
