@@ -195,7 +195,7 @@ fn impossible_node_operations_fail_with_a_reason() {
 
     // With three copies on three nodes there is no target. The drain reports this while it waits.
     let waited = cluster.cairn("n1", ["--timeout", "3s", "node", "drain", "n3", "--yes"]).expect(5);
-    let stuck = "no other node is up, not draining";
+    let stuck = "every node without a copy is down, draining or full";
     let message = waited.error()["message"].as_str().unwrap().to_owned();
     assert!(message.contains("n3 still has 1 copy") && message.contains(stuck), "{message}");
     assert_eq!(waited.stderr.lines().count(), 1, "an error must be a single JSON object: {}", waited.stderr);

@@ -242,6 +242,7 @@ fn an_upgrade_waits_for_a_member_that_is_down() {
 /// 0.1.0 keeps 100,000 entries behind a snapshot. The new program purges the log for it: a test build can keep none.
 #[test]
 fn a_follower_installs_a_snapshot_from_a_leader_of_the_other_release() {
+    const ROUNDS_MAX: usize = 8;
     let Some(old) = released::program("cairnd") else { return };
     let new = bins::cairnd();
     // `s1` writes no snapshot of its own in so few entries, so a new snapshot file there came from the leader.
@@ -252,19 +253,29 @@ fn a_follower_installs_a_snapshot_from_a_leader_of_the_other_release() {
     let file = files::random(&cluster.scratch(), "state", 1000, 1);
     Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "1"]).arg(&file)).expect(0);
 
-    for (leader, follower) in [(&new, &old), (&old, &new)] {
+    // Returns whether `s1` caught up by a snapshot.
+    let mut catch_up = |leader: &Path, follower: &Path| {
         stop(&cluster, "s1");
         let before = fs::read(&snapshot).ok();
+        restart_executors(&mut cluster, &new);
         for _ in 0..150 {
             cluster.cairn("n1", ["claim", "app/state"]).expect(0);
         }
-        for node in EXECUTORS {
-            stop(&cluster, node);
-            cluster.revive_by(leader, node);
-        }
+        restart_executors(&mut cluster, leader);
         cluster.revive_by(follower, "s1");
-        until("the follower has installed a snapshot", || (fs::read(&snapshot).ok() != before).then_some(()));
         until_replicas_are_equal(&cluster);
+        fs::read(&snapshot).ok() != before
+    };
+    // A leader postpones the purge of entries that it is sending, so a follower sometimes gets entries instead.
+    for (leader, follower) in [(&new, &old), (&old, &new)] {
+        assert!((0..ROUNDS_MAX).any(|_| catch_up(leader, follower)), "{} sent no snapshot", leader.display());
+    }
+}
+
+fn restart_executors(cluster: &mut Cluster, cairnd: &Path) {
+    for node in EXECUTORS {
+        stop(cluster, node);
+        cluster.revive_by(cairnd, node);
     }
 }
 
