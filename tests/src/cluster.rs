@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::run::Run;
 use crate::wait::{WAIT_TIMEOUT, until};
-use crate::{bins, prepared, run, tied};
+use crate::{bins, ports, run, tied};
 
 /// A node, as listed in `cluster.json`.
 #[derive(Clone, Debug)]
@@ -317,7 +317,7 @@ fn spawn_dev(cairnd: &Path, dir: &Path, nodes: u32, storage: u32, env: &[(String
     // An existing cluster keeps its ports.
     let is_new = !dir.join("cluster.json").exists() && !dir.join("n1").exists();
     let ports = u16::try_from(3 * (nodes + storage)).expect("a small cluster");
-    let base = if is_new { prepared::free_ports(ports).start } else { 0 };
+    let base = if is_new { ports::reserve(ports).start } else { 0 };
     command.arg("dev").arg("--dir").arg(dir).args(["--base-port", &base.to_string()]);
     command.args(["--nodes", &nodes.to_string(), "--storage-nodes", &storage.to_string()]);
     command.args(down_after_flags(&dir.join("n1/cairnd.toml")));

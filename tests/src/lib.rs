@@ -2,7 +2,7 @@
 //!
 //! - [`bins`]: the executables, built once;
 //! - [`cluster`]: a cluster of `cairnd` processes on free loopback ports, in a temporary directory;
-//! - [`prepared`]: clusters with per-node settings;
+//! - [`prepared`]: clusters with per-node settings; [`ports`]: ports that no other test uses;
 //! - [`store`]: global storage in a directory, or on an S3 server with fault injection;
 //! - [`mounts`]: small and read-only file systems, and files with a bad sector;
 //! - [`run`]: the exit code and output of a program; [`released`]: the interfaces of release 0.1.0;
@@ -30,6 +30,7 @@ pub mod follower;
 pub mod killed;
 pub mod load;
 pub mod mounts;
+pub mod ports;
 pub mod prepared;
 pub mod recorder;
 pub mod released;

@@ -20,7 +20,7 @@ use tokio::runtime::{Handle, Runtime};
 pub use host::{Addresses, Counter, Host};
 
 use crate::wait::within;
-use crate::{bins, prepared};
+use crate::{bins, ports};
 
 /// Time-out for starts, elections and similar events, sized for two busy cores.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -47,7 +47,7 @@ impl Site {
         settings: &[(&str, &str)],
         node_dir: &str,
     ) -> anyhow::Result<Vec<Host>> {
-        let mut ports = prepared::free_ports(u16::try_from((executors + storage) * 3)?);
+        let mut ports = ports::reserve(u16::try_from((executors + storage) * 3)?);
         let mut hosts = Vec::new();
         for (name, role) in names(executors, storage) {
             let mut address = || ports.next().map(|port| format!("127.0.0.1:{port}")).context("three ports per node");

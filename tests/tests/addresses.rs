@@ -9,7 +9,7 @@ use cairn_store::node::Role;
 use cairn_tests::run::cairn;
 use cairn_tests::site::{Host, Site};
 use cairn_tests::wait::until;
-use cairn_tests::{Run, files, prepared, skipped};
+use cairn_tests::{Run, files, ports, skipped};
 
 fn run_cairn(host: &Host, args: &[&str]) -> Run {
     Run::of(&mut cairn(&host.addresses.rpc, args))
@@ -77,7 +77,7 @@ fn nodes_that_all_changed_address_reconnect_through_peer_flags() {
 /// Returns a host that advertises a host name. It runs in its own mount namespace, with `hosts` as its `/etc/hosts`.
 fn named_host(dir: &Path, number: usize, hosts: &Path) -> Host {
     let name = format!("n{number}");
-    let ports: Vec<u16> = prepared::free_ports(3).collect();
+    let ports: Vec<u16> = ports::reserve(3).collect();
     let at = |port: usize| format!("127.0.0.1:{}", ports[port]);
     let advertised = format!("{name}.test");
     let settings = [

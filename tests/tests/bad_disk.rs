@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::mounts::Mount;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, files, prepared, run, tied};
+use cairn_tests::{Cluster, Run, bins, files, ports, run, tied};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -25,7 +25,7 @@ struct SingleNode {
 impl SingleNode {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut ports = prepared::free_ports(3);
+        let mut ports = ports::reserve(3);
         let mut address = || format!("127.0.0.1:{}", ports.next().unwrap());
         let (rpc, data, http) = (address(), address(), address());
         let config = dir.path().join("cairnd.toml");

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use cairn_tests::{Cluster, Run, bins, files, prepared, tied};
+use cairn_tests::{Cluster, Run, bins, files, ports, tied};
 
 /// Returns a command that starts a node from this data directory.
 fn start(folder: &Path) -> Command {
@@ -25,7 +25,7 @@ fn node_started_from_a_copy_of_a_running_nodes_directory_exits() {
     copy(&theirs.dir, &ours);
     cluster.revive("n3");
     let mut copied = start(&ours);
-    for (what, port) in ["rpc", "data", "http"].into_iter().zip(prepared::free_ports(3)) {
+    for (what, port) in ["rpc", "data", "http"].into_iter().zip(ports::reserve(3)) {
         copied.args(["--set", &format!("listen.{what}=127.0.0.1:{port}")]);
     }
     let ended = Run::of(&mut copied).expect(1);

@@ -10,7 +10,7 @@ use cairn_client::{
 };
 use cairn_tests::agent::Agent;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, prepared};
+use cairn_tests::{Cluster, Run, bins, ports};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The number of primes below [`LIMIT`].
@@ -196,7 +196,7 @@ fn ledger_under_constant_writes_fails_over_intact() {
 fn counter_client_continues_across_a_failover() {
     let cluster = Cluster::start(3, 1);
     let program = bins::example("counter");
-    let mut ports = prepared::free_ports(2);
+    let mut ports = ports::reserve(2);
     let servers = [(); 2].map(|()| format!("127.0.0.1:{}", ports.next().unwrap()));
     let run = |node: &str, more: &[&str], server: &str| {
         agent(&cluster, node, "app/counter", more, &[program.to_str().unwrap(), "serve", server])

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use cairn_tests::{Run, bins, prepared, skipped};
+use cairn_tests::{Run, bins, ports, skipped};
 
 #[test]
 fn data_directory_in_memory_gives_a_warning() {
@@ -12,7 +12,7 @@ fn data_directory_in_memory_gives_a_warning() {
     let Ok(folder) = tempfile::tempdir_in(shared) else {
         return skipped("/dev/shm is not a writable in-memory file system");
     };
-    let ports: Vec<u16> = prepared::free_ports(3).collect();
+    let ports: Vec<u16> = ports::reserve(3).collect();
     let config = folder.path().join("cairnd.toml");
     let listen: String = ["rpc", "data", "http"]
         .iter()

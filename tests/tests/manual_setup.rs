@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_tests::wait::until;
-use cairn_tests::{Run, bins, files, prepared};
+use cairn_tests::{Run, bins, files, ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -67,7 +67,7 @@ impl Machines {
 
     fn on_network(network: Option<Network>, count: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let ports = prepared::free_ports(u16::try_from(3 * count).unwrap()).collect();
+        let ports = ports::reserve(u16::try_from(3 * count).unwrap()).collect();
         let machines = Self { network, dir, ports, running: Vec::new() };
         for number in 1..=count {
             fs::create_dir(machines.folder(number)).unwrap();
@@ -238,7 +238,7 @@ fn former_leader_rejoins_at_a_new_address() {
         until("another node is the leader", || {
             Some(machines.status(other)).filter(|status| status["leader"] != format!("h{old_leader}"))
         });
-        machines.ports.splice(3 * (old_leader - 1)..3 * old_leader, prepared::free_ports(3));
+        machines.ports.splice(3 * (old_leader - 1)..3 * old_leader, ports::reserve(3));
         fs::write(machines.config(old_leader), machines.settings(old_leader)).unwrap();
         machines.start(old_leader);
         until("the cluster is healthy", || (machines.cairn(other, &["cluster", "health"]).code == 0).then_some(()));

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use cairn_tests::terminal::Terminal;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, files, prepared, run};
+use cairn_tests::{Cluster, Run, bins, files, ports, prepared, run};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -76,7 +76,7 @@ fn long_load_shows_progress_on_a_terminal_but_not_in_a_pipe() {
 #[test]
 fn wait_for_a_node_is_shown_except_with_json_output() {
     // Nothing listens on this port.
-    let endpoint = format!("127.0.0.1:{}", prepared::free_ports(1).start);
+    let endpoint = format!("127.0.0.1:{}", ports::reserve(1).start);
     let line = format!("{} ls --endpoint {endpoint} --timeout 4s", bins::cairn().display());
     let terminal = Terminal::start(&line);
     terminal.until_shown("waiting: cannot reach a node at");

@@ -18,7 +18,7 @@ use cairn_tests::agent::Agent;
 use cairn_tests::chance::Chance;
 use cairn_tests::cluster::gone;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, files, prepared, released, run, tied, walk};
+use cairn_tests::{Cluster, Run, bins, files, ports, prepared, released, run, tied, walk};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -303,7 +303,8 @@ fn the_runbook_upgrades_a_used_cluster_of_0_1_0_and_every_version_loads() {
     let script = format!("{pid}\n{}\n{}", block("upgrade() {"), include_str!("upgrade.sh"));
     let directory = |program: &Path| program.parent().unwrap().display().to_string();
     let path = format!("{}:{}", directory(&bins::cairnd()), std::env::var("PATH").unwrap_or_default());
-    let output = walk::run(&script, &[("PATH", path), ("OLD", directory(&old))]).expect(0).text();
+    let variables = [("PATH", path), ("OLD", directory(&old)), ("BASE_PORT", ports::reserve(15).start.to_string())];
+    let output = walk::run(&script, &variables).expect(0).text();
     for expected in ["The upgrade is finished", "every version loads"] {
         assert!(output.contains(expected), "{expected:?} is missing: {output}");
     }

@@ -3,7 +3,7 @@ trap 'kill $(jobs -p) 2> /dev/null; wait' EXIT
 DIR=$(mktemp -d)
 STATES=$(mktemp -d)
 export CAIRN_GLOBAL_URL="file://$(mktemp -d)"
-"$OLD/cairnd" dev --nodes 3 --storage-nodes 2 --base-port 0 --dir "$DIR" --set "global.url=$CAIRN_GLOBAL_URL" > "$DIR/log" &
+"$OLD/cairnd" dev --nodes 3 --storage-nodes 2 --base-port "$BASE_PORT" --dir "$DIR" --set "global.url=$CAIRN_GLOBAL_URL" > "$DIR/log" &
 until grep -qs ^ready "$DIR/log"; do sleep 0.1; done
 export CAIRN_ENDPOINTS="$(endpoint n1),$(endpoint n2),$(endpoint n3)"
 

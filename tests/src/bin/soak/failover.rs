@@ -17,7 +17,7 @@ use cairn_store::node::NodeName;
 use cairn_tests::agent::{Agent, is_gone, process};
 use cairn_tests::site::Site;
 use cairn_tests::wait::within;
-use cairn_tests::{bins, files, prepared};
+use cairn_tests::{bins, files, ports};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::args::{FailoverArgs, is_over};
@@ -96,7 +96,7 @@ struct Scenario {
 
 impl Scenario {
     fn open(root: PathBuf, site: Site, args: &FailoverArgs) -> anyhow::Result<Self> {
-        let mut ports = prepared::free_ports(2);
+        let mut ports = ports::reserve(2);
         let mut side = |host| -> anyhow::Result<Side> {
             let port = ports.next().context("two ports")?;
             Ok(Side { host, address: SocketAddr::from(([127, 0, 0, 1], port)), agent: None })
