@@ -130,3 +130,26 @@ fn agent_times_out_without_a_node_and_waits_for_a_quorum() {
     agent.signal(Signal::TERM);
     agent.end().expect(0);
 }
+
+#[test]
+fn unreadable_spool_ends_an_agent_only_if_no_other_endpoint_is_local() {
+    let cluster = Cluster::start(1, 1);
+    let state = cluster.scratch().join("state");
+    // Unlike missing permissions, a directory in place of the marker also stops root.
+    let mark = cluster.node("s1").dir.join("spool/.node");
+    fs::remove_file(&mark).unwrap();
+    fs::create_dir(&mark).unwrap();
+    let [local, unreadable] = ["n1", "s1"].map(|node| cluster.node(node).endpoint);
+    let down = format!("unix:{}", cluster.scratch().join("nobody").display());
+    let agent = |endpoints: [&str; 2], more: &[&str]| {
+        let script = r#"echo one > "$CAIRN_STATE""#;
+        Run::of(&mut run::cairn(&endpoints.join(","), words("app", &state, more, script)))
+    };
+    agent([&unreadable, &local], &["--replicas", "0", "--lease", "1h"]).expect(0);
+    assert_eq!(cluster.show("n1", "app")["head"], 1);
+
+    let error = agent([&unreadable, &down], &[]).expect(1).error();
+    assert!(error["message"].as_str().unwrap().starts_with("cannot use the spool"), "{error}");
+    // An earlier endpoint that does not reply may be the local node, so the agent waits for it.
+    agent([&down, &unreadable], &["--timeout", "1s"]).expect(5);
+}

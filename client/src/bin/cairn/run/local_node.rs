@@ -30,20 +30,33 @@ pub(super) struct Home {
 }
 
 impl Home {
-    /// Returns the first of `endpoints` that is on this machine. Nodes that do not reply within `limit` are skipped.
+    /// Returns the first of `endpoints` that is on this machine. Nodes that do not reply within `limit`, or whose
+    /// spool cannot be read, are skipped.
     pub(super) async fn find(endpoints: &[String], limit: Duration) -> Result<Self, Report> {
-        let (mut remote, mut unreachable) = (None, None);
+        let mut remote = None;
+        let mut unreachable = None;
+        let mut unreadable = None;
         for endpoint in endpoints {
             let hello = match Client::new(vec![endpoint.clone()], limit).hello().await {
                 Ok(hello) => hello,
+                // The local node is usually listed first, so an outage of a later one must not hide a lack of access.
+                Err(_) if unreadable.is_some() => continue,
                 Err(error) => {
                     unreachable = Some(error);
                     continue;
                 }
             };
-            let Some(spool) = recognise(&hello)? else {
-                remote = Some(hello);
-                continue;
+            let spool = match recognise(&hello) {
+                Ok(Some(spool)) => spool,
+                Ok(None) => {
+                    remote = Some(hello);
+                    continue;
+                }
+                // A remote node may use the path of a local directory that this user cannot enter.
+                Err(report) => {
+                    unreadable.get_or_insert(report);
+                    continue;
+                }
             };
             if hello.role == Role::Storage {
                 let message = format!("{} is a storage-only node and cannot run applications", hello.node);
@@ -54,8 +67,8 @@ impl Home {
             return Ok(Self { node: hello.node, endpoints, spool });
         }
         // Prefer the retryable error: a node that did not reply may be the local one.
-        Err(match (unreachable, remote) {
-            (Some(error), _) => error.into(),
+        Err(match (unreachable.map(Report::from).or(unreadable), remote) {
+            (Some(report), _) => report,
             (None, Some(hello)) => {
                 let message = format!("{} is not on this machine: its spool was not found", hello.node);
                 Report::invalid(message, "point --endpoint or CAIRN_ENDPOINTS at the node on this machine")
