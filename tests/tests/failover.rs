@@ -194,7 +194,8 @@ fn suspended_guard_does_not_keep_the_command_alive() {
     cluster.kill("n3");
     until_gone(command);
     agent.until("lost");
-    agent.end().expect(5);
+    let ended = agent.end().expect(5);
+    assert!(ended.stderr.contains("the guard process missed the deadline"), "{ended:?}");
 }
 
 #[test]
@@ -265,7 +266,8 @@ fn forked_processes_die_when_the_agent_or_the_guard_is_killed() {
         if guard {
             rustix::process::kill_process(agent.guard(), Signal::KILL).unwrap();
             // 128 + SIGKILL, as a shell reports it.
-            agent.end().expect(137);
+            let ended = agent.end().expect(137);
+            assert!(ended.stderr.contains("the guard process ended unexpectedly"), "{ended:?}");
             assert!(all.iter().all(|pid| is_gone(*pid)));
         } else {
             agent.kill();

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::{Action, Ended, Event, Exit, Look, Machine, Mark, Order, Settings};
+use cairn_client::agent::{Action, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Topic};
 use cairn_client::dial::Client;
 use cairn_client::lease::Moment;
 use cairn_store::name::Name;
@@ -333,6 +333,10 @@ impl Driver {
                 Event::NotStarted(why)
             }
             Word::Ended(ended) => {
+                if let Some(failure) = self.ward.as_ref().and_then(Ward::guard_failure) {
+                    let epoch = self.machine.owned().map(|(epoch, _)| epoch);
+                    self.agent.notes.say(Topic::Stopping, epoch, None, &format!("{failure}: killed the command"));
+                }
                 self.drop_ward();
                 Event::Ended(ended, self.agent.state.look().await)
             }

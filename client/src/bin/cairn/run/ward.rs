@@ -33,6 +33,8 @@ pub(super) struct Ward {
     guard: Child,
     /// Fires when the guard should already have killed the command.
     late: Alarm,
+    /// The reason why this process had to kill the command in place of the guard.
+    guard_failure: Option<&'static str>,
 }
 
 /// The channel to the guard. The lease keeper has a clone, so that renewals reach the guard even while the agent is
@@ -87,7 +89,8 @@ impl Ward {
         let (reports, orders) = UnixStream::from_std(own)?.into_split();
         let orders = Orders(Arc::new(Mutex::new(orders)));
         orders.extend(term).await;
-        let ward = Self { reports: BufReader::new(reports).lines(), orders, guard, late: Alarm::new()? };
+        let reports = BufReader::new(reports).lines();
+        let ward = Self { reports, orders, guard, late: Alarm::new()?, guard_failure: None };
         ward.set_term(term);
         Ok(ward)
     }
@@ -114,15 +117,21 @@ impl Ward {
         &self.orders
     }
 
+    /// Returns how the guard failed, if the command was killed for that reason.
+    pub(super) fn guard_failure(&self) -> Option<&'static str> {
+        self.guard_failure
+    }
+
     /// Waits for the guard's next message. [`Word::Ended`] and [`Word::Failed`] are final. Cancel-safe.
     pub(super) async fn next(&mut self) -> Word {
-        let line = tokio::select! {
-            line = self.reports.next_line() => line.ok().flatten(),
-            _ = self.late.ring() => None,
+        let (line, failure) = tokio::select! {
+            line = self.reports.next_line() => (line.ok().flatten(), "the guard process ended unexpectedly"),
+            _ = self.late.ring() => (None, "the guard process missed the deadline of the lease"),
         };
         if let Some(message) = line.and_then(|line| serde_json::from_str(&line).ok()) {
             return message;
         }
+        self.guard_failure.get_or_insert(failure);
         // The guard died or hangs. Its death kills the command, but not the command's descendants.
         Word::Ended(self.destroy().await)
     }
