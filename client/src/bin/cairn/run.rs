@@ -6,13 +6,13 @@
 //!
 //! - `agent`: the driver; `signals`: turns signals into orders; `note`, `status`: reports to the user and the node;
 //! - `attend`: the agent under a cluster manager, which sends orders through a socket;
-//! - `name`: looks up and claims the name, and loads its versions; `keeper`: renews the lease;
+//! - `name`: looks up and claims the name, and loads its versions; `renewal`: renews the lease;
 //! - `saver`: saves the state; `stage`: copies it into the spool; `database`: SQLite snapshots; `hook`: user-supplied
 //!   commands;
 //! - `state`: the state path and its marker file;
 //! - `local_node`: the local node; `lock`: allows one agent per name on that node;
 //! - `ward`: the agent's handle to the command; `guard`: the process between them; `orders`: the messages between
-//!   agent and guard; `family`: finds and kills the command's descendants.
+//!   agent and guard; `descendants`: finds and kills the command's descendants.
 
 mod agent;
 mod attend;

@@ -276,7 +276,7 @@ fn print(root: &Path) -> io::Result<Print> {
         newest = newest.max(Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)));
         count += 1;
         if count > ENTRIES_MAX {
-            return Err(io::Error::other("more than {ENTRIES_MAX} entries: changes cannot be detected"));
+            return Err(io::Error::other(format!("more than {ENTRIES_MAX} entries: changes cannot be detected")));
         }
         if there.is_dir() {
             let mut inside: Vec<PathBuf> =
