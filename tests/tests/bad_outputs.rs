@@ -83,6 +83,26 @@ fn special_file_is_never_replaced() {
 }
 
 #[test]
+fn load_to_dev_null_discards_a_file_or_a_tree() {
+    let cluster = CLUSTER.get();
+    saved(&cluster, "null-file");
+    let tree = cluster.scratch().join("null-tree");
+    fs::create_dir(&tree).unwrap();
+    files::random(&tree, "inside", 1000, 1);
+    Run::of(cluster.command("n1", ["save", "null-tree"]).arg(&tree)).expect(0);
+    let null = Path::new("/dev/null");
+    for name in ["null-file", "null-tree"] {
+        let loaded = load(&cluster, name, null, &[]).expect(0).json();
+        assert_eq!(loaded["out"], "/dev/null");
+        assert_eq!(loaded["digest"], files::digest(Path::new(loaded["path"].as_str().unwrap())));
+    }
+    let stale = load(&cluster, "null-file", null, &["--stale"]).expect(0).json();
+    assert!(stale["path"].is_null(), "{stale}");
+    let error = load(&cluster, "null-file", null, &["--link"]).expect(2).error();
+    assert_eq!(error["message"], "--link cannot be used with /dev/null");
+}
+
+#[test]
 fn missing_output_directory_is_reported_before_the_claim() {
     let cluster = CLUSTER.get();
     let file = saved(&cluster, "homeless");

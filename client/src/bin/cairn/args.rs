@@ -265,7 +265,8 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_name = "NODE")]
     pub(crate) on: Option<NodeName>,
     /// Also write the version to PATH, or to standard output if PATH is -. A saved directory is unpacked at PATH, or
-    /// written to standard output as a tar stream. An empty directory at PATH is replaced.
+    /// written to standard output as a tar stream. An empty directory at PATH is replaced. With /dev/null, the
+    /// version is only verified.
     #[arg(long, value_name = "PATH")]
     pub(crate) out: Option<PathBuf>,
     /// Also make the node the owner.

@@ -16,6 +16,11 @@ pub(crate) fn is_stdout(path: &Path) -> bool {
     [Path::new("-"), Path::new("/dev/stdout")].contains(&path)
 }
 
+/// Returns whether `path` means that the output is discarded.
+pub(crate) fn is_null(path: &Path) -> bool {
+    path == Path::new("/dev/null")
+}
+
 /// Returns whether `path` may be replaced. If it exists and `force` is not set, asks on the terminal, or fails if
 /// there is none. An empty directory counts as absent.
 pub(crate) async fn may_replace(path: &Path, force: bool) -> Result<bool, Report> {

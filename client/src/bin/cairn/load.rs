@@ -43,13 +43,17 @@ impl Write for Stdout {
 pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Result<u8, Report> {
     let start = Instant::now();
     let to_stdout = args.out.as_deref().is_some_and(destination::is_stdout);
-    if to_stdout && args.link {
-        return Err(Report::invalid("--link cannot be used with standard output", "omit --link"));
+    let to_null = args.out.as_deref().is_some_and(destination::is_null);
+    let to_stream = to_stdout || to_null;
+    if to_stream && args.link {
+        let stream = if to_stdout { "standard output" } else { "/dev/null" };
+        return Err(Report::invalid(format!("--link cannot be used with {stream}"), "omit --link"));
     }
     let closed = Arc::new(AtomicBool::new(false));
     let out = args.out.clone();
     let destination = match args.out {
         Some(_) if to_stdout => Some(deliver::Output::stream(Stdout(Arc::clone(&closed)))),
+        Some(_) if to_null => Some(deliver::Output::stream(io::sink())),
         Some(path) => {
             destination::check(&path)?;
             destination::note_format_name(&path, output);
@@ -88,7 +92,7 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
     let out = out.map(|out| if to_stdout { "-".into() } else { absolute(&out).unwrap_or(out) });
     let path = match &out {
         // The node keeps the file of a stale load only to deliver it, so print the output path instead.
-        Some(out) if stale => (!to_stdout).then_some(out),
+        Some(out) if stale => (!to_stream).then_some(out),
         _ => Some(&loaded.path),
     };
     let view = views::Loaded::new(&loaded, path.map(PathBuf::as_path), out.as_deref(), start.elapsed());
