@@ -1,9 +1,10 @@
-//! Long operations show progress (bytes, rate and remaining time) on a terminal, but not in a pipe.
+//! Output for people. Long operations show progress (bytes, rate and remaining time) on a terminal, but not in a pipe.
+//! Risky removals show a warning.
 
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use cairn_tests::terminal::Terminal;
 use cairn_tests::wait::until;
@@ -112,4 +113,36 @@ fn long_save_shows_progress_on_a_terminal_but_not_in_a_pipe() {
     assert_eq!(saved["size"], SIZE, "stdout must contain only the result");
     let run = Run::from(piped.wait_with_output().unwrap()).expect(0);
     assert_eq!((run.json()["size"].as_u64(), run.stderr.as_str()), (Some(SIZE), ""));
+}
+
+#[test]
+fn rm_warns_about_pinned_versions_and_about_the_last_replica() {
+    const LAST: &str = "warning: without version 1, only node n1 holds a version of app";
+    const PINNED: &str = "warning: the removal of app includes pinned version 2";
+    let cluster = Cluster::start(1, 1);
+    let file = files::random(&cluster.scratch(), "state", 1000, 1);
+    for replicas in ["1", "0"] {
+        Run::of(cluster.command("n1", ["save", "app", "--replicas", replicas]).arg(&file)).expect(0);
+    }
+    let endpoint = cluster.node("n1").endpoint;
+    let stderr_of_rm = |more: &[&str]| {
+        let mut command = Command::new(bins::cairn());
+        Run::of(command.args(["--endpoint", &endpoint, "rm", "app"]).args(more)).expect(0).stderr
+    };
+    assert!(!stderr_of_rm(&["--dry-run"]).contains("warning"));
+    cluster.cairn("n1", ["pin", "app", "--version", "2"]).expect(0);
+    assert!(stderr_of_rm(&["--dry-run"]).contains(PINNED));
+    assert_eq!(cluster.cairn("n1", ["rm", "app", "--dry-run"]).expect(0).stderr, "", "JSON output has no warning");
+
+    // On a terminal, the warning precedes the question.
+    for (more, warning) in [("--version 1", LAST), ("", PINNED)] {
+        let mut terminal = Terminal::start(&format!("{} rm app {more}", cairn(&cluster, "n1")));
+        terminal.until_shown("[y/N]");
+        assert!(terminal.shown().contains(warning), "{}", terminal.shown());
+        terminal.type_line("n");
+        assert_eq!(terminal.end().0, 1);
+    }
+    assert!(stderr_of_rm(&["--version", "1", "--yes"]).contains(LAST));
+    assert!(stderr_of_rm(&["--yes"]).contains(PINNED));
+    cluster.cairn("n1", ["show", "app"]).expect(3);
 }

@@ -60,9 +60,14 @@ impl Output {
         self.write(io::stderr().lock(), view)
     }
 
-    /// Prints a line for people to stderr. Prints nothing with JSON output, where stderr is reserved for the error.
+    /// Returns whether notes are printed. With JSON output, stderr is reserved for the error.
+    pub(crate) fn has_notes(&self) -> bool {
+        self.format == Format::Table
+    }
+
+    /// Prints a line for people to stderr, except with JSON output.
     pub(crate) fn note(&self, line: impl Display) {
-        if self.format == Format::Table {
+        if self.has_notes() {
             // A failed write to stderr cannot be reported.
             let _ = writeln!(io::stderr().lock(), "{line}");
         }
