@@ -35,7 +35,7 @@ use crate::part::{Part, check_room, folder_of, taken};
 use crate::retry::{Failure, Retry};
 use crate::spool::Spool;
 use crate::tree::check_unmounted;
-use blocks::{Blocks, write};
+use blocks::{Blocks, check_cancelled, write};
 
 /// Maximum number of blocks buffered between the network and the disk.
 const BLOCKS_WAITING_MAX: usize = 4;
@@ -237,7 +237,7 @@ impl Delivery {
         if blocking(move || here.deliver_local(&stop)).await?? {
             return Ok(());
         }
-        self.deliver_remote(client).await
+        self.deliver_remote(client, Arc::clone(&stopped.0)).await
     }
 
     /// Delivers from the node's local storage. Returns false if this process cannot access it.
@@ -252,7 +252,9 @@ impl Delivery {
         }
         match (&self.output, source) {
             (Output::File { path, force, link: true }, Some(_)) => {
-                Part::link(&self.path, path)?.publish_version(*force, &self.replaced)?;
+                let part = Part::link(&self.path, path)?;
+                check_cancelled(stop)?;
+                part.publish_version(*force, &self.replaced)?;
             }
             (Output::File { link: true, .. }, None) => {
                 let message = format!("cannot link to {}: it is not accessible from here", self.path.display());
@@ -265,6 +267,7 @@ impl Delivery {
                 let part = Part::create(path)?;
                 self.copy_to_file(source, &part, stop)?;
                 part.sync()?;
+                check_cancelled(stop)?;
                 part.publish_version(*force, &self.replaced)?;
             }
             (Output::Stream(stream), Some(source)) => {
@@ -293,7 +296,8 @@ impl Delivery {
     fn unpack(&self, source: &File, stop: &AtomicBool) -> Result<(), Undelivered> {
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         std::thread::scope(|scope| {
-            let writer = scope.spawn(|| write(&self.output, &self.replaced, self.kind, self.range.length, waiting));
+            let writer =
+                scope.spawn(|| write(&self.output, &self.replaced, self.kind, self.range.length, waiting, stop));
             self.copy(source, &mut Blocks(&blocks), Path::new("-"), stop, self.observer.as_ref())?;
             // Send the end marker only after verification. If the send fails, the writer reports the cause.
             let _ = blocks.blocking_send(Vec::new());
@@ -378,11 +382,11 @@ impl Delivery {
     }
 
     /// Delivers over the data plane. After a broken connection, resumes at the same block.
-    async fn deliver_remote(&self, client: &Client) -> Result<(), Undelivered> {
+    async fn deliver_remote(&self, client: &Client, stop: Arc<AtomicBool>) -> Result<(), Undelivered> {
         let (output, replaced, kind) = (self.output.clone(), self.replaced.clone(), self.kind);
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         let length = self.range.length;
-        let writer = blocking(move || write(&output, &replaced, kind, length, waiting));
+        let writer = blocking(move || write(&output, &replaced, kind, length, waiting, &stop));
         let reader = async {
             let mut next = self.range.first_block();
             let mut retry = Retry::new(client.timeout(), false);

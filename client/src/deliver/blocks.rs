@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::PoisonError;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_store::segment::Kind;
 use tokio::sync::mpsc;
@@ -14,13 +15,14 @@ use crate::part::{Part, PartFolder, check_room};
 use crate::tree;
 
 /// Writes the received blocks, `length` bytes in total, to the output. Publishes the result after the empty block
-/// that marks the end.
+/// that marks the end, unless `stop` is set.
 pub(super) fn write(
     output: &Output,
     replaced: &Replaced,
     kind: Kind,
     length: u64,
     mut blocks: mpsc::Receiver<Vec<u8>>,
+    stop: &AtomicBool,
 ) -> Result<(), Fault> {
     let mut drain = |sink: &mut dyn Write, path: &Path| -> Result<bool, FileFault> {
         while let Some(block) = blocks.blocking_recv() {
@@ -39,6 +41,7 @@ pub(super) fn write(
             tree::unpack(&mut incoming, &folder, path)?;
             // The tar stream may end with more zero padding than the unpacker read.
             io::copy(&mut incoming, &mut io::sink()).map_err(|error| FileFault::new("read", path, &error))?;
+            check_cancelled(stop)?;
             part.publish(&folder, *force, replaced)?;
         }
         Output::File { path, force, .. } => {
@@ -46,6 +49,7 @@ pub(super) fn write(
             check_room(part.file()?, length).map_err(|error| part.failed(&error))?;
             if drain(&mut part.file()?, part.path())? {
                 part.sync()?;
+                check_cancelled(stop)?;
                 part.publish_version(*force, replaced)?;
             }
         }
@@ -56,6 +60,11 @@ pub(super) fn write(
         }
     }
     Ok(())
+}
+
+/// Fails if the load was cancelled. Its caller may be using the destination again, so it must not be replaced.
+pub(super) fn check_cancelled(stop: &AtomicBool) -> Result<(), FileFault> {
+    if stop.load(Ordering::Relaxed) { Err(FileFault::other("the load was cancelled")) } else { Ok(()) }
 }
 
 /// Sends written bytes to the unpacker. Ignores a failed unpacker, which reports its own error, so that verification
