@@ -87,3 +87,11 @@ fn application_survives_repeated_node_failures() {
         count(&report, "rounds in which a follower was lost") + count(&report, "rounds in which the leader was lost");
     assert!(rounds == 2 && count(&report, "answers to the client") > 0, "{report}");
 }
+
+#[test]
+fn audit_interval_of_zero_is_a_usage_error() {
+    for kind in ["kill", "crash", "stall"] {
+        let run = Run::of(Command::new(env!("CARGO_BIN_EXE_soak")).args([kind, "--audit-every", "0"])).expect(2);
+        assert!(run.stderr.contains("invalid value '0' for '--audit-every"), "{kind}: {run:?}");
+    }
+}

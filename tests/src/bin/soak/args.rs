@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum, value_parser};
 
 /// Inject faults into a cluster of real processes and check that no acknowledged data is lost.
 ///
@@ -91,7 +91,7 @@ pub(crate) struct KillArgs {
     #[arg(long, value_name = "N")]
     pub(crate) seconds: Option<u64>,
     /// Run a full audit every N kills.
-    #[arg(long, value_name = "N", default_value_t = 50)]
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = value_parser!(u64).range(1..))]
     pub(crate) audit_every: u64,
 }
 
@@ -108,7 +108,7 @@ pub(crate) struct CrashArgs {
     #[arg(long, value_name = "N")]
     pub(crate) sample: Option<usize>,
     /// Run a full audit every N hits.
-    #[arg(long, value_name = "N", default_value_t = 100)]
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u64).range(1..))]
     pub(crate) audit_every: u64,
 }
 
@@ -171,6 +171,6 @@ pub(crate) struct RoundArgs {
     #[arg(long, value_name = "N")]
     pub(crate) seconds: Option<u64>,
     /// Run a full audit every N rounds.
-    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u64).range(1..))]
     pub(crate) audit_every: u64,
 }
