@@ -173,3 +173,27 @@ fn follow_and_watch_time_out_when_the_quorum_is_lost() {
         assert_eq!(report["error"]["code"], "unavailable", "{report}");
     }
 }
+
+#[test]
+fn follower_without_a_time_out_waits_for_a_quorum() {
+    let mut cluster = Cluster::start(3, 0);
+    let file = files::random(&cluster.scratch(), "state", 1000, 1);
+    let save = |cluster: &Cluster| {
+        Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "0"]).arg(&file)).expect(0);
+    };
+    save(&cluster);
+    let early = Follower::start(cluster.command("n1", ["follow", "app/state"]));
+    early.until(1);
+    cluster.kill("n2");
+    cluster.kill("n3");
+    until("the quorum is lost", || (cluster.cairn("n1", ["ls", "--timeout", "1s"]).code == 5).then_some(()));
+    let late = Follower::start(cluster.command("n1", ["follow", "app/state"]));
+    let message = late.next_stderr_line();
+    assert!(message.starts_with("waiting for a reply: "), "{message}");
+
+    cluster.revive("n2");
+    late.until(1);
+    save(&cluster);
+    early.until(2);
+    late.until(2);
+}

@@ -13,7 +13,7 @@ use cairn_client::api::{
     Saved, SegmentDetail, SegmentSummary, UnpinRequest, WatchRequest, Watched,
 };
 use cairn_client::codec::answering;
-use cairn_client::wire::{self, Greeting, Offer, Pull, PullAnswer, Welcome};
+use cairn_client::wire::{self, Greeting, Offer, Pull, PullAnswer, Refusal, RefusalCode, Welcome};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder};
 use cairn_store::disk::SPOOL_MARK;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};
@@ -30,6 +30,9 @@ use uuid::Uuid;
 
 type Answers<T> = Vec<Result<Progress<T>, Error>>;
 
+/// The id of a fake node's copy.
+const COPY: CopyId = CopyId(Uuid::from_u128(2));
+
 /// The behaviour of a fake node.
 #[derive(Default)]
 pub(crate) struct Script {
@@ -43,6 +46,8 @@ pub(crate) struct Script {
     pub(crate) busy: bool,
     /// Put another incarnation in the spool's marker, so that the node appears to be on another machine.
     pub(crate) elsewhere: bool,
+    /// Fail list and show requests as if the node were cut off from the other voters.
+    pub(crate) no_quorum: bool,
     /// The reply to list requests.
     pub(crate) lists: Option<Result<Vec<SegmentSummary>, Error>>,
     /// Replies to watch requests, in order. After the last one, a watch blocks forever.
@@ -121,7 +126,7 @@ pub(crate) fn loaded(fake: &Fake) -> Loaded {
         node: node(),
         incarnation: fake.hello.incarnation,
         data: fake.hello.data.clone(),
-        copy: CopyId(Uuid::from_u128(2)),
+        copy: COPY,
         path: fake.segment(),
     }
 }
@@ -172,6 +177,10 @@ impl Fake {
 
     fn forgets(&self) -> bool {
         self.state.lock().unwrap().script.forgets
+    }
+
+    fn check_quorum(&self) -> Result<(), Error> {
+        if self.state.lock().unwrap().script.no_quorum { Err(Error::unavailable("no leader")) } else { Ok(()) }
     }
 
     fn segment(&self) -> PathBuf {
@@ -254,6 +263,11 @@ impl Fake {
         while let Ok((mut stream, _)) = listener.accept().await {
             greet(&mut stream).await;
             let pull: Pull = wire::receive(&mut stream).await.unwrap();
+            if pull.copy != COPY {
+                let gone = Refusal { code: RefusalCode::Gone, message: "no such copy".into() };
+                wire::send(&mut stream, &PullAnswer(Err(gone))).await.unwrap();
+                continue;
+            }
             let (copy, breaks) = {
                 let mut state = self.state.lock().unwrap();
                 state.pulls += 1;
@@ -320,10 +334,12 @@ impl Cairn for Fake {
 
     async fn list(self, _: Context, _: ListRequest) -> Result<Vec<SegmentSummary>, Error> {
         self.answer().await;
+        self.check_quorum()?;
         self.state.lock().unwrap().script.lists.clone().unwrap()
     }
 
     async fn show(self, _: Context, name: Name, _: Duration) -> Result<SegmentDetail, Error> {
+        self.check_quorum()?;
         let summary = SegmentSummary {
             name,
             kind: Kind::File,

@@ -10,7 +10,9 @@ use cairn_client::deliver::Output;
 use cairn_client::dial::Client;
 use cairn_client::fetch::Range;
 use cairn_client::load::LoadOptions;
+use cairn_store::id::CopyId;
 use cairn_store::segment::Epoch;
+use uuid::Uuid;
 
 use crate::fake::{Fake, Script, bytes, loaded, name};
 use crate::{client, code};
@@ -97,6 +99,21 @@ async fn corrupt_bytes_are_never_delivered() {
         let mut asked = node.loads();
         asked.dedup();
         assert_eq!(asked.len(), 4, "the load must be retried a bounded number of times, each with a new id");
+    }
+}
+
+#[tokio::test]
+async fn copy_that_is_deleted_before_its_delivery_is_loaded_again() {
+    for local in [true, false] {
+        let node = holder(local).await;
+        let path = node.dir().join("segments/00/deleted.seg");
+        let deleted = Loaded { copy: CopyId(Uuid::now_v7()), path, ..loaded(&node) };
+        node.load_gives(vec![Ok(Progress::Done(deleted)), Ok(Progress::Done(loaded(&node)))]);
+        let out = node.dir().join("state");
+        let result = client(&[&node]).load(LoadOptions { output: to(&out), ..LoadOptions::new(name()) }).await;
+        assert_eq!(result, Ok(loaded(&node)));
+        assert!(fs::read(&out).unwrap() == bytes());
+        assert_ne!(node.loads().first(), node.loads().last(), "the second load needs its own request id");
     }
 }
 

@@ -6,6 +6,7 @@ mod degraded;
 mod endpoints;
 mod facade;
 mod fake;
+mod follow;
 mod loads;
 
 use std::fs;
