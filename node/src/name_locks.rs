@@ -25,8 +25,10 @@ impl Turns {
             let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             turns.entry(name.clone()).or_default().clone()
         };
-        let guard = Some(mutex.lock_owned().await);
-        Turn { turns: self.0.clone(), name: name.clone(), guard }
+        // The turn exists before the wait, so that a cancelled wait also cleans up the map.
+        let mut turn = Turn { turns: self.0.clone(), name: name.clone(), guard: None };
+        turn.guard = Some(mutex.lock_owned().await);
+        turn
     }
 }
 
@@ -65,5 +67,16 @@ mod tests {
         let second = second.await;
         drop((second, other));
         assert!(turns.0.lock().unwrap().is_empty(), "released locks are removed from the map");
+    }
+
+    #[tokio::test]
+    async fn cancelled_wait_leaves_no_entry() {
+        let (turns, name) = (Turns::default(), "a".parse().unwrap());
+        let first = turns.wait(&name).await;
+        let mut second = Box::pin(turns.wait(&name));
+        assert!(!is_ready(second.as_mut()).await, "the name is held");
+        drop(first);
+        drop(second);
+        assert!(turns.0.lock().unwrap().is_empty());
     }
 }
