@@ -102,3 +102,18 @@ fn root_stays_root_and_warns_if_the_owner_has_no_access() {
     assert!(stderr.contains("new files will belong to root"), "{stderr}");
     assert_eq!(fs::metadata(machine.data.join("node.toml")).unwrap().uid(), 0);
 }
+
+#[test]
+fn root_warns_if_it_acts_as_the_owner_of_a_parent() {
+    let Some(machine) = Machine::new() else { return };
+    let below = machine.data.join("below");
+    let (_, stderr) = code_and_stderr(&machine.as_root(&["init", "--set", &format!("node.dir={}", below.display())]));
+    assert!(
+        stderr.contains("acts as user") && stderr.contains(&format!("owns {};", machine.data.display())),
+        "{stderr}"
+    );
+    assert_eq!(fs::metadata(below.join("node.toml")).unwrap().uid(), USER);
+    // An existing data directory needs no warning.
+    let (_, stderr) = code_and_stderr(&machine.as_root(&["init"]));
+    assert!(!stderr.contains("acts as user"), "{stderr}");
+}

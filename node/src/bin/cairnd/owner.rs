@@ -22,16 +22,24 @@ const WRITTEN: [&str; 7] = ["lock", "catalogue", "log", "quarantine", "segments"
 /// Makes a process that runs as root continue as the owner of `dir`, or of its nearest existing parent. Call it before
 /// any thread is started: only the calling thread and later ones change their user.
 ///
-/// Returns a warning if the process has to stay root, for example because the node has run as root so far.
+/// Returns a warning if the user is that of a parent. Also returns one if the process has to stay root, for example
+/// because the node has run as root so far.
 pub(crate) fn act_as_owner(dir: &Path) -> Result<Option<String>, Failure> {
     let existing = dir.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
     let Some((existing, about)) = existing.filter(|(_, about)| geteuid().is_root() && about.uid() != 0) else {
         return Ok(None);
     };
-    let Some(obstacle) = switch_user(existing, dir, &about).map_err(Failure::io("cannot change the user"))? else {
-        return Ok(None);
-    };
     let user = user_name(about.uid());
+    let Some(obstacle) = switch_user(existing, dir, &about).map_err(Failure::io("cannot change the user"))? else {
+        return Ok((existing != dir).then(|| {
+            format!(
+                "{} does not exist, so this command acts as user {user}, who owns {}; run the node as {user}, or \
+                 change the owner of its data directory with `chown -R`",
+                dir.display(),
+                existing.display()
+            )
+        }));
+    };
     Ok(Some(format!(
         "{} belongs to user {user}, but new files will belong to root, because {obstacle}; to run the node as \
          {user}, first run `{}`",
