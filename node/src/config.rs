@@ -152,6 +152,16 @@ impl Config {
         Some(format!("node.dir: {dir} is in memory ({file_system}): a reboot will lose the node and its copies"))
     }
 
+    /// Returns the error for a `node.role` that differs from the role that the node joined with.
+    pub fn wrong_role(&self, joined: Role) -> ConfigError {
+        let what =
+            format!("the node in {} joined as {joined}, and cannot change to {}", self.dir.display(), self.role);
+        let hint = format!(
+            "set node.role to \"{joined}\"; or drain and remove the node, and join with an empty data directory"
+        );
+        self.values.wrong("node.role", &what, &hint)
+    }
+
     /// Parses a configuration like [`Config::read`], from the given text and variables.
     ///
     /// # Errors

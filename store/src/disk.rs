@@ -4,6 +4,7 @@
 //! <dir>/node.toml                       the node's identity, written once
 //! <dir>/log-begun                       the incarnation that started `log/`; kept outside it to detect its loss
 //! <dir>/removed                         marks a node that was removed from its cluster and must not start again
+//! <dir>/role                            the role that the node joined with; `cairnd` checks its configuration by it
 //! <dir>/snapshots/state                 the newest durable snapshot of the replicated state
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{cairnd, code_and_stderr, config, refused, run};
+use crate::harness::{Dev, Running, cairnd, code_and_stderr, config, initialised, nodes, refused, run, wait_until};
 
 #[test]
 fn invalid_configuration_is_refused_before_anything_is_created() {
@@ -154,4 +154,37 @@ fn config_default_as_json_lists_every_key_with_its_default() {
     }
     let lines: Vec<Value> = print("jsonl").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(&lines, keys);
+}
+
+/// Runs a command with the configuration `file` and `role` as `node.role`.
+fn with_role(command: &[&str], file: &Path, role: &str) -> std::process::Output {
+    run(&[command, &["--config", file.to_str().unwrap(), "--set", &format!("node.role={role}")]].concat())
+}
+
+#[test]
+fn role_other_than_the_one_of_the_join_is_refused_with_78() {
+    let (cluster, dir) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let _dev = Dev::start(cluster.path());
+    let seed = nodes(cluster.path())[0]["endpoint"].as_str().unwrap().to_owned();
+    let file = config(dir.path(), "");
+    assert!(with_role(&["join", "--seed", &seed, "--set", "node.name=late"], &file, "storage").status.success());
+    assert!(with_role(&["config", "check"], &file, "storage").status.success());
+    for command in [&["config", "check"][..], &["start"]] {
+        refused(&with_role(command, &file, "executor"), 78, &["node.role", "joined as storage"]);
+    }
+}
+
+#[test]
+fn role_of_the_first_node_is_fixed_by_its_first_start_until_it_creates_another_cluster() {
+    let dir = TempDir::new().unwrap();
+    let file = initialised(dir.path());
+    let check = || with_role(&["config", "check"], &file, "storage");
+    assert!(check().status.success());
+    let mut start = cairnd(&["start", "--config", file.to_str().unwrap()]);
+    let node = Running::start(&mut start, &dir.path().join("log"), &dir.path().join("data/cairnd.sock"));
+    wait_until("the record of the role", || !check().status.success());
+    refused(&check(), 78, &["node.role", "joined as executor"]);
+    drop(node);
+    assert!(with_role(&["init", "--adopt"], &file, "storage").status.success());
+    assert!(check().status.success());
 }

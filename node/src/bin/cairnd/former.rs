@@ -23,6 +23,7 @@ use serde::Serialize;
 use crate::data_dir::{Folder, identity};
 use crate::failure::{CORRUPT, Failure};
 use crate::output::{self, Format};
+use crate::role::ROLE_FILE;
 
 /// Returns the newest backup under `former/`, left by an attempt that moved a node aside but may not have created the
 /// new cluster.
@@ -41,8 +42,8 @@ pub(crate) fn clusters(dir: &Path) -> Vec<ClusterId> {
 }
 
 /// Entries to move aside, in order. The identity is last, so that repeating an interrupted command resumes it.
-const PARTS: [&str; 8] =
-    ["log", "snapshots", "catalogue", "quarantine", "log-begun", "joining", "removed", "node.toml"];
+const PARTS: [&str; 9] =
+    ["log", "snapshots", "catalogue", "quarantine", "log-begun", "joining", "removed", ROLE_FILE, "node.toml"];
 /// Maximum number of names for one entry, which a start between two attempts may have re-created.
 const NAMES_PER_PART_MAX: u32 = 16;
 

@@ -16,7 +16,7 @@ use crate::failure::{CONFLICT, Failure, UNAVAILABLE, USAGE};
 use crate::former::{Former, clusters};
 use crate::output::{self, Format};
 use crate::owner::act_as_owner;
-use crate::small_runtime;
+use crate::{role, small_runtime};
 
 /// Time-out of requests to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -184,6 +184,10 @@ pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) ->
         }
     };
     let identity = Identity { cluster: joined.cluster, node: joined.id, incarnation, founder: false };
+    // An earlier attempt may have joined with another role.
+    if prepared.fresh {
+        role::record(&config.dir, incarnation, config.role);
+    }
     prepared.folder.identify(&identity)?;
     prepared.joining.remove()?;
     Ok(identity)

@@ -2,8 +2,8 @@
 //!
 //! - `args`: the command line;
 //! - `init`, `join`, `start`: set up and run a node; `data_dir`: its data directory; `owner`: the user who owns it;
-//!   `logs`: logging; `descriptors`: the limit on open files; `spool`: leftovers of dead clients, and the status of
-//!   agents;
+//!   `role`: the role that it joined with; `logs`: logging; `descriptors`: the limit on open files; `spool`:
+//!   leftovers of dead clients, and the status of agents;
 //! - `recover`: creates a new cluster from a node of a lost one; `former`: the lost cluster's data in the data
 //!   directory;
 //! - `dev`, `demo`: a local cluster on loopback; `cluster`: plans, starts, monitors and stops it;
@@ -38,6 +38,7 @@ mod output;
 mod owner;
 mod parent;
 mod recover;
+mod role;
 mod signals;
 mod spool;
 mod start;

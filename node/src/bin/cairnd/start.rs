@@ -23,7 +23,7 @@ use crate::crash;
 use crate::data_dir::{Folder, advice, is_removed};
 use crate::failure::{CONFLICT, Failure};
 use crate::signals::Signals;
-use crate::{descriptors, logs, owner, parent, spool};
+use crate::{descriptors, logs, owner, parent, role, spool};
 
 /// Bounds of the number of worker threads, which is otherwise one per core. Each thread has its own allocator memory.
 const WORKERS_MIN: usize = 2;
@@ -44,6 +44,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         parent::die_with(expected)?;
     }
     let mut config = Config::read(&args.node.config, &args.node.set)?;
+    role::check(&config)?;
     logs::init(&config.log);
     #[cfg(all(feature = "crash-points", debug_assertions))]
     {
@@ -113,6 +114,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     seek(&node.core, peers);
     tokio::spawn(spool::watch(node.core.clone()));
+    tokio::spawn(role::record_when_known(node.core.clone(), config.dir.clone()));
     let stop = node.core.stop.clone();
     let ended = tokio::select! {
         ended = node.run() => ended,
