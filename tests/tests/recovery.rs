@@ -5,6 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use cairn_tests::mounts::Mount;
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, bins, files, tied};
 use serde_json::{Value, json};
@@ -283,6 +284,35 @@ fn cluster_restored_from_a_backup_adopts_the_old_copies() {
     let listed = until_adopted(&cluster, "n1", "n1")["leftovers"].clone();
     let path = listed.as_array().unwrap().iter().find(|one| one["version"] == 2).unwrap()["path"].clone();
     files::same(Path::new(path.as_str().unwrap()), &late);
+}
+
+#[test]
+fn recover_and_adopt_work_with_the_log_on_its_own_file_system() {
+    let mut cluster = Cluster::start(1, 0);
+    let state = save(&cluster, "n1", "app/state", 1, &["--replicas", "0"]);
+    cluster.crash_all();
+    let (log, aside) = (cluster.dir().join("n1/log"), cluster.dir().join("aside"));
+    std::fs::rename(&log, &aside).unwrap();
+    let Some(_mount) = Mount::small(&log, 128 << 20) else { return };
+    std::fs::create_dir(log.join("lost+found")).unwrap();
+    for file in walk(&aside) {
+        std::fs::copy(&file, log.join(file.file_name().unwrap())).unwrap();
+    }
+
+    for command in [["recover", "--yes", "-o", "json"], ["init", "--adopt", "-o", "json"]] {
+        let digests = |dir: &Path| walk(dir).iter().map(|file| files::digest(file)).collect::<Vec<_>>();
+        let before = digests(&log);
+        let report = daemon(&cluster, "n1", &command).expect(0).json();
+        let backup = report["backup"].as_str().or(report["former"]["backup"].as_str()).unwrap();
+        assert_eq!(digests(&Path::new(backup).with_file_name("log")), before, "the former log must be kept");
+        assert!(walk(&log).is_empty() && log.join("lost+found").exists());
+
+        cluster.revive("n1");
+        cluster.cairn("n1", ["meta", "restore", backup, "--yes"]).expect(0);
+        until("the copy is adopted", || (recovery(&cluster, "n1")["versions_missing"] == 0).then_some(()));
+        assert_loads(&cluster, "n1", "app/state", &[], &state);
+        cluster.kill("n1");
+    }
 }
 
 /// Asserts that these backups are refused: truncated, corrupt, from a newer release, not a backup, empty, and

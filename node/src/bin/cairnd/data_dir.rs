@@ -1,6 +1,6 @@
 //! A node's data directory: creating and locking it, and reading its identity and markers.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use crate::durable;
 use crate::failure::{CONFLICT, Failure};
+use crate::relocate::contents;
 
 /// Number of attempts to take the lock, which a daemon that was just killed may still hold.
 const LOCK_TRIES: u32 = 20;
@@ -177,7 +178,7 @@ pub(crate) fn check_unused(dir: &Path) -> Result<(), Failure> {
 }
 
 fn has_log(dir: &Path) -> bool {
-    fs::read_dir(dir.join("log")).is_ok_and(|mut entries| entries.next().is_some())
+    contents(&dir.join("log")).is_ok_and(|paths| !paths.is_empty())
 }
 
 /// Marker of an unfinished join. It stores the incarnation, which a retry of the join must reuse.

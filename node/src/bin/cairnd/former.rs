@@ -23,6 +23,7 @@ use serde::Serialize;
 use crate::data_dir::{Folder, identity};
 use crate::failure::{CORRUPT, Failure};
 use crate::output::{self, Format};
+use crate::relocate::relocate;
 use crate::role::ROLE_FILE;
 
 /// Returns the newest backup under `former/`, left by an attempt that moved a node aside but may not have created the
@@ -163,9 +164,7 @@ impl Former {
                 let names =
                     std::iter::once(part.to_owned()).chain((1..NAMES_PER_PART_MAX).map(|n| format!("{part}.{n}")));
                 let free = names.map(|name| place.join(name)).find(|to| !to.exists());
-                fs::rename(from, free.ok_or(ErrorKind::AlreadyExists)?)?;
-                File::open(&place)?.sync_all()?;
-                File::open(self.folder.disk.dir())?.sync_all()?;
+                relocate(&from, &free.ok_or(ErrorKind::AlreadyExists)?)?;
             }
             Ok(())
         };

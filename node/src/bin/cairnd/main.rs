@@ -5,7 +5,7 @@
 //!   `role`: the role that it joined with; `logs`: logging; `descriptors`: the limit on open files; `spool`:
 //!   leftovers of dead clients, and the status of agents;
 //! - `recover`: creates a new cluster from a node of a lost one; `former`: the lost cluster's data in the data
-//!   directory;
+//!   directory; `relocate`: moves that data aside;
 //! - `dev`, `demo`: a local cluster on loopback; `cluster`: plans, starts, monitors and stops it;
 //! - `crash`: crash points, in test builds;
 //! - `config`: checks and prints a configuration; `fsck`: checks a stopped node; `man`: manual pages;
@@ -38,6 +38,7 @@ mod output;
 mod owner;
 mod parent;
 mod recover;
+mod relocate;
 mod role;
 mod signals;
 mod spool;
