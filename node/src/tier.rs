@@ -383,7 +383,9 @@ impl Tier {
     pub async fn lose_object(&self, stem: &Stem, finding: Finding) {
         let Stem { segment, version, object, .. } = *stem;
         tracing::warn!(key = %stem.key(Part::Bytes), ?finding, "an object in global storage is corrupt or missing");
-        self.metrics.checksum_failures.inc();
+        if finding == Finding::Corrupt {
+            self.metrics.checksum_failures.inc();
+        }
         let command = Command::LoseObject { segment, version, object, finding };
         // If the report fails, the next check finds the problem again.
         let _ = self.cluster.propose(command, self.env.clock.now() + self.limits.idle).await;

@@ -28,6 +28,7 @@ mod failover;
 mod follow;
 mod fsck;
 mod global;
+mod global_damage;
 mod global_recovery;
 mod hooks;
 mod http;

@@ -1,5 +1,5 @@
 //! Comparison of global storage (manifests, objects and metadata backups) with a stopped node's state. Every
-//! referenced object is read in full.
+//! referenced object and every backup is read in full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,19 +9,20 @@ use cairn_store::archive::key::{Key, MARK, Part, Stem, backups, folder};
 use cairn_store::archive::manifest::{MANIFEST_BYTES_MAX, Manifest};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, table_len};
 use cairn_store::id::ClusterId;
-use cairn_store::meta::State;
+use cairn_store::meta::{Backup, BackupError, State};
 use cairn_store::segment::{CopyState, Segment, Standing, Version, VersionRecord};
 use futures::TryStreamExt;
 use serde::Serialize;
 
 use super::{Finding, OnFinding, What};
-use crate::env::{ObjectError, Objects, PART_BYTES};
+use crate::env::{Listed, ObjectError, Objects, PART_BYTES};
 use crate::tier::Parts;
 use crate::tier::mark::{self, MARK_BYTES_MAX};
 
 const AGAIN: &str = "archive the version again, if a node has an intact copy";
 const ONLY_LOADED: &str = "detect it when the object is next loaded, and then archive the version again";
 const UNSEEN: &str = "not detect it: delete this manifest by hand to have the version archived again";
+const SKIPPED: &str = "delete it when newer backups replace it (global.backups); `cairn global backup` skips it";
 const NEVER: &str = "leave it alone";
 const LATER: &str = "remove it an hour of log time after first finding it, unless something refers to it by then";
 const SOON: &str = "remove it in the next sweep (global.sweep_every)";
@@ -67,8 +68,7 @@ pub async fn check(
         list(objects, *one, &mut there, report).await?;
     }
     summary.manifests = there.iter().filter(|(stem, found)| stem.cluster == cluster && found.manifest).count() as u64;
-    let kept = objects.list(&backups(cluster)).try_collect::<Vec<_>>().await.map_err(io::Error::other)?;
-    summary.backups = kept.iter().filter(|one| matches!(one.key.parse(), Ok(Key::Backup(..)))).count() as u64;
+    summary.backups = check_backups(objects, cluster, report, moved).await?;
     for (id, archive) in &state.archives {
         let Some(segment) = state.segments.get(id) else { continue };
         for (version, object) in &archive.objects {
@@ -137,6 +137,44 @@ async fn list(
         }
     }
     Ok(())
+}
+
+/// Reads a cluster's metadata backups, one at a time, and returns their number.
+async fn check_backups(
+    objects: &dyn Objects,
+    cluster: ClusterId,
+    report: &mut OnFinding<'_>,
+    moved: &mut dyn FnMut(u64),
+) -> io::Result<u64> {
+    let mut kept = objects.list(&backups(cluster)).try_collect::<Vec<_>>().await.map_err(io::Error::other)?;
+    kept.retain(|one| matches!(one.key.parse(), Ok(Key::Backup(..))));
+    kept.sort_by(|a, b| a.key.cmp(&b.key));
+    for one in &kept {
+        let bytes = match read_whole(objects, one, moved).await {
+            Ok(bytes) => bytes,
+            // The running cluster has replaced it since the listing.
+            Err(ObjectError::Missing) => continue,
+            Err(error) => return Err(io::Error::other(error)),
+        };
+        let path = Path::new(&one.key);
+        match Backup::read(&mut bytes.as_slice()) {
+            Ok(_) => {}
+            Err(error @ BackupError::Newer(_)) => report(Finding::note(What::Object, path, error, SKIPPED)),
+            Err(error) => report(Finding::bad(What::Object, path, error, SKIPPED)),
+        }
+    }
+    Ok(kept.len() as u64)
+}
+
+/// Reads an object into memory, one part at a time.
+async fn read_whole(objects: &dyn Objects, one: &Listed, moved: &mut dyn FnMut(u64)) -> Result<Vec<u8>, ObjectError> {
+    let mut bytes = Vec::new();
+    for offset in (0..one.size).step_by(PART_BYTES) {
+        let part = objects.read(&one.key, offset..one.size.min(offset.saturating_add(PART_BYTES as u64))).await?;
+        moved(part.len() as u64);
+        bytes.extend_from_slice(&part);
+    }
+    Ok(bytes)
 }
 
 /// A version that the state refers to.

@@ -55,7 +55,10 @@ async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), TierError> 
     }
     let surplus = kept.len().saturating_sub(core.limits.backups);
     for old in kept.iter().take(surplus) {
-        call(&core.env, objects.delete(old)).await?;
+        // An undeletable backup must not keep the newer ones forever.
+        if let Err(error) = call(&core.env, objects.delete(old)).await {
+            tracing::warn!(key = %old, %error, "failed to delete an old backup from global storage");
+        }
     }
     Ok(())
 }

@@ -25,8 +25,8 @@ use crate::tier::{Parts, TierError, call, is_missing, is_there};
 
 /// Maximum number of unexpired orphaned objects that are remembered. Others count as new in the next pass.
 const SEEN_MAX: usize = 1 << 20;
-/// Number of failed deletions that aborts a pass.
-const FAILED_MAX: u32 = 16;
+/// Number of failed deletions between two checks that the store is still reachable.
+const FAILURES_PER_CHECK: u64 = 16;
 /// Maximum delay of the first pass, so that a node that restarts often still sweeps.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
 
@@ -79,7 +79,7 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
         return Ok(());
     }
     seen.retain(|stem, _| there.contains_key(stem));
-    let mut failed = 0;
+    let mut failed: u64 = 0;
     for stem in there.into_keys() {
         let state = core.now().state;
         if state.is_recovering() || core.stop.is_set() {
@@ -100,10 +100,10 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
             tracing::info!(key = %stem.key(Part::Bytes), ?standing, "deleting an object from global storage");
             crash_point!("sweep.decided");
             if let Err(error) = remove(core, objects, &stem).await {
-                // One failed deletion does not block the others, but an unreachable store ends the pass.
+                // Failed deletions do not block the others, but an unreachable store ends the pass.
                 tracing::warn!(key = %stem.key(Part::Bytes), %error, "failed to delete an object from global storage");
                 failed += 1;
-                if failed >= FAILED_MAX {
+                if failed.is_multiple_of(FAILURES_PER_CHECK) && !is_there(&core.tier, objects, tier).await {
                     return Err(error);
                 }
                 continue;
