@@ -105,7 +105,8 @@ impl View for Restored {
         }
         format!(
             "restored {segments} into cluster {}; no segment has an owner yet\n\
-             add the nodes that hold the copies: cairnd join --config FILE --seed HOST:PORT --adopt\n\
+             add the other nodes: cairnd join --config FILE --seed HOST:PORT\n\
+             pass --adopt on each node that still has its copies\n\
              then check the progress: cairn cluster recovery",
             self.cluster
         )
