@@ -12,7 +12,7 @@ use cairn_store::node::{Member, Role};
 use cairn_store::plan::place::Candidate;
 use cairn_store::plan::repair::Step;
 use cairn_store::plan::{archive, repair};
-use cairn_store::segment::Segment;
+use cairn_store::segment::{Segment, VersionRecord};
 
 /// Returns all members as placement candidates.
 pub fn candidates(state: &State) -> Vec<Candidate> {
@@ -76,6 +76,20 @@ pub fn is_still_planned(state: &State, after: Duration, step: &Step) -> bool {
     })
 }
 
+/// Returns the number of durable copies on nodes that are up and not draining. Unlike [`State::missing_copies`], it
+/// treats the owner's copy like any other.
+pub fn live_copies(state: &State, record: &VersionRecord) -> usize {
+    record.durable().filter(|copy| state.stays(copy.node)).count()
+}
+
+/// Returns whether a version has too few live copies, but gets no new one until a holder has been down for `after`.
+pub fn is_deferred(state: &State, after: Duration, record: &VersionRecord) -> bool {
+    let counts = |node: NodeId| state.members.get(&node).is_some_and(|m| !m.draining) && !state.is_gone(node, after);
+    let wanted = record.copies_wanted();
+    live_copies(state, record) < wanted && record.durable().filter(|copy| counts(copy.node)).count() >= wanted
+}
+
+/// Returns all members as the repair planner sees them.
 fn sites(state: &State, after: Duration) -> Vec<repair::Site> {
     let site = |candidate: Candidate| {
         let tier = state.tiers.get(&candidate.node).and_then(|reach| reach.readable());

@@ -13,7 +13,7 @@ static CLUSTER: Shared = Shared::new(3, 1);
 static SERIAL: Mutex<()> = Mutex::new(());
 
 const SHOW: &str = "name segment kind owner epoch lease head versions holders replicas_wanted copies_wanted \
-                    under_replicated waiting_for labels archive revision";
+                    holders_down copies_live under_replicated waiting_for labels archive revision";
 
 /// Asserts that the object has exactly these keys.
 #[track_caller]

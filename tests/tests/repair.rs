@@ -112,7 +112,7 @@ fn repair_without_a_target_is_reported_as_stuck() {
     let mut command = Command::new(bins::cairn());
     let table =
         Run::of(command.args(["--endpoint", &cluster.node("n2").endpoint, "cluster", "repairs"])).expect(0).text();
-    assert!(table.contains("2 of 3") && table.contains("1 version is under-replicated"), "{table}");
+    assert!(table.contains("2 of 3") && table.contains("1 version has too few live copies"), "{table}");
 }
 
 #[test]
@@ -126,4 +126,41 @@ fn copies_that_wait_for_repair_after_are_reported_as_deferred() {
     let table =
         Run::of(command.args(["--endpoint", &cluster.node("n1").endpoint, "cluster", "repairs"])).expect(0).text();
     assert!(table.contains("under-replicated: version 1 of deferred") && table.contains("repair.after"), "{table}");
+}
+
+/// Kills the owner n1 of a version with three copies. Returns the tables of `show`, `cluster health` and
+/// `cluster repairs` once `is_ready` accepts the JSON of the last one.
+fn tables_without_owner(after: &str, is_ready: impl Fn(&Value) -> bool) -> [String; 3] {
+    let cluster = prepared::start(3, 0, &["n1", "n2", "n3"].map(|node| (node, "repair.after", after)));
+    save(&cluster, "app", 1000, 9);
+    cluster.kill("n1");
+    cluster.until_state("n2", "n1", "down");
+    until("the repair is reported", || is_ready(&repairs(&cluster, "n2")).then_some(()));
+    let shown = cluster.show("n2", "app");
+    assert_eq!((&shown["copies_live"], &shown["under_replicated"]), (&json!(2), &json!(false)), "{shown}");
+    assert_eq!(shown["holders_down"], json!(["n1"]), "{shown}");
+    let endpoint = cluster.node("n2").endpoint;
+    let tables = [["show", "app"], ["cluster", "health"], ["cluster", "repairs"]]
+        .map(|words| Run::of(Command::new(bins::cairn()).args(["--endpoint", &endpoint]).args(words)).text());
+    let [shown, health, _] = &tables;
+    for part in ["n1 (durable, node down)", "n1 (down)", "too few live copies: n1 is down"] {
+        assert!(shown.contains(part), "{part} is missing from {shown}");
+    }
+    assert!(health.contains("too few live copies: version 1 of app"), "{health}");
+    tables
+}
+
+#[test]
+fn show_health_and_repairs_agree_while_the_repair_of_the_owners_copy_is_deferred() {
+    let [_, health, repairs] = tables_without_owner("1h", |repairs| repairs["deferred"] == true);
+    for table in [health, repairs] {
+        assert!(table.contains("repair is deferred for repair.after (1h): version 1 of app"), "{table}");
+    }
+}
+
+#[test]
+fn show_health_and_repairs_agree_once_the_repair_of_the_owners_copy_is_due() {
+    let [_, health, repairs] = tables_without_owner("10s", |repairs| repairs["versions_lacking"] == 1);
+    assert!(repairs.contains("2 of 3") && repairs.contains("1 version has too few live copies"), "{repairs}");
+    assert!(!health.contains("deferred") && !repairs.contains("deferred"), "{health}\n{repairs}");
 }

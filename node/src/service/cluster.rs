@@ -8,12 +8,13 @@ use cairn_store::id::{Incarnation, NodeId};
 use cairn_store::level::Level;
 use cairn_store::meta::{Command, Outcome, Rejection, State};
 use cairn_store::node::{Member, Profile};
-use cairn_store::segment::CopyState;
+use cairn_store::segment::{CopyState, Segment, VersionRecord};
 
 use openraft::async_runtime::WatchReceiver;
 
 use super::Service;
 use super::errors::unexpected;
+use crate::planning::{is_deferred, live_copies};
 use crate::raft::{View, rpc};
 
 /// Time that a health check waits for the leader.
@@ -116,8 +117,8 @@ impl Service {
         }
         reasons.extend(core.agents.reasons(core.cluster.profile.name.as_str(), core.env.clock.wall()));
         reasons.extend(self.tier_reasons(state).await);
-        let state = view.state.clone();
-        match self.blocking(move || segment_reasons(&state)).await {
+        let (state, after) = (view.state.clone(), core.limits.repair_after);
+        match self.blocking(move || [segment_reasons(&state), outage_reasons(&state, after)].concat()).await {
             Ok(found) => reasons.extend(found),
             Err(error) => reasons.push(error.message),
         }
@@ -243,6 +244,25 @@ fn segment_reasons(state: &State) -> Vec<String> {
         reason("missing", in_state(CopyState::Missing)),
     ];
     reasons.into_iter().flatten().collect()
+}
+
+/// Returns the effects of down nodes that [`segment_reasons`] omits: a version whose owner is down lacks a live copy
+/// without being under-replicated (R9), and its repair may be deferred. `cairn cluster repairs` selects the second
+/// reason by its first words.
+fn outage_reasons(state: &State, after: Duration) -> Vec<String> {
+    if state.members.values().all(|member| member.up) {
+        return Vec::new();
+    }
+    let named = |what: &str, applies: &dyn Fn(&Segment, &VersionRecord) -> bool| {
+        let versions = state.segments.values().flat_map(|s| s.versions.iter().map(move |(v, record)| (s, v, record)));
+        let found = versions.filter(|(segment, _, record)| applies(segment, record));
+        reason(what, found.map(|(segment, version, _)| format!("version {version} of {}", segment.name)))
+    };
+    let short = named("too few live copies", &|segment, record| {
+        live_copies(state, record) < record.copies_wanted() && state.missing_copies(segment, record) == 0
+    });
+    let waits = format!("repair is deferred for repair.after ({})", humantime::format_duration(after));
+    short.into_iter().chain(named(&waits, &|_, record| is_deferred(state, after, record))).collect()
 }
 
 /// Formats `what` followed by the first items of `found`. `None` if `found` is empty.

@@ -12,6 +12,7 @@ use cairn_store::segment::{CopyState, Segment, Version, VersionRecord};
 
 use super::Service;
 use super::errors::{no_such_name, no_such_node};
+use crate::planning::live_copies;
 
 impl Service {
     pub(super) async fn list_segments(&self, request: ListRequest) -> Result<Vec<SegmentSummary>, Error> {
@@ -89,10 +90,10 @@ fn detail(state: &State, segment: &Segment, version: Version, record: &VersionRe
 
 /// Explains why the newest version is under-replicated. `None` if it is not.
 fn waiting_for(state: &State, segment: &Segment, record: &VersionRecord) -> Option<String> {
-    let missing = state.missing_copies(segment, record);
-    if missing == 0 {
+    if state.missing_copies(segment, record) == 0 {
         return None;
     }
+    let missing = record.copies_wanted().saturating_sub(live_copies(state, record));
     let mut reasons = Vec::new();
     for copy in &record.copies {
         let name = state.name_of(copy.node).map_or_else(|| copy.node.to_string(), ToString::to_string);

@@ -1,6 +1,5 @@
 //! `cairn cluster`
 
-use cairn_client::api::RepairKind;
 use cairn_client::dial::Client;
 
 use crate::args::UpgradeArgs;
@@ -34,12 +33,8 @@ pub(crate) async fn upgrade(client: &Client, args: UpgradeArgs, output: &Output)
 
 pub(crate) async fn repairs(client: &Client, output: &Output) -> Result<u8, Report> {
     let repairs = client.repairs().await?;
-    // Copies on a node that is down still count for the planner until `repair.after`, but not for the health check.
-    let mut deferred = Vec::new();
-    if repairs.repairs.iter().all(|repair| repair.kind != RepairKind::Copy) {
-        deferred = client.health().await?.reasons;
-        deferred.retain(|reason| reason.starts_with("under-replicated"));
-    }
-    output.print(&views::Repairs::new(&repairs, &deferred))?;
+    // Only the health check reports deferred repairs.
+    let health = client.health().await?;
+    output.print(&views::Repairs::new(&repairs, &health.reasons))?;
     Ok(0)
 }

@@ -9,6 +9,8 @@ use crate::views;
 
 pub(crate) async fn run(client: &Client, args: NameArgs, output: &Output) -> Result<u8, Report> {
     let detail = client.show(&args.name).await?;
-    output.print(&views::History::new(&detail))?;
+    // The reply does not say which holders are up. If the second request fails, that stays unknown.
+    let nodes = client.nodes().await.unwrap_or_default();
+    output.print(&views::History::new(&detail, &nodes))?;
     Ok(0)
 }

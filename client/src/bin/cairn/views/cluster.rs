@@ -206,24 +206,26 @@ struct Repair<'a> {
     why: Option<&'a str>,
 }
 
-/// Explanation for under-replicated versions that have no repair yet.
-const DEFERRED: &str = "no new copy is planned yet: a node's copies are replaced once it has been down\n\
-                        for repair.after, and not during a recovery; see `cairn cluster health`";
+/// Explanation for deferred repairs.
+const DEFERRED: &str = "a node's copies are replaced once it has been down for repair.after, and not\n\
+                        during a recovery; see `cairn cluster health`";
+/// Explanation of the column LIVE.
+const LIVE: &str = "LIVE includes the owner's copy, and copies on a down node until repair.after";
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Repairs<'a> {
     repairs: Vec<Repair<'a>>,
     versions_lacking: u64,
     bytes_lacking: u64,
-    /// Whether versions are under-replicated although no new copy is listed.
+    /// Whether a repair waits for `repair.after` or the end of a recovery.
     deferred: bool,
     #[serde(skip)]
-    deferred_reasons: &'a [String],
+    deferred_reasons: Vec<&'a str>,
 }
 
 impl<'a> Repairs<'a> {
-    /// Creates the view. `deferred_reasons` are the reasons of `cluster health` that no listed repair addresses.
-    pub(crate) fn new(reply: &'a api::Repairs, deferred_reasons: &'a [String]) -> Self {
+    /// Creates the view. `health` holds the reasons of `cluster health`.
+    pub(crate) fn new(reply: &'a api::Repairs, health: &'a [String]) -> Self {
         let repair = |r: &'a api::Repair| Repair {
             name: &r.name,
             version: r.version,
@@ -236,6 +238,14 @@ impl<'a> Repairs<'a> {
             why: r.why.as_deref(),
         };
         let repairs = reply.repairs.iter().map(repair).collect();
+        let lists_no_copy = reply.repairs.iter().all(|repair| repair.kind != api::RepairKind::Copy);
+        let shows_deferral = |reason: &&str| {
+            reason.starts_with("repair is deferred")
+                || (reason.starts_with("the cluster is recovering") && !reply.repairs.is_empty())
+                // A node of 0.1.0 reports only this reason.
+                || (reason.starts_with("under-replicated") && lists_no_copy)
+        };
+        let deferred_reasons: Vec<&str> = health.iter().map(String::as_str).filter(shows_deferral).collect();
         let deferred = !deferred_reasons.is_empty();
         Self { repairs, versions_lacking: reply.lacking, bytes_lacking: reply.bytes, deferred, deferred_reasons }
     }
@@ -260,11 +270,12 @@ impl View for Repairs<'_> {
             ]
         });
         let rows = table(["NAME", "VERSION", "ACTION", "NODE", "SIZE", "LIVE", "STATE", "WHY"], rows);
-        let total = deferred.unwrap_or_else(|| {
-            let subject = counted(self.versions_lacking, "version is", "versions are");
-            format!("{subject} under-replicated, with {} to copy in total", bytes(self.bytes_lacking))
+        let total = (self.versions_lacking > 0).then(|| {
+            let subject = counted(self.versions_lacking, "version has", "versions have");
+            format!("{subject} too few live copies, with {} to copy in total", bytes(self.bytes_lacking))
         });
-        format!("{rows}\n\n{total}\nLIVE includes the owner's copy")
+        let notes: Vec<String> = total.into_iter().chain(deferred).chain([LIVE.into()]).collect();
+        format!("{rows}\n\n{}", notes.join("\n"))
     }
 
     fn lines(&self) -> serde_json::Result<Vec<String>> {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_client::api;
+use cairn_client::api::{self, NodeState};
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{CopyState, Epoch, Kind, Version};
 use serde::Serialize;
 
-use super::{Replica, bytes, counted, millis, or_dash, replicas, replicas_text, span, time, yes_or};
+use super::{bytes, counted, millis, or_dash, span, time, yes_or};
 use crate::output::{View, facts, lines_of, table, wrapped};
 
 /// Width of the output of `show` and `history`, in columns. Only a single long word, such as a name, exceeds it.
@@ -87,6 +87,33 @@ struct Lease<'a> {
     remaining_ms: u64,
 }
 
+/// A copy, and the node that it is on.
+#[derive(Debug, Serialize)]
+struct Holder<'a> {
+    node: &'a NodeName,
+    state: CopyState,
+    /// `None` if unknown. Not in the JSON, where programs may compare whole holders.
+    #[serde(skip)]
+    node_state: Option<NodeState>,
+}
+
+impl Holder<'_> {
+    /// Returns the state of the node, unless it is up or unknown.
+    fn node_problem(&self) -> Option<NodeState> {
+        self.node_state.filter(|state| *state != NodeState::Up)
+    }
+
+    /// Returns whether the copy is durable and its node is up and not draining. `None` if unknown.
+    fn is_live(&self) -> Option<bool> {
+        self.node_state.map(|state| state == NodeState::Up && self.state == CopyState::Durable)
+    }
+
+    fn text(&self) -> String {
+        let problem = self.node_problem().map_or_else(String::new, |state| format!(", node {state}"));
+        format!("{} ({}{problem})", self.node, self.state)
+    }
+}
+
 #[derive(Debug, Serialize)]
 struct VersionView<'a> {
     version: Version,
@@ -94,7 +121,7 @@ struct VersionView<'a> {
     digest: String,
     created: Option<String>,
     pinned: bool,
-    holders: Vec<Replica<'a>>,
+    holders: Vec<Holder<'a>>,
     global: Option<Object<'a>>,
 }
 
@@ -115,10 +142,14 @@ pub(crate) struct Detail<'a> {
     lease: Option<Lease<'a>>,
     head: Option<Version>,
     versions: Vec<VersionView<'a>>,
-    holders: Vec<Replica<'a>>,
+    holders: Vec<Holder<'a>>,
+    /// The holders of the head that are down. `None` if the states of the nodes are unknown.
+    holders_down: Option<Vec<&'a NodeName>>,
     replicas_wanted: Option<u8>,
     /// The replicas and the owner's copy.
     copies_wanted: Option<u16>,
+    /// Number of live copies of the head. `None` if there is no head, or the state of a holder is unknown.
+    copies_live: Option<u16>,
     under_replicated: bool,
     waiting_for: Option<&'a str>,
     labels: &'a BTreeMap<String, String>,
@@ -127,16 +158,30 @@ pub(crate) struct Detail<'a> {
 }
 
 impl<'a> Detail<'a> {
-    pub(crate) fn new(detail: &'a api::SegmentDetail) -> Self {
+    /// Creates the view. A holder that is not in `nodes` has an unknown state.
+    pub(crate) fn new(detail: &'a api::SegmentDetail, nodes: &[api::NodeInfo]) -> Self {
         let summary = &detail.summary;
+        let states: BTreeMap<&NodeName, NodeState> = nodes.iter().map(|node| (&node.name, node.state)).collect();
+        let holders = |version: &'a api::VersionDetail| -> Vec<Holder<'a>> {
+            let holder = |r: &'a api::Replica| Holder {
+                node: &r.node,
+                state: r.state,
+                node_state: states.get(&r.node).copied(),
+            };
+            version.holders.iter().map(holder).collect()
+        };
         let head = detail.versions.iter().find(|v| Some(v.version) == summary.head);
+        let of_head = head.map(holders).unwrap_or_default();
+        let down = of_head.iter().filter(|holder| holder.node_state == Some(NodeState::Down));
+        let holders_down = (!nodes.is_empty()).then(|| down.map(|holder| holder.node).collect());
+        let copies_live = head.and_then(|_| of_head.iter().map(|holder| holder.is_live().map(u16::from)).sum());
         let version = |v: &'a api::VersionDetail| VersionView {
             version: v.version,
             size: v.size,
             digest: v.digest.to_string(),
             created: time(v.created),
             pinned: v.pinned,
-            holders: replicas(&v.holders),
+            holders: holders(v),
             global: v.object.as_ref().map(|o| Object { key: &o.key, state: o.state, published: o.published }),
         };
         Self {
@@ -152,9 +197,11 @@ impl<'a> Detail<'a> {
                 .map(|(owner, left)| Lease { owner, remaining_ms: millis(left) }),
             head: summary.head,
             versions: detail.versions.iter().map(version).collect(),
-            holders: head.map(|v| replicas(&v.holders)).unwrap_or_default(),
+            holders: of_head,
+            holders_down,
             replicas_wanted: detail.replicas_wanted,
             copies_wanted: detail.replicas_wanted.map(|replicas| u16::from(replicas) + 1),
+            copies_live,
             under_replicated: summary.under_replicated,
             waiting_for: detail.waiting_for.as_deref(),
             labels: &detail.labels,
@@ -180,8 +227,14 @@ impl<'a> Detail<'a> {
     }
 
     fn replication_text(&self) -> String {
+        let is_short = self.copies_live.zip(self.copies_wanted).is_some_and(|(live, wanted)| live < wanted);
         match (self.head, self.under_replicated, self.waiting_for) {
             (None, ..) => "-".into(),
+            // All replicas exist, so the version is not under-replicated (R9), but repair also counts the owner's copy.
+            (_, false, _) if is_short => {
+                let why = |holder: &Holder<'_>| Some(format!("{} is {}", holder.node, holder.node_problem()?));
+                format!("too few live copies: {}", listed(self.holders.iter().filter_map(why)))
+            }
             (_, false, _) => "complete".into(),
             (_, true, None) => "under-replicated".into(),
             (_, true, Some(lacking)) => format!("under-replicated, needs {lacking}"),
@@ -190,7 +243,7 @@ impl<'a> Detail<'a> {
 }
 
 impl VersionView<'_> {
-    /// Lists the nodes with a copy, and global storage. Only a state other than durable is named.
+    /// Lists the nodes with a copy, and global storage. Only a problem of the copy or its node is named.
     fn copies_text(&self) -> String {
         let described = |place: &str, state| match state {
             CopyState::Durable => place.to_owned(),
@@ -200,15 +253,22 @@ impl VersionView<'_> {
             (CopyState::Durable, false) => "global (unpublished)".into(),
             (state, _) => described("global", state),
         });
-        let copies: Vec<String> =
-            self.holders.iter().map(|holder| described(holder.node.as_str(), holder.state)).chain(global).collect();
-        if copies.is_empty() { "-".into() } else { copies.join(", ") }
+        let holders = self.holders.iter().map(|holder| match (holder.state, holder.node_problem()) {
+            (CopyState::Durable, Some(problem)) => format!("{} ({problem})", holder.node),
+            (state, _) => described(holder.node.as_str(), state),
+        });
+        listed(holders.chain(global))
     }
+}
+
+/// Joins `items` with commas. Returns a dash if there are none.
+fn listed(items: impl Iterator<Item = String>) -> String {
+    let items: Vec<String> = items.collect();
+    if items.is_empty() { "-".into() } else { items.join(", ") }
 }
 
 impl View for Detail<'_> {
     fn table(&self) -> String {
-        let labels: Vec<String> = self.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
         let head = self.versions.iter().find(|v| Some(v.version) == self.head);
         let wanted = self.copies_wanted.zip(self.replicas_wanted).map(|(copies, replicas)| {
             format!("{copies}: the owner's copy and {}", counted(replicas.into(), "replica", "replicas"))
@@ -222,11 +282,12 @@ impl View for Detail<'_> {
             ("lease", or_dash(self.lease.as_ref().map(|lease| format!("for {}", span(lease.remaining_ms))))),
             ("head", or_dash(self.head)),
             ("digest", or_dash(head.map(|head| &head.digest))),
-            ("holders", replicas_text(&self.holders)),
+            ("holders", listed(self.holders.iter().map(Holder::text))),
             ("copies wanted", or_dash(wanted)),
+            ("copies live", or_dash(self.copies_live)),
             ("replication", self.replication_text()),
             ("archive", or_dash(self.archive.as_ref())),
-            ("labels", if labels.is_empty() { "-".into() } else { labels.join(", ") }),
+            ("labels", listed(self.labels.iter().map(|(k, v)| format!("{k}={v}")))),
             ("revision", self.revision.to_string()),
         ];
         let above = facts(rows.map(|(key, value)| (key, wrapped(&value, LINE_WIDTH - KEY_WIDTH))));
@@ -240,8 +301,8 @@ impl View for Detail<'_> {
 pub(crate) struct History<'a>(Detail<'a>);
 
 impl<'a> History<'a> {
-    pub(crate) fn new(detail: &'a api::SegmentDetail) -> Self {
-        Self(Detail::new(detail))
+    pub(crate) fn new(detail: &'a api::SegmentDetail, nodes: &[api::NodeInfo]) -> Self {
+        Self(Detail::new(detail, nodes))
     }
 }
 

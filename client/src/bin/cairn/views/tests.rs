@@ -160,18 +160,18 @@ fn show_prints_every_key_and_history_its_versions() {
     });
     let expected = json!({
         "name": "db/main", "segment": ID, "kind": "file", "owner": "n1", "epoch": 1, "lease": null, "head": 3,
-        "versions": [version], "holders": [{"node": "n2", "state": "durable"}], "replicas_wanted": 2,
-        "copies_wanted": 3, "under_replicated": false, "waiting_for": null, "labels": {"a": "b"}, "archive": "every:5",
-        "revision": 9,
+        "versions": [version], "holders": version["holders"], "holders_down": null, "replicas_wanted": 2,
+        "copies_wanted": 3, "copies_live": null, "under_replicated": false, "waiting_for": null,
+        "labels": {"a": "b"}, "archive": "every:5", "revision": 9,
     });
-    assert_eq!(json(&Detail::new(&detail)), expected);
-    assert_eq!(json(&History::new(&detail)), expected);
-    let line: Value = serde_json::from_str(&History::new(&detail).lines().unwrap()[0]).unwrap();
+    assert_eq!(json(&Detail::new(&detail, &[])), expected);
+    assert_eq!(json(&History::new(&detail, &[])), expected);
+    let line: Value = serde_json::from_str(&History::new(&detail, &[]).lines().unwrap()[0]).unwrap();
     assert_eq!(line, version);
-    assert_eq!(Detail::new(&detail).lines().unwrap().len(), 1);
+    assert_eq!(Detail::new(&detail, &[]).lines().unwrap().len(), 1);
     let leased = api::SegmentDetail { lease: Some(Duration::from_millis(1500)), ..detail };
-    assert_eq!(json(&Detail::new(&leased))["lease"], json!({"owner": "n1", "remaining_ms": 1500}));
-    assert!(Detail::new(&leased).table().contains("for 1s 500ms"));
+    assert_eq!(json(&Detail::new(&leased, &[]))["lease"], json!({"owner": "n1", "remaining_ms": 1500}));
+    assert!(Detail::new(&leased, &[]).table().contains("for 1s 500ms"));
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn show_and_history_fit_80_columns() {
     version.holders =
         (1..=4).map(|n| api::Replica { node: node(&format!("storage-node-{n}")), ..replica() }).collect();
     version.holders[3].state = CopyState::Corrupt;
-    let (shown, history) = (Detail::new(&detail).table(), History::new(&detail).table());
+    let (shown, history) = (Detail::new(&detail, &[]).table(), History::new(&detail, &[]).table());
     assert!(shown.ends_with(&history) && shown.lines().all(|line| line.len() <= 80), "{shown}");
     for part in ["3*", "2026-01-01T00:00:00Z", "storage-node-4", "(corrupt)", "global", "* pinned"] {
         assert!(history.contains(part), "{part} is missing from {history}");
@@ -301,6 +301,19 @@ fn nodes_and_the_cluster_print_every_key() {
         json!({"repairs": listed, "versions_lacking": 2, "bytes_lacking": 40, "deferred": false})
     );
     assert!(view.lines().unwrap().len() == 2 && view.table().contains("1 of 3"), "{}", view.table());
+    for (reason, deferred) in [
+        ("under-replicated: version 3 of db/main", false),
+        ("repair is deferred for repair.after (10m): version 1 of other", true),
+        ("the cluster is recovering: nothing is repaired", true),
+    ] {
+        let health = [reason.to_owned()];
+        let view = Repairs::new(&repairs, &health);
+        assert_eq!(
+            (&json(&view)["deferred"], view.table().contains(reason)),
+            (&json!(deferred), deferred),
+            "{reason}"
+        );
+    }
     assert_eq!(json(&Health::new(vec![])), json!({"healthy": true, "reasons": []}));
     assert_eq!(json(&Health::new(vec!["n2 is down".into()])), json!({"healthy": false, "reasons": ["n2 is down"]}));
 }
