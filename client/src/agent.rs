@@ -11,19 +11,25 @@
 //! A driver passes each [`Event`] and the current time to [`Machine::handle`], and executes the [`Action`]s that it
 //! returns. The machine has no IO, clock or randomness. `cairn run`, `cairn attend` and the simulation are drivers.
 //!
-//! - `machine`: the phases and their transitions. `standby`, `claimed`, `expecting`, `running`, `saving`: one phase
-//!   each.
-//! - `saves`: when to save the state and when to defer a save. `good`: which versions to pin.
-//! - `restarts`: when to restart a failed command, and from which state.
+//! - `standby`, `claimed`, `expecting`, `running`, `saving`, `leaving`: one phase each. No phase imports another.
+//! - `transition`: the value with which a phase names its successor. `machine` starts that phase.
+//! - `context`: the time, settings and actions of one event. `own`: the state of one ownership. `memory`: the state
+//!   that outlives it.
+//! - `saves`: when to save the state and when to defer a save. `pins`: which versions to pin.
+//! - `restarts`: when to restart a failed command, and from which state. `health`: when it counts as failed.
 //! - [`Mark`]: the file next to the state that records its origin.
 
 mod action;
 mod claimed;
+mod context;
 mod event;
 mod expecting;
 mod health;
+mod leaving;
 mod machine;
 mod mark;
+mod memory;
+mod own;
 mod pins;
 mod restarts;
 mod role;
@@ -34,11 +40,12 @@ mod settings;
 mod standby;
 #[cfg(test)]
 mod tests;
+mod transition;
 
 pub use action::{Action, Exit, Note, Topic};
-pub use event::{Ended, Event, Lease, Look, Order, Print, Seen, Unsaved, Writer};
+pub use event::{Ended, Event, Here, Lease, Look, Order, Print, Seen, Unsaved, Writer};
 pub use machine::Machine;
-pub use mark::{Found, Held, Here, Mark};
+pub use mark::{Found, Held, Mark};
 pub use role::Role;
 pub use saves::Status;
 pub use settings::Settings;

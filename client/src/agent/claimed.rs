@@ -8,17 +8,12 @@ use std::time::Duration;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
-use super::event::{Event, Lease, Order};
-use super::machine::{Context, Leaving, Own, Phase, RETRY_DELAY};
-use super::mark::Here;
-use super::pins::Good;
-use super::running::Running;
-use super::saves::{Goal, Progress, Saves};
-use super::saving::Saving;
+use super::context::{Context, RETRY_DELAY, STALLED_MAX};
+use super::event::{Event, Here, Lease, Order};
+use super::own::Own;
+use super::saves::{Goal, Progress};
+use super::transition::{Departure, LastSave, Next, Transition};
 use crate::fault::Fault;
-
-/// Time for which a takeover that makes no progress is retried.
-pub(super) const STALLED_MAX: Duration = Duration::from_secs(30);
 
 /// The phase between a successful claim and the start of the command.
 #[derive(Debug)]
@@ -45,19 +40,17 @@ enum Step {
 }
 
 impl Claimed {
-    pub(super) fn start(context: &mut Context<'_>, epoch: Epoch, head: Option<Version>, here: Here) -> Phase {
-        context.say(Topic::Claimed, head, format!("this node owns the name, in epoch {epoch}"));
-        let mut saves = Saves::new(head, Good::new(context.memory.mark.as_ref()));
+    pub(super) fn start(context: &mut Context<'_>, epoch: Epoch, head: Option<Version>, here: Here) -> Next<Self> {
+        let mut own = Own::start(context, epoch, head);
         if let Here::Ours { doubtful } = here {
-            saves.set_doubtful(doubtful);
+            own.saves.set_doubtful(doubtful);
         }
-        let own = Own { epoch, lease: None, saves };
         let claimed = Self { own, step: Step::Settling, here, begun: context.now, until: context.now + STALLED_MAX };
         claimed.prepare(context)
     }
 
     /// Starts the remaining work before the command can run.
-    fn prepare(mut self, context: &mut Context<'_>) -> Phase {
+    fn prepare(mut self, context: &mut Context<'_>) -> Next<Self> {
         self.begun = context.now;
         match (self.here, self.own.saves.version) {
             (Here::Nothing, None) | (Here::Ours { doubtful: Some(_) }, Some(_)) => return self.settle(context),
@@ -71,7 +64,7 @@ impl Claimed {
                 context.act(Action::Receive { to_path: true });
             }
         }
-        Phase::Claimed(self)
+        Next::Stay(self)
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
@@ -82,12 +75,12 @@ impl Claimed {
         }
     }
 
-    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Phase {
+    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Next<Self> {
         let epoch = self.own.epoch;
         match (self.step, event) {
-            (_, Event::LeaseLost(fault)) => return Leaving::lost(context, epoch, &fault.to_string(), false),
+            (_, Event::LeaseLost(fault)) => return Next::lost(epoch, &fault.to_string(), false),
             (_, Event::Order(order @ (Order::End(_) | Order::Demote | Order::Cancel))) => {
-                return self.leave(context, order);
+                return self.leave(order);
             }
             (step, Event::Renewed(lease)) => {
                 self.own.lease = Some(lease);
@@ -101,7 +94,7 @@ impl Claimed {
                 if version < self.own.saves.version {
                     // A newer version is committed, but this node had not seen it when it loaded.
                     self.step = Step::Pausing(context.now + RETRY_DELAY);
-                    return Phase::Claimed(self);
+                    return Next::Stay(self);
                 }
                 self.own.saves.version = version;
                 self.own.saves.set_saved(print);
@@ -114,28 +107,28 @@ impl Claimed {
                 // Later saves may succeed.
                 Progress::Failed(_) if self.own.saves.version.is_some() => return self.settle(context),
                 Progress::Failed(fault) => return self.failed(context, fault),
-                Progress::Lost(fault) => return Leaving::lost(context, epoch, &fault.to_string(), false),
+                Progress::Lost(fault) => return Next::lost(epoch, &fault.to_string(), false),
             },
             _ => {}
         }
-        Phase::Claimed(self)
+        Next::Stay(self)
     }
 
     /// Releases the name before the command has started. State that is newer than the newest version is saved first.
-    fn leave(self, context: &mut Context<'_>, order: Order) -> Phase {
+    fn leave(self, order: Order) -> Next<Self> {
         match (order, self.here) {
             (Order::End(_), Here::Ours { doubtful: Some(_) }) => {
-                Saving::start(context, self.own, Goal::Killed, Exit::Done)
+                Next::save(self.own, LastSave::Exit(Goal::Killed, Exit::Done))
             }
-            (Order::End(_), Here::Ours { .. }) => Saving::start(context, self.own, Goal::Finished, Exit::Done),
-            (Order::End(_), _) => Leaving::exit(context, Exit::Done),
-            (_, Here::Ours { .. }) => Saving::demote(context, self.own),
-            _ => Leaving::stand_by(context),
+            (Order::End(_), Here::Ours { .. }) => Next::save(self.own, LastSave::Exit(Goal::Finished, Exit::Done)),
+            (Order::End(_), _) => Next::leave(Departure::Exit(Exit::Done)),
+            (_, Here::Ours { .. }) => Next::save(self.own, LastSave::Demote),
+            _ => Next::leave(Departure::Standby),
         }
     }
 
     /// Retries after a transient error. A standby that keeps failing leaves the name to another node.
-    fn failed(mut self, context: &mut Context<'_>, fault: Fault) -> Phase {
+    fn failed(mut self, context: &mut Context<'_>, fault: Fault) -> Next<Self> {
         if context.now.saturating_sub(self.begun) > STALLED_MAX {
             // The attempt made progress, or it would have failed sooner.
             self.until = context.now + STALLED_MAX;
@@ -145,7 +138,7 @@ impl Claimed {
         if may_wait && context.may_pass(&fault) && context.now < self.until {
             context.say_once(Topic::Waiting, self.own.saves.version, format!("retrying after an error: {fault}"));
             self.step = Step::Pausing(context.now + RETRY_DELAY);
-            return Phase::Claimed(self);
+            return Next::Stay(self);
         }
         if context.settings.managed || context.may_pass(&fault) && context.settings.standby {
             context.say(
@@ -153,21 +146,21 @@ impl Claimed {
                 self.own.saves.version,
                 format!("releasing the name so that another node can take over: {fault}"),
             );
-            return Leaving::stand_by(context);
+            return Next::leave(Departure::Standby);
         }
-        Leaving::exit(context, Exit::Fault(fault))
+        Next::leave(Departure::Exit(Exit::Fault(fault)))
     }
 
     /// Starts the command once enough of the lease remains.
-    fn settle(mut self, context: &mut Context<'_>) -> Phase {
+    fn settle(mut self, context: &mut Context<'_>) -> Next<Self> {
         self.step = Step::Settling;
         match self.own.lease {
-            Some(Lease { renew_at, .. }) if context.now < renew_at => Running::start(context, self.own),
-            None if !context.settings.leased => Running::start(context, self.own),
+            Some(Lease { renew_at, .. }) if context.now < renew_at => Next::Enter(Transition::Running(self.own)),
+            None if !context.settings.leased => Next::Enter(Transition::Running(self.own)),
             Some(Lease { kill_at, .. }) if kill_at <= context.now => {
-                Leaving::lost(context, self.own.epoch, "it could not be renewed in time", false)
+                Next::lost(self.own.epoch, "it could not be renewed in time", false)
             }
-            _ => Phase::Claimed(self),
+            _ => Next::Stay(self),
         }
     }
 }

@@ -8,7 +8,6 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
 use rustix::process::Signal;
 
-use super::mark::Here;
 use crate::fault::Fault;
 use crate::lease::{Moment, Term};
 
@@ -119,6 +118,33 @@ pub struct Seen {
     pub received: Option<Version>,
     /// The pinned versions.
     pub pinned: BTreeSet<Version>,
+}
+
+impl Seen {
+    /// Returns the owner's name for a message.
+    pub(super) fn owner_name(&self) -> String {
+        self.owner.as_ref().map_or_else(|| "no node".into(), ToString::to_string)
+    }
+}
+
+/// The origin of the state at the path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Here {
+    /// There is no state.
+    Nothing,
+    /// The newest version.
+    Newest,
+    /// An older version, unchanged.
+    Copy,
+    /// The state of this agent's last ownership. No other node has owned the name since, so nothing is newer.
+    Ours {
+        /// The state's fingerprint if the command did not exit cleanly, in which case it may be partially written.
+        doubtful: Option<Print>,
+    },
+    /// A state of this name that another node has since superseded.
+    Outdated,
+    /// A state without a mark. It belongs to another application, or predates the use of the name here.
+    Foreign,
 }
 
 /// The deadlines of a lease.

@@ -5,16 +5,14 @@
 
 use std::time::Duration;
 
-use cairn_store::segment::{Epoch, Version};
+use cairn_store::segment::Epoch;
 
 use super::action::{Action, Exit, Topic};
-use super::event::{Event, Order, Seen};
-use super::machine::{Context, Leaving, Own, Phase, RETRY_DELAY};
-use super::mark::{Held, Here};
-use super::pins::Good;
-use super::running::Running;
-use super::saves::Saves;
-use super::standby::{Standby, owner_of};
+use super::context::{Context, RETRY_DELAY};
+use super::event::{Event, Here, Order, Seen};
+use super::mark::Held;
+use super::own::Own;
+use super::transition::{Departure, Next, Transition};
 
 /// The phase of a promoted agent that has no state yet.
 #[derive(Debug)]
@@ -33,7 +31,7 @@ enum Step {
 }
 
 impl Expecting {
-    pub(super) fn start(context: &mut Context<'_>) -> Phase {
+    pub(super) fn start(context: &mut Context<'_>) -> Self {
         // Mark the state as this agent's, even if it is never registered.
         context.memory.set_held(Epoch::default(), Held::Running);
         context.write();
@@ -55,11 +53,11 @@ impl Expecting {
         }
     }
 
-    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Phase {
+    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Next<Self> {
         match (self.step, event) {
             (_, Event::Order(Order::Cancel)) => {
                 if let Some(Order::End(_)) = self.leaving.take() {
-                    return context.exit(Exit::Done);
+                    return Next::exit(Exit::Done);
                 }
             }
             (step, Event::Order(order @ (Order::Demote | Order::End(_)))) => {
@@ -71,7 +69,10 @@ impl Expecting {
             (Step::Pausing(_), Event::Order(Order::Save)) => self.look(context),
             (Step::Pausing(at), Event::Tick) if at <= context.now => self.look(context),
             (Step::Looking, Event::Seen(seen, here)) => return self.seen(context, seen, here),
-            (Step::Claiming, Event::Claimed { epoch, head }) => return self.claimed(context, epoch, head),
+            // The application is already running, so nothing is written to the path.
+            (Step::Claiming, Event::Claimed { epoch, head }) => {
+                return Next::Forward(Transition::Running(Own::start(context, epoch, head)), self.leaving);
+            }
             // Another node may have registered the name.
             (Step::Claiming, Event::Refused(_)) => self.look(context),
             (_, Event::Failed(fault)) => {
@@ -80,7 +81,7 @@ impl Expecting {
             }
             _ => {}
         }
-        Phase::Expecting(self)
+        Next::Stay(self)
     }
 
     fn look(&mut self, context: &mut Context<'_>) {
@@ -88,48 +89,30 @@ impl Expecting {
         context.act(Action::Look { wait: false, path: true });
     }
 
-    fn pause(mut self, context: &Context<'_>) -> Phase {
+    fn pause(mut self, context: &Context<'_>) -> Self {
         self.step = Step::Pausing(context.now + context.settings.every.unwrap_or(RETRY_DELAY));
-        Phase::Expecting(self)
+        self
     }
 
-    fn seen(mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) -> Phase {
+    fn seen(mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) -> Next<Self> {
         let if_epoch = match seen {
             None if here == Here::Nothing => {
                 return match self.leaving {
-                    None => self.pause(context),
-                    Some(Order::End(_)) => context.exit(Exit::Done),
-                    Some(_) => Phase::Standby(Standby::start(context)),
+                    None => Next::Stay(self.pause(context)),
+                    Some(Order::End(_)) => Next::exit(Exit::Done),
+                    Some(_) => Next::Enter(Transition::Standby),
                 };
             }
             None => None,
             // The application saved its state itself, through this node.
             Some(seen) if seen.ours => Some(seen.epoch),
             Some(seen) => {
-                let why = format!("{} registered it in epoch {}", owner_of(&seen), seen.epoch);
-                let phase = Leaving::lost_under_manager(context, &why);
-                return self.leave(context, phase);
+                let why = format!("{} registered it in epoch {}", seen.owner_name(), seen.epoch);
+                return Next::Forward(Transition::Leaving(Departure::LostUnderManager { why }), self.leaving);
             }
         };
         self.step = Step::Claiming;
         context.act(Action::Claim { if_epoch });
-        Phase::Expecting(self)
-    }
-
-    /// Enters the running phase. The application is already running, so nothing is written to the path.
-    fn claimed(self, context: &mut Context<'_>, epoch: Epoch, head: Option<Version>) -> Phase {
-        context.epoch = Some(epoch);
-        context.say(Topic::Claimed, head, format!("this node owns the name, in epoch {epoch}"));
-        let saves = Saves::new(head, Good::new(context.memory.mark.as_ref()));
-        let phase = Running::start(context, Own { epoch, lease: None, saves });
-        self.leave(context, phase)
-    }
-
-    /// Executes an order that arrived before the reply.
-    fn leave(self, context: &mut Context<'_>, phase: Phase) -> Phase {
-        match self.leaving {
-            None => phase,
-            Some(order) => phase.handle(context, Event::Order(order)),
-        }
+        Next::Stay(self)
     }
 }

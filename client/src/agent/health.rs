@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::action::Action;
-use super::machine::Context;
+use super::context::Context;
 use super::pins::STEADY;
 
 /// The health check state for one run of a command.

@@ -1,28 +1,25 @@
-//! The state machine: dispatches events to the current phase, and holds the state that outlives a phase.
+//! The state machine: passes each event to the current phase, and starts the next phase when that one ends.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 
-use super::action::{Action, Exit, Note, Topic};
+use super::action::Action;
 use super::claimed::Claimed;
-use super::event::{Event, Lease, Order};
+use super::context::Context;
+use super::event::{Event, Order};
 use super::expecting::Expecting;
-use super::mark::{Held, Mark};
+use super::leaving::Leaving;
+use super::mark::Mark;
+use super::memory::Memory;
 use super::role::Role;
 use super::running::Running;
-use super::saves::{Saves, Status};
+use super::saves::Status;
 use super::saving::Saving;
 use super::settings::Settings;
 use super::standby::Standby;
-use crate::api::{Code, Error};
-use crate::fault::Fault;
-
-/// Delay before retrying after a cluster or file system error.
-pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+use super::transition::{Next, Transition};
 
 /// A failover agent's life cycle.
 #[derive(Debug)]
@@ -34,7 +31,7 @@ pub struct Machine {
 
 /// The current phase of an agent.
 #[derive(Debug)]
-pub(super) enum Phase {
+enum Phase {
     /// The agent does not own the name.
     Standby(Standby),
     /// The agent owns the name and is writing the newest version to the path.
@@ -55,9 +52,9 @@ impl Machine {
     /// Returns a new machine and its first actions. `mark` is the mark that an earlier agent left next to the path.
     pub fn start(now: Duration, settings: Settings, name: Name, mark: Option<Mark>) -> (Self, Vec<Action>) {
         let resumed = settings.managed && settings.resumed;
-        let memory = Memory { name, written: mark.clone(), mark, resumed, trouble: None };
+        let memory = Memory::new(name, mark, resumed);
         let mut machine = Self { settings, memory, phase: Phase::Done };
-        let actions = machine.step(now, |context, _| Phase::Standby(Standby::start(context)));
+        let actions = machine.step(now, |context, _| Phase::enter(context, Transition::Standby));
         (machine, actions)
     }
 
@@ -70,13 +67,11 @@ impl Machine {
     }
 
     fn step(&mut self, now: Duration, next: impl FnOnce(&mut Context<'_>, Phase) -> Phase) -> Vec<Action> {
-        let mut actions = Vec::new();
         let epoch = self.owned().map(|(epoch, _)| epoch);
         let phase = std::mem::replace(&mut self.phase, Phase::Done);
-        let (settings, memory) = (&self.settings, &mut self.memory);
-        let mut context = Context { now, settings, memory, epoch, actions: &mut actions };
+        let mut context = Context::new(now, &self.settings, &mut self.memory, epoch);
         self.phase = next(&mut context, phase);
-        actions
+        context.into_actions()
     }
 
     /// Returns when to call [`Machine::handle`] with [`Event::Tick`], unless another event occurs first.
@@ -122,7 +117,7 @@ impl Machine {
             Phase::Claimed(_) => Role::Promoting,
             Phase::Expecting(expecting) if expecting.is_leaving() => Role::Demoting,
             Phase::Expecting(_) | Phase::Running(_) => Role::Promoted,
-            Phase::Leaving(Leaving(After::Demotion)) => Role::Lost,
+            Phase::Leaving(leaving) if leaving.awaits_demotion() => Role::Lost,
             Phase::Saving(_) | Phase::Leaving(_) => Role::Demoting,
         }
     }
@@ -151,251 +146,50 @@ impl Machine {
 }
 
 impl Phase {
-    pub(super) fn handle(self, context: &mut Context<'_>, event: Event) -> Self {
+    fn handle(self, context: &mut Context<'_>, event: Event) -> Self {
         match self {
-            Self::Standby(standby) => standby.handle(context, event),
-            Self::Claimed(claimed) => claimed.handle(context, event),
-            Self::Expecting(expecting) => expecting.handle(context, event),
-            Self::Running(running) => running.handle(context, event),
-            Self::Saving(saving) => saving.handle(context, event),
-            Self::Leaving(leaving) => leaving.handle(context, event),
+            Self::Standby(standby) => Self::resolve(standby.handle(context, event), context, Self::Standby),
+            Self::Claimed(claimed) => Self::resolve(claimed.handle(context, event), context, Self::Claimed),
+            Self::Expecting(expecting) => Self::resolve(expecting.handle(context, event), context, Self::Expecting),
+            Self::Running(running) => Self::resolve(running.handle(context, event), context, Self::running),
+            Self::Saving(saving) => Self::resolve(saving.handle(context, event), context, Self::Saving),
+            Self::Leaving(leaving) => Self::resolve(leaving.handle(context, event), context, Self::Leaving),
             Self::Done => Self::Done,
         }
     }
-}
 
-/// The state that outlives an ownership: the name, and the mark next to the path.
-#[derive(Debug)]
-pub(super) struct Memory {
-    pub(super) name: Name,
-    pub(super) mark: Option<Mark>,
-    written: Option<Mark>,
-    /// Whether the first standby claims the name again. See [`Settings::resumed`].
-    pub(super) resumed: bool,
-    trouble: Option<String>,
-}
-
-impl Memory {
-    /// Returns the versions that this agent has pinned.
-    pub(super) fn pins(&self) -> BTreeSet<Version> {
-        self.mark.as_ref().map(|mark| mark.pins.clone()).unwrap_or_default()
-    }
-
-    pub(super) fn set_pins(&mut self, pins: BTreeSet<Version>) {
-        if let Some(mark) = &mut self.mark {
-            mark.pins = pins;
-        }
-    }
-
-    /// Records the newest pinned version that is known to be good.
-    pub(super) fn set_good(&mut self, good: Option<Version>) {
-        if let Some(mark) = &mut self.mark {
-            mark.good = good;
-        }
-    }
-
-    /// Records that the newest version takes precedence over the state at the path.
-    pub(super) fn set_outdated(&mut self, epoch: Epoch) {
-        self.set(epoch, Held::Copy, None);
-    }
-
-    /// Records that the state at the path belongs to this epoch and was last written by a command.
-    pub(super) fn set_held(&mut self, epoch: Epoch, held: Held) {
-        self.set(epoch, held, None);
-    }
-
-    /// Records that a version is about to replace the state at the path.
-    pub(super) fn expect_copy(&mut self, epoch: Epoch) {
-        if self.mark.as_ref().is_none_or(|mark| mark.held != Held::Copy) {
-            self.set(epoch, Held::Copy, None);
-        }
-    }
-
-    /// Records that a version was written to the path.
-    pub(super) fn set_copy(&mut self, digest: Option<Digest>) {
-        if let Some(mark) = self.mark.as_mut().filter(|mark| mark.held == Held::Copy && digest.is_some()) {
-            mark.digest = digest;
-        }
-    }
-
-    /// Records that a claim is being sent in this epoch, so the next epoch may be this agent's.
-    pub(super) fn set_claiming(&mut self, epoch: Option<Epoch>) {
-        if let Some(mark) = &mut self.mark {
-            (mark.epoch, mark.claiming) = (epoch.unwrap_or(mark.epoch), true);
-        }
-    }
-
-    /// Records that the name is owned in this epoch and the state at the path is still the newest.
-    pub(super) fn set_claimed(&mut self, epoch: Epoch) {
-        if let Some(mark) = &mut self.mark {
-            (mark.epoch, mark.claiming) = (epoch, false);
-        }
-    }
-
-    /// Records the path's fingerprint when a snapshot was saved. Until it changes, the path is older than the newest
-    /// version.
-    pub(super) fn set_snapshot(&mut self, content: u64) {
-        if let Some(mark) = &mut self.mark {
-            mark.snapshot = Some(content);
-        }
-    }
-
-    fn set(&mut self, epoch: Epoch, held: Held, digest: Option<Digest>) {
-        let before = self.mark.take();
-        let (good, snapshot, pins) = before.map(|mark| (mark.good, mark.snapshot, mark.pins)).unwrap_or_default();
-        let name = self.name.clone();
-        self.mark = Some(Mark { name, epoch, claiming: false, held, digest, good, snapshot, pins });
-    }
-}
-
-/// The context in which a phase handles an event.
-pub(super) struct Context<'a> {
-    pub(super) now: Duration,
-    pub(super) settings: &'a Settings,
-    pub(super) memory: &'a mut Memory,
-    /// The epoch to include in notes.
-    pub(super) epoch: Option<Epoch>,
-    actions: &'a mut Vec<Action>,
-}
-
-impl Context<'_> {
-    pub(super) fn act(&mut self, action: Action) {
-        self.actions.push(action);
-    }
-
-    /// Writes the mark, if it changed.
-    pub(super) fn write(&mut self) {
-        if self.memory.mark != self.memory.written
-            && let Some(mark) = self.memory.mark.clone()
-        {
-            self.memory.written = Some(mark.clone());
-            self.act(Action::Write(mark));
-        }
-    }
-
-    pub(super) fn say(&mut self, topic: Topic, version: Option<Version>, text: impl Into<String>) {
-        self.note(topic, version, text.into(), false);
-    }
-
-    /// Like [`Context::say`], but suppressed if it repeats the previous note of this topic.
-    pub(super) fn say_once(&mut self, topic: Topic, version: Option<Version>, text: impl Into<String>) {
-        self.note(topic, version, text.into(), true);
-    }
-
-    fn note(&mut self, topic: Topic, version: Option<Version>, text: String, once: bool) {
-        if let Topic::Waiting | Topic::SaveFailed | Topic::Lost = topic {
-            self.memory.trouble = Some(text.clone());
-        }
-        self.act(Action::Say(Note { topic, epoch: self.epoch, version, text, once }));
-    }
-
-    pub(super) fn exit(&mut self, exit: Exit) -> Phase {
-        self.act(Action::Exit(exit));
-        Phase::Done
-    }
-
-    /// Returns whether to retry after this error. A standby retries all transient errors, including local disk
-    /// errors.
-    pub(super) fn may_pass(&self, fault: &Fault) -> bool {
-        let passing = match fault {
-            Fault::File(_) => true,
-            Fault::Request(error) => !matches!(error.code, Code::Invalid | Code::Denied | Code::Conflict),
-        };
-        fault.retryable() || (self.settings.standby || self.settings.managed) && passing
-    }
-}
-
-/// The state of one ownership.
-#[derive(Debug)]
-pub(super) struct Own {
-    pub(super) epoch: Epoch,
-    /// `None` if the name was claimed without a lease.
-    pub(super) lease: Option<Lease>,
-    pub(super) saves: Saves,
-}
-
-/// The phase in which the name is being released, or was lost.
-#[derive(Debug)]
-pub(super) struct Leaving(After);
-
-/// The next step after the ownership ends.
-#[derive(Debug)]
-enum After {
-    /// Return to standby.
-    Standby,
-    /// Wait for the demotion. The application is still running, and the cluster manager must stop it first.
-    Demotion,
-    Exit(Exit),
-    /// Exit after a lost lease. The name's current owner determines the error code.
-    Explain {
-        epoch: Epoch,
-        message: String,
-        hint: &'static str,
-    },
-}
-
-impl Leaving {
-    /// Releases the name, then exits.
-    pub(super) fn exit(context: &mut Context<'_>, exit: Exit) -> Phase {
-        context.act(Action::Release(context.epoch.unwrap_or_default()));
-        Phase::Leaving(Self(After::Exit(exit)))
-    }
-
-    /// Releases the name, then returns to standby.
-    pub(super) fn stand_by(context: &mut Context<'_>) -> Phase {
-        context.act(Action::Release(context.epoch.unwrap_or_default()));
-        Phase::Leaving(Self(After::Standby))
-    }
-
-    /// Reports a lost ownership under a cluster manager. The application's state stays at the path until the demotion.
-    pub(super) fn lost_under_manager(context: &mut Context<'_>, why: &str) -> Phase {
-        context.say(Topic::Lost, None, format!("{} is no longer owned by this node: {why}", context.memory.name));
-        Phase::Leaving(Self(After::Demotion))
-    }
-
-    /// Reports a lost lease. A standby agent returns to standby, unless it was already `asked` to exit.
-    pub(super) fn lost(context: &mut Context<'_>, epoch: Epoch, why: &str, asked: bool) -> Phase {
-        let message = format!("the lease is lost: {why}");
-        context.say(Topic::Lost, None, message.clone());
-        if (context.settings.standby || context.settings.managed) && !asked {
-            return Phase::Standby(Standby::start(context));
-        }
-        let hint = match asked {
-            true => "check the path for unsaved changes, which exist only there",
-            false => "use --standby to wait for the next takeover; the command was stopped",
-        };
-        context.act(Action::Look { wait: false, path: false });
-        Phase::Leaving(Self(After::Explain { epoch, message, hint }))
-    }
-
-    fn handle(self, context: &mut Context<'_>, event: Event) -> Phase {
-        match (self.0, event) {
-            (After::Explain { epoch, message, hint }, Event::Seen(seen, _)) => {
-                let error = match seen {
-                    None => Error::new(Code::NotFound, message),
-                    Some(seen) if seen.epoch != epoch || seen.owner.is_none() => Error::new(Code::Conflict, message),
-                    // The cluster was unreachable, and is reachable again.
-                    Some(_) => Error::unavailable(message),
-                };
-                context.exit(Exit::Fault(error.hint(hint).into()))
+    /// Starts a phase. `Claimed` and `Leaving` end at once if they have nothing to wait for.
+    fn enter(context: &mut Context<'_>, transition: Transition) -> Self {
+        match transition {
+            Transition::Standby => Self::Standby(Standby::start(context)),
+            Transition::Claimed { epoch, head, here } => {
+                Self::resolve(Claimed::start(context, epoch, head, here), context, Self::Claimed)
             }
-            (After::Explain { message, hint, .. }, Event::Failed(_)) => {
-                context.exit(Exit::Fault(Error::unavailable(message).hint(hint).into()))
+            Transition::Expecting => Self::Expecting(Expecting::start(context)),
+            Transition::Running(own) => Self::running(Running::start(context, own)),
+            Transition::Saving(own, last_save) => Self::Saving(Saving::start(context, own, last_save)),
+            Transition::Leaving(departure) => {
+                Self::resolve(Leaving::start(context, departure), context, Self::Leaving)
             }
-            (After::Demotion, Event::Order(Order::Demote)) => Phase::Standby(Standby::start(context)),
-            (After::Demotion, Event::Order(Order::End(_))) => context.exit(Exit::Done),
-            (after @ (After::Standby | After::Exit(_)), Event::Released(released)) => {
-                let text = match released {
-                    Ok(()) => "the lease was released".into(),
-                    Err(fault) => format!("the lease could not be released and will expire: {fault}"),
-                };
-                context.say(Topic::Released, None, text);
-                match after {
-                    After::Exit(exit) => context.exit(exit),
-                    _ => Phase::Standby(Standby::start(context)),
-                }
+            Transition::Done(exit) => {
+                context.act(Action::Exit(exit));
+                Self::Done
             }
-            (after, _) => Phase::Leaving(Self(after)),
         }
+    }
+
+    /// Returns the phase that results from `next`. `stay` wraps a phase that continues.
+    fn resolve<P>(next: Next<P>, context: &mut Context<'_>, stay: fn(P) -> Self) -> Self {
+        match next {
+            Next::Stay(phase) => stay(phase),
+            Next::Enter(transition) | Next::Forward(transition, None) => Self::enter(context, transition),
+            Next::Forward(transition, Some(order)) => {
+                Self::enter(context, transition).handle(context, Event::Order(order))
+            }
+        }
+    }
+
+    fn running(running: Running) -> Self {
+        Self::Running(Box::new(running))
     }
 }

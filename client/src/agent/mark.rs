@@ -11,7 +11,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use serde::{Deserialize, Serialize};
 
-use super::event::{Print, Seen};
+use super::event::{Here, Print, Seen};
 
 /// The content of a mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,26 +64,6 @@ pub enum Found {
         /// The state's fingerprint.
         print: Print,
     },
-}
-
-/// The origin of the state at the path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Here {
-    /// There is no state.
-    Nothing,
-    /// The newest version.
-    Newest,
-    /// An older version, unchanged.
-    Copy,
-    /// The state of this agent's last ownership. No other node has owned the name since, so nothing is newer.
-    Ours {
-        /// The state's fingerprint if the command did not exit cleanly, in which case it may be partially written.
-        doubtful: Option<Print>,
-    },
-    /// A state of this name that another node has since superseded.
-    Outdated,
-    /// A state without a mark. It belongs to another application, or predates the use of the name here.
-    Foreign,
 }
 
 impl Mark {

@@ -12,15 +12,15 @@ use cairn_store::segment::Version;
 use rustix::process::Signal;
 
 use super::action::{Action, Exit, Topic};
-use super::claimed::STALLED_MAX;
+use super::context::{Context, RETRY_DELAY, STALLED_MAX};
 use super::event::{Ended, Event, Lease, Order, Print, Seen};
 use super::health::Health;
-use super::machine::{Context, Leaving, Own, Phase, RETRY_DELAY};
 use super::mark::Held;
+use super::own::Own;
 use super::pins::STEADY;
 use super::restarts::{From, Restarts};
 use super::saves::{Goal, Progress};
-use super::saving::Saving;
+use super::transition::{Departure, LastSave, Next};
 
 /// The phase in which the agent supervises the command.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Finish {
 }
 
 impl Running {
-    pub(super) fn start(context: &mut Context<'_>, own: Own) -> Phase {
+    pub(super) fn start(context: &mut Context<'_>, own: Own) -> Self {
         let (settings, version) = (context.settings, own.saves.version);
         let restarts = Restarts::new(settings.restarts);
         let mut running =
@@ -100,7 +100,7 @@ impl Running {
         } else {
             running.launch(context, version);
         }
-        Phase::Running(Box::new(running))
+        running
     }
 
     fn launch(&mut self, context: &mut Context<'_>, version: Option<Version>) {
@@ -151,7 +151,7 @@ impl Running {
         self.own.lease.is_none_or(|lease| at < lease.renew_at)
     }
 
-    pub(super) fn handle(mut self: Box<Self>, context: &mut Context<'_>, event: Event) -> Phase {
+    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Next<Self> {
         match (&mut self.command, event) {
             (_, Event::Order(order)) => return self.ordered(context, order),
             (_, Event::Tick) => return self.tick(context),
@@ -167,7 +167,7 @@ impl Running {
             }
             (Command::Up(_), Event::NotStarted(why)) => {
                 let why = format!("it could not be started: {why}");
-                return self.give_up(context, 1, &why);
+                return self.give_up(1, &why);
             }
             (Command::Up(up), Event::Late) => {
                 up.late = true;
@@ -208,7 +208,7 @@ impl Running {
                 let from = *from;
                 let why = format!("cannot restore an older version to the path: {fault}");
                 if context.now.saturating_sub(*self.stalled_since.get_or_insert(context.now)) >= STALLED_MAX {
-                    return self.give_up(context, 1, &why);
+                    return self.give_up(1, &why);
                 }
                 context.say_once(Topic::Waiting, self.own.saves.version, why);
                 self.command = Command::Down(context.now + RETRY_DELAY, from);
@@ -221,17 +221,17 @@ impl Running {
                 if progress != Progress::Pending {
                     if self.is_stopping() && self.own.saves.resume(context) {
                         // The last snapshot was requested while another one was in progress.
-                        return Phase::Running(self);
+                        return Next::Stay(self);
                     }
                     self.send_postponed_signal(context);
                     return self.tick(context);
                 }
             }
         }
-        Phase::Running(self)
+        Next::Stay(self)
     }
 
-    fn tick(mut self: Box<Self>, context: &mut Context<'_>) -> Phase {
+    fn tick(mut self, context: &mut Context<'_>) -> Next<Self> {
         let is_leased = self.is_leased(context.now);
         let is_over = self.own.lease.is_some_and(|lease| lease.kill_at <= context.now);
         match &mut self.command {
@@ -255,15 +255,15 @@ impl Running {
         if self.saves_at_interval() {
             self.own.saves.tick(context);
         }
-        Phase::Running(self)
+        Next::Stay(self)
     }
 
-    fn ordered(mut self: Box<Self>, context: &mut Context<'_>, order: Order) -> Phase {
+    fn ordered(mut self, context: &mut Context<'_>, order: Order) -> Next<Self> {
         match (&mut self.command, order) {
             (Command::Elsewhere, Order::End(_)) => {
-                return Saving::start(context, self.own, Goal::Finished, Exit::Done);
+                return Next::save(self.own, LastSave::Exit(Goal::Finished, Exit::Done));
             }
-            (Command::Elsewhere, Order::Demote) => return Saving::demote(context, self.own),
+            (Command::Elsewhere, Order::Demote) => return Next::save(self.own, LastSave::Demote),
             (Command::Up(_) | Command::Elsewhere, Order::Save) => self.own.saves.request(context),
             (Command::Up(_), Order::Pass(number)) => context.act(Action::Signal(number)),
             (Command::Up(up), Order::End(number)) => {
@@ -274,7 +274,7 @@ impl Running {
                         up.snapshot_first = Some(number);
                         up.kill_at = Some(context.now + context.settings.last_save);
                         self.own.saves.request(context);
-                        return Phase::Running(self);
+                        return Next::Stay(self);
                     }
                 }
                 if up.snapshot_first.is_none() {
@@ -284,13 +284,13 @@ impl Running {
             }
             (Command::Uncertain(_), Order::End(_)) => {
                 let why = "the cluster was unreachable, and a signal asked this agent to exit";
-                return Leaving::lost(context, self.own.epoch, why, true);
+                return Next::lost(self.own.epoch, why, true);
             }
             // The state of a crashed command is saved only if it is known to be consistent.
-            (_, Order::End(_)) => return Saving::start(context, self.own, Goal::Killed, Exit::Done),
+            (_, Order::End(_)) => return Next::save(self.own, LastSave::Exit(Goal::Killed, Exit::Done)),
             _ => {}
         }
-        Phase::Running(self)
+        Next::Stay(self)
     }
 
     /// Asks the command to stop, once the last snapshot has been saved or has failed.
@@ -303,27 +303,27 @@ impl Running {
         }
     }
 
-    fn lost(mut self: Box<Self>, context: &mut Context<'_>, why: String) -> Phase {
+    fn lost(mut self, context: &mut Context<'_>, why: String) -> Next<Self> {
         if let Command::Up(up) = &mut self.command {
             if up.lost.is_none() {
                 up.lost = Some(why);
                 context.act(Action::Kill);
             }
-            return Phase::Running(self);
+            return Next::Stay(self);
         }
         if context.settings.managed {
-            return Leaving::lost_under_manager(context, &why);
+            return Next::leave(Departure::LostUnderManager { why });
         }
-        Leaving::lost(context, self.own.epoch, &why, self.ending.is_some())
+        Next::lost(self.own.epoch, &why, self.ending.is_some())
     }
 
     /// Decides the next step after the command has exited.
-    fn ended(mut self: Box<Self>, context: &mut Context<'_>, ended: Ended, print: Option<Print>) -> Phase {
+    fn ended(mut self, context: &mut Context<'_>, ended: Ended, print: Option<Print>) -> Next<Self> {
         let Command::Up(up) = std::mem::replace(&mut self.command, Command::Elsewhere) else {
-            return Phase::Running(self);
+            return Next::Stay(self);
         };
         if let Some(why) = up.lost {
-            return Leaving::lost(context, self.own.epoch, &why, self.ending.is_some());
+            return Next::lost(self.own.epoch, &why, self.ending.is_some());
         }
         let orderly = !up.killed && !up.health.failed() && !ended.is_crash();
         let finish = Finish { ended, orderly, print };
@@ -342,7 +342,7 @@ impl Running {
             let code = ended.exit_code();
             let text = format!("the command {how}; this agent exits with code {code}");
             context.say(Topic::Ended, self.own.saves.version, text);
-            return self.give_up(context, code, &format!("it {how}"));
+            return self.give_up(code, &format!("it {how}"));
         };
         let pause = humantime::format_duration(restart.pause);
         context.say(Topic::Restarting, self.own.saves.version, format!("the command {how}: restarting in {pause}"));
@@ -350,23 +350,23 @@ impl Running {
         self.command = Command::Down(context.now + restart.pause, from);
         // Only a database is saved now, because it is consistent even after a crash.
         self.own.saves.begin(context, Goal::Killed);
-        Phase::Running(self)
+        Next::Stay(self)
     }
 
     /// Gives up after too many failures. The state is saved only if it is a database. Otherwise the next agent starts
     /// from the newest version.
-    fn give_up(self: Box<Self>, context: &mut Context<'_>, code: u8, why: &str) -> Phase {
-        Saving::give_up(context, self.own, failed(code, format!("the command failed: {why}")))
+    fn give_up(self, code: u8, why: &str) -> Next<Self> {
+        Next::save(self.own, LastSave::GiveUp(failed(code, format!("the command failed: {why}"))))
     }
 
     /// Handles a command that completed or was asked to stop.
-    fn finish(mut self: Box<Self>, context: &mut Context<'_>, finish: &Finish) -> Phase {
+    fn finish(mut self, context: &mut Context<'_>, finish: &Finish) -> Next<Self> {
         let (ended, version) = (&finish.ended, self.own.saves.version);
         let how = ended.describe();
         context.say(Topic::Ended, version, format!("the command {how}"));
         if !finish.orderly {
             let why = format!("the command {how} and did not shut down cleanly");
-            return Saving::start(context, self.own, Goal::Killed, failed(1, why));
+            return Next::save(self.own, LastSave::Exit(Goal::Killed, failed(1, why)));
         }
         if finish.is_finished() {
             context.memory.set_held(self.own.epoch, Held::Finished);
@@ -380,19 +380,19 @@ impl Running {
         } else {
             failed(1, format!("the command {how}: it has to stay in the foreground"))
         };
-        Saving::start(context, self.own, Goal::Finished, exit)
+        Next::save(self.own, LastSave::Exit(Goal::Finished, exit))
     }
 
     /// Decides the next step after the guard stopped the command, depending on whether the lease was renewed.
-    fn settle_lease(mut self: Box<Self>, context: &mut Context<'_>) -> Phase {
-        let Command::Uncertain(finish) = &self.command else { return Phase::Running(self) };
+    fn settle_lease(mut self, context: &mut Context<'_>) -> Next<Self> {
+        let Command::Uncertain(finish) = &self.command else { return Next::Stay(self) };
         let Lease { stop_at, kill_at, .. } = self.own.lease.unwrap_or_default();
         if kill_at <= context.now {
             // Another node may own it by now.
-            return Leaving::lost(context, self.own.epoch, "it could not be renewed in time", self.ending.is_some());
+            return Next::lost(self.own.epoch, "it could not be renewed in time", self.ending.is_some());
         }
         if stop_at <= context.now {
-            return Phase::Running(self);
+            return Next::Stay(self);
         }
         let finish = finish.clone();
         if self.ending.is_some() {
@@ -407,11 +407,11 @@ impl Running {
         let text = format!("the command {}; the lease was renewed after all", finish.ended.describe());
         context.say(Topic::Restarting, self.own.saves.version, text);
         self.command = Command::Down(context.now + RETRY_DELAY, From::Here);
-        Phase::Running(self)
+        Next::Stay(self)
     }
 
     /// Restarts the command from the chosen state.
-    fn relaunch(mut self: Box<Self>, context: &mut Context<'_>, from: From, seen: Option<Seen>) -> Phase {
+    fn relaunch(mut self, context: &mut Context<'_>, from: From, seen: Option<Seen>) -> Next<Self> {
         let Some(seen) = seen.filter(|seen| seen.epoch == self.own.epoch) else {
             return self.lost(context, format!("{} has another owner", context.memory.name));
         };
@@ -428,7 +428,7 @@ impl Running {
         };
         let Some(below) = back.filter(|_| head.is_some() && !self.own.saves.is_sound()) else {
             self.launch(context, self.older.filter(|_| from == From::Pinned).or(head));
-            return Phase::Running(self);
+            return Next::Stay(self);
         };
         if from == From::Older {
             // Keep the skipped version pinned, since it may not be the cause.
@@ -436,7 +436,7 @@ impl Running {
         }
         self.command = Command::GoingBack(from);
         context.act(Action::GoBack(below));
-        Phase::Running(self)
+        Next::Stay(self)
     }
 }
 

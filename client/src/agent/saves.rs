@@ -11,8 +11,8 @@ use std::time::Duration;
 use cairn_store::segment::{Ack, Version};
 
 use super::action::{Action, Topic};
+use super::context::Context;
 use super::event::{Event, Look, Print, Unsaved, Writer};
-use super::machine::Context;
 use super::pins::Good;
 use crate::backoff::Backoff;
 use crate::fault::{Fault, FileFault};

@@ -5,10 +5,11 @@ use std::time::Duration;
 use cairn_store::segment::Ack;
 
 use super::action::{Exit, Topic};
+use super::context::Context;
 use super::event::{Event, Order};
-use super::machine::{Context, Leaving, Own, Phase};
-use super::running::Running;
+use super::own::Own;
 use super::saves::{Goal, Progress};
+use super::transition::{Departure, LastSave, Next, Transition};
 use crate::api::Code;
 use crate::fault::Fault;
 
@@ -32,35 +33,27 @@ pub(super) struct Saving {
 }
 
 impl Saving {
-    pub(super) fn start(context: &mut Context<'_>, own: Own, goal: Goal, exit: Exit) -> Phase {
-        Phase::Saving(Self::begin(context, own, goal, exit))
-    }
-
-    fn begin(context: &mut Context<'_>, own: Own, goal: Goal, exit: Exit) -> Self {
+    pub(super) fn start(context: &mut Context<'_>, mut own: Own, last_save: LastSave) -> Self {
+        let demoted = matches!(last_save, LastSave::Demote);
+        let gave_up = matches!(last_save, LastSave::GiveUp(_));
+        let (goal, exit) = match last_save {
+            LastSave::Exit(goal, exit) => (goal, exit),
+            LastSave::GiveUp(exit) => (Goal::Killed, exit),
+            LastSave::Demote => (Goal::Finished, Exit::Done),
+        };
+        own.saves.begin(context, goal);
         let until = context.now + context.settings.last_save;
-        let mut saving = Self { own, goal, exit, until, retry_at: None, demoted: false, gave_up: false };
-        saving.own.saves.begin(context, goal);
-        saving
-    }
-
-    /// Starts the last save after the command has failed too often.
-    pub(super) fn give_up(context: &mut Context<'_>, own: Own, exit: Exit) -> Phase {
-        Phase::Saving(Self { gave_up: true, ..Self::begin(context, own, Goal::Killed, exit) })
-    }
-
-    /// Starts the last save for a demotion by a cluster manager.
-    pub(super) fn demote(context: &mut Context<'_>, own: Own) -> Phase {
-        Phase::Saving(Self { demoted: true, ..Self::begin(context, own, Goal::Finished, Exit::Done) })
+        Self { own, goal, exit, until, retry_at: None, demoted, gave_up }
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
         self.retry_at
     }
 
-    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Phase {
+    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Next<Self> {
         match event {
             Event::Renewed(lease) => self.own.lease = Some(lease),
-            Event::LeaseLost(fault) => return self.lost(context, &fault),
+            Event::LeaseLost(fault) => return self.lost(&fault),
             Event::Order(Order::End(_)) => self.demoted = false,
             Event::Order(Order::Cancel) => return self.leave(context, Some("the order timed out".into())),
             Event::Tick if self.retry_at.is_some_and(|at| at <= context.now) => {
@@ -71,19 +64,19 @@ impl Saving {
                 Progress::Pending => {}
                 Progress::Done => return self.leave(context, None),
                 Progress::Held(why) => return self.leave(context, Some(why.into())),
-                Progress::Lost(fault) => return self.lost(context, &fault),
+                Progress::Lost(fault) => return self.lost(&fault),
                 Progress::Failed(fault) => return self.failed(context, &fault),
             },
         }
-        Phase::Saving(self)
+        Next::Stay(self)
     }
 
-    fn lost(self, context: &mut Context<'_>, fault: &Fault) -> Phase {
+    fn lost(self, fault: &Fault) -> Next<Self> {
         let why = format!("the last save was refused: {fault}");
-        Leaving::lost(context, self.own.epoch, &why, !self.demoted)
+        Next::lost(self.own.epoch, &why, !self.demoted)
     }
 
-    fn failed(mut self, context: &mut Context<'_>, fault: &Fault) -> Phase {
+    fn failed(mut self, context: &mut Context<'_>, fault: &Fault) -> Next<Self> {
         if self.accept_fewer_copies(context, fault) {
             self.own.saves.begin(context, self.goal);
         } else if may_pass(fault) && context.now < self.until {
@@ -91,7 +84,7 @@ impl Saving {
         } else {
             return self.leave(context, Some(fault.to_string()));
         }
-        Phase::Saving(self)
+        Next::Stay(self)
     }
 
     /// Lowers the acknowledgement level after a durability error, and returns whether it did. Saving the last state
@@ -110,21 +103,21 @@ impl Saving {
     }
 
     /// Releases the name. `unsaved` is the reason why the last state was not saved, if it was not.
-    fn leave(mut self, context: &mut Context<'_>, unsaved: Option<String>) -> Phase {
+    fn leave(mut self, context: &mut Context<'_>, unsaved: Option<String>) -> Next<Self> {
         let Some(why) = unsaved else {
-            return if self.demoted { Leaving::stand_by(context) } else { Leaving::exit(context, self.exit) };
+            return Next::leave(if self.demoted { Departure::Standby } else { Departure::Exit(self.exit) });
         };
         if self.gave_up {
             context.memory.set_outdated(self.own.epoch);
             context.write();
-            return Leaving::exit(context, self.exit);
+            return Next::leave(Departure::Exit(self.exit));
         }
         let unsaved = format!("the last state could not be saved: {why}");
         if self.demoted {
             // The application has exited, but its state exists only here. The cluster manager must decide.
             context.say(Topic::SaveFailed, self.own.saves.version, unsaved);
             self.own.saves.ack = None;
-            return Running::start(context, self.own);
+            return Next::Enter(Transition::Running(self.own));
         }
         let hint = format!(
             "it is at {}; start an agent on this machine to continue from it",
@@ -137,7 +130,7 @@ impl Saving {
             }
             fault @ Exit::Fault(_) => fault,
         };
-        Leaving::exit(context, exit)
+        Next::leave(Departure::Exit(exit))
     }
 }
 

@@ -9,12 +9,10 @@ use std::time::Duration;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
-use super::claimed::Claimed;
-use super::event::{Event, Order, Seen};
-use super::expecting::Expecting;
-use super::machine::{Context, Phase, RETRY_DELAY};
-use super::mark::Here;
+use super::context::{Context, RETRY_DELAY};
+use super::event::{Event, Here, Order, Seen};
 use super::pins::{Good, STEADY};
+use super::transition::{Next, Transition};
 use crate::api::{Code, Error};
 use crate::fault::Fault;
 
@@ -115,7 +113,7 @@ impl Standby {
         }
     }
 
-    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Phase {
+    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Next<Self> {
         if let Event::Order(order) = event {
             return self.ordered(context, order);
         }
@@ -146,25 +144,20 @@ impl Standby {
                 self.claim(context, Some(epoch), here);
             }
             (Step::Claiming(_, here), Event::Claimed { epoch, head }) => {
-                context.epoch = Some(epoch);
                 if matches!(here, Here::Ours { .. }) {
                     context.memory.set_claimed(epoch);
                     context.write();
                 }
-                let phase = Claimed::start(context, epoch, head, here);
-                return match self.leaving {
-                    None => phase,
-                    Some(order) => phase.handle(context, Event::Order(order)),
-                };
+                return Next::Forward(Transition::Claimed { epoch, head, here }, self.leaving);
             }
             (Step::Claiming(epoch, _), Event::Refused(fault)) => return self.refused(context, epoch, fault),
             (_, Event::Failed(fault)) => return self.failed(context, fault),
             (step, _) => self.step = step,
         }
-        Phase::Standby(self)
+        Next::Stay(self)
     }
 
-    fn ordered(mut self, context: &mut Context<'_>, order: Order) -> Phase {
+    fn ordered(mut self, context: &mut Context<'_>, order: Order) -> Next<Self> {
         let is_claiming = matches!(self.step, Step::Claiming(..));
         match order {
             Order::End(_) | Order::Demote if is_claiming || self.resumed => self.leaving = Some(order),
@@ -173,7 +166,7 @@ impl Standby {
                 if let Some(Order::End(_)) = self.leaving.take() {
                     let hint = format!("it is at {}", context.settings.state.display());
                     let message = "the state that a killed agent left could not be saved".into();
-                    return context.exit(Exit::Failed { code: 1, message, hint });
+                    return Next::exit(Exit::Failed { code: 1, message, hint });
                 }
             }
             Order::Cancel if is_claiming => {
@@ -191,18 +184,18 @@ impl Standby {
             Order::Demote | Order::Cancel => self.promoted = !context.settings.managed,
             Order::Save | Order::Pass(_) => {}
         }
-        Phase::Standby(self)
+        Next::Stay(self)
     }
 
     /// Exits, or stops trying to claim the name. This agent does not own it and has nothing to save.
-    fn leave(mut self, context: &mut Context<'_>, order: Order) -> Phase {
+    fn leave(mut self, context: &mut Context<'_>, order: Order) -> Next<Self> {
         if let Order::End(_) = order {
             context.say(Topic::Ended, None, "exited while on standby");
-            return context.exit(Exit::Done);
+            return Next::exit(Exit::Done);
         }
         self.promoted = false;
         self.look(context, false);
-        Phase::Standby(self)
+        Next::Stay(self)
     }
 
     fn look(&mut self, context: &mut Context<'_>, wait: bool) {
@@ -212,7 +205,7 @@ impl Standby {
     }
 
     /// Decides what to do about the name.
-    fn seen(mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) -> Phase {
+    fn seen(mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) -> Next<Self> {
         self.failing_since = None;
         let here = if context.settings.managed { self.under_manager(seen.as_ref(), here) } else { here };
         if let Some(order) = self.leaving.take_if(|_| !self.resumed) {
@@ -222,11 +215,11 @@ impl Standby {
         match (turn, &seen) {
             (Turn::Follow, Some(other)) if !context.settings.standby && !context.settings.managed => {
                 let error = leased(context, other, here);
-                return context.exit(Exit::Fault(error.into()));
+                return Next::exit(Exit::Fault(error.into()));
             }
             (Turn::Follow, other) => self.follow(context, other.as_ref(), here),
             (Turn::Claim(_), None) if context.settings.managed && here == Here::Nothing => {
-                return Expecting::start(context);
+                return Next::Enter(Transition::Expecting);
             }
             (Turn::Claim(delay), _) => {
                 let register_at = self.register_at(context, seen.as_ref(), here);
@@ -240,7 +233,7 @@ impl Standby {
                 }
             }
         }
-        Phase::Standby(self)
+        Next::Stay(self)
     }
 
     /// Reclassifies the state at the path under a cluster manager. A promotion starts from the newest version, not
@@ -287,7 +280,7 @@ impl Standby {
         if self.promoted && context.settings.managed {
             context.say_once(Topic::Waiting, seen.head, leased(context, seen, Here::Nothing).message);
         }
-        let owner = owner_of(seen);
+        let owner = seen.owner_name();
         let state = context.settings.state.display();
         let text = match here {
             Here::Foreign if !context.settings.managed => format!(
@@ -323,7 +316,7 @@ impl Standby {
         context.act(Action::Claim { if_epoch });
     }
 
-    fn refused(mut self, context: &mut Context<'_>, epoch: Option<Epoch>, fault: Fault) -> Phase {
+    fn refused(mut self, context: &mut Context<'_>, epoch: Option<Epoch>, fault: Fault) -> Next<Self> {
         if let Some(order) = self.leaving.take_if(|_| !self.resumed) {
             return self.leave(context, order);
         }
@@ -332,13 +325,13 @@ impl Standby {
         self.refusals += 1;
         if !context.settings.standby && !context.settings.managed {
             if again {
-                return context.exit(Exit::Fault(fault));
+                return Next::exit(Exit::Fault(fault));
             }
             if self.refusals >= REFUSALS_MAX {
                 let message = format!("other nodes keep claiming {}", context.memory.name);
                 let error = Error::new(Code::Conflict, message);
                 let hint = "use --standby on every node, so that they wait for each other";
-                return context.exit(Exit::Fault(error.hint(hint).into()));
+                return Next::exit(Exit::Fault(error.hint(hint).into()));
             }
         }
         if again {
@@ -347,11 +340,11 @@ impl Standby {
         } else {
             self.look(context, false);
         }
-        Phase::Standby(self)
+        Next::Stay(self)
     }
 
     /// Handles a failed request. A standby retries all transient errors, including local disk errors.
-    fn failed(mut self, context: &mut Context<'_>, fault: Fault) -> Phase {
+    fn failed(mut self, context: &mut Context<'_>, fault: Fault) -> Next<Self> {
         if let Some(order) = self.leaving.take_if(|_| !self.resumed) {
             return self.leave(context, order);
         }
@@ -361,11 +354,11 @@ impl Standby {
             // The promotion fails, and the agent returns to standby.
             self.promoted = false;
         } else if over || !context.may_pass(&fault) {
-            return context.exit(Exit::Fault(fault));
+            return Next::exit(Exit::Fault(fault));
         }
         context.say_once(Topic::Waiting, None, format!("retrying after an error: {fault}"));
         self.step = Step::Pausing(context.now + RETRY_DELAY);
-        Phase::Standby(self)
+        Next::Stay(self)
     }
 }
 
@@ -397,15 +390,12 @@ fn turn(seen: Option<&Seen>) -> Turn {
     Turn::Claim(DELAY_PER_MISSING_VERSION * u32::try_from(missing).unwrap_or(u32::MAX))
 }
 
-pub(super) fn owner_of(seen: &Seen) -> String {
-    seen.owner.as_ref().map_or_else(|| "no node".into(), ToString::to_string)
-}
-
 fn leased(context: &Context<'_>, seen: &Seen, here: Here) -> Error {
     let left = Duration::from_millis(u64::try_from(seen.lease.unwrap_or_default().as_millis()).unwrap_or(u64::MAX));
     let (name, state) = (&context.memory.name, context.settings.state.display());
     let untouched = if here == Here::Nothing { String::new() } else { format!("; {state} was left as it is") };
     let left = humantime::format_duration(left);
-    let message = format!("{name} is owned by node {} under a lease for another {left}{untouched}", owner_of(seen));
+    let message =
+        format!("{name} is owned by node {} under a lease for another {left}{untouched}", seen.owner_name());
     Error::new(Code::Conflict, message).hint("use --standby to wait and take over when the lease expires")
 }

@@ -1,0 +1,105 @@
+//! The state that outlives a phase and an ownership.
+
+use std::collections::BTreeSet;
+
+use cairn_store::digest::Digest;
+use cairn_store::name::Name;
+use cairn_store::segment::{Epoch, Version};
+
+use super::mark::{Held, Mark};
+
+/// The name, and the mark next to the path.
+#[derive(Debug)]
+pub(super) struct Memory {
+    pub(super) name: Name,
+    pub(super) mark: Option<Mark>,
+    written: Option<Mark>,
+    /// Whether the first standby claims the name again. See [`Settings::resumed`].
+    pub(super) resumed: bool,
+    /// The reason why the last order has not completed, or why the ownership ended.
+    pub(super) trouble: Option<String>,
+}
+
+impl Memory {
+    pub(super) fn new(name: Name, mark: Option<Mark>, resumed: bool) -> Self {
+        Self { name, written: mark.clone(), mark, resumed, trouble: None }
+    }
+
+    /// Returns the mark if it has changed since it was last written, and records it as written.
+    pub(super) fn take_unwritten(&mut self) -> Option<Mark> {
+        let mark = self.mark.clone().filter(|_| self.mark != self.written)?;
+        self.written = Some(mark.clone());
+        Some(mark)
+    }
+
+    /// Returns the versions that this agent has pinned.
+    pub(super) fn pins(&self) -> BTreeSet<Version> {
+        self.mark.as_ref().map(|mark| mark.pins.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn set_pins(&mut self, pins: BTreeSet<Version>) {
+        if let Some(mark) = &mut self.mark {
+            mark.pins = pins;
+        }
+    }
+
+    /// Records the newest pinned version that is known to be good.
+    pub(super) fn set_good(&mut self, good: Option<Version>) {
+        if let Some(mark) = &mut self.mark {
+            mark.good = good;
+        }
+    }
+
+    /// Records that the newest version takes precedence over the state at the path.
+    pub(super) fn set_outdated(&mut self, epoch: Epoch) {
+        self.set(epoch, Held::Copy, None);
+    }
+
+    /// Records that the state at the path belongs to this epoch and was last written by a command.
+    pub(super) fn set_held(&mut self, epoch: Epoch, held: Held) {
+        self.set(epoch, held, None);
+    }
+
+    /// Records that a version is about to replace the state at the path.
+    pub(super) fn expect_copy(&mut self, epoch: Epoch) {
+        if self.mark.as_ref().is_none_or(|mark| mark.held != Held::Copy) {
+            self.set(epoch, Held::Copy, None);
+        }
+    }
+
+    /// Records that a version was written to the path.
+    pub(super) fn set_copy(&mut self, digest: Option<Digest>) {
+        if let Some(mark) = self.mark.as_mut().filter(|mark| mark.held == Held::Copy && digest.is_some()) {
+            mark.digest = digest;
+        }
+    }
+
+    /// Records that a claim is being sent in this epoch, so the next epoch may be this agent's.
+    pub(super) fn set_claiming(&mut self, epoch: Option<Epoch>) {
+        if let Some(mark) = &mut self.mark {
+            (mark.epoch, mark.claiming) = (epoch.unwrap_or(mark.epoch), true);
+        }
+    }
+
+    /// Records that the name is owned in this epoch and the state at the path is still the newest.
+    pub(super) fn set_claimed(&mut self, epoch: Epoch) {
+        if let Some(mark) = &mut self.mark {
+            (mark.epoch, mark.claiming) = (epoch, false);
+        }
+    }
+
+    /// Records the path's fingerprint when a snapshot was saved. Until it changes, the path is older than the newest
+    /// version.
+    pub(super) fn set_snapshot(&mut self, content: u64) {
+        if let Some(mark) = &mut self.mark {
+            mark.snapshot = Some(content);
+        }
+    }
+
+    fn set(&mut self, epoch: Epoch, held: Held, digest: Option<Digest>) {
+        let before = self.mark.take();
+        let (good, snapshot, pins) = before.map(|mark| (mark.good, mark.snapshot, mark.pins)).unwrap_or_default();
+        let name = self.name.clone();
+        self.mark = Some(Mark { name, epoch, claiming: false, held, digest, good, snapshot, pins });
+    }
+}
