@@ -26,11 +26,12 @@ use rustix::fs::{fstatvfs, syncfs};
 
 use crate::database;
 use crate::fault::FileFault;
-use crate::part::{discard, folder_of, rename_new};
+use crate::files::{folder_of, rename_new};
+use crate::temporary::discard;
 use crate::tree::check_unmounted;
 use crate::tree::walk::walk;
 
-pub use crate::part::{sync_folder_of, taken};
+pub use crate::files::{sync_folder_of, taken};
 pub use replaced::Replaced;
 
 /// File name suffix of a copy.

@@ -23,15 +23,15 @@ use cairn_store::segment::{Kind, Version};
 use rustix::fs::{Access, AtFlags, CWD, accessat, ioctl_ficlone};
 use tokio::sync::mpsc;
 
-use crate::api::{Error, Loaded};
+use crate::api::{Code, Error, Loaded};
 use crate::aside::Replaced;
 use crate::blocking::{StopOnDrop, blocking};
 use crate::dial::Client;
 use crate::fault::{Fault, FileFault};
 use crate::fetch::{Fetch, FetchError, Range, Wanted};
-use crate::load::corrupt;
+use crate::files::{check_room, folder_of, taken};
 use crate::observe::{Observer, Phase, Step};
-use crate::part::{Part, check_room, folder_of, taken};
+use crate::part::Part;
 use crate::retry::{Failure, Retry};
 use crate::spool::Spool;
 use crate::tree::check_unmounted;
@@ -199,6 +199,13 @@ pub(crate) fn check_range(range: Option<Range>, name: &Name, size: u64) -> Resul
         range.end()
     );
     Err(Fault::invalid(message, "request a range within that size"))
+}
+
+/// Returns the error for a version that failed verification.
+fn corrupt(name: &Name, version: Version, why: &str) -> Fault {
+    Error::new(Code::Corrupt, format!("version {version} of {name} failed verification: {why}"))
+        .hint("run `cairn show` to see which nodes hold copies")
+        .into()
 }
 
 impl Delivery {

@@ -47,7 +47,8 @@
 // - `agent`: the state machine of the failover agent. `status`: the file in which it reports unsaved state.
 // - `backup`: backing up a cluster's metadata and restoring it into another cluster.
 // - `part`: atomic creation of files and directories. `aside`: backup copies of what they replace.
-// - `tree`: packing a directory into a tar stream and unpacking it.
+// - `temporary`: the names and the removal of temporary files.
+// - `tree`: packing a directory into a tar stream and unpacking it. `files`: basic file system operations.
 // - `database`: recognising SQLite databases. `writers`: detecting files that are open for writing.
 // - `fault`: errors from requests and from local files. `hangup`: handling of SIGHUP.
 
@@ -79,6 +80,7 @@ mod facade;
 pub mod fault;
 #[doc(hidden)]
 pub mod fetch;
+mod files;
 #[doc(hidden)]
 pub mod hangup;
 #[doc(hidden)]
@@ -106,6 +108,7 @@ pub mod spool;
 pub mod standby;
 #[doc(hidden)]
 pub mod status;
+mod temporary;
 #[doc(hidden)]
 pub mod tree;
 #[doc(hidden)]

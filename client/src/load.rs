@@ -258,10 +258,3 @@ fn delivery_of(loaded: Loaded, delivered: Result<(), Undelivered>) -> Result<Loa
         Err(fault) => Err(fault),
     }
 }
-
-/// Returns the error for a version that failed verification.
-pub(crate) fn corrupt(name: &Name, version: Version, why: &str) -> Fault {
-    Error::new(Code::Corrupt, format!("version {version} of {name} failed verification: {why}"))
-        .hint("run `cairn show` to see which nodes hold copies")
-        .into()
-}

@@ -10,13 +10,9 @@ use cairn_store::disk::SequentialFile;
 use rustix::fs::{OFlags, ioctl_ficlone};
 
 use crate::fault::{Fault, FileFault};
-use crate::part::check_room;
+use crate::files::check_room;
 
-/// Size of the copy buffer, in bytes.
-pub const BUFFER_BYTES: usize = 1 << 20;
-
-/// A progress callback that receives the number of bytes copied so far. Returning an error aborts the copy.
-pub type Report<'a> = dyn FnMut(u64) -> io::Result<()> + 'a;
+pub use crate::files::{BUFFER_BYTES, Report};
 
 /// The metadata by which a change to a file is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

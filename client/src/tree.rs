@@ -6,6 +6,7 @@
 //! - `walk`: walks a directory through directory descriptors.
 //! - `extent`: the data extents of a sparse file.
 //! - `mounts`: detects mount points in a directory. `remove`: removes a tree.
+//! - `fingerprint`: detects whether a loaded directory was modified.
 //! - `time`: nanosecond timestamps in pax format.
 //!
 //! The stream is GNU tar, which standard tools can read. Names are raw bytes, and long names use `L` and `K` entries.
@@ -21,6 +22,7 @@
 
 mod entry;
 mod extent;
+mod fingerprint;
 mod mounts;
 mod pack;
 mod remove;
@@ -28,6 +30,7 @@ mod time;
 mod unpack;
 pub(crate) mod walk;
 
+pub(crate) use fingerprint::Fingerprint;
 pub use mounts::check_unmounted;
 pub use pack::pack;
 #[doc(hidden)]

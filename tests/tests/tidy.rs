@@ -45,8 +45,8 @@ const UNSAFE: [&str; 1] = ["client/src/writers.rs"];
 /// Maximum number of lines in a source file, not counting its tests.
 const LINES_MAX: usize = 500;
 
-/// The libraries whose imports are checked for circles. `client` is absent: the files of its `agent` form a circle.
-const LAYERED: [&str; 2] = ["store", "node"];
+/// The libraries whose imports are checked for circles.
+const LAYERED: [&str; 3] = ["store", "client", "node"];
 
 /// Maximum number of files that import each other in a circle.
 const CIRCLE_MAX: usize = 4;

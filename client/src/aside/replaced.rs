@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{files_of, remove_copy};
 use crate::database::{INDEX, with_end};
-use crate::part::Fingerprint;
+use crate::tree::Fingerprint;
 
 /// Records where the previous content of an output was kept. Clones share the record.
 #[derive(Clone, Debug, Default)]

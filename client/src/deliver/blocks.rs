@@ -11,7 +11,8 @@ use tokio::sync::mpsc;
 use super::Output;
 use crate::aside::Replaced;
 use crate::fault::{Fault, FileFault};
-use crate::part::{Part, PartFolder, check_room};
+use crate::files::check_room;
+use crate::part::{Part, PartFolder};
 use crate::tree;
 
 /// Writes the received blocks, `length` bytes in total, to the output. Publishes the result after the empty block

@@ -14,7 +14,7 @@ use crate::api::Hello;
 use crate::blocking::blocking;
 use crate::dial::Client;
 use crate::fault::{Fault, FileFault};
-use crate::part::folder_of;
+use crate::files::folder_of;
 use crate::spool::Spool;
 
 /// Time-out of the hello to a node that is not among the client's endpoints.

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, OFlags, RenameFlags, renameat_with, syncfs};
 
-use super::{
-    END, Fingerprint, TRIES, abandoned, beside, discard, folder_of, swept_repeatedly, sync_folder_of, taken,
-};
+use super::{TRIES, swept_repeatedly};
 use crate::aside::{Replaced, free_replaced, put_aside};
 use crate::database;
 use crate::fault::{Fault, FileFault};
-use crate::tree::{check_unmounted, remove};
+use crate::files::{folder_of, sync_folder_of, taken};
+use crate::temporary::{self, discard};
+use crate::tree::{Fingerprint, check_unmounted, remove};
 
 /// A temporary directory next to its destination, private to this user. It is removed if dropped before it is
 /// published.
@@ -29,16 +29,16 @@ impl PartFolder {
     /// Creates an empty temporary directory.
     pub(crate) fn create(target: &Path) -> Result<Self, FileFault> {
         let failed = |error: io::Error| FileFault::new("write to", target, &error);
-        abandoned::sweep(folder_of(target));
+        temporary::sweep(folder_of(target));
         for _ in 0..TRIES {
-            let path = beside(target, END);
+            let path = temporary::part_path(target);
             fs::DirBuilder::new().mode(0o700).create(&path).map_err(failed)?;
             let held = match File::open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 opened => opened.map_err(failed)?,
             };
             let part = Self { path, target: target.into(), held };
-            if abandoned::hold(&part.held).map_err(failed)? {
+            if temporary::hold(&part.held).map_err(failed)? {
                 return Ok(part);
             }
         }

@@ -2,6 +2,8 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
+use uuid::Uuid;
+
 use super::*;
 use crate::aside::Replaced;
 

@@ -9,7 +9,8 @@ use rustix::fs::{Access, AtFlags, CWD, Mode, accessat};
 use rustix::process::geteuid;
 
 use crate::fault::{Fault, FileFault};
-use crate::part::{Part, folder_of, rename_new};
+use crate::files::{folder_of, rename_new};
+use crate::part::Part;
 use crate::source::SourceFile;
 
 /// The original path and metadata of a moved file.

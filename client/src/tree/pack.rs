@@ -21,7 +21,7 @@ use super::{
 };
 use crate::database::Databases;
 use crate::fault::{Fault, FileFault};
-use crate::source::{BUFFER_BYTES, Report};
+use crate::files::{BUFFER_BYTES, Report};
 
 /// Size of a header's name field, in bytes.
 const FIELD_BYTES: usize = 100;

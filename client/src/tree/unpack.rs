@@ -18,7 +18,7 @@ use super::entry::{Entry, Extras, What, bad, shown};
 use super::extent::{self, Extent};
 use super::{DEPTH_MAX, FILE_BITS, FOLDER_BITS};
 use crate::fault::{Cause, FileFault};
-use crate::source::BUFFER_BYTES;
+use crate::files::BUFFER_BYTES;
 
 /// Unpacks `stream` into the empty directory `root`. `root_path` is used in error messages.
 pub fn unpack(stream: &mut dyn Read, root: &OwnedFd, root_path: &Path) -> Result<(), FileFault> {

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use rustix::fs::{FileType, Stat, XattrFlags, fsetxattr, lgetxattr};
 
-use crate::tree::walk::walk;
+use super::walk::walk;
 
 /// Name of the extended attribute.
 const ATTRIBUTE: &str = "user.cairn.loaded";
@@ -25,7 +25,7 @@ pub(crate) struct Fingerprint([u8; 32]);
 impl Fingerprint {
     /// Computes the fingerprint of a directory tree. Never follows links.
     #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
-    pub(super) fn of(root: &Path) -> io::Result<Self> {
+    pub(crate) fn of(root: &Path) -> io::Result<Self> {
         if !fs::symlink_metadata(root)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
@@ -52,12 +52,12 @@ impl Fingerprint {
     }
 
     /// Stores the fingerprint on the directory. Fails if the file system has no extended attributes.
-    pub(super) fn store(&self, folder: &OwnedFd) -> io::Result<()> {
+    pub(crate) fn store(&self, folder: &OwnedFd) -> io::Result<()> {
         Ok(fsetxattr(folder, ATTRIBUTE, &self.0, XattrFlags::empty())?)
     }
 
     /// Reads the fingerprint stored on a directory.
-    pub(super) fn stored(folder: &Path) -> Option<Self> {
+    pub(crate) fn stored(folder: &Path) -> Option<Self> {
         let mut hash = [0; 32];
         let length = lgetxattr(folder, ATTRIBUTE, &mut hash).ok()?;
         (length == hash.len()).then_some(Self(hash))

@@ -1,0 +1,68 @@
+//! Basic file system operations and definitions that the modules for local files share.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, RenameFlags, fstatvfs, renameat_with};
+use rustix::io::Errno;
+
+use crate::fault::{Fault, FileFault};
+
+/// Size of the copy buffer, in bytes.
+pub const BUFFER_BYTES: usize = 1 << 20;
+
+/// A progress callback that receives the number of bytes copied so far. Returning an error aborts the copy.
+pub type Report<'a> = dyn FnMut(u64) -> io::Result<()> + 'a;
+
+/// Syncs the directory that contains `target`.
+///
+/// # Errors
+/// The directory cannot be opened or synced.
+pub fn sync_folder_of(target: &Path) -> Result<(), FileFault> {
+    let folder = folder_of(target);
+    match File::open(folder).and_then(|folder| folder.sync_all()) {
+        // Some file systems cannot sync a directory. The files in it are durable regardless.
+        Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(FileFault::new("sync", folder, &error)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the error for a path that is in use.
+pub fn taken(path: &Path) -> Fault {
+    let hint = if fs::symlink_metadata(path).is_ok_and(|there| there.is_dir()) {
+        // Strip a trailing slash.
+        let name: PathBuf = path.components().collect();
+        format!("choose another path; with --force the directory is kept as {}.replaced", name.display())
+    } else {
+        "choose another path; --force overwrites the file".to_owned()
+    };
+    Fault::invalid(format!("{} already exists", path.display()), hint)
+}
+
+/// Checks that the file system of `file` has `bytes` free. Filling it up to find out would harm its other users.
+pub(crate) fn check_room(file: &File, bytes: u64) -> io::Result<()> {
+    let disk = fstatvfs(file)?;
+    // Some file systems report no sizes.
+    let is_short = disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < bytes;
+    if is_short { Err(Errno::NOSPC.into()) } else { Ok(()) }
+}
+
+/// Returns the directory that contains `path`.
+pub(crate) fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Renames `from` to `to`, and fails if `to` exists.
+pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        // Some file systems do not support the flag. Check first instead.
+        Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {
+            if fs::symlink_metadata(to).is_ok() {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
+            fs::rename(from, to)
+        }
+        done => Ok(done?),
+    }
+}
