@@ -8,11 +8,12 @@ use std::time::Duration;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
-use super::context::{Context, RETRY_DELAY, STALLED_MAX};
+use super::context::{Context, RETRY_BACKOFF, STALLED_MAX};
 use super::event::{Event, Here, Lease, Order};
 use super::own::Own;
 use super::saves::{Goal, Progress};
 use super::transition::{Departure, LastSave, Next, Transition};
+use crate::backoff::Backoff;
 use crate::fault::Fault;
 
 /// The phase between a successful claim and the start of the command.
@@ -25,6 +26,7 @@ pub(super) struct Claimed {
     begun: Duration,
     /// Time at which the takeover is abandoned if it makes no progress.
     until: Duration,
+    backoff: Backoff,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +47,8 @@ impl Claimed {
         if let Here::Ours { doubtful } = here {
             own.saves.set_doubtful(doubtful);
         }
-        let claimed = Self { own, step: Step::Settling, here, begun: context.now, until: context.now + STALLED_MAX };
-        claimed.prepare(context)
+        let until = context.now + STALLED_MAX;
+        Self { own, step: Step::Settling, here, begun: context.now, until, backoff: RETRY_BACKOFF }.prepare(context)
     }
 
     /// Starts the remaining work before the command can run.
@@ -93,7 +95,7 @@ impl Claimed {
             (Step::Receiving, Event::Received { version, print, .. }) => {
                 if version < self.own.saves.version {
                     // A newer version is committed, but this node had not seen it when it loaded.
-                    self.step = Step::Pausing(context.now + RETRY_DELAY);
+                    self.step = Step::Pausing(context.now + self.backoff.next_delay());
                     return Next::Stay(self);
                 }
                 self.own.saves.version = version;
@@ -137,7 +139,7 @@ impl Claimed {
         let may_wait = !context.settings.managed || fault.retryable();
         if may_wait && context.may_pass(&fault) && context.now < self.until {
             context.say_once(Topic::Waiting, self.own.saves.version, format!("retrying after an error: {fault}"));
-            self.step = Step::Pausing(context.now + RETRY_DELAY);
+            self.step = Step::Pausing(context.now + self.backoff.next_delay());
             return Next::Stay(self);
         }
         if context.settings.managed || context.may_pass(&fault) && context.settings.standby {

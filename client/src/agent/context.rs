@@ -8,10 +8,11 @@ use super::action::{Action, Note, Topic};
 use super::memory::Memory;
 use super::settings::Settings;
 use crate::api::Code;
+use crate::backoff::Backoff;
 use crate::fault::Fault;
 
 /// Delay before retrying after a cluster or file system error.
-pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(1));
 /// Time for which a takeover or a rollback that makes no progress is retried.
 pub(super) const STALLED_MAX: Duration = Duration::from_secs(30);
 

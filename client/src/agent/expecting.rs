@@ -8,11 +8,15 @@ use std::time::Duration;
 use cairn_store::segment::Epoch;
 
 use super::action::{Action, Exit, Topic};
-use super::context::{Context, RETRY_DELAY};
+use super::context::{Context, RETRY_BACKOFF};
 use super::event::{Event, Here, Order, Seen};
 use super::mark::Held;
 use super::own::Own;
 use super::transition::{Departure, Next, Transition};
+use crate::backoff::Backoff;
+
+/// Interval between checks of the path, if no save interval is set.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The phase of a promoted agent that has no state yet.
 #[derive(Debug)]
@@ -20,6 +24,7 @@ pub(super) struct Expecting {
     step: Step,
     /// The order that ends the promotion. Any state that exists by then is saved first.
     leaving: Option<Order>,
+    backoff: Backoff,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +43,7 @@ impl Expecting {
         let name = &context.memory.name;
         let text = format!("{name} has no state yet: the application creates the first one");
         context.say(Topic::Claimed, None, text);
-        Self { step: Step::Looking, leaving: None }.pause(context)
+        Self { step: Step::Looking, leaving: None, backoff: RETRY_BACKOFF }.pause(context)
     }
 
     /// Returns whether an order is ending the promotion.
@@ -77,7 +82,7 @@ impl Expecting {
             (Step::Claiming, Event::Refused(_)) => self.look(context),
             (_, Event::Failed(fault)) => {
                 context.say_once(Topic::Waiting, None, format!("retrying after an error: {fault}"));
-                self.step = Step::Pausing(context.now + RETRY_DELAY);
+                self.step = Step::Pausing(context.now + self.backoff.next_delay());
             }
             _ => {}
         }
@@ -90,7 +95,7 @@ impl Expecting {
     }
 
     fn pause(mut self, context: &Context<'_>) -> Self {
-        self.step = Step::Pausing(context.now + context.settings.every.unwrap_or(RETRY_DELAY));
+        self.step = Step::Pausing(context.now + context.settings.every.unwrap_or(CHECK_INTERVAL));
         self
     }
 

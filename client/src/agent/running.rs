@@ -12,7 +12,7 @@ use cairn_store::segment::Version;
 use rustix::process::Signal;
 
 use super::action::{Action, Exit, Topic};
-use super::context::{Context, RETRY_DELAY, STALLED_MAX};
+use super::context::{Context, RETRY_BACKOFF, STALLED_MAX};
 use super::event::{Ended, Event, Lease, Order, Print, Seen};
 use super::health::Health;
 use super::mark::Held;
@@ -21,6 +21,7 @@ use super::pins::STEADY;
 use super::restarts::{From, Restarts};
 use super::saves::{Goal, Progress};
 use super::transition::{Departure, LastSave, Next};
+use crate::backoff::Backoff;
 
 /// The phase in which the agent supervises the command.
 #[derive(Debug)]
@@ -34,6 +35,8 @@ pub(super) struct Running {
     older: Option<Version>,
     /// Time since which loading an older version has been failing.
     stalled_since: Option<Duration>,
+    /// Delays of a restart that the cluster or the disk holds up. `restarts` has those for a failed command.
+    backoff: Backoff,
 }
 
 #[derive(Debug)]
@@ -91,8 +94,15 @@ impl Running {
     pub(super) fn start(context: &mut Context<'_>, own: Own) -> Self {
         let (settings, version) = (context.settings, own.saves.version);
         let restarts = Restarts::new(settings.restarts);
-        let mut running =
-            Self { own, restarts, command: Command::Elsewhere, ending: None, older: None, stalled_since: None };
+        let mut running = Self {
+            own,
+            restarts,
+            command: Command::Elsewhere,
+            ending: None,
+            older: None,
+            stalled_since: None,
+            backoff: RETRY_BACKOFF,
+        };
         running.own.saves.schedule(context);
         if settings.managed {
             context.memory.set_held(running.own.epoch, Held::Running);
@@ -189,7 +199,7 @@ impl Running {
             // The cluster is unreachable. Restart with what is known, unless the path may be empty.
             (Command::Looking(from), Event::Failed(_)) => {
                 if self.stalled_since.is_some() {
-                    self.command = Command::Down(context.now + RETRY_DELAY, *from);
+                    self.command = Command::Down(context.now + self.backoff.next_delay(), *from);
                 } else {
                     self.launch(context, self.own.saves.version);
                 }
@@ -211,7 +221,7 @@ impl Running {
                     return self.give_up(1, &why);
                 }
                 context.say_once(Topic::Waiting, self.own.saves.version, why);
-                self.command = Command::Down(context.now + RETRY_DELAY, from);
+                self.command = Command::Down(context.now + self.backoff.next_delay(), from);
             }
             (_, event) => {
                 let progress = self.own.saves.handle(context, event);
@@ -406,7 +416,7 @@ impl Running {
         }
         let text = format!("the command {}; the lease was renewed after all", finish.ended.describe());
         context.say(Topic::Restarting, self.own.saves.version, text);
-        self.command = Command::Down(context.now + RETRY_DELAY, From::Here);
+        self.command = Command::Down(context.now + self.backoff.next_delay(), From::Here);
         Next::Stay(self)
     }
 

@@ -20,6 +20,8 @@ use crate::status::overdue_after;
 
 /// Maximum delay before a failed save is retried.
 const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Delay before a failed update of the pins is retried.
+const TIDY_BACKOFF: Backoff = Backoff::constant(RETRY_MAX);
 /// Maximum interval between reports of an overdue change. The interval doubles after each report.
 const REPORT_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of distinct error codes that are counted.
@@ -87,13 +89,16 @@ pub(super) struct Saves {
     sound: bool,
     /// Time at which a failed update of the pins is retried.
     tidy_at: Duration,
+    tidy_backoff: Backoff,
+    /// Delays before a failed save is retried.
+    backoff: Backoff,
     /// The copies to wait for, if fewer than the user chose.
     pub(super) ack: Option<Ack>,
     pub(super) unsaved: Changes,
 }
 
 impl Saves {
-    pub(super) fn new(version: Option<Version>, good: Good) -> Self {
+    pub(super) fn new(version: Option<Version>, good: Good, every: Option<Duration>) -> Self {
         Self {
             step: Step::Idle,
             good,
@@ -106,6 +111,8 @@ impl Saves {
             interrupted: false,
             sound: false,
             tidy_at: Duration::ZERO,
+            tidy_backoff: TIDY_BACKOFF,
+            backoff: Backoff::constant(every.map_or(RETRY_MAX, |every| every.min(RETRY_MAX))),
             ack: None,
             unsaved: Changes::default(),
         }
@@ -242,7 +249,7 @@ impl Saves {
                 self.after_pin(context, step)
             }
             (Step::Tidying, Event::NotPinned(_)) => {
-                self.tidy_at = context.now + RETRY_MAX;
+                self.tidy_at = context.now + self.tidy_backoff.next_delay();
                 Progress::Done
             }
             (Step::Pinning(look), Event::NotPinned(fault)) if !fault.retryable() => {
@@ -387,7 +394,6 @@ impl Saves {
 
     /// Schedules the next save, and records since when a change has been unsaved.
     fn note(&mut self, context: &mut Context<'_>, progress: &Progress, tidied: bool) {
-        let every = context.settings.every;
         if !tidied {
             self.schedule(context);
         }
@@ -396,8 +402,7 @@ impl Saves {
             Progress::Done => self.unsaved.clear(context.now),
             Progress::Held(why) => self.unsaved.hold(context, why),
             Progress::Failed(fault) => {
-                let retry = every.map_or(RETRY_MAX, |every| every.min(RETRY_MAX));
-                self.due = Some(context.now + retry);
+                self.due = Some(context.now + self.backoff.next_delay());
                 self.unsaved.fail(context, fault);
                 let hint = fault.hint().map(|hint| format!(" ({hint})")).unwrap_or_default();
                 context.say_once(Topic::SaveFailed, self.version, format!("a save failed: {fault}{hint}"));

@@ -11,10 +11,11 @@ use super::own::Own;
 use super::saves::{Goal, Progress};
 use super::transition::{Departure, LastSave, Next, Transition};
 use crate::api::Code;
+use crate::backoff::Backoff;
 use crate::fault::Fault;
 
 /// Delay before the last save is retried.
-const LAST_SAVE_RETRY_DELAY: Duration = Duration::from_millis(500);
+const LAST_SAVE_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(500));
 
 /// The last save of an ownership.
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub(super) struct Saving {
     /// Time at which the save is abandoned.
     until: Duration,
     retry_at: Option<Duration>,
+    backoff: Backoff,
     /// Whether to return to standby afterwards.
     demoted: bool,
     /// Whether the command failed too often. The newest version then takes precedence over unsaved state.
@@ -43,7 +45,7 @@ impl Saving {
         };
         own.saves.begin(context, goal);
         let until = context.now + context.settings.last_save;
-        Self { own, goal, exit, until, retry_at: None, demoted, gave_up }
+        Self { own, goal, exit, until, retry_at: None, backoff: LAST_SAVE_BACKOFF, demoted, gave_up }
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
@@ -80,7 +82,7 @@ impl Saving {
         if self.accept_fewer_copies(context, fault) {
             self.own.saves.begin(context, self.goal);
         } else if may_pass(fault) && context.now < self.until {
-            self.retry_at = Some(context.now + LAST_SAVE_RETRY_DELAY);
+            self.retry_at = Some(context.now + self.backoff.next_delay());
         } else {
             return self.leave(context, Some(fault.to_string()));
         }

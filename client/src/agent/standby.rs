@@ -9,11 +9,12 @@ use std::time::Duration;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
-use super::context::{Context, RETRY_DELAY};
+use super::context::{Context, RETRY_BACKOFF};
 use super::event::{Event, Here, Order, Seen};
 use super::pins::{Good, STEADY};
 use super::transition::{Next, Transition};
 use crate::api::{Code, Error};
+use crate::backoff::Backoff;
 use crate::fault::Fault;
 
 /// Delay before an agent without state registers a new name, so that an agent with state can register it first.
@@ -23,7 +24,7 @@ const DELAY_PER_MISSING_VERSION: Duration = Duration::from_millis(300);
 /// Missing versions beyond this number add no delay.
 const MISSING_VERSIONS_MAX: u64 = 5;
 /// Delay before retrying a claim that was refused although no other node holds the lease.
-const REFUSED_DELAY: Duration = Duration::from_secs(3);
+const REFUSED_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(3));
 /// Number of refused claims after which an agent without `--standby` gives up.
 const REFUSALS_MAX: u32 = 5;
 
@@ -44,6 +45,7 @@ pub(super) struct Standby {
     received: Option<Version>,
     /// Time since which requests have been failing.
     failing_since: Option<Duration>,
+    backoff: Backoff,
     /// Time since which the name has been free while this agent has no state to register it with.
     free_since: Option<Duration>,
     refusals: u32,
@@ -51,6 +53,7 @@ pub(super) struct Standby {
     newer: Option<(Epoch, Duration)>,
     /// The epoch of the last refused claim.
     refused: Option<Option<Epoch>>,
+    refused_backoff: Backoff,
 }
 
 #[derive(Debug)]
@@ -91,10 +94,12 @@ impl Standby {
             ordered: false,
             received: None,
             failing_since: None,
+            backoff: RETRY_BACKOFF,
             free_since: None,
             refusals: 0,
             newer: None,
             refused: None,
+            refused_backoff: REFUSED_BACKOFF,
         }
     }
 
@@ -207,6 +212,7 @@ impl Standby {
     /// Decides what to do about the name.
     fn seen(mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) -> Next<Self> {
         self.failing_since = None;
+        self.backoff.reset();
         let here = if context.settings.managed { self.under_manager(seen.as_ref(), here) } else { here };
         if let Some(order) = self.leaving.take_if(|_| !self.resumed) {
             return self.leave(context, order);
@@ -336,7 +342,7 @@ impl Standby {
         }
         if again {
             context.say_once(Topic::Waiting, None, format!("cannot claim the name: {fault}"));
-            self.step = Step::Pausing(context.now + REFUSED_DELAY);
+            self.step = Step::Pausing(context.now + self.refused_backoff.next_delay());
         } else {
             self.look(context, false);
         }
@@ -357,7 +363,7 @@ impl Standby {
             return Next::exit(Exit::Fault(fault));
         }
         context.say_once(Topic::Waiting, None, format!("retrying after an error: {fault}"));
-        self.step = Step::Pausing(context.now + RETRY_DELAY);
+        self.step = Step::Pausing(context.now + self.backoff.next_delay());
         Next::Stay(self)
     }
 }
