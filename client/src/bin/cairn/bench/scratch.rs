@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairn_client::backoff::Backoff;
 use cairn_client::fault::{Fault, FileFault};
 use rustix::fs::{Advice, fadvise};
 use uuid::Uuid;
@@ -17,7 +18,7 @@ use crate::report::Report;
 /// Attempts to remove the directory. An interrupted thread may still be creating files in it.
 const REMOVALS_MAX: u32 = 20;
 /// Delay between those attempts.
-const REMOVAL_RETRY_DELAY: Duration = Duration::from_millis(100);
+const REMOVAL_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 /// Size of one write of generated data, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -118,9 +119,10 @@ impl Ground {
 impl Drop for Ground {
     fn drop(&mut self) {
         self.stopped.store(true, Ordering::Relaxed);
+        let mut backoff = REMOVAL_BACKOFF;
         for _ in 0..REMOVALS_MAX {
             match fs::remove_dir_all(&self.dir) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => std::thread::sleep(REMOVAL_RETRY_DELAY),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => std::thread::sleep(backoff.next_delay()),
                 _ => return,
             }
         }

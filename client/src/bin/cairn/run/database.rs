@@ -23,6 +23,7 @@ use std::process::{ExitCode, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
+use cairn_client::backoff::Backoff;
 use cairn_client::database::sidecars;
 use cairn_client::fault::{Cause, Fault, FileFault};
 use rusqlite::backup::{Backup, StepResult};
@@ -37,7 +38,7 @@ use tokio::process::Command;
 /// unlocks its database only for microseconds. SQLite's own busy handler sleeps for up to 100 ms and misses these
 /// gaps.
 const LOCKED_MAX: Duration = Duration::from_secs(5);
-const LOCKED_RETRY_DELAY: Duration = Duration::from_micros(100);
+const LOCKED_BACKOFF: Backoff = Backoff::constant(Duration::from_micros(100));
 /// Attempts to snapshot a database that keeps changing, before the save fails.
 const TRIES: u32 = 3;
 /// Minimum age at which a file's timestamps prove that it is unchanged, given the file system's coarse clock.
@@ -161,11 +162,12 @@ fn open_target(path: &Path) -> rusqlite::Result<Connection> {
 fn back_up(source: &Connection, target: &mut Connection) -> rusqlite::Result<Answer> {
     source.busy_timeout(Duration::ZERO)?;
     let (backup, start) = (Backup::new(source, target)?, Instant::now());
+    let mut backoff = LOCKED_BACKOFF;
     while backup.step(-1)? != StepResult::Done {
         if start.elapsed() >= LOCKED_MAX {
             return Ok(Answer::Locked);
         }
-        sleep(LOCKED_RETRY_DELAY);
+        sleep(backoff.next_delay());
     }
     Ok(Answer::Done)
 }

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
+use cairn_client::backoff::Backoff;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, wait};
 
-/// Bounds of the interval between checks that all descendants have exited. The interval doubles each time.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Delays between attempts to kill all descendants.
+const KILL_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(5), Duration::from_secs(1));
 
 /// Makes this process adopt its orphaned descendants.
 pub(super) fn adopt() -> rustix::io::Result<()> {
@@ -42,7 +42,7 @@ pub(super) fn reap() -> Reaped {
 
 /// Kills all descendants and waits until they have exited. Calls `ended` for each reaped child.
 pub(super) async fn end(mut ended: impl FnMut(Pid, WaitStatus)) {
-    let mut interval = POLL_INTERVAL_MIN;
+    let mut backoff = KILL_BACKOFF;
     loop {
         for pid in descendants(getpid()) {
             // The process may have exited already.
@@ -55,8 +55,7 @@ pub(super) async fn end(mut ended: impl FnMut(Pid, WaitStatus)) {
                 Reaped::Childless => return,
             }
         }
-        tokio::time::sleep(interval).await;
-        interval = (interval * 2).min(POLL_INTERVAL_MAX);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_client::api::{Code, Error};
+use cairn_client::backoff::Backoff;
 use cairn_client::dial::Client;
 use cairn_client::lease::{Alarm, Moment, Term};
 use cairn_client::request;
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 use super::ward::Orders;
 
 /// Delay before a failed renewal is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(50));
 
 /// The known state of the lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +89,7 @@ struct Renewal {
 async fn keep(renewal: Renewal, mut term: Term) -> io::Result<()> {
     let Renewal { client, name, epoch, sender, guard } = renewal;
     let alarm = Alarm::new()?;
+    let mut backoff = RETRY_BACKOFF;
     loop {
         alarm.set(term.renew_at())?;
         alarm.ring().await?;
@@ -107,7 +109,7 @@ async fn keep(renewal: Renewal, mut term: Term) -> io::Result<()> {
                 sender.send_replace(Held::Lost(error));
                 return Ok(());
             }
-            Err(_) => sleep(RETRY_DELAY).await,
+            Err(_) => sleep(backoff.next_delay()).await,
         }
     }
 }

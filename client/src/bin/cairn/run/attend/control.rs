@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use cairn_client::agent::{Machine, Order, Role};
 use cairn_client::api::{Code, Error};
+use cairn_client::backoff::Backoff;
 use cairn_client::dial::Client;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
@@ -47,7 +48,7 @@ const SCORE_FRESH: u64 = 100;
 /// Promotion score of the promoted machine.
 const SCORE_PROMOTED: u64 = 200;
 /// Delay after a failed `accept`.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
 /// The latest order sent to the state machine, with its sequence number.
 #[derive(Clone, Copy, Debug, Default)]
@@ -157,9 +158,10 @@ impl Drop for Control {
 
 async fn accept(listener: UnixListener, server: Arc<Server>) {
     let slots = Arc::new(Semaphore::new(REQUESTS_MAX));
+    let mut backoff = ACCEPT_BACKOFF;
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
-            sleep(RETRY_DELAY).await;
+            sleep(backoff.next_delay()).await;
             continue;
         };
         let server = Arc::clone(&server);
