@@ -2,18 +2,29 @@
 
 use std::time::Duration;
 
-/// A sequence of delays that doubles up to a maximum.
+/// A sequence of delays that is constant, doubles up to a maximum, or grows linearly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     first: Duration,
-    max: Duration,
+    growth: Growth,
     next: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Growth {
+    Doubling { max: Duration },
+    Linear,
 }
 
 impl Backoff {
     /// Creates a sequence that starts at `first` and doubles up to `max`, which is at least `first`.
     pub const fn doubling(first: Duration, max: Duration) -> Self {
-        Self { first, max, next: first }
+        Self { first, growth: Growth::Doubling { max }, next: first }
+    }
+
+    /// Creates a sequence of the multiples of `step`. It has no maximum, so the caller needs a deadline.
+    pub const fn linear(step: Duration) -> Self {
+        Self { first: step, growth: Growth::Linear, next: step }
     }
 
     /// Creates a sequence that repeats `delay`.
@@ -24,7 +35,10 @@ impl Backoff {
     /// Returns the delay before the next attempt, and advances the sequence.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.next;
-        self.next = delay.saturating_mul(2).min(self.max);
+        self.next = match self.growth {
+            Growth::Doubling { max } => delay.saturating_mul(2).min(max),
+            Growth::Linear => delay.saturating_add(self.first),
+        };
         delay
     }
 
@@ -44,5 +58,11 @@ mod tests {
         assert_eq!([(); 5].map(|()| backoff.next_delay().as_secs()), [1, 2, 4, 5, 5]);
         backoff.reset();
         assert_eq!(backoff.next_delay().as_secs(), 1);
+    }
+
+    #[test]
+    fn linear_delays_grow_by_the_first_delay() {
+        let mut backoff = Backoff::linear(Duration::from_secs(2));
+        assert_eq!([(); 4].map(|()| backoff.next_delay().as_secs()), [2, 4, 6, 8]);
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::{Code, Error};
+use cairn_client::backoff::Backoff;
 use cairn_store::crash_point;
 use cairn_store::disk::Toc;
 use cairn_store::id::{CopyId, NodeId, RequestId};
@@ -31,8 +32,8 @@ use crate::storage::verify::verify;
 
 /// Maximum number of rounds over all sources while no byte has arrived. A busy source may deliver in a later round.
 const ROUNDS_MAX: u32 = 3;
-/// Back-off between two rounds, multiplied by the number of consecutive rounds without progress.
-const ROUND_BACKOFF: Duration = Duration::from_millis(300);
+/// Back-off between two rounds. It grows from the second consecutive round without progress.
+const ROUND_BACKOFF: Backoff = Backoff::linear(Duration::from_millis(300));
 /// Time to wait for an interrupted source, because giving up discards the bytes received. A node restarts faster.
 const RESUME_MAX: Duration = Duration::from_secs(30);
 
@@ -225,6 +226,7 @@ impl Fetch<'_> {
         let transfers = self.transfers;
         let mut delivered = Vec::new();
         let (mut fruitless, mut give_up) = (0, deadline);
+        let mut backoff = ROUND_BACKOFF;
         loop {
             let before = total(&delivered);
             let mut reasons = Vec::from_iter(self.own_reason(bad_here));
@@ -254,7 +256,10 @@ impl Fetch<'_> {
             if !any_transient || is_over || (fruitless >= ROUNDS_MAX && !begun) {
                 return Err(no_source(self, any_transient, &reasons));
             }
-            transfers.env.clock.sleep(ROUND_BACKOFF * fruitless.max(1)).await;
+            if fruitless <= 1 {
+                backoff.reset();
+            }
+            transfers.env.clock.sleep(backoff.next_delay()).await;
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bincode::Options;
 use cairn_client::api::{Code, Error};
+use cairn_client::backoff::Backoff;
 use cairn_store::crash_point;
 use cairn_store::digest::Digest;
 use cairn_store::id::{NodeId, SegmentId};
@@ -29,7 +30,7 @@ use crate::raft::types::{AppEntry, LogId};
 use crate::raft::{Types, View};
 
 /// Mean delay before a retry. Most retries add jitter.
-const RETRY_DELAY: Duration = Duration::from_millis(60);
+const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(60));
 /// Time-out of one attempt, after which the leader is looked up again.
 const TRY_MAX: Duration = Duration::from_secs(5);
 
@@ -87,10 +88,11 @@ impl Cluster {
             return Err(Error::new(Code::Conflict, message).hint("see `cairn cluster upgrade`"));
         }
         let (mut unsure, mut full_until, mut search) = (false, None, Search::begin(self));
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let left = deadline.saturating_sub(self.env.clock.now());
             let Some(leader) = search.next(self) else {
-                self.pause_or_give_up(deadline, "no leader is known", unsure).await?;
+                self.pause_or_give_up(&mut backoff, deadline, "no leader is known", unsure).await?;
                 continue;
             };
             let why = match self.propose_at(leader, command.clone(), left.min(TRY_MAX)).await {
@@ -101,7 +103,7 @@ impl Cluster {
                     // The leader is reachable, so do not start asking other members.
                     search = Search::begin(self);
                     if now < until.min(deadline) && !self.stop.is_set() {
-                        self.env.clock.sleep(RETRY_DELAY).await;
+                        self.env.clock.sleep(backoff.next_delay()).await;
                         continue;
                     }
                     let error = Error::new(
@@ -120,7 +122,7 @@ impl Cluster {
                     "no quorum replied in time"
                 }
             };
-            self.pause_or_give_up(deadline, why, unsure).await?;
+            self.pause_or_give_up(&mut backoff, deadline, why, unsure).await?;
         }
     }
 
@@ -150,18 +152,20 @@ impl Cluster {
 
     /// Returns a view that includes everything committed before this call.
     pub async fn read(&self, deadline: Duration) -> Result<View, Error> {
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let index = self.read_index(deadline).await?;
             if let Some(view) = self.applied(index, deadline).await {
                 return Ok(view);
             }
-            self.pause_or_give_up(deadline, "no leader with a quorum replied in time", false).await?;
+            self.pause_or_give_up(&mut backoff, deadline, "no leader with a quorum replied in time", false).await?;
         }
     }
 
     /// Returns the last entry committed before this call, as confirmed by a leader with a quorum.
     pub async fn read_index(&self, deadline: Duration) -> Result<Option<LogId>, Error> {
         let mut search = Search::begin(self);
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let left = deadline.saturating_sub(self.env.clock.now());
             if let Some(leader) = search.next(self) {
@@ -171,7 +175,7 @@ impl Cluster {
                     Err(_) => {}
                 }
             }
-            self.pause_or_give_up(deadline, "no leader with a quorum replied in time", false).await?;
+            self.pause_or_give_up(&mut backoff, deadline, "no leader with a quorum replied in time", false).await?;
         }
     }
 
@@ -319,7 +323,13 @@ impl Cluster {
         Some(heartbeat.iter().map(|(node, at)| (NodeId(*node), at.as_ref().map(since))).collect())
     }
 
-    async fn pause_or_give_up(&self, deadline: Duration, why: &str, unsure: bool) -> Result<(), Error> {
+    async fn pause_or_give_up(
+        &self,
+        backoff: &mut Backoff,
+        deadline: Duration,
+        why: &str,
+        unsure: bool,
+    ) -> Result<(), Error> {
         let now = self.env.clock.now();
         if self.stop.is_set() || now >= deadline {
             let error = match self.explain_no_quorum() {
@@ -329,7 +339,8 @@ impl Cluster {
             };
             return Err(if unsure { error.unknown() } else { error });
         }
-        let drawn = RETRY_DELAY / 2 + RETRY_DELAY.mul_f64(self.env.rng.next() as f64 / u64::MAX as f64);
+        let mean = backoff.next_delay();
+        let drawn = mean / 2 + mean.mul_f64(self.env.rng.next() as f64 / u64::MAX as f64);
         self.env.clock.sleep(drawn.min(deadline.saturating_sub(now))).await;
         Ok(())
     }

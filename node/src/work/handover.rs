@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cairn_client::backoff::Backoff;
 use cairn_store::id::NodeId;
 use cairn_store::node::Role;
 use cairn_store::plan::handover::{Successor, successor};
@@ -13,16 +14,23 @@ use crate::core::Core;
 use crate::raft::View;
 
 /// Delay after a try. Each try costs the cluster an election.
-const RETRY_DELAY: Duration = Duration::from_secs(10);
+const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(10));
 /// Delay after all candidates have been tried. They may all be tried again afterwards.
 const EXHAUSTED_DELAY: Duration = Duration::from_secs(600);
 
 /// The voters that have been tried, and the time of the next try.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Handover {
     tried: BTreeSet<NodeId>,
     /// Earliest time of the next try, by the node's clock.
     due: Duration,
+    backoff: Backoff,
+}
+
+impl Default for Handover {
+    fn default() -> Self {
+        Self { tried: BTreeSet::new(), due: Duration::ZERO, backoff: RETRY_BACKOFF }
+    }
 }
 
 impl Handover {
@@ -61,12 +69,12 @@ impl Handover {
             self.due = match leaves {
                 // A successor may become a voter at any moment.
                 true => now,
-                false => now + if exhausted { EXHAUSTED_DELAY } else { RETRY_DELAY },
+                false => now + if exhausted { EXHAUSTED_DELAY } else { self.backoff.next_delay() },
             };
             return false;
         };
         self.tried.insert(to);
-        self.due = now + RETRY_DELAY;
+        self.due = now + self.backoff.next_delay();
         let why = if leaves { "this node is being drained" } else { "the leader's disk is full" };
         tracing::warn!(to = %core.cluster.name_of(to), why, "handing over the leadership");
         // This fails only if Raft has stopped, and then the node stops too.

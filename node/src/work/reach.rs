@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::backoff::Backoff;
 use cairn_store::archive::Reach;
 use cairn_store::meta::Command;
 
@@ -13,6 +14,8 @@ use crate::tier::{Found, mark};
 const DOWN_EVERY: Duration = Duration::from_secs(2);
 /// Interval between checks while global storage is usable.
 const UP_EVERY: Duration = Duration::from_secs(20);
+/// Delay before a node without global storage repeats a failed report.
+const REPORT_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(2));
 /// Time-out of a report to the cluster.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -70,13 +73,14 @@ pub async fn reach(core: Arc<Core>) {
 }
 
 async fn report_until_done(core: &Core, reach: Option<Reach>) {
+    let mut backoff = REPORT_BACKOFF;
     // Catch up first, to compare with the cluster's current record of this node.
     while !core.stop.is_set() {
         let caught_up = core.cluster.read(core.env.clock.now() + PROPOSE_TIMEOUT).await.is_ok();
         if caught_up && report(core, reach).await {
             return;
         }
-        core.env.clock.sleep(DOWN_EVERY).await;
+        core.env.clock.sleep(backoff.next_delay()).await;
     }
 }
 
