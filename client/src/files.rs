@@ -12,7 +12,7 @@ use crate::fault::{Fault, FileFault};
 /// Size of the copy buffer, in bytes.
 pub const BUFFER_BYTES: usize = 1 << 20;
 
-/// A progress callback that receives the number of bytes copied so far. Returning an error aborts the copy.
+/// A progress callback that receives the total number of bytes copied. Returning an error aborts the copy.
 pub type Report<'a> = dyn FnMut(u64) -> io::Result<()> + 'a;
 
 /// Syncs the directory that contains `target`.

@@ -23,7 +23,7 @@ const WRITTEN: [&str; 7] = ["lock", "catalogue", "log", "quarantine", "segments"
 /// any thread is started: only the calling thread and later ones change their user.
 ///
 /// Returns a warning if the user is that of a parent. Also returns one if the process has to stay root, for example
-/// because the node has run as root so far.
+/// because root owns files that the node writes.
 pub(crate) fn act_as_owner(dir: &Path) -> Result<Option<String>, Failure> {
     let existing = dir.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
     let Some((existing, about)) = existing.filter(|(_, about)| geteuid().is_root() && about.uid() != 0) else {

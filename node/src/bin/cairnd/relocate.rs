@@ -11,7 +11,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// Maximum depth of a directory that is copied. The node's own directories have at most two levels.
 const DEPTH_MAX: u32 = 8;
 
-/// Moves `from` to the unused path `to`. A mount point stays in place and is emptied instead.
+/// Moves `from` to the unused path `to`. A mount point stays in place, and its contents are moved instead.
 pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
     let moved = match fs::rename(from, to) {
         Err(error)
