@@ -39,6 +39,7 @@
 // - `dial`: connecting to nodes, with endpoint failover and one shared connection.
 // - `retry`: the deadline of a retried request. `backoff`: the delays of every retry loop. `request`: request ids.
 // - `ask`: the short requests, one method each. `json_calls`: the requests added since 0.2.0.
+// - `key`: secret keys and their files. `tls`: the handshake. `access`: the requests that manage keys.
 // - `spool`, `source`: the directory into which local applications write, and the inputs that are placed in it.
 // - `save`, `load`, `fetch`, `deliver`: saving and loading versions. `observe`: their progress.
 // - `poll`, `blocking`: long-running work on a node and on this machine.
@@ -87,6 +88,8 @@ pub mod hangup;
 pub mod introduction;
 mod json_calls;
 #[doc(hidden)]
+pub mod key;
+#[doc(hidden)]
 pub mod lease;
 #[doc(hidden)]
 pub mod load;
@@ -109,6 +112,8 @@ pub mod standby;
 #[doc(hidden)]
 pub mod status;
 mod temporary;
+#[doc(hidden)]
+pub mod tls;
 #[doc(hidden)]
 pub mod tree;
 #[doc(hidden)]
