@@ -7,8 +7,9 @@
 //! call starts the work or joins the work in progress, and replies within [`POLL`] with either its progress or its
 //! result. The work survives a lost connection.
 //!
-//! [`Cairn`] is frozen as of release 0.1.0. All newer requests are in [`json`].
+//! [`Cairn`] is frozen as of release 0.1.0. All newer requests are in [`json`] and [`access`].
 
+pub mod access;
 mod cluster;
 mod error;
 mod global;
@@ -67,6 +68,9 @@ pub const BLOCKS_MAX: usize = 1000;
 
 /// Maximum number of versions, and of copies across all members, that [`Cairn::recovery`] lists.
 pub const LEFTOVERS_MAX: usize = 1000;
+
+/// The start of the only reason in a reply of [`Cairn::health`] to a caller without the right to ask.
+pub const HEALTH_DENIED: &str = "access denied: ";
 
 /// The RPC service of a node.
 #[tarpc::service]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_store::access::NodeKeys;
 use cairn_store::id::{Incarnation, NodeId, RequestId};
 use cairn_store::meta::RestoreStep;
 use cairn_store::name::Name;
@@ -11,11 +12,12 @@ use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::time::{Instant, sleep};
 
-use crate::api::json::Join;
+use crate::api::json::{Admitted, Join};
 use crate::api::{
-    CairnClient, ClusterStatus, Drain, Error, GlobalStatus, Health, Hello, JoinRequest, Joined, ListRequest,
-    NodeInfo, PAGE_MAX, PeerInfo, PinRequest, Progress, Recovery, ReleaseRequest, Removal, RemoveNodeRequest,
-    RemoveRequest, RenewRequest, Repairs, RestoreRequest, SegmentDetail, SegmentSummary, UnpinRequest,
+    CairnClient, ClusterStatus, Code, Drain, Error, GlobalStatus, HEALTH_DENIED, Health, Hello, JoinRequest, Joined,
+    ListRequest, NodeInfo, PAGE_MAX, PeerInfo, PinRequest, Progress, Recovery, ReleaseRequest, Removal,
+    RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs, RestoreRequest, SegmentDetail, SegmentSummary,
+    UnpinRequest,
 };
 use crate::dial::{Client, Session};
 use crate::json_calls::Answer;
@@ -152,7 +154,12 @@ impl Client {
     /// Returns the reasons why the cluster is unhealthy, according to the node that replies.
     pub async fn health(&self) -> Result<Health, Error> {
         let limit = self.share().max(HEALTH_MIN).min(self.timeout());
-        self.call_within(limit, false, |client, context| async move { client.health(context).await.map(Ok) }).await
+        let asked = |client: CairnClient, context| async move { client.health(context).await.map(Ok) };
+        let health = self.call_within(limit, false, asked).await?;
+        match health.reasons.first().and_then(|reason| reason.strip_prefix(HEALTH_DENIED)) {
+            Some(why) => Err(Error::new(Code::Denied, why).hint("use a key that was created with --may monitor")),
+            None => Ok(health),
+        }
     }
 
     /// Returns the members and whether the node that replies can reach each of them.
@@ -161,14 +168,27 @@ impl Client {
         self.call(false, |client, context| async move { client.peers(context, wait).await.map(Ok) }).await
     }
 
-    /// Adds a node to the cluster. Idempotent for the same incarnation.
+    /// Adds a node to an open cluster. Idempotent for the same incarnation.
     pub async fn join(&self, incarnation: Incarnation, profile: Profile) -> Result<Joined, Error> {
+        Ok(self.join_with(incarnation, profile, None).await?.joined)
+    }
+
+    /// Works like [`Client::join`], and registers the node's keys, which a closed cluster requires.
+    pub async fn join_with(
+        &self,
+        incarnation: Incarnation,
+        profile: Profile,
+        keys: Option<NodeKeys>,
+    ) -> Result<Admitted, Error> {
         let wait = self.wait_in_all();
-        if let Answer::Reply(joined) = self.call_json(true, &Join::new(incarnation, profile.clone(), wait)).await? {
-            return Ok(joined);
+        let request = Join::new(incarnation, profile.clone(), keys, wait);
+        if let Answer::Reply(admitted) = self.call_json(true, &request).await? {
+            return Ok(admitted);
         }
         let request = JoinRequest { incarnation, profile, wait };
-        self.send(true, request, |rpc, context, request| async move { rpc.join(context, request).await }).await
+        let joined =
+            self.send(true, request, |rpc, context, request| async move { rpc.join(context, request).await });
+        Ok(Admitted::new(joined.await?, None))
     }
 
     /// Starts or stops draining a node.

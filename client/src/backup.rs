@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::api::{Code, Error};
 use crate::blocking::blocking;
-use crate::dial::{Client, Stream, dial};
+use crate::dial::{Client, Stream, dial, unreached};
 use crate::fault::{Fault, FileFault};
 use crate::files::taken;
 use crate::part::Part;
@@ -69,7 +69,10 @@ impl Client {
             Failure::unanswered(Error::unavailable(format!("cannot get a backup from {}: {error}", hello.node)))
         };
         let limit = self.share().min(retry.left());
-        let mut stream = dial(self.connector(), &hello.data, limit).await.map_err(|e| broke(e.to_string()))?;
+        let mut stream = dial(self.connector(), &hello.data, limit).await.map_err(|error| match error.code() {
+            Code::Denied => Failure::unreached(unreached(&[(&hello.data, error)])),
+            _ => broke(error.to_string()),
+        })?;
         let wait = self.wait();
         let asked = async {
             wire::send(&mut stream, &AskBackup { wait, of }).await?;
@@ -82,6 +85,7 @@ impl Client {
             timeout(first, asked).await.map_err(|_| late())?.map_err(|e| broke(e.to_string()))?;
         answer.map_err(|refusal| match refusal.code {
             RefusalCode::Busy => broke(refusal.message),
+            RefusalCode::Stranger => Failure::answered(Error::new(Code::Denied, refusal.message)),
             RefusalCode::Gone => Failure::answered(Error::new(Code::NotFound, refusal.message)),
             _ => Failure::answered(Error::new(Code::Conflict, refusal.message)),
         })?;
@@ -106,6 +110,9 @@ impl Client {
         let (mut done, mut begun) = (0, false);
         for step in steps {
             let segments = if let RestoreStep::Segments { segments, .. } = &step { segments.len() } else { 0 };
+            if matches!(step, RestoreStep::End { .. }) {
+                self.restore_keys(backup).await.map_err(Error::unknown)?;
+            }
             self.restore_step(step).await.map_err(|error| if begun { error.unknown() } else { error })?;
             begun = true;
             done += u64::try_from(segments).unwrap_or(u64::MAX);

@@ -407,7 +407,8 @@ impl Delivery {
                     }
                     Err(error) => {
                         let passing = error.passing();
-                        let error = Error::unavailable(format!("cannot fetch from {}: {error}", self.data));
+                        let code = if error.is_denied() { Code::Denied } else { Code::Unavailable };
+                        let error = Error::new(code, format!("cannot fetch from {}: {error}", self.data));
                         retry.again(Failure::unreached(Error { retryable: passing, ..error })).await?;
                     }
                 }

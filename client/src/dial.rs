@@ -4,20 +4,17 @@
 //! or a retryable error it moves on to the next endpoint. All timers are tokio's, so the same code runs in a
 //! simulation that supplies its own [`Connect`].
 
+mod connect;
 mod error;
 
 use std::fmt;
-use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_store::id::{CopyId, RequestId};
-use futures::future::{BoxFuture, select_ok};
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
@@ -28,6 +25,7 @@ use crate::retry::{Failure, Retry};
 use crate::wire::{self, Greeting, Pull, PullAnswer, Welcome};
 use error::format_millis;
 
+pub use connect::{Connect, KeyConnect, SocketConnect, Stream, connect_any, encrypt};
 pub use error::DialError;
 pub(crate) use error::unreached;
 
@@ -42,53 +40,6 @@ const PROBE_MAX: Duration = Duration::from_secs(1);
 
 /// Minimum time for one attempt on a connection before the next endpoint is tried.
 const SHARE_MIN: Duration = Duration::from_secs(1);
-
-/// A bidirectional byte stream.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
-
-/// A way to open connections, over real sockets or a simulated network.
-pub trait Connect: Send + Sync {
-    /// Connects to `HOST:PORT` or `unix:PATH`.
-    fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
-}
-
-/// Connects over TCP and Unix sockets.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SocketConnect;
-
-impl Connect for SocketConnect {
-    fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
-        Box::pin(async move {
-            let stream: Box<dyn Stream> = match endpoint.strip_prefix("unix:") {
-                Some(path) => Box::new(UnixStream::connect(path).await?),
-                None if endpoint.contains("://") => {
-                    return Err(io::Error::new(io::ErrorKind::InvalidInput, "an endpoint cannot be a URL"));
-                }
-                None => {
-                    let stream = connect_any(tokio::net::lookup_host(endpoint).await?).await?;
-                    stream.set_nodelay(true)?;
-                    Box::new(stream)
-                }
-            };
-            Ok(stream)
-        })
-    }
-}
-
-/// Connects to all addresses of a host concurrently and returns the first connection. An unreachable address could
-/// otherwise block for minutes.
-///
-/// # Errors
-/// `AddrNotAvailable` if there are no addresses, and otherwise the error of the last attempt to fail.
-pub async fn connect_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
-    let tries: Vec<_> = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address))).collect();
-    if tries.is_empty() {
-        return Err(io::ErrorKind::AddrNotAvailable.into());
-    }
-    select_ok(tries).await.map(|(stream, _)| stream)
-}
 
 /// Creates an RPC client over a stream that has completed the greeting. The connection closes when the last clone is
 /// dropped.
@@ -195,6 +146,11 @@ impl Client {
     /// Creates a client for another endpoint that opens connections in the same way.
     pub(crate) fn redirected(&self, endpoint: String, timeout: Duration) -> Self {
         Self::with_connect(Arc::clone(&self.connect), vec![endpoint], timeout)
+    }
+
+    /// Creates a client with another time-out that opens its own connections in the same way.
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self::with_connect(Arc::clone(&self.connect), self.endpoints.to_vec(), timeout)
     }
 
     /// Sets a callback that is notified of each attempt to contact a node and of its result.
@@ -420,7 +376,10 @@ pub(crate) fn shortened(span: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
     use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::future::BoxFuture;
 
     use super::*;
 

@@ -8,6 +8,7 @@ use cairn_store::segment::SIZE_MAX;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
+use crate::api::Code;
 use crate::dial::{Connect, DialError, Stream, dial};
 use crate::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 
@@ -48,6 +49,15 @@ impl FetchError {
     /// Returns whether the node no longer has the copy.
     pub fn is_gone(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.code == RefusalCode::Gone)
+    }
+
+    /// Returns whether the node has refused the client's key, or its lack of one.
+    pub(crate) fn is_denied(&self) -> bool {
+        match self {
+            Self::Dial(error) => error.code() == Code::Denied,
+            Self::Refused(refusal) => refusal.code == RefusalCode::Stranger,
+            _ => false,
+        }
     }
 
     /// Returns whether the error is transient, so that resuming at the same block may succeed.

@@ -38,7 +38,7 @@ impl Client {
         self.call_new(true, &FinishUpgrade::new(self.wait_in_all())).await
     }
 
-    async fn call_new<C: Call>(&self, mutating: bool, request: &C) -> Result<C::Reply, Error> {
+    pub(crate) async fn call_new<C: Call>(&self, mutating: bool, request: &C) -> Result<C::Reply, Error> {
         match self.call_json(mutating, request).await? {
             Answer::Reply(reply) => Ok(reply),
             Answer::Old(hello) => {

@@ -53,6 +53,7 @@
 // - `database`: recognising SQLite databases. `writers`: detecting files that are open for writing.
 // - `fault`: errors from requests and from local files. `hangup`: handling of SIGHUP.
 
+mod access;
 #[doc(hidden)]
 pub mod agent;
 #[doc(hidden)]

@@ -57,10 +57,14 @@ impl Agents {
     }
 
     /// Returns a `cluster health` reason for each agent whose save is overdue. `node` is this node's name.
-    pub fn reasons(&self, node: &str, now: WallTime) -> Vec<String> {
+    /// Without `with_names`, the agents are only counted.
+    pub fn reasons(&self, node: &str, now: WallTime, with_names: bool) -> Vec<String> {
         let seen = self.lock();
         let mut overdue: Vec<&AgentStatus> =
             seen.statuses.iter().flat_map(BTreeMap::values).filter(|agent| agent.is_overdue(now)).collect();
+        if !with_names && !overdue.is_empty() {
+            return vec![format!("the state of {} applications on {node} has not been saved", overdue.len())];
+        }
         overdue.sort_by_key(|agent| agent.unsaved_since);
         let mut reasons: Vec<String> = overdue.iter().take(NAMED_MAX).map(|agent| reason(agent, node, now)).collect();
         if let more @ 1.. = overdue.len().saturating_sub(NAMED_MAX) {
@@ -130,12 +134,12 @@ mod tests {
     fn health_names_the_oldest_unsaved_states() {
         let (agents, now) = (Agents::default(), WallTime(100_000));
         agents.replace(statuses([agent("idle", None, &[]), agent("late", Some(90), &[("io", 1)])]));
-        assert_eq!(agents.reasons("n1", now), [""; 0]);
+        assert_eq!(agents.reasons("n1", now, true), [""; 0]);
 
         let some =
             [("b", 60), ("a", 50), ("e", 69), ("d", 61), ("c", 60)].map(|(name, at)| agent(name, Some(at), &[]));
         agents.replace(statuses(some.into_iter().chain([agent("f", Some(40), &[("unavailable", 2)])])));
-        let reasons = agents.reasons("n1", now);
+        let reasons = agents.reasons("n1", now, true);
         let first = "the state of f on n1 has changed and has not been saved since 1970-01-01T00:00:40Z: no quorum";
         assert_eq!((reasons.len(), reasons[0].as_str()), (4, first));
         assert!(reasons[1].starts_with("the state of a ") && reasons[1].ends_with("no save has finished since then"));

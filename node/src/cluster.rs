@@ -2,10 +2,11 @@
 //!
 //! - [`propose`]: proposals to the leader, and linearizable reads;
 //! - [`members`]: requests to other members;
-//! - [`links`]: connections to other members; [`contact`]: their reachability;
+//! - [`links`]: connections to other members; [`idle`]: those kept between transfers; [`contact`]: their reachability;
 //! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind.
 
 pub mod contact;
+pub mod idle;
 pub mod links;
 pub mod members;
 pub mod network;

@@ -26,7 +26,7 @@ use cairn_store::node::{NodeName, Profile, Role};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-pub use address::split as split_address;
+pub use address::{is_loopback, split as split_address};
 pub use keys::{KEYS, Key};
 pub use values::{Origin, Value, Values};
 
@@ -60,6 +60,8 @@ pub struct Config {
     pub capacity: Option<u64>,
     /// `listen.*`.
     pub listen: Listen,
+    /// `cluster.secret_file`, resolved against the configuration file.
+    pub secret_file: Option<PathBuf>,
     /// `log.*`.
     pub log: Log,
     /// `raft.*`.
@@ -87,6 +89,8 @@ pub struct Listen {
     pub unix: Option<PathBuf>,
     /// Advertised `HOST:PORT` of the service, the data plane and HTTP, in that order.
     pub advertised: [String; 3],
+    /// Whether a new cluster is open, and whether an open cluster may listen beyond loopback.
+    pub insecure: bool,
 }
 
 /// Logging settings.
@@ -96,6 +100,8 @@ pub struct Log {
     pub level: String,
     /// Output format.
     pub format: LogFormat,
+    /// Whether the audit log is written.
+    pub audit: bool,
 }
 
 /// Format of log lines.
@@ -152,6 +158,14 @@ impl Config {
         Some(format!("node.dir: {dir} is in memory ({file_system}): a reboot will lose the node and its copies"))
     }
 
+    /// Checks that a node of an open cluster may listen on its addresses, and returns warnings about them.
+    ///
+    /// # Errors
+    /// An address is not loopback, and `listen.insecure` is not set.
+    pub fn allow_open(&self) -> Result<Vec<String>, ConfigError> {
+        address::allow_open(&self.values, self.listen.insecure)
+    }
+
     /// Returns the error for a `node.role` that differs from the role that the node joined with.
     pub fn wrong_role(&self, joined: Role) -> ConfigError {
         let what =
@@ -188,7 +202,9 @@ impl Config {
             "" => None,
             _ => Some(values.parse("node.capacity", size::parse)?),
         };
-        let listen = address::listen(&values, socket(&values, &dir, &mut warnings)?, &mut warnings)?;
+        let listen = address::listen(&values, socket(&values, &dir, &mut warnings)?)?;
+        let secret_file = Some(values.text("cluster.secret_file")?).filter(|path| !path.is_empty());
+        let secret_file = secret_file.map(|path| file.parent().unwrap_or(Path::new("")).join(path));
         let log = log(&values)?;
         let (raft, limits) = (raft(&values)?, limits(&values)?);
         warnings.extend(clamped_counts(&values));
@@ -206,7 +222,22 @@ impl Config {
             })?;
         }
         let file = file.to_path_buf();
-        Ok(Self { file, name, role, zone, dir, capacity, listen, log, raft, limits, global, values, warnings })
+        Ok(Self {
+            file,
+            name,
+            role,
+            zone,
+            dir,
+            capacity,
+            listen,
+            secret_file,
+            log,
+            raft,
+            limits,
+            global,
+            values,
+            warnings,
+        })
     }
 
     /// Returns the profile that the node registers with the cluster.
@@ -289,7 +320,7 @@ fn log(values: &Values) -> Result<Log, ConfigError> {
         "json" => Ok(LogFormat::Json),
         _ => Err("write \"text\" or \"json\""),
     })?;
-    Ok(Log { level, format })
+    Ok(Log { level, format, audit: values.parse("log.audit", switch)? })
 }
 
 /// Validates `log.level`. Rejects a bare word that is not a level: the filter would treat it as a crate name and
@@ -368,6 +399,7 @@ fn limits(values: &Values) -> Result<Limits, ConfigError> {
         sweep_every: values.parse("global.sweep_every", long_span)?,
         backup_every: values.parse("global.backup_every", long_span)?,
         backups: usize_of(values.parse("global.backups", count)?),
+        http_names: values.parse("http.names", switch)?,
         repair_rate,
         repair_transfers,
         ..Limits::default()
@@ -390,6 +422,10 @@ fn clamped_counts(values: &Values) -> impl Iterator<Item = String> {
         let value = values.parse(key, count).ok().filter(|value| *value > PERMITS_MAX as u64)?;
         Some(format!("{key}: {value} exceeds the maximum of {PERMITS_MAX}, which is used instead"))
     })
+}
+
+fn switch(text: &str) -> Result<bool, &'static str> {
+    text.parse().map_err(|_| "write true or false")
 }
 
 fn role(text: &str) -> Result<Role, &'static str> {

@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::data::Transfers;
 use crate::env::Env;
 use crate::errand::Errands;
+use crate::gate::Gate;
 use crate::jobs::Jobs;
 use crate::limits::Limits;
 use crate::metrics::Metrics;
@@ -42,6 +43,8 @@ pub struct Core {
     pub metrics: Metrics,
     /// Raft, the applied state, and the other members.
     pub cluster: Arc<Cluster>,
+    /// Admission of connections, and the rights of their peers.
+    pub gate: Arc<Gate>,
     /// Local storage.
     pub storage: Arc<Storage>,
     /// Global storage.
@@ -75,6 +78,7 @@ impl Core {
     pub fn new(env: Env, limits: Limits, supports: Level, cluster: Cluster, foreign: Vec<CopyId>) -> Self {
         let metrics = Metrics::default();
         let cluster = Arc::new(cluster);
+        let gate = Arc::new(Gate::new(env.clone(), limits, cluster.clone()));
         let storage = Arc::new(Storage::new(env.clone(), limits, metrics.clone(), cluster.clone(), foreign));
         let tier = Arc::new(Tier::new(env.clone(), limits, metrics.clone(), cluster.clone(), storage.clone()));
         let transfers = Arc::new(Transfers::new(
@@ -100,6 +104,7 @@ impl Core {
             stop: cluster.stop.clone(),
             metrics,
             cluster,
+            gate,
             storage,
             tier,
             transfers,

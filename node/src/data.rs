@@ -9,6 +9,7 @@
 //!
 //! - [`port`]: serves the requests of a connection in sequence, after the handshake;
 //! - [`push`] and [`receive`]: the two sides of sending a new version to a holder;
+//! - `request`: starts a push or a pull, on a kept connection if there is one;
 //! - `draft`: a copy that a push or a pull is writing;
 //! - [`pull`] and [`serve`]: the two sides of a load's transfer, which can resume at any block;
 //! - [`digest`]: computes the block table and digest of a source in one pass;
@@ -22,6 +23,7 @@ pub mod port;
 pub mod pull;
 pub mod push;
 pub mod receive;
+mod request;
 pub mod serve;
 pub mod stream;
 
@@ -33,6 +35,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::cluster::Cluster;
 use crate::env::{Env, Stream};
+use crate::gate::caller::{Caller, Share};
 use crate::limits::Limits;
 use crate::metrics::Metrics;
 use crate::storage::Storage;
@@ -95,6 +98,13 @@ impl Transfers {
     async fn send_reply<B: Body>(&self, stream: &mut Box<dyn Stream>, answer: &B) -> Result<(), WireError> {
         let late = || Err(WireError::Io(ErrorKind::TimedOut.into()));
         self.env.timeout(self.limits.idle, wire::send(stream, answer)).await.unwrap_or_else(late)
+    }
+
+    /// Acquires a permit to serve a transfer, within the fair share of `caller`.
+    async fn acquire_serve_permit_for(&self, caller: &Caller) -> Option<(Share, OwnedSemaphorePermit)> {
+        let permits =
+            async { Some((caller.transfer_share().await, self.serving.clone().acquire_owned().await.ok()?)) };
+        self.env.timeout(self.limits.idle / 2, permits).await?
     }
 
     /// Acquires a permit to serve a transfer. Gives up after half the idle time-out, before the peer does.

@@ -89,6 +89,20 @@ impl Env {
         rx.await.map_err(|_| io::Error::other("the blocking work ended without a result"))
     }
 
+    /// Runs a task that may block between its awaits, and waits for its result. The task must not use the clock's
+    /// timers.
+    pub async fn dedicated<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (tx, rx) = tokio::sync::oneshot::channel();
+        self.spawn.dedicated(Box::pin(async move {
+            // The caller may have been cancelled.
+            let _ = tx.send(task.await);
+        }));
+        rx.await.map_err(|_| io::Error::other("the task ended without a result"))
+    }
+
     /// Runs `work` on the blocking pool with access to the segment files.
     pub async fn on_disk<T: Send + 'static>(
         &self,
@@ -144,6 +158,10 @@ pub trait Spawn: Send + Sync {
     fn task(&self, task: BoxFuture<'static, ()>);
     /// Runs blocking work on a dedicated thread pool.
     fn blocking(&self, work: Box<dyn FnOnce() + Send>);
+    /// Starts a task that may block. Without real threads, it is an ordinary task.
+    fn dedicated(&self, task: BoxFuture<'static, ()>) {
+        self.task(task);
+    }
 }
 
 /// A network on which to listen and connect.

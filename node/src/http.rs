@@ -13,6 +13,7 @@ pub mod exposition;
 pub mod probe;
 pub mod scrape;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,9 +29,11 @@ use tokio::sync::{Mutex, Semaphore};
 
 use crate::core::Core;
 use crate::env::Listener;
+use crate::gate::caller::host_of;
 use crate::service::Service;
+use crate::shares::Shares;
 
-/// Maximum number of concurrent connections. Further connections are closed.
+/// Maximum number of concurrent connections. One host may use half of them. Further connections are closed.
 const CONNECTIONS_MAX: usize = 256;
 /// Time-out of a whole connection, from the request until the client has read the reply. The slowest reply waits 2 s
 /// for a quorum and 5 s for a permit to scan the segments.
@@ -41,7 +44,9 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Serves until the process exits, so that a failed node can still report its fault.
 pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let routes = routes(&core);
+    let hosts = Shares::new(CONNECTIONS_MAX / 2);
+    let counting = Arc::default();
+    let [local, remote] = [true, false].map(|is_local| routes(&core, &counting, is_local));
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -52,10 +57,14 @@ pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
                 continue;
             }
         };
-        let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
+        let host = host_of(&from);
+        let routes = if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) { &local } else { &remote };
+        let (Some(share), Ok(permit)) = (hosts.try_acquire(host), permits.clone().try_acquire_owned()) else {
+            continue;
+        };
         let (env, service) = (core.env.clone(), TowerToHyperService::new(routes.clone()));
         core.env.spawn(async move {
-            let _permit = permit;
+            let _permits = (share, permit);
             let mut http = http1::Builder::new();
             http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
             let conversation = http.serve_connection(TokioIo::new(stream), service);
@@ -74,10 +83,12 @@ struct Shared {
     core: Arc<Core>,
     /// Lock that allows one census at a time.
     counting: Arc<Mutex<()>>,
+    /// Whether the client is on loopback.
+    is_local: bool,
 }
 
-fn routes(core: &Arc<Core>) -> Router {
-    let shared = Shared { core: core.clone(), counting: Arc::default() };
+fn routes(core: &Arc<Core>, counting: &Arc<Mutex<()>>, is_local: bool) -> Router {
+    let shared = Shared { core: core.clone(), counting: counting.clone(), is_local };
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -107,7 +118,10 @@ async fn readyz(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Resp
 }
 
 async fn health(State(shared): State<Shared>) -> Response {
-    let reasons = Service { core: shared.core }.cluster_health().await.reasons;
+    let Shared { core, is_local, .. } = shared;
+    let with_names = is_local || core.limits.http_names || !core.cluster.links.is_closed();
+    let service = Service { caller: core.gate.internal().into(), core };
+    let reasons = service.cluster_health(with_names).await.reasons;
     let healthy = reasons.is_empty();
     let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(serde_json::json!({ "healthy": healthy, "reasons": reasons }))).into_response()

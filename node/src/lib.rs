@@ -15,6 +15,7 @@
 //! - [`catalogue`]: the index of local copies;
 //! - [`mod@env`]: clock, randomness, ids, tasks, network, disk and catalogue, all of which the simulation replaces;
 //! - [`identity`]: the node's cluster, id and incarnation; [`limits`]: its limits; [`stop`]: shutdown and faults;
+//! - [`keyring`]: the node's secret keys; [`encrypted`]: connections inside TLS; [`shares`]: limits for each caller;
 //! - [`metrics`]: counters; [`space`]: free disk space; [`agents`]: status of the failover agents on this machine;
 //! - [`jobs`]: work that outlives its request; [`name_locks`]: per-name locks; [`versions`]: sets of versions with
 //!   work in progress; [`repair_jobs`]: the leader's running repairs; `pieces`: splits records into frames;
@@ -23,6 +24,7 @@
 //!
 //! **Parts**, which own their data and their methods
 //! - [`cluster`]: proposals, reads, and connections to other members;
+//! - [`gate`]: who is calling, and what it may do;
 //! - [`storage`]: local storage: room, creation and verification of copies, and handling of disk errors;
 //! - [`tier`]: this node's access to global storage;
 //! - [`data`]: the data plane and its permits; [`fetch`]: gets a version into local storage; [`archive`]: gets a
@@ -44,13 +46,16 @@ pub mod cluster;
 pub mod config;
 pub mod core;
 pub mod data;
+pub mod encrypted;
 pub mod env;
 pub mod errand;
 pub mod fetch;
 pub mod fsck;
+pub mod gate;
 pub mod http;
 pub mod identity;
 pub mod jobs;
+pub mod keyring;
 pub mod limits;
 pub mod listen;
 pub mod metrics;
@@ -61,6 +66,7 @@ pub mod planning;
 pub mod raft;
 pub mod repair_jobs;
 pub mod service;
+pub mod shares;
 pub mod space;
 pub mod stop;
 pub mod storage;

@@ -52,6 +52,8 @@ pub struct Limits {
     pub tick: Duration,
     /// Polling interval of the background workers.
     pub work: Duration,
+    /// Whether the HTTP port of a closed cluster shows the names of segments to other machines.
+    pub http_names: bool,
 }
 
 impl Limits {
@@ -97,6 +99,7 @@ impl Default for Limits {
             backups: 24,
             tick: Duration::from_secs(10),
             work: Duration::from_millis(500),
+            http_names: false,
         }
     }
 }

@@ -1,33 +1,36 @@
 //! The accept loop of the service and data ports: limits connections, performs the handshake, and hands admitted
-//! connections to their handler.
+//! connections to their handler. The first byte tells TLS from the plain protocol.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_client::introduction::{self, First};
+use cairn_client::tls;
 use cairn_client::wire::{self, Kind, Refusal, RefusalCode, Welcome, WireError};
 use cairn_store::level::Level;
 use cairn_store::meta::state::NODES_MAX;
+use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::admit::{Speaker, admit_first};
+use crate::admit::Speaker;
 use crate::core::Core;
 use crate::data::port;
+use crate::encrypted::{self, Port};
 use crate::env::{Listener, Stream};
+use crate::gate::caller::{AUDIT, Caller, Share, host_of};
+use crate::gate::verdict::Proof;
 use crate::service::Service;
-
-/// The protocol that a listener serves.
-#[derive(Clone)]
-pub enum Purpose {
-    /// Requests and Raft's messages.
-    Service(Service),
-    /// Payload transfers.
-    Data,
-}
+use crate::shares::Shares;
+use crate::storage::refusal;
 
 /// Connections per port for members, in addition to those for clients. Each member opens a few to every other member.
 /// The separate allowance keeps clients from crowding out Raft.
 const MEMBER_CONNECTIONS_MAX: usize = 4 * NODES_MAX as usize;
+
+/// Maximum number of unfinished handshakes from one host to a port of a closed cluster.
+const HANDSHAKES_PER_HOST_MAX: usize = 1024;
+/// Maximum size of a connection's first frame, in bytes. Its sender has not been admitted yet.
+const FIRST_FRAME_BYTES_MAX: u64 = 16 << 10;
 
 /// Minimum interval between log lines about refused connections. A node of another cluster retries constantly.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -48,11 +51,29 @@ impl LogLimiter {
     }
 }
 
+/// The state that the connections of one listener share.
+struct Entrance {
+    core: Arc<Core>,
+    port: Port,
+    /// The evidence that a peer has before it presents a key.
+    proof: Proof,
+    clients: Semaphore,
+    /// Unfinished handshakes, by host.
+    handshakes: Shares<String>,
+    refusals: LogLimiter,
+}
+
 /// Accepts connections until the node stops.
-pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, purpose: Purpose) {
-    let refusals = Arc::new(LogLimiter::default());
+pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, port: Port) {
     let permits = Arc::new(Semaphore::new(core.limits.connections + MEMBER_CONNECTIONS_MAX));
-    let clients = Arc::new(Semaphore::new(core.limits.connections));
+    let entrance = Arc::new(Entrance {
+        core: core.clone(),
+        port,
+        proof: if listener.address().starts_with("unix:") { Proof::Socket } else { Proof::None },
+        clients: Semaphore::new(core.limits.connections),
+        handshakes: Shares::new(HANDSHAKES_PER_HOST_MAX),
+        refusals: LogLimiter::default(),
+    });
     loop {
         let (mut stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -63,87 +84,107 @@ pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, purpose: Purpo
                 continue;
             }
         };
-        let (task, purpose, clients, refusals) = (core.clone(), purpose.clone(), clients.clone(), refusals.clone());
-        let permit = permits.clone().try_acquire_owned();
+        let (entrance, permit) = (entrance.clone(), permits.clone().try_acquire_owned());
         core.env.spawn(async move {
-            let core = task;
+            let core = &entrance.core;
             let Ok(_permit) = permit else {
                 let welcome = Welcome(Err(port::too_many()));
                 let _ = core.env.timeout(core.limits.handshake, wire::send(&mut stream, &welcome)).await;
                 return;
             };
-            let refused = |why: &Refusal| {
-                if let Some(suppressed) = refusals.record(core.env.clock.now()) {
-                    tracing::warn!(%from, reason = %why, untold = suppressed, "refused a connection");
-                }
-            };
-            if let Err(e) = converse(&core, stream, purpose, &clients, &refused).await {
+            if let Err(e) = entrance.converse(stream, &from).await {
                 tracing::debug!(%from, error = %e, "a connection failed");
             }
         });
     }
 }
 
-async fn converse(
-    core: &Arc<Core>,
-    mut stream: Box<dyn Stream>,
-    purpose: Purpose,
-    clients: &Semaphore,
-    refused: &(impl Fn(&Refusal) + Sync),
-) -> Result<(), WireError> {
-    let greeted = core.env.timeout(core.limits.handshake, greet(core, &mut stream, clients, refused)).await;
-    let Some((speaker, _permit)) =
-        greeted.unwrap_or_else(|| Err(WireError::Io(std::io::ErrorKind::TimedOut.into())))?
-    else {
-        return Ok(());
-    };
-    match purpose {
-        Purpose::Service(service) => {
-            service.converse(stream, speaker).await;
-            Ok(())
-        }
-        Purpose::Data => port::serve_connection(&core.transfers, stream, speaker).await,
-    }
+/// A connection whose peer has been admitted, and the permits that it holds.
+struct Admitted<'a> {
+    stream: Box<dyn Stream>,
+    caller: Caller,
+    _permits: Option<(SemaphorePermit<'a>, Share)>,
 }
 
-/// Performs the handshake. Returns the peer and, for a client, its permit. Returns `None` if the peer is refused.
-async fn greet<'a>(
-    core: &Core,
-    stream: &mut Box<dyn Stream>,
-    clients: &'a Semaphore,
-    log_refusal: &(impl Fn(&Refusal) + Sync),
-) -> Result<Option<(Speaker, Option<SemaphorePermit<'a>>)>, WireError> {
-    let first = match First::receive(stream).await {
-        Ok(first) => first,
-        Err(WireError::Protocol(theirs)) => {
-            let message = format!("this node speaks protocol {}, not {theirs}", wire::PROTOCOL);
-            wire::send(stream, &Welcome(Err(Refusal { code: RefusalCode::Protocol, message }))).await?;
-            return Err(WireError::Protocol(theirs));
+impl Entrance {
+    async fn converse(&self, stream: Box<dyn Stream>, from: &str) -> Result<(), WireError> {
+        let core = &self.core;
+        let handshake = self.handshakes.try_acquire(host_of(from));
+        if handshake.is_none() && core.cluster.links.is_closed() {
+            return Ok(());
         }
-        Err(e) => return Err(e),
-    };
-    if let First::Introduction(_) = first
-        && core.supports == Level::FIRST
-    {
-        // Behave like release 0.1.0, which does not know this frame.
-        return Err(WireError::Kind { found: introduction::KIND, wanted: Kind::Greeting as u16 });
+        let greeted = core.env.timeout(core.limits.handshake, self.greet(stream, from)).await;
+        drop(handshake);
+        let timed_out = || Err(WireError::Io(std::io::ErrorKind::TimedOut.into()));
+        let Some(Admitted { stream, caller, _permits }) = greeted.unwrap_or_else(timed_out)? else { return Ok(()) };
+        match self.port {
+            Port::Rpc => {
+                Service { core: core.clone(), caller: Arc::new(caller) }.converse(stream).await;
+                Ok(())
+            }
+            Port::Data => port::serve_connection(&core.transfers, stream, &caller).await,
+        }
     }
-    let admitted = admit_first(&first, &core.cluster.identity, &core.cluster.view.borrow());
-    let permitted = admitted.and_then(|speaker| match speaker {
-        Speaker::Node(_) => Ok((speaker, None)),
-        Speaker::Client | Speaker::Json => {
-            clients.try_acquire().map(|permit| (speaker, Some(permit))).map_err(|_| port::too_many())
+
+    /// Performs the handshake. Returns `None` if the peer is refused.
+    async fn greet(&self, mut stream: Box<dyn Stream>, from: &str) -> Result<Option<Admitted<'_>>, WireError> {
+        let core = &self.core;
+        let (mut start, mut proof) = (vec![stream.read_u8().await?], self.proof);
+        if start == [tls::FIRST_BYTE] && core.supports >= Level::KEYS {
+            let key;
+            (stream, key) = encrypted::accept(stream, self.port, &core.cluster.links.keys.now().acceptor).await?;
+            (start, proof) = (Vec::new(), key.map_or(proof, Proof::Key));
         }
-    });
-    let (welcome, speaker) = match permitted {
-        Ok(speaker) => (Ok(()), Some(speaker)),
-        Err(refused) => {
-            log_refusal(&refused);
-            (Err(refused), None)
+        let first = First::receive(&mut start.as_slice().chain(&mut stream).take(FIRST_FRAME_BYTES_MAX)).await;
+        let first = match first {
+            Ok(first) => first,
+            Err(WireError::Protocol(theirs)) => {
+                let message = format!("this node speaks protocol {}, not {theirs}", wire::PROTOCOL);
+                wire::send(&mut stream, &Welcome(Err(Refusal { code: RefusalCode::Protocol, message }))).await?;
+                return Err(WireError::Protocol(theirs));
+            }
+            Err(e) => return Err(e),
+        };
+        if let First::Introduction(_) = first
+            && core.supports == Level::FIRST
+        {
+            // Behave like release 0.1.0, which does not know this frame.
+            return Err(WireError::Kind { found: introduction::KIND, wanted: Kind::Greeting as u16 });
         }
-    };
-    wire::send(stream, &Welcome(welcome)).await?;
-    Ok(speaker)
+        let admitted = core.gate.admit(&first, proof, from).await;
+        match admitted.and_then(|caller| Ok((self.permits_for(&caller)?, caller))) {
+            Ok((_permits, caller)) => {
+                wire::send(&mut stream, &Welcome(Ok(()))).await?;
+                Ok(Some(Admitted { stream, caller, _permits }))
+            }
+            Err(refusal) => {
+                self.log(from, proof, &refusal);
+                wire::send(&mut stream, &Welcome(Err(refusal))).await?;
+                Ok(None)
+            }
+        }
+    }
+
+    /// Takes the permits of a client's connection. Members have their own allowance.
+    fn permits_for(&self, caller: &Caller) -> Result<Option<(SemaphorePermit<'_>, Share)>, Refusal> {
+        if let Speaker::Node(_) = caller.speaker {
+            return Ok(None);
+        }
+        let share = caller.connection_share().map_err(|error| refusal(RefusalCode::Busy, error.message))?;
+        Ok(Some((self.clients.try_acquire().map_err(|_| port::too_many())?, share)))
+    }
+
+    fn log(&self, from: &str, proof: Proof, why: &Refusal) {
+        // This code only asks a member for another key.
+        if why.code == RefusalCode::Other {
+            return;
+        }
+        let key = if let Proof::Key(key) = proof { key.fingerprint() } else { "-".into() };
+        tracing::info!(target: AUDIT, key, address = from, what = "connect", result = format!("failed: {why}"), "audit");
+        if let Some(suppressed) = self.refusals.record(self.core.env.clock.now()) {
+            tracing::warn!(%from, reason = %why, untold = suppressed, "refused a connection");
+        }
+    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_store::id::{ClusterId, CopyId};
 use cairn_store::level::Level;
-use cairn_store::meta::Command;
+use cairn_store::meta::{AccessCommand, Command};
 use cairn_store::node::Profile;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorage;
@@ -19,15 +19,16 @@ use crate::cluster::Cluster;
 use crate::cluster::links::Links;
 use crate::cluster::network::Network;
 use crate::core::Core;
+use crate::encrypted::Port;
 use crate::env::{Env, Listener, seeded};
 use crate::http;
 use crate::identity::Identity;
+use crate::keyring::KeyStore;
 use crate::limits::Limits;
-use crate::listen::{Purpose, listen};
+use crate::listen::listen;
 use crate::raft::machine::Machine;
 use crate::raft::types::{LogId, Peer, Vote};
 use crate::raft::{Raft, Types, View};
-use crate::service::Service;
 use crate::stop::Fault;
 use crate::work;
 
@@ -144,8 +145,15 @@ impl Node {
         let applied = view.borrow().applied;
         check_span(&mut log, applied).await?;
         check_log(&env, &identity, &mut log, applied.is_some()).await?;
-        let links =
-            Links::new(env.clone(), identity.clone(), settings.limits.handshake, settings.supports, view.clone());
+        let keys = KeyStore::open(env.clone(), identity.incarnation).await?;
+        let links = Links::new(
+            env.clone(),
+            identity.clone(),
+            keys,
+            settings.limits.handshake,
+            settings.supports,
+            view.clone(),
+        );
         let network = Network { env: env.clone(), links: links.clone(), me: identity.node };
         let config = Arc::new(config(&identity, settings.raft)?);
         let raft = Raft::new(identity.node.0, config, network, log, machine).await.map_err(io::Error::other)?;
@@ -162,10 +170,9 @@ impl Node {
         let cluster = Cluster::new(env.clone(), limits, identity, settings.profile, raft, view, links);
         let core = Arc::new(Core::new(env, limits, settings.supports, cluster, foreign));
         for listener in services {
-            let purpose = Purpose::Service(Service { core: core.clone() });
-            core.env.spawn(listen(core.clone(), listener, purpose));
+            core.env.spawn(listen(core.clone(), listener, Port::Rpc));
         }
-        core.env.spawn(listen(core.clone(), data, Purpose::Data));
+        core.env.spawn(listen(core.clone(), data, Port::Data));
         if let Some(http) = http {
             core.env.spawn(http::serve(core.clone(), http));
         }
@@ -314,6 +321,13 @@ async fn watch_raft(core: Arc<Core>) {
     }
 }
 
+/// Returns the command that closes the cluster before it exists, if the keyring asks for a closed one.
+fn begin_closed(core: &Core) -> Option<Command> {
+    let keys = core.cluster.links.keys.now();
+    let cluster_key = keys.served().filter(|_| keys.ring.is_closed)?;
+    Some(Command::Access(AccessCommand::Begin { keys: keys.public, cluster_key, invitation: keys.ring.invitation }))
+}
+
 /// Creates the cluster if this node is its first member. Every step can be repeated after a crash.
 async fn found(core: Arc<Core>) {
     if !core.cluster.identity.founder {
@@ -333,6 +347,12 @@ async fn found(core: Arc<Core>) {
         let newest = Command::Raise { level: core.supports, members: BTreeMap::new() };
         if core.supports > Level::FIRST
             && let Err(e) = core.cluster.propose(newest, core.env.clock.now() + core.limits.idle).await
+        {
+            tracing::warn!(error = %e, "creating the cluster failed; retrying");
+            continue;
+        }
+        if let Some(begin) = begin_closed(&core)
+            && let Err(e) = core.cluster.propose(begin, core.env.clock.now() + core.limits.idle).await
         {
             tracing::warn!(error = %e, "creating the cluster failed; retrying");
             continue;

@@ -14,6 +14,7 @@
 //! - [`space`]: monitors free disk space;
 //! - [`leave`]: stops the node after its removal;
 //! - [`describe`]: registers this node's profile with the cluster if it has changed;
+//! - [`keys`]: registers this node's keys, and fetches the secret of the cluster's key;
 //! - [`seek`]: finds members whose addresses have all changed;
 //! - [`quorum`]: logs why there is no quorum;
 //! - [`upgrade`]: raises the cluster's level when all members support the next one.
@@ -25,6 +26,7 @@ pub mod collect;
 pub mod describe;
 pub mod disown;
 pub mod handover;
+pub mod keys;
 pub mod lead;
 pub mod leave;
 pub mod quorum;
@@ -47,6 +49,7 @@ pub(crate) fn start(core: &Arc<Core>) {
     core.env.spawn(adopt::adopt(core.clone()));
     core.env.spawn(collect::collect(core.clone()));
     core.env.spawn(describe::describe(core.clone()));
+    core.env.spawn(keys::keep_keys(core.clone()));
     core.env.spawn(leave::leave(core.clone()));
     core.env.spawn(quorum::report(core.clone()));
     core.env.spawn(repair::repair(core.clone()));

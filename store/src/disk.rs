@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <dir>/node.toml                       the node's identity, written once
+//! <dir>/keyring                         the secret keys of the node and of its cluster
 //! <dir>/log-begun                       the incarnation that started `log/`; kept outside it to detect its loss
 //! <dir>/removed                         marks a node that was removed from its cluster and must not start again
 //! <dir>/role                            the role that the node joined with; `cairnd` checks its configuration by it
@@ -25,6 +26,7 @@
 //! local fault: the caller stops the node and never retries.
 
 mod direct;
+mod keyring;
 mod layout;
 mod markers;
 mod plain;

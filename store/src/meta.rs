@@ -9,7 +9,7 @@
 //! - [`apply`]: one function per command. Placement, time and liveness are arguments of the command. Nothing else is
 //!   read, so every node reaches the same state. A rejection is part of the reply;
 //! - [`event`]: the changes that an entry made, for watchers; [`history`]: the most recent events;
-//! - [`query`]: read-only queries;
+//! - [`query`]: read-only queries; [`rights`]: who may do what;
 //! - [`snapshot`]: encoding of a state as a stream of records; [`backup`]: a state as a file, from which a new
 //!   cluster can be restored;
 //! - [`salvage`]: rebuilding a backup from the manifests in global storage;
@@ -23,16 +23,17 @@ pub mod history;
 pub mod invariant;
 pub mod query;
 pub mod reply;
+pub mod rights;
 pub mod salvage;
 pub mod snapshot;
 pub mod state;
 
 pub use backup::{Backup, BackupError, RestoreStep};
-pub use command::{Command, Commit, Entry, Finding, Request, Scope, Source, Stamp};
+pub use command::{AccessCommand, Command, Commit, Entry, Finding, NewKey, Request, Scope, Source, Stamp};
 pub use event::{Change, Event, Watched};
 pub use history::History;
-pub use reply::{Outcome, Rejection, Reply};
-pub use state::{Answer, Origin, Phase, State, Usage};
+pub use reply::{KeyRejection, Outcome, Rejection, Reply};
+pub use state::{Access, Answer, Origin, Phase, State, Usage};
 
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use cairn_store::access::{NodeKeys, PublicKey};
 use cairn_store::id::Incarnation;
 use cairn_store::level::Level;
 use cairn_store::node::{NodeName, Profile};
@@ -83,20 +84,43 @@ pub struct Join {
     pub profile: Profile,
     /// The highest level that the node's program supports.
     pub supports: Level,
+    /// The node's public keys. A closed cluster requires them.
+    #[serde(default)]
+    pub keys: Option<NodeKeys>,
     /// Longest time to wait for a quorum.
     pub wait: Duration,
 }
 
 impl Join {
     /// Creates the request for a node that runs this program.
-    pub fn new(incarnation: Incarnation, profile: Profile, wait: Duration) -> Self {
-        Self { incarnation, profile, supports: Level::NEWEST, wait }
+    pub fn new(incarnation: Incarnation, profile: Profile, keys: Option<NodeKeys>, wait: Duration) -> Self {
+        Self { incarnation, profile, supports: Level::NEWEST, keys, wait }
     }
 }
 
 impl Call for Join {
     const NAME: &'static str = "join";
-    type Reply = Joined;
+    type Reply = Admitted;
+}
+
+/// The result of a [`Join`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Admitted {
+    /// The ids of the node and its cluster.
+    #[serde(flatten)]
+    pub joined: Joined,
+    /// The key by which the node recognises the members until it has the replicated state. `None` if the cluster is
+    /// open.
+    #[serde(default)]
+    pub cluster_key: Option<PublicKey>,
+}
+
+impl Admitted {
+    /// Creates the reply. `cluster_key` is `None` if the cluster is open.
+    pub fn new(joined: Joined, cluster_key: Option<PublicKey>) -> Self {
+        Self { joined, cluster_key }
+    }
 }
 
 /// Progress of an upgrade.

@@ -5,10 +5,15 @@ use std::time::Duration;
 
 use crate::api::{Code, Error};
 use crate::fault::Cause;
+use crate::key::KeyError;
 use crate::wire::{Refusal, RefusalCode, WireError};
 
 /// Hint for an endpoint at which nothing replies.
 const CHECK_NODE: &str = "check that cairnd is running there, and check --endpoint and CAIRN_ENDPOINTS";
+
+/// Hint for a node that refuses the client's key, or its lack of one.
+const ASK_FOR_KEY: &str =
+    "on a node's machine, create a key with `cairn key new NAME > FILE`; then set CAIRN_KEY=FILE";
 
 /// The reason why a node could not be reached.
 #[derive(Debug, thiserror::Error)]
@@ -34,14 +39,14 @@ impl DialError {
     /// Returns whether the error is transient, so that a retry may succeed.
     pub fn passing(&self) -> bool {
         match self {
-            Self::Connect(error) => !is_malformed(error),
+            Self::Connect(error) => !is_malformed(error) && key_error(error).is_none(),
             Self::Timeout(_) | Self::Greeting(WireError::Io(_)) => true,
             Self::Refused(refusal) => refusal.code == RefusalCode::Busy,
             Self::Greeting(_) | Self::Address => false,
         }
     }
 
-    fn code(&self) -> Code {
+    pub(crate) fn code(&self) -> Code {
         match self {
             Self::Address => Code::Invalid,
             Self::Refused(refusal) if matches!(refusal.code, RefusalCode::Stranger | RefusalCode::Removed) => {
@@ -65,9 +70,11 @@ impl DialError {
                     .into()
             }
             Self::Greeting(WireError::Protocol(_)) => "use a client from the same release as the node".into(),
-            error if error.code() == Code::Denied => {
-                "check that this user belongs to the group of the node's socket".into()
-            }
+            Self::Refused(_) if self.code() == Code::Denied => ASK_FOR_KEY.into(),
+            Self::Connect(error) if self.code() == Code::Denied => key_error(error).map_or_else(
+                || "check that this user belongs to the group of the node's socket".into(),
+                |error| error.hint.clone(),
+            ),
             _ => CHECK_NODE.into(),
         }
     }
@@ -108,6 +115,10 @@ pub(crate) fn unreached(causes: &[(&str, DialError)]) -> Error {
 /// can come from a route, which may change.
 fn is_malformed(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidInput && error.raw_os_error().is_none()
+}
+
+fn key_error(error: &io::Error) -> Option<&KeyError> {
+    error.get_ref()?.downcast_ref()
 }
 
 /// Returns how to correct an invalid endpoint.

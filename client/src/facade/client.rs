@@ -16,7 +16,8 @@ use super::segment::{Segment, SegmentSummary};
 use super::value::{Epoch, Version};
 use super::watch::Watch;
 use crate::deliver::Output;
-use crate::dial;
+use crate::dial::{self, KeyConnect};
+use crate::key;
 use crate::request::new_id;
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:7420";
@@ -38,9 +39,22 @@ impl Client {
         Self(dial::Client::new(endpoints.into_iter().map(Into::into).collect(), TIMEOUT_DEFAULT))
     }
 
-    /// Creates a client for the comma-separated endpoints in `CAIRN_ENDPOINTS`, or else for `127.0.0.1:7420`.
+    /// Creates a client for the comma-separated endpoints in `CAIRN_ENDPOINTS`, or else for those in the key file
+    /// that `CAIRN_KEY` names, or else for `127.0.0.1:7420`.
     pub fn from_env() -> Self {
-        Self::new(endpoints_in(&env::var("CAIRN_ENDPOINTS").unwrap_or_default()))
+        let listed = env::var("CAIRN_ENDPOINTS").unwrap_or_default();
+        let of_key = listed.trim().is_empty().then(key::named_endpoints).flatten();
+        of_key.map_or_else(|| Self::new(endpoints_in(&listed)), Self::new)
+    }
+
+    /// Returns a client that uses the key file at `path`, as written by `cairn key new`.
+    ///
+    /// By default a client uses the file that `CAIRN_KEY` names, or else the key that a node on this machine has left
+    /// for this user. The file is read for each new connection, so it can be replaced while the program runs.
+    #[must_use]
+    pub fn with_key(&self, path: impl AsRef<Path>) -> Self {
+        let connect = Arc::new(KeyConnect::File(path.as_ref().to_owned()));
+        Self(dial::Client::with_connect(connect, self.0.endpoints().to_vec(), self.0.timeout()))
     }
 
     /// Returns a client with another time-out and its own connection. The default is 30 seconds.
@@ -49,7 +63,7 @@ impl Client {
     /// progress.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self(dial::Client::new(self.0.endpoints().to_vec(), timeout))
+        Self(self.0.with_timeout(timeout))
     }
 
     /// Saves a file, a directory or another [`Source`] as the next version of `name`, with the default

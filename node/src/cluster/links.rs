@@ -10,6 +10,7 @@ use cairn_client::api::{CairnClient, Hello};
 use cairn_client::codec;
 use cairn_client::fault::Cause;
 use cairn_client::introduction::{First, Introduction};
+use cairn_client::tls::{KeyPair, Pin};
 use cairn_client::wire::{self, Greeting, Refusal, RefusalCode, Welcome, WireError};
 use cairn_store::id::{Incarnation, NodeId};
 use cairn_store::level::Level;
@@ -17,8 +18,12 @@ use tarpc::client::RpcError;
 use tokio::sync::watch;
 
 use super::contact::Contacts;
+use super::idle::Idle;
+use crate::encrypted;
+pub use crate::encrypted::Port;
 use crate::env::{Env, Stream};
 use crate::identity::Identity;
+use crate::keyring::KeyStore;
 use crate::raft::View;
 use crate::raft::rpc::PeerClient;
 use crate::raft::types::Peer;
@@ -57,14 +62,8 @@ pub enum AskError {
     Silent(NodeId),
 }
 
-/// One of a member's ports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
-    /// The service port.
-    Rpc,
-    /// The data plane's port.
-    Data,
-}
+/// The parameters of a TLS handshake: the port, the key to present, and the key to expect.
+type Tls<'a> = (Port, &'a KeyPair, Pin);
 
 /// Connections to other members.
 pub struct Links {
@@ -74,6 +73,10 @@ pub struct Links {
     supports: Level,
     view: watch::Receiver<View>,
     kept: Mutex<BTreeMap<NodeId, PeerClient>>,
+    /// This node's keys.
+    pub keys: KeyStore,
+    /// Connections to data ports that are kept between transfers.
+    pub idle: Idle,
     /// The last attempt to connect to each member.
     pub contacts: Contacts,
     /// Addresses of members that have moved and could not register that yet.
@@ -87,6 +90,7 @@ impl Links {
     pub fn new(
         env: Env,
         identity: Identity,
+        keys: KeyStore,
         handshake: Duration,
         supports: Level,
         view: watch::Receiver<View>,
@@ -98,6 +102,8 @@ impl Links {
             supports,
             view,
             kept: Mutex::default(),
+            keys,
+            idle: Idle::default(),
             contacts: Contacts::default(),
             moved: Mutex::default(),
             removed: AtomicBool::default(),
@@ -146,24 +152,29 @@ impl Links {
     /// Opens a dedicated connection. `known` is the member's entry in Raft's membership, used until the replicated
     /// state lists it.
     pub async fn open(&self, to: NodeId, known: Option<&Peer>) -> Result<PeerClient, LinkError> {
-        let stream = self.dial(to, Port::Rpc, known).await?;
+        Ok(self.client_over(self.dial(to, Port::Rpc, known).await?))
+    }
+
+    /// Opens a dedicated connection that is encrypted even in an open cluster.
+    pub async fn open_encrypted(&self, to: NodeId) -> Result<PeerClient, LinkError> {
+        let (address, incarnation) = self.address(to, Port::Rpc, None)?;
+        Ok(self.client_over(self.greet_encrypted(&address, Port::Rpc, (to, incarnation)).await?))
+    }
+
+    fn client_over(&self, stream: Box<dyn Stream>) -> PeerClient {
         let new = PeerClient::new(tarpc::client::Config::default(), codec::transport(stream));
         let dispatch = new.dispatch;
         self.env.spawn(async move {
             // A caller that waits for a reply notices when the connection closes.
             let _ = dispatch.await;
         });
-        Ok(new.client)
+        new.client
     }
 
     /// Connects to a member and completes the handshake.
     pub async fn dial(&self, to: NodeId, port: Port, known: Option<&Peer>) -> Result<Box<dyn Stream>, LinkError> {
-        let moved = self.moved().get(&to).cloned();
-        let (address, incarnation) = match moved.as_ref().and_then(|peer| address_of(peer, port)) {
-            Some(found) => found,
-            None => self.registered(to, port, known).ok_or(LinkError::Unknown(to))?,
-        };
-        let greeted = self.greet(&address, (to, incarnation)).await;
+        let (address, incarnation) = self.address(to, port, known)?;
+        let greeted = self.greet(&address, port, (to, incarnation)).await;
         if port == Port::Rpc {
             self.contacts.record(to, &address, greeted.as_ref().err(), self.env.clock.now());
         }
@@ -171,15 +182,51 @@ impl Links {
     }
 
     /// Connects to `address` and completes the handshake, which fails unless the member `to` listens there.
-    async fn greet(&self, address: &str, to: (NodeId, Incarnation)) -> Result<Box<dyn Stream>, LinkError> {
+    async fn greet(
+        &self,
+        address: &str,
+        port: Port,
+        to: (NodeId, Incarnation),
+    ) -> Result<Box<dyn Stream>, LinkError> {
+        if self.is_closed() {
+            return self.greet_encrypted(address, port, to).await;
+        }
         let level = self.view.borrow().state.level;
-        match self.greet_at(level, address, to).await {
+        let greeted = match self.greet_at(level, address, to, None).await {
             // The cluster's level was raised while this node was down or unreachable.
             Err(LinkError::Refused(_, refusal)) if level < self.supports && refusal.code == RefusalCode::Protocol => {
-                self.greet_at(self.supports, address, to).await
+                self.greet_at(self.supports, address, to, None).await
             }
             greeted => greeted,
+        };
+        match &greeted {
+            // The cluster may have been closed in the meantime.
+            Err(LinkError::Refused(_, refusal)) if refusal.code == RefusalCode::Stranger => {
+                self.greet_encrypted(address, port, to).await.or(greeted)
+            }
+            _ => greeted,
         }
+    }
+
+    /// Connects with TLS and this node's own key. A member that lags too far behind to know that key asks for the
+    /// cluster's instead, and may know only an older one.
+    async fn greet_encrypted(
+        &self,
+        address: &str,
+        port: Port,
+        to: (NodeId, Incarnation),
+    ) -> Result<Box<dyn Stream>, LinkError> {
+        let keys = self.keys.now();
+        let member = self.view.borrow().state.access.nodes.get(&to.0).map(|known| Pin::Member(known.member));
+        let pin = member.or_else(|| self.cluster_pin()).ok_or(LinkError::Unknown(to.0))?;
+        let mut greeted = self.greet_at(self.supports, address, to, Some((port, &keys.member, pin))).await;
+        for key in keys.cluster.iter().rev() {
+            if !matches!(&greeted, Err(LinkError::Refused(_, refusal)) if refusal.code == RefusalCode::Other) {
+                break;
+            }
+            greeted = self.greet_at(self.supports, address, to, Some((port, key, pin))).await;
+        }
+        greeted
     }
 
     /// Connects with the handshake of a cluster at `level`.
@@ -188,10 +235,11 @@ impl Links {
         level: Level,
         address: &str,
         to: (NodeId, Incarnation),
+        tls: Option<Tls<'_>>,
     ) -> Result<Box<dyn Stream>, LinkError> {
         let (id, from) = (to.0, (self.identity.node, self.identity.incarnation));
         let greeted = async {
-            let mut stream = self.env.net.dial(address).await.map_err(|e| LinkError::Io(id, e))?;
+            let mut stream = self.connect(address, tls).await.map_err(|e| LinkError::Io(id, e))?;
             let cluster = self.identity.cluster;
             let first = match level {
                 Level::FIRST => First::Greeting(Greeting::Node { cluster, from, to }),
@@ -210,20 +258,57 @@ impl Links {
         self.env.timeout(self.handshake, greeted).await.unwrap_or(Err(LinkError::Timeout(id)))
     }
 
+    async fn connect(&self, address: &str, tls: Option<Tls<'_>>) -> io::Result<Box<dyn Stream>> {
+        let stream = self.env.net.dial(address).await?;
+        match tls {
+            Some((port, own, pin)) => encrypted::connect(stream, port, own, pin).await,
+            None => Ok(stream),
+        }
+    }
+
+    fn cluster_pin(&self) -> Option<Pin> {
+        self.keys.now().ring.pin.or(self.view.borrow().state.access.cluster_key).map(Pin::Cluster)
+    }
+
+    /// Whether the cluster is closed. A node that has just joined knows this only from its keyring.
+    pub fn is_closed(&self) -> bool {
+        self.keys.now().ring.is_closed || self.view.borrow().state.access.is_closed
+    }
+
+    /// Returns the lowest level that the cluster is known to have.
+    pub fn level(&self) -> Level {
+        let applied = self.view.borrow().state.level;
+        if self.is_closed() { applied.max(Level::KEYS) } else { applied }
+    }
+
     /// Asks the service at `address` which node it is. Returns `None` if it does not reply in time.
     pub async fn hello(&self, address: &str) -> Option<Hello> {
+        let keys = self.keys.now();
+        let tls = self.cluster_pin().map(|pin| (Port::Rpc, &keys.operator, pin));
+        if !self.is_closed() {
+            let hello = self.hello_with(address, None).await;
+            // Only a refusal suggests that the cluster has been closed in the meantime.
+            if !matches!(hello, Some(Err(_))) {
+                return hello?.ok();
+            }
+        }
+        self.hello_with(address, Some(tls?)).await?.ok()
+    }
+
+    async fn hello_with(&self, address: &str, tls: Option<Tls<'_>>) -> Option<Result<Hello, Refusal>> {
         let asked = async {
-            let mut stream = self.env.net.dial(address).await.ok()?;
+            let mut stream = self.connect(address, tls).await.ok()?;
             wire::send(&mut stream, &Greeting::Client).await.ok()?;
-            let Welcome(welcome) = wire::receive(&mut stream).await.ok()?;
-            welcome.ok()?;
+            if let Welcome(Err(refusal)) = wire::receive(&mut stream).await.ok()? {
+                return Some(Err(refusal));
+            }
             let new = CairnClient::new(tarpc::client::Config::default(), codec::transport(stream));
             let dispatch = new.dispatch;
             self.env.spawn(async move {
                 // The caller that waits for the reply notices when the connection closes.
                 let _ = dispatch.await;
             });
-            new.client.hello(codec::context()).await.ok()
+            new.client.hello(codec::context()).await.ok().map(Ok)
         };
         self.env.timeout(self.handshake, asked).await.flatten()
     }
@@ -231,7 +316,7 @@ impl Links {
     /// Returns whether a member is reachable at its registered address.
     pub async fn is_registered(&self, node: NodeId) -> bool {
         let Some((address, incarnation)) = self.registered(node, Port::Rpc, None) else { return false };
-        self.greet(&address, (node, incarnation)).await.is_ok()
+        self.greet(&address, Port::Rpc, (node, incarnation)).await.is_ok()
     }
 
     /// Overrides a member's registered address, or removes the override if `to` is `None`. Returns whether anything
@@ -248,6 +333,12 @@ impl Links {
     /// Whether a member has reported that this node was removed from the cluster.
     pub fn was_removed(&self) -> bool {
         self.removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the address at which a member was last found, or else its registered one.
+    fn address(&self, to: NodeId, port: Port, known: Option<&Peer>) -> Result<(String, Incarnation), LinkError> {
+        let moved = self.moved().get(&to).and_then(|peer| address_of(peer, port));
+        moved.or_else(|| self.registered(to, port, known)).ok_or(LinkError::Unknown(to))
     }
 
     /// Returns the address of a member in the replicated state, or else in Raft's membership.

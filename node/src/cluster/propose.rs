@@ -10,9 +10,11 @@ use std::time::Duration;
 use bincode::Options;
 use cairn_client::api::{Code, Error};
 use cairn_client::backoff::Backoff;
+use cairn_store::access::Denial;
 use cairn_store::crash_point;
 use cairn_store::digest::Digest;
 use cairn_store::id::{NodeId, SegmentId};
+use cairn_store::level::Level;
 use cairn_store::meta::{Command, Entry, Rejection, Reply, Stamp};
 use cairn_store::record::bincode_options;
 use cairn_store::segment::{Receipt, Version};
@@ -52,7 +54,8 @@ impl Cluster {
     /// Proposes a command and waits for its reply, until `deadline` on the env's clock.
     ///
     /// # Errors
-    /// `Unavailable`, with an unknown outcome if the command may have been appended.
+    /// `Unavailable`, with an unknown outcome if the command may have been appended. `Denied` if its caller has no
+    /// right to it.
     pub async fn propose(&self, command: Command, deadline: Duration) -> Result<Reply, Error> {
         Ok(self.decide(command, deadline).await?.reply)
     }
@@ -71,7 +74,7 @@ impl Cluster {
     /// Finds the leader and retries the command until it gets a reply.
     async fn decide(&self, command: Command, deadline: Duration) -> Result<Decided, Error> {
         let size = bincode_options().serialized_size(&command).unwrap_or(u64::MAX);
-        let most = if matches!(command, Command::Readmit { .. } | Command::Refile { .. }) {
+        let most = if matches!(command.unwrapped().1, Command::Readmit { .. } | Command::Refile { .. }) {
             READMIT_BYTES_MAX
         } else {
             COMMAND_BYTES_MAX
@@ -80,12 +83,14 @@ impl Cluster {
             let message = format!("the request has {size} bytes, more than the limit of {most}");
             return Err(Error::new(Code::Invalid, message).hint("use fewer or shorter labels"));
         }
-        let known = self.view.borrow().state.level;
+        let known = self.links.level();
+        let command = match command {
+            // A cluster without keys checks no rights.
+            Command::As { command, .. } if known < Level::KEYS => *command,
+            command => command,
+        };
         if command.level() > known {
-            let release = command.level().release();
-            let message =
-                format!("this request needs cairnd {release} or newer on every node, and a finished upgrade");
-            return Err(Error::new(Code::Conflict, message).hint("see `cairn cluster upgrade`"));
+            return Err(needs_upgrade(command.level()));
         }
         let (mut unsure, mut full_until, mut search) = (false, None, Search::begin(self));
         let mut backoff = RETRY_BACKOFF;
@@ -96,6 +101,9 @@ impl Cluster {
                 continue;
             };
             let why = match self.propose_at(leader, command.clone(), left.min(TRY_MAX)).await {
+                Ok(Decided { reply: Err(Rejection::Denied(denial)), .. }) => {
+                    return Err(if unsure { denied(&denial).unknown() } else { denied(&denial) });
+                }
                 Ok(decided) => return Ok(decided),
                 Err(NotNow::Full) => {
                     let now = self.env.clock.now();
@@ -256,7 +264,7 @@ impl Cluster {
             return Err(NotNow::Full);
         }
         // The lock keeps membership changes from being appended between the comparison below and the raise.
-        let _members = match command {
+        let _members = match command.unwrapped().1 {
             Command::Join { .. } | Command::Admit { .. } | Command::Remove { .. } | Command::Raise { .. } => {
                 Some(self.members.lock().await)
             }
@@ -346,6 +354,27 @@ impl Cluster {
     }
 }
 
+/// Returns the error for a request that needs a higher level than the cluster has.
+pub fn needs_upgrade(level: Level) -> Error {
+    let message =
+        format!("this request needs cairnd {} or newer on every node, and a finished upgrade", level.release());
+    Error::new(Code::Conflict, message).hint("see `cairn cluster upgrade`")
+}
+
+/// Returns the error for a caller that may not make a request.
+pub fn denied(denial: &Denial) -> Error {
+    let hint = match denial {
+        Denial::Used => "create another invitation with `cairn node invite`".into(),
+        Denial::Expired(name) => format!("replace it with `cairn key renew {name} > FILE`"),
+        Denial::Lacks { key: None, .. } => "run the command as root or as the node's user, over its TCP port".into(),
+        Denial::Lacks { right, .. } => format!("use a key that was created with --may {right}; see `cairn key ls`"),
+        Denial::NoKey | Denial::Unknown | Denial::Removed(_) => {
+            "on a node's machine, create a key with `cairn key new NAME > FILE`; then set CAIRN_KEY=FILE".into()
+        }
+    };
+    Error::new(Code::Denied, denial.to_string()).hint(hint)
+}
+
 /// The search for the leader: chooses the node to try next.
 struct Search {
     begun: Duration,
@@ -383,6 +412,7 @@ impl Search {
 /// never are.
 fn takes_space(command: &Command) -> bool {
     match command {
+        Command::As { command, .. } => takes_space(command),
         // A commit without receipts only records the final result of a refused save.
         Command::Commit { commit, .. } => !commit.receipts.is_empty(),
         Command::Register { .. }
@@ -417,6 +447,7 @@ fn takes_space(command: &Command) -> bool {
         | Command::Release { .. }
         | Command::Raise { .. }
         | Command::Admit { .. }
+        | Command::Access(_)
         | Command::Expire { .. } => false,
     }
 }

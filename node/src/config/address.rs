@@ -3,29 +3,15 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::{ConfigError, Listen, Values};
+use super::{ConfigError, Listen, Values, switch};
 
-pub(super) fn listen(
-    values: &Values,
-    unix: Option<PathBuf>,
-    warnings: &mut Vec<String>,
-) -> Result<Listen, ConfigError> {
-    let insecure = values.parse("listen.insecure", |text| match text {
-        "true" => Ok(true),
-        "false" => Ok(false),
-        _ => Err("write true or false"),
-    })?;
+const KEYS: [&str; 3] = ["listen.rpc", "listen.data", "listen.http"];
+
+pub(super) fn listen(values: &Values, unix: Option<PathBuf>) -> Result<Listen, ConfigError> {
+    let insecure = values.parse("listen.insecure", switch)?;
     let mut advertised = <[String; 3]>::default();
-    for (key, address) in ["listen.rpc", "listen.data", "listen.http"].into_iter().zip(&mut advertised) {
+    for (key, address) in KEYS.into_iter().zip(&mut advertised) {
         let (host, port) = values.parse(key, split)?;
-        if !loopback(host) {
-            let what = format!("{host} is not loopback, and anyone who can reach it can read and change everything");
-            if !insecure {
-                let hint = "listen on 127.0.0.1, or set listen.insecure = true if you trust the network";
-                return Err(values.wrong(key, &what, hint));
-            }
-            warnings.push(format!("{key}: {what} (listen.insecure allows it)"));
-        }
         *address = format!("{}:{port}", public_host(values, key, host)?);
     }
     let [rpc, data, http] = &advertised;
@@ -35,7 +21,33 @@ pub(super) fn listen(
     }
     let bound = |key: &str| values.text(key).map(str::to_owned);
     let (rpc, data, http) = (bound("listen.rpc")?, bound("listen.data")?, bound("listen.http")?);
-    Ok(Listen { rpc, data, http, unix, advertised })
+    Ok(Listen { rpc, data, http, unix, advertised, insecure })
+}
+
+/// Checks that a node of an open cluster may listen on its addresses. Returns a warning for each one beyond loopback.
+pub(super) fn allow_open(values: &Values, insecure: bool) -> Result<Vec<String>, ConfigError> {
+    let mut warnings = Vec::new();
+    for key in KEYS {
+        let (host, _) = values.parse(key, split)?;
+        if loopback(host) {
+            continue;
+        }
+        let what = format!(
+            "{host} is not loopback, and anyone who can reach this open cluster can read and change everything"
+        );
+        if !insecure {
+            let hint = "listen on 127.0.0.1, or run `cairn access close` first, or set listen.insecure = true if you \
+                        trust the network";
+            return Err(values.wrong(key, &what, hint));
+        }
+        warnings.push(format!("{key}: {what} (listen.insecure allows it)"));
+    }
+    Ok(warnings)
+}
+
+/// Whether the host of `HOST:PORT` is loopback.
+pub fn is_loopback(address: &str) -> bool {
+    split(address).is_ok_and(|(host, _)| loopback(host))
 }
 
 /// Splits an address into its host and port, and checks both.

@@ -61,17 +61,17 @@ fn unknown_variable_warns_only_in_a_known_section() {
 }
 
 #[test]
-fn non_loopback_address_requires_insecure() {
+fn open_cluster_beyond_loopback_requires_insecure() {
     let open = |more: &str| {
         parse(&format!("{MINIMAL}advertise = \"db1\"\n[listen]\nrpc = \"0.0.0.0:7420\"\n{more}"), &[], &[])
     };
-    let error = open("").unwrap_err();
+    let error = open("").unwrap().allow_open().unwrap_err();
     assert!(error.message.contains("listen.rpc") && error.hint.contains("listen.insecure"), "{error:?}");
     let config = open("insecure = true\n").unwrap();
     assert_eq!(config.listen.advertised[0], "db1:7420");
-    assert!(config.warnings[0].contains("not loopback"));
+    assert!(config.allow_open().unwrap()[0].contains("not loopback"));
     // A host name could resolve to anything, and 0.0.0.0 cannot be dialled.
-    assert!(parse(&format!("{MINIMAL}[listen]\ndata = \"db1:7421\"\n"), &[], &[]).is_err());
+    assert!(parse(&format!("{MINIMAL}[listen]\ndata = \"db1:7421\"\n"), &[], &[]).unwrap().allow_open().is_err());
     let nowhere = format!("{MINIMAL}[listen]\ninsecure = true\nrpc = \"0.0.0.0:7420\"\n");
     assert!(parse(&nowhere, &[], &[]).unwrap_err().hint.contains("node.advertise"));
 }

@@ -2,10 +2,13 @@
 
 use cairn_client::api::{Code, Error, WAIT_MAX};
 use cairn_client::wire::{AskBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
+use cairn_store::access::{Names, Right};
 use cairn_store::meta::{Backup, Phase};
 
 use super::Transfers;
+use crate::cluster::propose::denied;
 use crate::env::Stream;
+use crate::gate::caller::Caller;
 use crate::pieces;
 use crate::storage::refusal;
 use crate::tier::salvage;
@@ -16,17 +19,21 @@ pub async fn serve(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     ask: AskBackup,
+    caller: &Caller,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_permit) = transfers.acquire_serve_permit().await else {
+    let Some(_permit) = transfers.acquire_serve_permit_for(caller).await else {
         let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
         transfers.send_reply(&mut stream, &BackupAnswer(Err(busy))).await?;
         return Ok(stream);
     };
-    let found = match find(transfers, ask).await {
+    let found = find_for(transfers, ask, caller).await;
+    caller.audit("backup", "", None, found.as_ref().err());
+    let found = match found {
         Ok(found) => found,
         Err(error) => {
             let code = match error.code {
                 Code::Unavailable => RefusalCode::Busy,
+                Code::Denied => RefusalCode::Stranger,
                 Code::NotFound => RefusalCode::Gone,
                 _ => RefusalCode::Other,
             };
@@ -41,6 +48,16 @@ pub async fn serve(
     pieces::send(env, &mut stream, Kind::BackupPiece, found.records(), limit).await.map_err(WireError::Body)?;
     tracing::info!(revision, segments, of = ?ask.of, "sent a metadata backup");
     Ok(stream)
+}
+
+async fn find_for(transfers: &Transfers, ask: AskBackup, caller: &Caller) -> Result<Backup, Error> {
+    let check = || caller.may(Right::Operate, Names::All).map_err(|denial| denied(&denial));
+    check()?;
+    let found = find(transfers, ask).await?;
+    // The read has brought this node up to date, and may have shown that the key was revoked.
+    check()?;
+    // A client without a key may be a program of 0.1.0, which cannot read keys.
+    Ok(if caller.is_keyless() { found.without_keys() } else { found })
 }
 
 async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {

@@ -8,13 +8,14 @@ use super::{Transfers, backup, receive, serve};
 use crate::admit::Speaker;
 use crate::cluster::snapshot;
 use crate::env::Stream;
+use crate::gate::caller::Caller;
 use crate::storage::refusal;
 
 /// Serves a connection after its handshake, until the peer closes it.
 pub async fn serve_connection(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
-    speaker: Speaker,
+    caller: &Caller,
 ) -> Result<(), WireError> {
     loop {
         let frame = transfers.env.timeout(transfers.limits.idle, wire::receive_bytes(&mut stream)).await;
@@ -24,13 +25,17 @@ pub async fn serve_connection(
             Err(WireError::Io(e)) if e.kind() == ErrorKind::UnexpectedEof => return Ok(()),
             other => other?,
         };
+        if !caller.is_admitted() {
+            return Ok(());
+        }
+        caller.note_request();
         stream = if kind == Kind::Pull as u16 {
-            serve::serve(transfers, stream, wire::decode(&body)?, speaker).await?
+            serve::serve(transfers, stream, wire::decode(&body)?, caller).await?
         } else if kind == Kind::AskBackup as u16 {
-            backup::serve(transfers, stream, wire::decode(&body)?).await?
-        } else if kind == Kind::Push as u16 && member(speaker) {
+            backup::serve(transfers, stream, wire::decode(&body)?, caller).await?
+        } else if kind == Kind::Push as u16 && member(caller.speaker) {
             receive::receive(transfers, stream, wire::decode(&body)?).await?
-        } else if kind == Kind::Snapshot as u16 && member(speaker) {
+        } else if kind == Kind::Snapshot as u16 && member(caller.speaker) {
             snapshot::receive(&transfers.cluster, stream, &body).await?
         } else {
             return Err(WireError::Kind { found: kind, wanted: Kind::Pull as u16 });

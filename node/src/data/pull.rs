@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::wire::{self, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+use cairn_client::wire::{Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::archive::key::{Part, Stem};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, Mismatch, table_len};
 use cairn_store::id::{CopyId, RequestId};
@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt;
 
 use super::Transfers;
 use super::draft::{Check, Draft};
-use crate::cluster::links::{LinkError, Port};
+use crate::cluster::links::LinkError;
 use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits};
 use crate::jobs::Meter;
 use crate::tier::{TierError, call};
@@ -109,10 +109,9 @@ impl Incoming {
     ) -> Result<(), PullError> {
         let idle = limits.idle;
         let from_block = self.draft.with(|check| check.verified);
-        let mut stream = transfers.cluster.links.dial(source.node, Port::Data, None).await?;
-        wire::send(&mut stream, &Pull { request: self.request, copy: source.copy, from_block }).await?;
-        let answer = transfers.env.timeout(idle, wire::receive(&mut stream)).await;
-        let PullAnswer(answer) = answer.ok_or(PullError::Silent)??;
+        let pull = Pull { request: self.request, copy: source.copy, from_block };
+        let answered = transfers.request::<_, PullError>(source.node, &pull, idle).await?;
+        let (mut stream, PullAnswer(answer)) = answered.ok_or(PullError::Silent)?;
         let offer = answer.map_err(PullError::Refused)?;
         if (offer.size, offer.digest, offer.table) != (self.size, self.digest, table_len(self.size)) {
             return Err(PullError::Mismatch(Mismatch::Table));
@@ -125,7 +124,7 @@ impl Incoming {
         self.draft.with(|check| check.table = Some(Arc::new(table)));
         let left = self.size.saturating_sub(self.bytes());
         let received = stream.receive_payload(&transfers.env, left, self.draft.sink(), limits).await;
-        received.map_err(WireError::Io)?;
+        transfers.keep(source.node, received.map_err(WireError::Io)?);
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
 use super::Transfers;
-use crate::cluster::links::{LinkError, Port};
+use crate::cluster::links::LinkError;
 use crate::env::{Progress, ReadAt, is_transient};
 use crate::jobs::Meter;
 
@@ -73,10 +73,8 @@ pub async fn push(
 
     let _permit =
         meter.while_queued(&transfers.env, transfers.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
-    let mut stream = transfers.cluster.links.dial(target, Port::Data, None).await?;
-    wire::send(&mut stream, &push).await?;
-    let answered = transfers.env.timeout(transfers.limits.idle, wire::receive(&mut stream)).await;
-    let PushAnswer(answer) = answered.ok_or(PushError::Silent)??;
+    let answered = transfers.request::<_, PushError>(target, &push, transfers.limits.idle).await?;
+    let (mut stream, PushAnswer(answer)) = answered.ok_or(PushError::Silent)?;
     answer.map_err(PushError::Refused)?;
     crash_point!("push.begin");
     let stopped = StopOnDrop::default();
@@ -114,6 +112,7 @@ pub async fn push(
     if receipt.copy != copy || receipt.node != target {
         return Err(PushError::Wire(WireError::Body("the receipt is for another copy".into())));
     }
+    transfers.keep(target, stream);
     Ok(receipt)
 }
 

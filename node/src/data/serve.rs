@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use cairn_client::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, block_count};
 use cairn_store::disk::{Toc, is_unreadable};
@@ -12,6 +13,7 @@ use tokio::io::AsyncWriteExt;
 use super::{QUARANTINED, Transfers};
 use crate::admit::Speaker;
 use crate::env::{Progress, ReadAt, Stream, is_transient};
+use crate::gate::caller::Caller;
 use crate::storage::refusal;
 
 /// The block table and the open file of a local copy.
@@ -25,14 +27,14 @@ pub async fn serve(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     pull: Pull,
-    speaker: Speaker,
+    caller: &Caller,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_permit) = transfers.acquire_serve_permit().await else {
+    let Some(_permit) = transfers.acquire_serve_permit_for(caller).await else {
         let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
         transfers.send_reply(&mut stream, &PullAnswer(Err(busy))).await?;
         return Ok(stream);
     };
-    let (toc, source) = match open(transfers, &pull, speaker).await? {
+    let (toc, source) = match open(transfers, &pull, caller).await? {
         Ok(opened) => opened,
         Err(refused) => {
             transfers.send_reply(&mut stream, &PullAnswer(Err(refused))).await?;
@@ -74,7 +76,7 @@ pub async fn serve(
 }
 
 /// Opens a copy and holds it open, so that it is sent completely even if it is unlinked meanwhile (R13).
-async fn open(transfers: &Transfers, pull: &Pull, speaker: Speaker) -> io::Result<Result<Opened, Refusal>> {
+async fn open(transfers: &Transfers, pull: &Pull, caller: &Caller) -> io::Result<Result<Opened, Refusal>> {
     let (disk, copy) = (transfers.env.disk.clone(), pull.copy);
     let opened = transfers.env.blocking(move || {
         let opened = disk.read_toc(copy).and_then(|toc| Ok((toc, disk.open_copy(copy)?)));
@@ -87,7 +89,7 @@ async fn open(transfers: &Transfers, pull: &Pull, speaker: Speaker) -> io::Resul
         Ok((toc, source)) => (toc, Arc::<dyn ReadAt>::from(source)),
         Err((_, true)) => return Ok(Err(refusal(RefusalCode::Corrupt, QUARANTINED))),
         Err((e, false)) => {
-            if e.kind() != io::ErrorKind::NotFound || matches!(speaker, Speaker::Node(_)) {
+            if e.kind() != io::ErrorKind::NotFound || matches!(caller.speaker, Speaker::Node(_)) {
                 transfers.storage.suspect(copy);
             }
             return Ok(Err(match e.kind() {
@@ -98,6 +100,11 @@ async fn open(transfers: &Transfers, pull: &Pull, speaker: Speaker) -> io::Resul
             }));
         }
     };
+    if let Err(denial) = caller.may(Right::Load, Names::One(&toc.name)) {
+        caller.audit("read copy", toc.name.as_str(), Some(pull.request), Some(&denial));
+        // The denial contains the name, which this caller may not see.
+        return Ok(Err(refusal(RefusalCode::Stranger, "this key lacks the right \"load\" on the name of this copy")));
+    }
     let size = toc.table.size();
     if source.size() != size {
         transfers.storage.suspect(copy);

@@ -1,4 +1,4 @@
-//! Transfers payloads over any async stream. The simulation uses this, and TLS will.
+//! Transfers payloads over any async stream. The simulation uses this for plain connections.
 
 use std::io;
 use std::sync::Arc;

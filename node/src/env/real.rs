@@ -82,4 +82,8 @@ impl Spawn for TokioSpawn {
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
         tokio::task::spawn_blocking(work);
     }
+
+    fn dedicated(&self, task: BoxFuture<'static, ()>) {
+        tokio::task::spawn_blocking(|| futures::executor::block_on(task));
+    }
 }

@@ -1,7 +1,10 @@
 //! The contract between members: Raft's messages, and requests to the leader or to a holder. `service::member`
 //! serves it.
 
+use cairn_client::api::access::AccessReport;
 use cairn_client::api::{Adopted, LoadRequest, Loaded, Progress};
+use cairn_client::key::Secret;
+use cairn_store::access::Who;
 use cairn_store::archive::ObjectReceipt;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::{Command, Reply};
@@ -76,6 +79,12 @@ pub trait Peer {
     async fn adopted() -> Adopted;
     /// To any node: reports whether it reaches global storage.
     async fn tier() -> TierWord;
+    /// Like `load`, for a client whose rights the sender has checked. Since level 3.
+    async fn load_for(who: Who, request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::api::Error>;
+    /// To any node: returns the secrets of the cluster's keys, if the sender has proved its own key. Since level 3.
+    async fn cluster_secrets() -> Vec<Secret>;
+    /// To any node: reports on its keys and its callers without one. Since level 3.
+    async fn access_report() -> AccessReport;
 }
 
 /// A task for a member.

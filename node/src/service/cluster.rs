@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_client::api::{ClusterStatus, Code, Error, Health, Joined, NodeInfo, NodeState};
-use cairn_store::id::{Incarnation, NodeId};
-use cairn_store::level::Level;
-use cairn_store::meta::{Command, Outcome, Rejection, State};
-use cairn_store::node::{Member, Profile};
+use cairn_client::api::{ClusterStatus, Error, Health, NodeInfo, NodeState};
+use cairn_store::id::NodeId;
+use cairn_store::meta::State;
+use cairn_store::node::Member;
 use cairn_store::segment::{CopyState, Segment, VersionRecord};
 
 use openraft::async_runtime::WatchReceiver;
 
 use super::Service;
-use super::errors::unexpected;
+use super::access::expiring;
 use crate::planning::{is_deferred, live_copies};
 use crate::raft::{View, rpc};
 
@@ -70,8 +69,8 @@ impl Service {
         })
     }
 
-    /// Returns the cluster's problems, as seen from this node.
-    pub async fn cluster_health(&self) -> Health {
+    /// Returns the cluster's problems, as seen from this node. Without `with_names`, segments are only counted.
+    pub async fn cluster_health(&self, with_names: bool) -> Health {
         let core = &self.core;
         let mut reasons = Vec::new();
         let deadline = core.env.clock.now() + HEALTH_TIMEOUT;
@@ -115,50 +114,20 @@ impl Service {
                 None => {}
             }
         }
-        reasons.extend(core.agents.reasons(core.cluster.profile.name.as_str(), core.env.clock.wall()));
+        reasons.extend(reason("keys expire soon, see `cairn key renew`", expiring(state)));
+        reasons.extend(core.agents.reasons(core.cluster.profile.name.as_str(), core.env.clock.wall(), with_names));
         reasons.extend(self.tier_reasons(state).await);
         let (state, after) = (view.state.clone(), core.limits.repair_after);
-        match self.blocking(move || [segment_reasons(&state), outage_reasons(&state, after)].concat()).await {
+        match self
+            .blocking(move || {
+                [segment_reasons(&state, with_names), outage_reasons(&state, after, with_names)].concat()
+            })
+            .await
+        {
             Ok(found) => reasons.extend(found),
             Err(error) => reasons.push(error.message),
         }
         Health { reasons }
-    }
-
-    /// Adds a node to the cluster. Its program supports levels up to `supports`.
-    pub(super) async fn join_node(
-        &self,
-        incarnation: Incarnation,
-        profile: Profile,
-        supports: Level,
-        wait: Duration,
-    ) -> Result<Joined, Error> {
-        // A new node knows nothing of the lost cluster, so it would accept new names before the restore.
-        self.core.storage.check_restored().await?;
-        let deadline = self.deadline(wait);
-        let admit = Command::Admit { incarnation, profile: profile.clone(), supports };
-        let level = self.core.cluster.read(deadline).await?.state.level;
-        let command = if admit.level() <= level { admit.clone() } else { Command::Join { incarnation, profile } };
-        let reply = match self.core.cluster.propose_and_see(command, deadline).await? {
-            // The level was raised in between.
-            Err(Rejection::TooOld(needed)) if supports >= needed => {
-                self.core.cluster.read(deadline).await?;
-                self.core.cluster.propose(admit, deadline).await?
-            }
-            reply => reply,
-        };
-        match reply {
-            Ok(Outcome::Joined { node, cluster }) => Ok(Joined { id: node, cluster }),
-            Ok(other) => Err(unexpected(&other)),
-            // The first node is still creating the cluster.
-            Err(Rejection::NotFounded) => Err(Error::unavailable(Rejection::NotFounded.to_string())),
-            Err(rejection @ Rejection::TooOld(_)) => {
-                Err(Error::new(Code::Conflict, rejection.to_string()).hint("install that release on the node and join again"))
-            }
-            Err(rejection) => Err(Error::new(Code::Conflict, rejection.to_string()).hint(
-                "if the existing node's disk is lost, run `cairn node remove` first; otherwise choose a different node.name",
-            )),
-        }
     }
 
     /// Returns the milliseconds since the leader's last contact with each member.
@@ -214,7 +183,7 @@ enum Left {
     Nothing,
 }
 
-fn segment_reasons(state: &State) -> Vec<String> {
+fn segment_reasons(state: &State, with_names: bool) -> Vec<String> {
     // Check all versions, not only the newest: an older one may be pinned.
     let versions =
         || state.segments.values().flat_map(|s| s.versions.iter().map(move |(v, record)| (&**s, v, &**record)));
@@ -237,11 +206,11 @@ fn segment_reasons(state: &State) -> Vec<String> {
         })
     };
     let reasons = [
-        reason("under-replicated, and no good copy is left", lacking(Left::Nothing)),
-        reason("under-replicated, and only global storage has a good copy", lacking(Left::Tier)),
-        reason("under-replicated", lacking(Left::Some)),
-        reason("corrupt", in_state(CopyState::Corrupt)),
-        reason("missing", in_state(CopyState::Missing)),
+        version_reason(with_names, "under-replicated, and no good copy is left", lacking(Left::Nothing)),
+        version_reason(with_names, "under-replicated, and only global storage has a good copy", lacking(Left::Tier)),
+        version_reason(with_names, "under-replicated", lacking(Left::Some)),
+        version_reason(with_names, "corrupt", in_state(CopyState::Corrupt)),
+        version_reason(with_names, "missing", in_state(CopyState::Missing)),
     ];
     reasons.into_iter().flatten().collect()
 }
@@ -249,20 +218,32 @@ fn segment_reasons(state: &State) -> Vec<String> {
 /// Returns the effects of down nodes that [`segment_reasons`] omits: a version whose owner is down lacks a live copy
 /// without being under-replicated (R9), and its repair may be deferred. `cairn cluster repairs` selects the second
 /// reason by its first words.
-fn outage_reasons(state: &State, after: Duration) -> Vec<String> {
+fn outage_reasons(state: &State, after: Duration, with_names: bool) -> Vec<String> {
     if state.members.values().all(|member| member.up) {
         return Vec::new();
     }
     let named = |what: &str, applies: &dyn Fn(&Segment, &VersionRecord) -> bool| {
         let versions = state.segments.values().flat_map(|s| s.versions.iter().map(move |(v, record)| (s, v, record)));
         let found = versions.filter(|(segment, _, record)| applies(segment, record));
-        reason(what, found.map(|(segment, version, _)| format!("version {version} of {}", segment.name)))
+        version_reason(
+            with_names,
+            what,
+            found.map(|(segment, version, _)| format!("version {version} of {}", segment.name)),
+        )
     };
     let short = named("too few live copies", &|segment, record| {
         live_copies(state, record) < record.copies_wanted() && state.missing_copies(segment, record) == 0
     });
     let waits = format!("repair is deferred for repair.after ({})", humantime::format_duration(after));
     short.into_iter().chain(named(&waits, &|_, record| is_deferred(state, after, record))).collect()
+}
+
+/// Formats `what` followed by the first versions of `found`, or else by their number. `None` if there are none.
+fn version_reason(with_names: bool, what: &str, found: impl Iterator<Item = String>) -> Option<String> {
+    if with_names {
+        return reason(what, found);
+    }
+    Some(found.count()).filter(|count| *count > 0).map(|count| format!("{what}: {count} in all"))
 }
 
 /// Formats `what` followed by the first items of `found`. `None` if `found` is empty.

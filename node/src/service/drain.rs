@@ -22,7 +22,8 @@ impl Service {
         let deadline = self.deadline(wait);
         let state = self.core.cluster.read(deadline).await?.state;
         let member = state.node_named(&node).ok_or_else(|| no_such_node(&node))?;
-        let reply = self.core.cluster.propose(Command::Drain { node: member.id, draining }, deadline).await?;
+        let command = Command::Drain { node: member.id, draining }.by(self.caller.who());
+        let reply = self.core.cluster.propose(command, deadline).await?;
         reply.map(drop).map_err(|rejection| refused(&node, &rejection))
     }
 

@@ -7,6 +7,7 @@ use cairn_store::meta::{Outcome, Rejection, Reply};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 
+use crate::cluster::propose::denied;
 use crate::core::Core;
 
 /// The last time that RFC 3339 can represent, relative to the Unix epoch.
@@ -130,6 +131,7 @@ pub fn explain(core: &Core, name: &Name, rejection: &Rejection) -> Error {
             let message = format!("durability not reached: {rejection}; nothing was committed");
             Error::new(Code::Durability, message).hint("save again; see `cairn global status`")
         }
+        Rejection::Denied(denial) => denied(denial),
         Rejection::NotFounded => Error::unavailable("the cluster has not been created yet"),
         Rejection::AlreadyFounded
         | Rejection::ReceiptExpired
@@ -147,6 +149,7 @@ pub fn explain(core: &Core, name: &Name, rejection: &Rejection) -> Error {
         | Rejection::NotLapsed
         | Rejection::Archived
         | Rejection::MembersChanged
+        | Rejection::Key(_)
         | Rejection::OwnersCopy => Error::new(Code::Internal, format!("{name}: {rejection}")),
     }
 }

@@ -1,11 +1,14 @@
 //! The requests added since 0.2.0, encoded as JSON documents.
 
+use cairn_client::api::access::{AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess};
 use cairn_client::api::json::{CairnJson, Call, FinishUpgrade, Join, ShowUpgrade};
 use cairn_client::api::{Code, Error};
+use cairn_store::access::Right;
 use serde_json::Value;
 use tarpc::context::Context;
 
 use super::Service;
+use super::guard::Asked;
 
 /// The server side of [`CairnJson`].
 #[derive(Clone)]
@@ -17,16 +20,48 @@ impl CairnJson for JsonServer {
         match name.as_str() {
             ShowUpgrade::NAME => {
                 let ShowUpgrade { wait, .. } = parse(request)?;
-                reply::<ShowUpgrade>(&service.show_upgrade(wait).await?)
+                let asked = Asked::new("show upgrade", &[Right::Monitor]);
+                reply::<ShowUpgrade>(&service.guard(asked, service.show_upgrade(wait)).await?)
             }
             FinishUpgrade::NAME => {
                 let FinishUpgrade { wait, .. } = parse(request)?;
-                reply::<FinishUpgrade>(&service.finish_upgrade(wait).await?)
+                let asked = Asked::operate("finish upgrade", "").changing(None);
+                reply::<FinishUpgrade>(&service.guard(asked, service.finish_upgrade(wait)).await?)
             }
-            Join::NAME => {
-                let Join { incarnation, profile, supports, wait, .. } = parse(request)?;
-                reply::<Join>(&service.join_node(incarnation, profile, supports, wait).await?)
+            Join::NAME => reply::<Join>(&service.join_guarded(parse(request)?).await?),
+            AddKey::NAME => {
+                let request: AddKey = parse(request)?;
+                let asked = Asked::operate("add key", &request.name).changing(Some(request.request));
+                reply::<AddKey>(&service.guard(asked, service.add_key(request)).await?)
             }
+            RenewKey::NAME => {
+                let request: RenewKey = parse(request)?;
+                let asked = Asked::operate("renew key", &request.name).changing(Some(request.request));
+                reply::<RenewKey>(&service.guard(asked, service.renew_key(request)).await?)
+            }
+            RemoveKey::NAME => {
+                let request: RemoveKey = parse(request)?;
+                let asked = Asked::operate("remove key", &request.name).changing(Some(request.request));
+                reply::<RemoveKey>(&service.guard(asked, service.remove_key(request)).await?)
+            }
+            ShowAccess::NAME => {
+                let ShowAccess { wait } = parse(request)?;
+                reply::<ShowAccess>(&service.guard(Asked::operate("show keys", ""), service.show_access(wait)).await?)
+            }
+            Close::NAME => {
+                let Close { wait } = parse(request)?;
+                reply::<Close>(&service.guard(Asked::operate("close", "").changing(None), service.close(wait)).await?)
+            }
+            Rotate::NAME => {
+                let request: Rotate = parse(request)?;
+                let asked = Asked::operate("rotate", "").changing(Some(request.request));
+                reply::<Rotate>(&service.guard(asked, service.rotate(request)).await?)
+            }
+            RestoreKeys::NAME => {
+                let asked = Asked::operate("restore keys", "").changing(None);
+                reply::<RestoreKeys>(&service.guard(asked, service.restore_keys(parse(request)?)).await?)
+            }
+            IsClosed::NAME => reply::<IsClosed>(&service.core.cluster.links.is_closed()),
             _ => {
                 let (node, version) = (&service.core.cluster.profile.name, env!("CARGO_PKG_VERSION"));
                 let message = format!("node {node} runs cairnd {version}, which does not know the request {name:?}");

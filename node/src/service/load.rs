@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::{self, Code, Error, LoadRequest, Loaded, POLL, Progress, Source};
+use cairn_store::access::Who;
 use cairn_store::crash_point;
 use cairn_store::id::{CopyId, NodeId, RequestId};
+use cairn_store::level::Level;
 use cairn_store::meta::{Outcome, Rejection, State};
 use cairn_store::name::Name;
 use cairn_store::node::Role;
@@ -44,7 +46,13 @@ impl Service {
         // The other node replies within POLL, with a result or with progress. Our client waits for less than a
         // connection's idle time-out, so give up on an unresponsive node earlier than that.
         let limit = POLL * FORWARD_TIMEOUT_FACTOR;
-        let ask = |peer: rpc::PeerClient| async move { peer.load(rpc::context(), request).await };
+        let who = Some(self.caller.who()).filter(|_| state.level >= Level::KEYS);
+        let ask = |peer: rpc::PeerClient| async move {
+            match who {
+                Some(who) => peer.load_for(rpc::context(), who, request).await,
+                None => peer.load(rpc::context(), request).await,
+            }
+        };
         match self.core.cluster.links.ask(member.id, limit, ask).await {
             Ok(answer) => answer,
             Err(e @ AskError::Link(_)) => Err(no_reply(e)),
@@ -54,13 +62,14 @@ impl Service {
 
     /// Loads into this node's local storage.
     pub async fn load_here(&self, request: LoadRequest) -> Result<Progress<Loaded>, Error> {
-        let core = self.core.clone();
+        let (core, service) = (self.core.clone(), self.clone());
         let request = LoadRequest { wait: request.wait.min(WAIT_MAX), ..request };
         let asked = LoadRequest { wait: Duration::ZERO, on: None, ..request.clone() };
-        let begin = |meter| async move {
+        let begin = |meter: Arc<Meter>| async move {
             let begun = core.env.clock.now();
+            let _shares = service.job_shares(&meter).await?;
             let (name, id) = (request.name.clone(), request.request);
-            let loaded = match run(&core, &request, meter).await {
+            let loaded = match run(&core, service.caller.who(), &request, meter).await {
                 Err(error) if request.claim => Err(owned_or(&core, &request, error).await),
                 loaded => loaded,
             };
@@ -68,6 +77,8 @@ impl Service {
                 Ok(loaded) => tracing::info!(%name, request = %id, version = %loaded.version, "loaded"),
                 Err(error) => tracing::warn!(%name, request = %id, %error, "load failed"),
             }
+            let what = if request.claim { "load and claim" } else { "load" };
+            service.caller.audit(what, name.as_str(), Some(id), loaded.as_ref().err());
             if loaded.is_ok() {
                 core.metrics.loaded(core.env.clock.now().saturating_sub(begun));
             }
@@ -103,7 +114,7 @@ fn step_that_took_over(state: &State, request: &LoadRequest) -> Option<RequestId
     (1..=ATTEMPTS_MAX).map(|attempt| claim_step(request, attempt)).find(took)
 }
 
-async fn run(core: &Arc<Core>, request: &LoadRequest, meter: Arc<Meter>) -> Result<Loaded, Error> {
+async fn run(core: &Arc<Core>, who: Who, request: &LoadRequest, meter: Arc<Meter>) -> Result<Loaded, Error> {
     check(core, request)?;
     let _permit = meter.while_queued(&core.env, core.transfers.loading.acquire()).await;
     for attempt in 1..=ATTEMPTS_MAX {
@@ -127,7 +138,7 @@ async fn run(core: &Arc<Core>, request: &LoadRequest, meter: Arc<Meter>) -> Resu
             counted: false,
             from,
         };
-        let loading = Loading { core, request, fetch };
+        let loading = Loading { core, who, request, fetch };
         // Protect the copy until the reply: hours may pass before a quorum records it.
         let _kept = core.storage.keep(segment.id, version).await;
         // The head keeps moving. Claim first, so that no other node can move it.
@@ -207,6 +218,7 @@ fn wanted<'a>(segment: &'a Segment, request: &LoadRequest) -> Result<(Version, &
 /// One attempt at a load.
 struct Loading<'a> {
     core: &'a Core,
+    who: Who,
     request: &'a LoadRequest,
     fetch: Fetch<'a>,
 }
@@ -226,7 +238,7 @@ impl Loading<'_> {
         let deadline = deadline.max(core.env.clock.now() + self.request.wait);
         let propose = || {
             let command = claim_of(until(core, step, deadline), segment, *epoch, core.me(), self.request.lease);
-            core.cluster.propose_and_see(command, deadline)
+            core.cluster.propose_and_see(command.by(self.who), deadline)
         };
         crash_point!("claim.begin");
         let reply = in_time(core, deadline, propose).await?.reply();
@@ -269,7 +281,7 @@ impl Loading<'_> {
     }
 
     async fn finish(&self, obtained: Obtained, claimed: Option<Epoch>) -> Result<Loaded, Error> {
-        let Self { core, request, fetch } = self;
+        let Self { core, request, fetch, .. } = self;
         let Fetch { state, segment, version, record, .. } = *fetch;
         // A stale load does not contact the cluster. It links its copy into the spool instead.
         if let Some(mut receipt) = obtained.receipt.filter(|_| !request.stale) {

@@ -1,6 +1,9 @@
 //! Serves the requests of other members.
 
+use cairn_client::api::access::AccessReport;
 use cairn_client::api::{Adopted, LoadRequest, Loaded, Progress};
+use cairn_client::key::Secret;
+use cairn_store::access::Who;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::Command;
 use cairn_store::segment::Version;
@@ -105,5 +108,25 @@ impl Peer for PeerServer {
 
     async fn adopted(self, _: Context) -> Adopted {
         self.0.core.storage.foreign_copies.report()
+    }
+
+    async fn load_for(
+        self,
+        _: Context,
+        who: Who,
+        request: LoadRequest,
+    ) -> Result<Progress<Loaded>, cairn_client::api::Error> {
+        let Service { core, caller } = self.0;
+        Service { core, caller: caller.forwarding(who).into() }.load_here(request).await
+    }
+
+    async fn cluster_secrets(self, _: Context) -> Vec<Secret> {
+        let Service { core, caller } = &self.0;
+        let is_member = caller.proven_member().is_some_and(|node| core.now().state.members.contains_key(&node));
+        if is_member { core.cluster.links.keys.now().ring.cluster.clone() } else { Vec::new() }
+    }
+
+    async fn access_report(self, _: Context) -> AccessReport {
+        self.0.core.gate.report()
     }
 }

@@ -32,7 +32,7 @@ impl Service {
         let step = |what: &str| request.request.step(&format!("{what} {asked}"));
         let claim = |step, segment: &Segment| {
             let epoch = request.if_epoch.unwrap_or(segment.epoch);
-            claim_of(until(core, step, deadline), segment, epoch, core.me(), request.lease)
+            claim_of(until(core, step, deadline), segment, epoch, core.me(), request.lease).by(self.caller.who())
         };
         let (first, second) = (step("claim"), step("claim what was read"));
         // A segment records the claim that set its owner for longer than replies are kept.
@@ -79,7 +79,7 @@ impl Service {
         let step = request.request.step(&format!("register {name} {}", core.me()));
         let (segment, owner) = (SegmentId(core.env.uuid()), core.me());
         let register = |request| Command::Register { request, name: name.clone(), segment, owner, kind };
-        match propose_step(core, name, step, deadline, register).await? {
+        match propose_step(core, self.caller.who(), name, step, deadline, register).await? {
             Err(Rejection::NameTaken { .. }) => {}
             reply => {
                 errors::answer(core, name, reply)?;
@@ -174,7 +174,8 @@ impl Service {
             Some(reply) => reply.clone(),
             None => {
                 let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?.id;
-                propose_step(core, name, step, deadline, |request| command(request, segment)).await?
+                propose_step(core, self.caller.who(), name, step, deadline, |request| command(request, segment))
+                    .await?
             }
         };
         errors::answer(core, name, reply)

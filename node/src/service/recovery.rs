@@ -17,7 +17,8 @@ const CONCURRENT_REQUESTS: usize = 32;
 
 impl Service {
     pub(super) async fn restore_step(&self, request: RestoreRequest) -> Result<(), Error> {
-        let reply = self.core.cluster.propose_and_see(request.step.into(), self.deadline(request.wait)).await?;
+        let command = Command::from(request.step).by(self.caller.who());
+        let reply = self.core.cluster.propose_and_see(command, self.deadline(request.wait)).await?;
         reply.map(drop).map_err(|rejection| refused(&rejection))
     }
 
@@ -57,7 +58,8 @@ impl Service {
     }
 
     pub(super) async fn end_recovery(&self, wait: Duration) -> Result<(), Error> {
-        let reply = self.core.cluster.propose_and_see(Command::Resume, self.deadline(wait)).await?;
+        let command = Command::Resume.by(self.caller.who());
+        let reply = self.core.cluster.propose_and_see(command, self.deadline(wait)).await?;
         reply.map(drop).map_err(|rejection| refused(&rejection))
     }
 }

@@ -69,7 +69,7 @@ impl Service {
                 return Err(Error::new(Code::Conflict, what).hint(hint));
             }
             let command = Command::Drain { node: member.id, draining: true };
-            core.cluster.propose(command, deadline).await?.map_err(|e| refused(name, &e))?;
+            core.cluster.propose(command.by(self.caller.who()), deadline).await?.map_err(|e| refused(name, &e))?;
         }
         let running = |left: u64| Ok(Progress::Running { done: 0, total: left, steps: 0 });
         let left = foretold.copies.saturating_add(foretold.owned).saturating_add(2);
@@ -86,7 +86,12 @@ impl Service {
             return running(left);
         }
         let command = Command::Remove { node: member.id, incarnation: member.incarnation };
-        match core.cluster.propose(command, deadline).await.map_err(|error| half_way(name, &error))? {
+        match core
+            .cluster
+            .propose(command.by(self.caller.who()), deadline)
+            .await
+            .map_err(|error| half_way(name, &error))?
+        {
             // `NotEmptied`: a concurrent save added a copy on the node, or a name was registered.
             Ok(_) | Err(Rejection::NotEmptied { .. }) => running(left),
             Err(rejection) => Err(half_way(name, &refused(name, &rejection))),
@@ -125,8 +130,8 @@ impl Service {
             let owned = free.map(|s| (s.name.clone(), Command::Disown { segment: s.id, node }));
             owned.chain(copies.map(abandon)).take(STEPS_MAX).collect::<Vec<_>>()
         });
-        let take = |(name, command)| async move {
-            match self.core.cluster.propose(command, deadline).await? {
+        let take = |(name, command): (_, Command)| async move {
+            match self.core.cluster.propose(command.by(self.caller.who()), deadline).await? {
                 // The segment or version has been removed meanwhile. A leased segment waits until its lease expires.
                 Err(Rejection::NoSuchSegment | Rejection::NoSuchVersion(_) | Rejection::Leased { .. }) => Ok(()),
                 reply => errors::answer(&self.core, &name, Reply::from(reply)).map(drop),

@@ -1,5 +1,6 @@
 //! Saves: register the name, choose targets, send the bytes, collect receipts, commit, and only then acknowledge.
 //!
+//! - `checks`: refuses a save before any work;
 //! - `transfer`: makes the copies and replaces targets that fail;
 //! - `own`: makes the owner's copy;
 //! - `push`: makes the copy on one target;
@@ -7,6 +8,7 @@
 //! - `inherit`: takes over a first save from a node that has stopped;
 //! - `settled`: finds the result of an earlier try, and makes a refusal final.
 
+mod checks;
 mod global;
 mod inherit;
 mod own;
@@ -19,17 +21,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::{self, Code, Error, Progress, SaveRequest, Saved};
-use cairn_store::archive::Policy;
+use cairn_store::access::Who;
 use cairn_store::crash_point;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::state::REGISTRATION_TTL;
-use cairn_store::meta::{Command, Commit, Outcome, Rejection, Scope, State};
+use cairn_store::meta::{Command, Commit, Outcome, Scope, State};
 use cairn_store::node::Role;
 use cairn_store::plan::lag::runs_ahead;
 use cairn_store::plan::place::{Unable, Wish, place, unable};
-use cairn_store::segment::{
-    Ack, Epoch, KEEP_MAX, LABEL_BYTES_MAX, LABELS_MAX, REPLICAS_MAX, SIZE_MAX, Segment, Version,
-};
+use cairn_store::segment::{Epoch, SIZE_MAX, Version};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::errors::{self, unexpected};
@@ -39,6 +39,7 @@ use crate::core::Core;
 use crate::env::{ReadAt, is_transient};
 use crate::jobs::Meter;
 use crate::planning::candidates;
+use checks::{check, check_new, check_segment, check_tier};
 use transfer::{Order, Source, Transfer};
 
 impl Service {
@@ -47,10 +48,13 @@ impl Service {
         let request = SaveRequest { wait: request.wait.min(WAIT_MAX), ..request };
         // A retry may differ in the name of the spool file and in its time-out.
         let asked = SaveRequest { file: String::new(), wait: Duration::ZERO, ..request.clone() };
-        let (core, id) = (self.core.clone(), asked.request);
-        let begin = |meter| async move {
-            let begun = core.env.clock.now();
-            let saved = Save { core: core.clone(), request: request.into(), meter }.run().await;
+        let (service, id) = (self.clone(), asked.request);
+        let begin = |meter: Arc<Meter>| async move {
+            let (Service { core, caller }, begun) = (&service, service.core.env.clock.now());
+            let _shares = service.job_shares(&meter).await?;
+            let save = Save { core: core.clone(), who: caller.who(), request: request.into(), meter };
+            let saved = save.run().await;
+            caller.audit("save", save.request.name.as_str(), Some(id), saved.as_ref().err());
             if saved.is_ok() {
                 core.metrics.saved(core.env.clock.now().saturating_sub(begun));
             }
@@ -58,26 +62,6 @@ impl Service {
         };
         self.core.requests.saves.run(&self.core.env, id, format!("{asked:?}"), begin).await
     }
-}
-
-fn check(request: &SaveRequest) -> Result<(), Error> {
-    let long = |text: &String| text.is_empty() || text.len() > LABEL_BYTES_MAX;
-    let wrong = if request.replicas > REPLICAS_MAX {
-        format!("--replicas must be at most {REPLICAS_MAX}")
-    } else if !(1..=KEEP_MAX).contains(&request.keep) {
-        format!("--keep must be between 1 and {KEEP_MAX}")
-    } else if request.labels.len() > LABELS_MAX
-        || request.labels.keys().any(long)
-        || request.labels.values().any(|value| value.len() > LABEL_BYTES_MAX)
-    {
-        format!("at most {LABELS_MAX} labels are allowed, with keys of 1 to {LABEL_BYTES_MAX} bytes")
-    } else if request.file.len() > FILE_NAME_MAX {
-        // Bounded because the name stays in memory while the save is queued.
-        format!("the name of the spool file is longer than {FILE_NAME_MAX} bytes")
-    } else {
-        return Ok(());
-    };
-    Err(Error::new(Code::Invalid, wrong).hint("see `cairn save --help`"))
 }
 
 /// The segment that a save writes to, and whether this save registered it.
@@ -90,9 +74,6 @@ struct Target {
     head: Version,
     new: bool,
 }
-
-/// Maximum length of a file name, in bytes.
-const FILE_NAME_MAX: usize = 255;
 
 /// Minimum time for which a failed save tries to free the name that it registered.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,13 +89,14 @@ const REGISTERS_MAX: u32 = 64;
 /// One save.
 struct Save {
     core: Arc<Core>,
+    who: Who,
     request: Arc<SaveRequest>,
     meter: Arc<Meter>,
 }
 
 impl Save {
     async fn run(&self) -> Result<Saved, Error> {
-        let Self { core, request, meter } = self;
+        let Self { core, request, meter, .. } = self;
         if core.cluster.profile.role == Role::Storage {
             let message = format!("{} is a storage-only node and cannot own segments", core.cluster.profile.name);
             return Err(
@@ -151,7 +133,7 @@ impl Save {
     }
 
     async fn attempt(&self, state: &State, deadline: Duration, permit: OwnedSemaphorePermit) -> Result<Saved, Error> {
-        let Self { core, request, meter } = self;
+        let Self { core, request, meter, .. } = self;
         crash_point!("save.begin");
         let source = self.open().await?;
         let wish = self.plan(state, source.opened.size())?;
@@ -268,7 +250,7 @@ impl Save {
         let (name, segment, owner, kind) =
             (request.name.clone(), SegmentId(core.env.uuid()), core.me(), request.kind);
         let register = |request| Command::Register { request, name: name.clone(), segment, owner, kind };
-        let reply = propose_step(core, &request.name, step, deadline, register).await?;
+        let reply = propose_step(core, self.who, &request.name, step, deadline, register).await?;
         match errors::answer(core, &request.name, reply)? {
             Outcome::Registered { segment, epoch } => {
                 Ok(Target { segment, registered: step, epoch, head: Version::NONE, new: true })
@@ -297,7 +279,7 @@ impl Save {
     }
 
     async fn commit(&self, target: Target, mut transfer: Transfer) -> Result<Saved, Error> {
-        let Self { core, request, meter } = self;
+        let Self { core, request, meter, .. } = self;
         transfer.until_enough().await?;
         let object = self.deposit(&mut transfer).await?;
         if object.is_none() {
@@ -324,7 +306,7 @@ impl Save {
         };
         let propose = || {
             let step = until(core, self.step("commit"), deadline);
-            core.cluster.propose(self.command(step, commit.clone(), object, &core.now().state), deadline)
+            core.cluster.propose(self.command(step, commit.clone(), object, &core.now().state).by(self.who), deadline)
         };
         let reply = match in_time(core, deadline, propose).await? {
             Answered::Again(Err(refused)) if !self.is_unchanged(target) => {
@@ -404,78 +386,6 @@ impl Save {
 fn no_room() -> Error {
     let message = "durability not reached: this node has no space for its own copy; nothing was committed";
     Error::new(Code::Durability, message).hint("free space, or remove segments with `cairn rm`")
-}
-
-fn check_segment(core: &Core, state: &State, segment: &Segment, request: &SaveRequest) -> Result<(), Error> {
-    let name = &segment.name;
-    let refuse = |rejection| {
-        Err(errors::answer(core, name, Err(rejection)).err().unwrap_or_else(|| unexpected(&Outcome::Done)))
-    };
-    if segment.owner != Some(core.me()) {
-        let refused = refuse(Rejection::NotOwner { owner: segment.owner });
-        // There is nothing to take over while the first save is running.
-        return match segment.head {
-            Version::NONE if segment.owner.is_some() => {
-                refused.map_err(|error| error.hint(errors::without_version(name)))
-            }
-            _ => refused,
-        };
-    }
-    if request.epoch.is_none() && state.lease(segment.id).is_some() {
-        let message = format!("{name} is leased: a save must specify its epoch, currently {}", segment.epoch);
-        let error = Error::new(Code::Conflict, message);
-        return Err(error
-            .hint("pass the epoch from the claim as --epoch E (CAIRN_EPOCH); do not save after losing the lease"));
-    }
-    if request.epoch.is_some_and(|epoch| epoch != segment.epoch) {
-        return refuse(Rejection::StaleEpoch { current: segment.epoch });
-    }
-    if request.if_version.is_some_and(|version| version != segment.head) {
-        return refuse(Rejection::HeadMoved { head: segment.head });
-    }
-    if request.kind != segment.kind {
-        let message = format!("{name} is a {}, not a {}", segment.kind, request.kind);
-        return Err(Error::new(Code::Conflict, message).hint("save it under another name"));
-    }
-    if segment.labelled(&request.labels).len() > LABELS_MAX {
-        let message = format!("{name} would have more than {LABELS_MAX} labels");
-        return Err(Error::new(Code::Invalid, message).hint("remove a label with --label KEY="));
-    }
-    Ok(())
-}
-
-/// Fails early if the save needs global storage and no node has any.
-fn check_tier(core: &Core, state: &State, request: &SaveRequest) -> Result<(), Error> {
-    // These policies can apply to any segment by default, so they do not require global storage.
-    let unasked = [None, Some(Policy::Never), Some(Policy::Background)];
-    let asks = request.ack == Ack::Global || !unasked.contains(&request.archive);
-    // This node may not have reported its global storage yet.
-    if !asks || !state.tiers.is_empty() || core.tier.objects().is_some() {
-        return Ok(());
-    }
-    let message = match request.ack {
-        Ack::Global => format!(
-            "durability not reached: no node in this cluster has global storage, so {} was not saved",
-            request.name
-        ),
-        _ => "no node in this cluster has global storage".to_owned(),
-    };
-    let code = if request.ack == Ack::Global { Code::Durability } else { Code::Invalid };
-    Err(Error::new(code, message)
-        .hint("set global.url on a node, or omit --archive and --ack global (docs/global-storage.md)"))
-}
-
-fn check_new(request: &SaveRequest) -> Result<(), Error> {
-    let name = &request.name;
-    if request.if_version.is_some_and(|version| version != Version::NONE) {
-        let error = Error::new(Code::Conflict, format!("{name} has no version yet"));
-        return Err(error.hint("omit --if-version, or pass 0"));
-    }
-    if request.epoch.is_some() {
-        let error = Error::new(Code::Conflict, format!("{name} is not registered, so it has no epoch"));
-        return Err(error.hint("omit --epoch (CAIRN_EPOCH) to register the name; it was removed or never saved"));
-    }
-    Ok(())
 }
 
 /// Formats why nodes cannot take a copy, in parentheses. Empty if all of them can.

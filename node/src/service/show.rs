@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_client::api::{
     Error, ListRequest, ObjectDetail, PAGE_MAX, Replica, SegmentDetail, SegmentSummary, VersionDetail,
 };
+use cairn_store::access::{Names, Right};
 use cairn_store::archive::key::Part;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
@@ -22,13 +23,17 @@ impl Service {
             Some(name) => Some(state.node_named(name).ok_or_else(|| no_such_node(name))?.id),
             None => None,
         };
+        let restricted = (!self.sees_names()).then(|| self.caller.who());
         let list = move || {
+            let sees = |segment: &&Segment| {
+                restricted.is_none_or(|who| state.may(who, Right::Watch, Names::One(&segment.name)).is_ok())
+            };
             let owned = |segment: &&Segment| owner.is_none() || segment.owner == owner;
             let segments = state.with_prefix(&request.prefix, request.after.as_ref());
-            segments.filter(owned).take(limit).map(|segment| summary(&state, segment)).collect()
+            segments.filter(owned).filter(sees).take(limit).map(|segment| summary(&state, segment)).collect()
         };
-        // An unfiltered page is cheap, but filtering by owner may scan many segments.
-        if owner.is_some() { self.blocking(list).await } else { Ok(list()) }
+        // An unfiltered page is cheap, but a filter may scan many segments.
+        if owner.is_some() || restricted.is_some() { self.blocking(list).await } else { Ok(list()) }
     }
 
     pub(super) async fn show_segment(&self, name: Name, wait: Duration) -> Result<SegmentDetail, Error> {

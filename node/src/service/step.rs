@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_client::api::Error;
+use cairn_store::access::Who;
 use cairn_store::id::RequestId;
 use cairn_store::meta::{Command, Rejection, Reply, Request};
 use cairn_store::name::Name;
@@ -13,18 +14,19 @@ use crate::core::Core;
 /// Log time for which a reply is kept beyond the client's deadline.
 const ANSWER_MARGIN: Duration = Duration::from_secs(30);
 
-/// Proposes one step of a request about `name` and returns its reply.
+/// Proposes one step of a request that `who` has made about `name`, and returns its reply.
 ///
 /// # Errors
 /// The step was not committed in time, or it is no longer known whether it was applied.
 pub async fn propose_step(
     core: &Core,
+    who: Who,
     name: &Name,
     step: RequestId,
     deadline: Duration,
     command: impl Fn(Request) -> Command,
 ) -> Result<Reply, Error> {
-    let propose = || core.cluster.propose(command(until(core, step, deadline)), deadline);
+    let propose = || core.cluster.propose(command(until(core, step, deadline)).by(who), deadline);
     match in_time(core, deadline, propose).await? {
         Answered::First(reply) => Ok(reply),
         // An earlier proposal may have been applied, and its reply forgotten.

@@ -3,6 +3,7 @@
 //! A watcher polls and sends its position with each request. The node keeps no state for it.
 
 use cairn_client::api::{Code, EVENTS_MAX, Error, Event, WatchRequest, Watched};
+use cairn_store::access::{Names, Right};
 use cairn_store::meta;
 use cairn_store::name::Name;
 
@@ -61,6 +62,7 @@ impl Service {
 
     /// Returns the changes starting at revision `from` that fit into one reply. `None` if the history lacks some.
     fn collect(&self, view: &View, prefix: &str, from: u64) -> Option<Watched> {
+        let sees = |name| view.state.may(self.caller.who(), Right::Watch, Names::One(name)).is_ok();
         let mut events = Vec::new();
         let mut next = view.state.revision.saturating_add(1);
         for entry in view.history.since(from)? {
@@ -69,7 +71,7 @@ impl Service {
                 next = first.revision;
                 break;
             }
-            let meant = entry.iter().filter(|event| event.name.as_str().starts_with(prefix));
+            let meant = entry.iter().filter(|event| event.name.as_str().starts_with(prefix) && sees(&event.name));
             events.extend(meant.map(|event| api_event(view, event)));
         }
         Some(Watched { cluster: self.core.cluster.id(), events, next, relist: false })

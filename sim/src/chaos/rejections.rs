@@ -63,11 +63,13 @@ kinds!(
     Archived,
     TooOld,
     MembersChanged,
+    Denied,
+    Key,
 );
 
 /// Rejections that random runs never or rarely reach, each with the reason. The store's golden scripts and limit
 /// tests cover them.
-pub const UNMET: [(&str, &str); 14] = [
+pub const UNMET: [(&str, &str); 16] = [
     ("TooManyNodes", "needs a thousand members"),
     ("TooManyCopies", "needs a thousand lost copies of a version"),
     ("TooManyPins", "needs 64 pinned versions of a segment"),
@@ -82,4 +84,6 @@ pub const UNMET: [(&str, &str); 14] = [
     ("Archived", "a random run has no global storage; the scenario `global` does"),
     ("TooOld", "a random run has only one release; the scenario `upgrade` has an older one"),
     ("MembersChanged", "a random run starts at the newest level; the scenario `upgrade` raises the level"),
+    ("Denied", "a random run revokes no key"),
+    ("Key", "a random run changes no key"),
 ];

@@ -65,6 +65,11 @@ impl FileSystem for RealFileSystem {
         Ok(Box::new(SequentialFile::new(File::create_new(path)?, 0)))
     }
 
+    fn secret_draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        Ok(Box::new(SequentialFile::new(file, 0)))
+    }
+
     fn share(&self, source: &dyn ReadAt, path: &Path, spare: u64) -> io::Result<Option<Box<dyn NewFile>>> {
         if let Some(file) = source.file()
             && link(file, path)?

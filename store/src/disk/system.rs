@@ -40,6 +40,11 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
     /// Exclusively creates a small file of unknown size, which will be renamed.
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
 
+    /// Works like [`FileSystem::draft`], for a file that only this user may read.
+    fn secret_draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
+        self.draft(path)
+    }
+
     /// Exclusively creates `path` with the bytes of `source`: as a hard link if possible, else as a clone, else as a
     /// copy. The file is read-only, and a link makes the source read-only too. Returns the new file, or `None` for a
     /// link. Fails with `StorageFull` if a copy would leave fewer than `spare` bytes free. Leaves nothing behind on

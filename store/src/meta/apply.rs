@@ -1,5 +1,6 @@
 //! Applies log entries, with one function per command. Each does all its checks before it changes the state.
 
+mod access;
 mod archive;
 mod copy;
 mod member;
@@ -12,7 +13,7 @@ mod version;
 use crate::level::Level;
 use crate::meta::apply::archive::Filing;
 use crate::meta::apply::owner::Seen;
-use crate::meta::command::{Command, Entry, Rejection, Reply};
+use crate::meta::command::{AccessCommand, Command, Entry, Rejection, Reply};
 use crate::meta::state::State;
 use crate::time::WallTime;
 
@@ -34,13 +35,23 @@ impl State {
             self.time = self.time.max(entry.stamp.clock);
         }
         self.forget();
-        match request::of(&entry.command) {
-            None => self.execute(&entry.command, entry.at),
-            Some(request) => {
-                let (fingerprint, room) = (request::fingerprint(&entry.command), request::room_for(&entry.command));
-                self.answer_once(request, fingerprint, room, |state| state.execute(&entry.command, entry.at))
-            }
+        let (who, command) = entry.command.unwrapped();
+        let request = request::of(command);
+        // A retry changes nothing, so it gets the stored reply even if its key has been revoked since.
+        if !request.is_some_and(|request| self.answers.contains_key(&request.id)) {
+            self.authorize(who, command)?;
         }
+        let reply = match request {
+            None => self.execute(command, entry.at),
+            Some(request) => {
+                let (fingerprint, room) = (request::fingerprint(command), request::room_for(command));
+                self.answer_once(request, fingerprint, room, |state| state.execute(command, entry.at))
+            }
+        };
+        if let (Command::Admit { incarnation, .. }, Ok(_)) = (command, &reply) {
+            self.use_invitation(who, *incarnation);
+        }
+        reply
     }
 
     /// Advances the revision past one of Raft's own entries: a blank or a membership change.
@@ -49,15 +60,23 @@ impl State {
     }
 
     fn execute(&mut self, command: &Command, now: WallTime) -> Reply {
-        let is_early = matches!(command, Command::Found { .. } | Command::Tick | Command::Raise { .. });
+        let is_early = matches!(
+            command,
+            Command::Found { .. }
+                | Command::Tick
+                | Command::Raise { .. }
+                | Command::Access(AccessCommand::Begin { .. })
+        );
         if self.cluster.is_none() && !is_early {
             return Err(Rejection::NotFounded);
         }
         match command {
             Command::Tick => Ok(crate::meta::Outcome::Done),
             Command::Found { cluster, incarnation, profile } => self.found(*cluster, *incarnation, profile),
-            Command::Join { incarnation, profile } => self.join(*incarnation, profile, Level::FIRST),
-            Command::Admit { incarnation, profile, supports } => self.join(*incarnation, profile, *supports),
+            Command::Join { incarnation, profile } => self.admit(*incarnation, profile, Level::FIRST, None),
+            Command::Admit { incarnation, profile, supports, keys } => {
+                self.admit(*incarnation, profile, *supports, *keys)
+            }
             Command::Describe { node, incarnation, profile } => self.describe(*node, *incarnation, profile),
             Command::Mark { node, up } => self.mark(*node, *up),
             Command::Drain { node, draining } => self.drain(*node, *draining),
@@ -102,6 +121,8 @@ impl State {
             }
             Command::Refile { source, archives } => self.refile(*source, archives),
             Command::Raise { level, members } => self.raise(*level, members),
+            Command::As { .. } => Err(Rejection::OutOfBounds("the number of a command's callers".into())),
+            Command::Access(command) => self.change_access(command),
         }
     }
 }

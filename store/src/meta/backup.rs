@@ -2,19 +2,20 @@
 //! by the records of a snapshot.
 //!
 //! A backup holds names, versions and digests. The bytes of copies stay in the nodes' segment files. A restore takes
-//! over the segments, but nothing about the nodes of the source cluster.
+//! over the segments and the clients' keys. The nodes of the source cluster are only invited to join.
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::{Grant, KeyKind, PublicKey, Rights};
 use crate::archive::Archive;
 use crate::id::{ClusterId, SegmentId};
 use crate::level::Level;
 use crate::meta::command::{Command, Source};
 use crate::meta::snapshot::SnapshotError;
-use crate::meta::state::State;
+use crate::meta::state::{Access, State};
 use crate::record::{self, RecordError};
 use crate::segment::{Epoch, Segment};
 use crate::time::WallTime;
@@ -127,9 +128,31 @@ impl Backup {
     /// Returns the backup as encoded records.
     pub fn records(&self) -> impl Iterator<Item = Result<Vec<u8>, RecordError>> + Send + use<> {
         let head = record::encode(BACKUP_KIND, &Head { taken: self.taken });
-        // Every release can read the first level, and the source's level is irrelevant to the restored cluster.
-        let state = State { level: Level::FIRST, ..self.state.clone() };
+        let Access { is_closed, grants, .. } = &self.state.access;
+        let state = if *is_closed || !grants.is_empty() { self.state.clone() } else { self.without_keys().state };
         std::iter::once(head).chain(state.records())
+    }
+
+    /// Returns the backup in a form that every release can read.
+    #[must_use]
+    pub fn without_keys(&self) -> Self {
+        let state = State { level: Level::FIRST, access: Access::default(), ..self.state.clone() };
+        Self { taken: self.taken, state }
+    }
+
+    /// Returns the keys to restore, in batches: those of clients, and an invitation for each member. The invitation
+    /// is the member's operator key, which is in its data directory.
+    pub fn key_batches(&self) -> impl Iterator<Item = Vec<(PublicKey, Grant)>> + Send + use<> {
+        let Access { is_closed, cluster_key, nodes, grants } = &self.state.access;
+        let regular = grants.iter().filter(|(_, grant)| grant.kind == KeyKind::Regular);
+        let members = nodes.iter().filter(|(node, _)| *is_closed && self.state.members.contains_key(*node));
+        let invitations = members.filter_map(|(node, keys)| {
+            let name = format!("former-node-{}", node.0).parse().ok()?;
+            let (rights, kind) = (Rights::to_join(), KeyKind::Invitation);
+            Some((keys.operator, Grant { name, rights, pin: (*cluster_key)?, span: None, expires: None, kind }))
+        });
+        let all: Vec<_> = regular.map(|(key, grant)| (*key, Grant::clone(grant))).chain(invitations).collect();
+        batches(all.into_iter())
     }
 
     /// Reads a whole backup, to the end of `source`.

@@ -3,11 +3,15 @@
 //! Commands identify segments and copies by id, never by name or node alone (R2). The proposer plans, and `apply`
 //! only checks. The enums are written to the log, so new variants must be added at the end.
 
+mod access;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::access::{AccessCommand, NewKey};
+use crate::access::{NodeKeys, Who};
 use crate::archive::{Archive, ObjectReceipt, Policy, Reach};
 use crate::digest::Digest;
 use crate::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};
@@ -332,6 +336,8 @@ pub enum Command {
         profile: Profile,
         /// The highest level that the node's build supports.
         supports: Level,
+        /// The node's keys. A closed cluster requires them.
+        keys: Option<NodeKeys>,
     },
     /// Raises the cluster's level, after the leader has confirmed that each member supports it.
     Raise {
@@ -340,12 +346,24 @@ pub enum Command {
         /// The members that were asked.
         members: BTreeMap<NodeId, Incarnation>,
     },
+    /// Applies a command if its caller has the right to it (R19). Since level 3.
+    As {
+        /// The caller.
+        who: Who,
+        /// The command, which is not itself wrapped.
+        #[serde(deserialize_with = "access::decode_wrapped")]
+        command: Box<Command>,
+    },
+    /// Changes keys. Since level 3.
+    Access(AccessCommand),
 }
 
 impl Command {
     /// Returns the lowest level at which the command may appear in the log (R18).
     pub fn level(&self) -> Level {
         match self {
+            Self::As { command, .. } => command.level().max(Level::KEYS),
+            Self::Access(_) => Level::KEYS,
             Self::Admit { .. } => Level(3),
             // The proposer of `Raise` has confirmed that all members support it.
             Self::Raise { .. }

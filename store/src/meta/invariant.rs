@@ -37,6 +37,9 @@ pub fn violations(state: &State) -> Vec<String> {
             wrong.push(format!("a lease has the invalid duration {:?}", lease.span));
         }
     }
+    if state.access.is_closed && state.can_close().is_err() {
+        wrong.push("the cluster is closed, but it or one of its members has no key".into());
+    }
     check_archives(state, &mut wrong);
     check_derived(state, &mut wrong);
     wrong

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::{Denial, KeyName};
 use crate::digest::Digest;
 use crate::id::{ClusterId, NodeId, SegmentId};
 use crate::level::Level;
@@ -240,4 +241,39 @@ pub enum Rejection {
     /// A node joined or left after the leader checked the members.
     #[error("the members have changed")]
     MembersChanged,
+    /// The caller has no right to the command (R19). This reply is never stored.
+    #[error(transparent)]
+    Denied(#[from] Denial),
+    /// A change of keys is not possible.
+    #[error(transparent)]
+    Key(#[from] KeyRejection),
+}
+
+/// Reason why a command that changes keys was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum KeyRejection {
+    /// No key has the name.
+    #[error("no key has the name {0}")]
+    NoSuchKey(KeyName),
+    /// Another key has the name.
+    #[error("there is already a key with the name {0}")]
+    NameTaken(KeyName),
+    /// The public key already has a holder.
+    #[error("the cluster already knows this key")]
+    Known,
+    /// The cluster has the maximum number of keys.
+    #[error("the cluster has reached its limit of {0} keys")]
+    TooMany(u64),
+    /// The rights violate this rule.
+    #[error("{0}")]
+    Rights(String),
+    /// The member has not recorded its keys.
+    #[error("node {0} has no key yet")]
+    NotEnrolled(NodeId),
+    /// The leader has not created the cluster's key.
+    #[error("the cluster has no key yet")]
+    NoClusterKey,
+    /// The member has other keys, which a closed cluster never replaces.
+    #[error("node {0} joined with other keys")]
+    OtherKeys(NodeId),
 }

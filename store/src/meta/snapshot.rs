@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::{Grant, NodeKeys, PublicKey};
 use crate::archive::{Archive, Reach};
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
 use crate::level::Level;
-use crate::meta::state::{Answer, Origin, State};
+use crate::meta::state::{Access, Answer, Origin, State};
 use crate::name::Name;
 use crate::node::Member;
 use crate::record::{self, RecordError};
@@ -27,7 +28,7 @@ const FIRST_KIND: record::Kind = record::Kind { version: 7, ..SNAPSHOT_KIND };
 
 /// Older versions that can be read. Version 1 has no [`Item::Down`], version 2 no [`Item::Removed`], version 3 no
 /// [`Item::Origin`], version 4 no [`Item::Lease`], version 5 neither [`Item::Archive`] nor [`Item::Tier`], version 6
-/// no [`Item::Floor`], and version 7 no [`Item::Level`].
+/// no [`Item::Floor`], and version 7 neither [`Item::Level`] nor keys.
 const OLDER: std::ops::RangeInclusive<u16> = 1..=7;
 
 /// One record. New variants must be added at the end.
@@ -63,6 +64,15 @@ enum Item {
     Floor(Epoch),
     /// Since version 8.
     Level(Level),
+    /// Since version 8.
+    Access {
+        is_closed: bool,
+        cluster_key: PublicKey,
+    },
+    /// Since version 8.
+    NodeKeys(NodeId, NodeKeys),
+    /// Since version 8.
+    Grant(PublicKey, Arc<Grant>),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -96,11 +106,16 @@ impl State {
         let names = segments.len() + leases.len() + archives.len() + epochs.len() + gone.len();
         let floor = (floor != Epoch::default()).then_some(floor);
         let (kind, level) = if level > Level::FIRST { (SNAPSHOT_KIND, Some(level)) } else { (FIRST_KIND, None) };
-        let single = [origin.is_some(), floor.is_some(), level.is_some()].map(usize::from);
-        let items = 1 + single.iter().sum::<usize>() + nodes + names + answers.len();
+        let Access { is_closed, cluster_key, nodes: node_keys, grants } = self.access.clone();
+        let single = [origin.is_some(), floor.is_some(), level.is_some(), cluster_key.is_some()].map(usize::from);
+        let keys = node_keys.len() + grants.len();
+        let items = 1 + single.iter().sum::<usize>() + nodes + keys + names + answers.len();
         let end = Item::End { items: items as u64 };
         std::iter::once(head)
             .chain(level.map(Item::Level))
+            .chain(cluster_key.map(|cluster_key| Item::Access { is_closed, cluster_key }))
+            .chain(node_keys.into_iter().map(|(id, keys)| Item::NodeKeys(id, keys)))
+            .chain(grants.into_iter().map(|(key, grant)| Item::Grant(key, grant)))
             .chain(origin.into_iter().map(|origin| Item::Origin(Origin::clone(&origin))))
             .chain(floor.map(Item::Floor))
             .chain(members.into_iter().map(|(_, member)| Item::Member(Member::clone(&member))))
@@ -196,6 +211,12 @@ impl Loader {
             Item::Floor(floor) => self.state.floor = floor,
             Item::Level(level) if level > Level::NEWEST => return Err(SnapshotError::Level(level)),
             Item::Level(level) => self.state.level = level,
+            Item::Access { is_closed, cluster_key } => {
+                self.state.access.is_closed = is_closed;
+                self.state.access.cluster_key = Some(cluster_key);
+            }
+            Item::NodeKeys(id, keys) => drop(self.state.access.nodes.insert(id, keys)),
+            Item::Grant(key, grant) => drop(self.state.access.grants.insert(key, grant)),
             Item::Segment(segment) => self.state.put(Arc::unwrap_or_clone(segment)),
             Item::Lease(id, lease) => drop(self.state.leases.insert(id, lease)),
             Item::Archive(id, archive) => drop(self.state.archives.insert(id, archive)),
@@ -221,6 +242,9 @@ impl Loader {
             Item::Origin(_) => origin.is_some(),
             Item::Floor(_) => self.state.floor != Epoch::default(),
             Item::Level(_) => self.state.level != Level::FIRST,
+            Item::Access { .. } => self.state.access.cluster_key.is_some(),
+            Item::NodeKeys(id, _) => self.state.access.nodes.contains_key(id),
+            Item::Grant(key, _) => self.state.access.grants.contains_key(key),
             Item::Member(member) => members.contains_key(&member.id),
             Item::Down(id, _) => down.contains_key(id),
             Item::Removed(id, _) => removed.contains_key(id),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use crate::access::{Grant, NodeKeys, PublicKey};
 use crate::archive::{Archive, Reach};
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
@@ -43,6 +44,10 @@ pub const VERSIONS_MAX: usize = KEEP_MAX as usize + PINS_MAX + 4;
 pub const EPOCHS_MAX: usize = 1 << 16;
 /// Maximum number of a cluster's ancestors.
 pub const ANCESTORS_MAX: usize = 256;
+/// Maximum number of clients' keys, including invitations. A restore may add as many again.
+pub const KEYS_MAX: usize = 4096;
+/// Name of the key with which nodes join that have the cluster's `cluster.secret_file`.
+pub const SECRET_FILE_KEY: &str = "secret-file";
 
 /// The replicated state. Cheap to clone: the maps share their structure.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -65,6 +70,8 @@ pub struct State {
     pub origin: Option<Arc<Origin>>,
     /// Removed members. These incarnations can never rejoin (R14).
     pub removed: OrdMap<NodeId, Incarnation>,
+    /// The keys of the cluster, its members and its clients.
+    pub access: Access,
     /// The registered segments.
     pub segments: OrdMap<SegmentId, Arc<Segment>>,
     /// The owners' leases. An expired lease has no effect, and stays until [`Command::Lapse`](super::Command::Lapse)
@@ -90,6 +97,19 @@ pub struct State {
     pub open: OrdSet<(LogTime, SegmentId)>,
     /// The expiry times of the entries in `gone` and `answers`. Derived from both.
     pub(super) forgettable: OrdSet<(LogTime, Forgettable)>,
+}
+
+/// The public keys of a cluster.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Access {
+    /// Whether callers without a key are refused.
+    pub is_closed: bool,
+    /// The newest key with which nodes identify themselves to clients. `None` until the leader has created it.
+    pub cluster_key: Option<PublicKey>,
+    /// The keys of members, and of the nodes in [`State::removed`], whose vote may still be needed.
+    pub nodes: OrdMap<NodeId, NodeKeys>,
+    /// The keys of clients.
+    pub grants: OrdMap<PublicKey, Arc<Grant>>,
 }
 
 /// The origin of a restored cluster.

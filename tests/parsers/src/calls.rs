@@ -161,7 +161,7 @@ pub fn client_seeds() -> Vec<(String, Vec<u8>)> {
 
 fn json_join(join: JoinRequest) -> ClientMessage<CairnJsonRequest> {
     let JoinRequest { incarnation, profile, wait } = join;
-    let request = serde_json::to_value(Join::new(incarnation, profile, wait)).unwrap();
+    let request = serde_json::to_value(Join::new(incarnation, profile, None, wait)).unwrap();
     let message = CairnJsonRequest::Call { name: Join::NAME.into(), request };
     ClientMessage::Request(Request { context: rpc::context(), id: 7, message })
 }

@@ -29,6 +29,8 @@ pub(crate) enum Command {
     /// Run a local test cluster until Ctrl-C.
     Dev(DevArgs),
     /// Create a new cluster with this node as its first member.
+    ///
+    /// The cluster is closed to callers without a key, unless listen.insecure is set.
     Init(InitArgs),
     /// Add this node to an existing cluster. Safe to repeat.
     Join(JoinArgs),
@@ -127,8 +129,11 @@ pub(crate) struct FsckArgs {
 pub(crate) struct JoinArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Addresses of cluster members. One reachable member is enough.
-    #[arg(long, value_name = "HOST:PORT", required = true, num_args = 1.., value_delimiter = ',')]
+    /// Invitation that `cairn node invite` has printed. Not needed with cluster.secret_file, or for an open cluster.
+    #[arg(long, value_name = "TOKEN")]
+    pub(crate) token: Option<String>,
+    /// Addresses of cluster members. One reachable member is enough. Default: those in the invitation.
+    #[arg(long, value_name = "HOST:PORT", required_unless_present = "token", num_args = 1.., value_delimiter = ',')]
     pub(crate) seed: Vec<String>,
     /// Keep the copies of a former cluster in the data directory. The cluster to join must have been restored from
     /// that cluster.

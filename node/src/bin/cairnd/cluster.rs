@@ -13,10 +13,11 @@ mod plan;
 mod record;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::{NodeInfo, NodeState};
-use cairn_client::dial::Client;
+use cairn_client::dial::{Client, KeyConnect};
 use cairn_store::node::{NodeName, Role};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -65,7 +66,7 @@ impl Cluster {
             match data_dir::identity(&node.dir)? {
                 Some(_) => members.push(node),
                 None if index == 0 => {
-                    let config = node.config()?;
+                    let config = node.config_with(&self.plan.set)?;
                     spawn_blocking(move || init::found(&config)).await.map_err(|e| Failure::new(e.to_string()))??;
                     members.push(node);
                 }
@@ -78,7 +79,7 @@ impl Cluster {
         for node in &members {
             self.spawn(node)?;
         }
-        let seeds = Client::new(members.iter().map(|node| node.rpc.clone()).collect(), START_TIMEOUT);
+        let seeds = local_client(members.iter().map(|node| node.rpc.clone()).collect(), START_TIMEOUT);
         let executors = nodes.iter().filter(|node| node.role == Role::Executor).count();
         let (first, later): (Vec<_>, Vec<_>) =
             prepared.into_iter().partition(|(node, _)| node.role == Role::Executor);
@@ -127,7 +128,7 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<(), Failure> {
         let prepared = folder.await.map_err(|e| Failure::new(e.to_string()))??;
-        let config = node.config()?;
+        let config = node.config_with(&self.plan.set)?;
         tokio::select! {
             joined = join::join(&config, prepared, seeds) => joined.map(drop)?,
             failure = self.watch_start(deadline) => return Err(failure),
@@ -189,7 +190,7 @@ impl Cluster {
     /// Returns a client whose endpoints are the running nodes.
     pub(crate) fn client(&self, request_timeout: Duration) -> Client {
         let running = |node: &&NodePlan| self.children.iter().any(|child| child.name == node.name);
-        Client::new(self.plan.nodes.iter().filter(running).map(|node| node.rpc.clone()).collect(), request_timeout)
+        local_client(self.plan.nodes.iter().filter(running).map(|node| node.rpc.clone()).collect(), request_timeout)
     }
 
     /// Returns the process id of a node, or `None` if it is not running.
@@ -264,6 +265,11 @@ impl Cluster {
             child.kill().await;
         }
     }
+}
+
+/// Returns a client that uses the nodes' own keys. `CAIRN_KEY` would belong to another cluster.
+fn local_client(endpoints: Vec<String>, timeout: Duration) -> Client {
+    Client::with_connect(Arc::new(KeyConnect::Local), endpoints, timeout)
 }
 
 fn note_removed(name: &NodeName) {

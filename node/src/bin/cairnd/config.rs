@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::args::{ConfigCommand, NodeArgs};
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::role;
+use crate::{access, role};
 
 pub(crate) fn run(command: &ConfigCommand, format: Format) -> Result<(), Failure> {
     match command {
@@ -54,6 +54,7 @@ struct Usable<'a> {
 fn check(args: &NodeArgs, format: Format) -> Result<(), Failure> {
     let mut config = read(args)?;
     role::check(&config)?;
+    access::check_exposure(&mut config)?;
     config.warnings.extend(config.dir_warning());
     config.warnings.extend(config.tier_warning());
     let Config { name, dir, warnings, .. } = &config;

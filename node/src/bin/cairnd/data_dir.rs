@@ -45,7 +45,7 @@ impl Folder {
         let no_node = || {
             Failure::local(ErrorKind::NotFound, format!("{} holds no node yet", dir.display())).hint(format!(
                 "to add a node to a cluster or replace a lost disk, run \
-                 `cairnd join --config {file} --seed HOST:PORT`; to create a new cluster, run \
+                 `cairnd join --config {file}` with the token from `cairn node invite`, or with --seed HOST:PORT; to create a new cluster, run \
                  `cairnd init --config {file}`"
             ))
         };

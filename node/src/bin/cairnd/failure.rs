@@ -22,7 +22,7 @@ pub(crate) const CORRUPT: u8 = 6;
 /// Too few durable copies.
 const DURABILITY: u8 = 7;
 /// Permission denied.
-const DENIED: u8 = 8;
+pub(crate) const DENIED: u8 = 8;
 /// Invalid configuration.
 const CONFIG: u8 = 78;
 

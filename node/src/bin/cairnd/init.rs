@@ -4,6 +4,7 @@ use cairn_node::config::Config;
 use cairn_node::identity::Identity;
 use cairn_store::id::{ClusterId, Incarnation, NodeId};
 
+use crate::access::{self, SharedSecret};
 use crate::args::InitArgs;
 use crate::data_dir::{Folder, Joining, check_unused, identity, is_removed, new_id};
 use crate::failure::{CONFLICT, Failure};
@@ -16,6 +17,7 @@ pub(crate) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
     let mut config = Config::read(&args.config, &args.set)?;
     config.warnings.extend(config.dir_warning());
     config.warnings.extend(act_as_owner(&config.dir)?);
+    access::check_exposure(&mut config)?;
     output::warn(&config.warnings, format);
     let mut set_aside = None;
     if *adopt
@@ -46,11 +48,13 @@ pub(crate) fn found(config: &Config) -> Result<Identity, Failure> {
             format!("{} has an unfinished join, and that cluster may already list it as a member", dir.display());
         return Err(Failure::new(message).exit(CONFLICT).hint("repeat the join, or use an empty data directory"));
     }
+    let shared = SharedSecret::read(config)?;
     let founded =
         Identity { cluster: ClusterId(new_id()), node: NodeId(1), incarnation: Incarnation(new_id()), founder: true };
     let folder = Folder::make(dir, founded.incarnation)?;
     // A concurrent `init` may have finished first.
     refuse_used(config)?;
+    access::found(config, &folder.disk, founded.incarnation, shared)?;
     folder.identify(&founded)?;
     Ok(founded)
 }

@@ -1,10 +1,12 @@
 //! `cairnd join`: adds this node to an existing cluster.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::{Code, NodeState, Outcome};
-use cairn_client::dial::Client;
+use cairn_client::dial::{Client, KeyConnect};
+use cairn_client::key::Key;
 use cairn_node::config::Config;
 use cairn_node::identity::Identity;
 use cairn_store::id::{ClusterId, Incarnation};
@@ -12,11 +14,11 @@ use futures::{StreamExt, stream};
 
 use crate::args::JoinArgs;
 use crate::data_dir::{Folder, Joining, check_unused, identity, new_id};
-use crate::failure::{CONFLICT, Failure, UNAVAILABLE, USAGE};
+use crate::failure::{CONFLICT, DENIED, Failure, UNAVAILABLE, USAGE};
 use crate::former::{Former, clusters};
 use crate::output::{self, Format};
 use crate::owner::act_as_owner;
-use crate::{role, small_runtime};
+use crate::{access, role, small_runtime};
 
 /// Time-out of requests to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,16 +32,23 @@ pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
     config.warnings.extend(config.dir_warning());
     config.warnings.extend(act_as_owner(&config.dir)?);
     output::warn(&config.warnings, format);
-    let seeds = Client::new(args.seed.clone(), REQUEST_TIMEOUT);
+    let token = args.token.as_deref().map(parse_token).transpose()?;
+    let addresses = token.as_ref().filter(|_| args.seed.is_empty()).map_or(&args.seed, |token| &token.endpoints);
     let runtime = small_runtime()?;
-    let dir = config.dir.display();
+    let dir = config.dir.display().to_string();
     let mut known = identity(&config.dir)?;
     if known.is_none() {
         check_unused(&config.dir)?;
     }
     // Contact the seeds before creating anything, so that wrong seeds leave the directory free for another `join` or
     // `init`.
-    let cluster = runtime.block_on(first_contact(&args.seed))?;
+    let keys = access::join_keys(&config, token.as_ref())?;
+    let (cluster, seeds) = runtime.block_on(first_contact_with(keys, addresses, known.is_some()))?;
+    if !runtime.block_on(seeds.is_closed())? {
+        let warnings = config.allow_open()?;
+        output::warn(&warnings, format);
+        config.warnings.extend(warnings);
+    }
     let mut set_aside = None;
     if let Some(former) = &known
         && args.adopt
@@ -66,10 +75,40 @@ pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
+fn parse_token(text: &str) -> Result<Key, Failure> {
+    Key::parse(text).map_err(|why| {
+        Failure::new(format!("cannot use --token: {why}"))
+            .exit(DENIED)
+            .hint("copy the whole output of `cairn node invite`")
+    })
+}
+
+/// Tries each key until the seeds accept one. Returns their cluster, and a client with that key.
+async fn first_contact_with(
+    keys: Vec<KeyConnect>,
+    seeds: &[String],
+    has_joined: bool,
+) -> Result<(ClusterId, Client), Failure> {
+    let (mut first_failure, mut used) = (None, None);
+    for key in keys.into_iter().map(Arc::new) {
+        let client = Client::with_connect(key.clone(), seeds.to_vec(), REQUEST_TIMEOUT);
+        match first_contact(seeds, &key).await {
+            // A used invitation can still connect, but cannot check an existing membership.
+            Ok(cluster) if has_joined && client.nodes().await.is_err_and(|error| error.code == Code::Denied) => {
+                used = Some((cluster, client));
+            }
+            Ok(cluster) => return Ok((cluster, client)),
+            Err(failure) if failure.exit == DENIED => drop(first_failure.get_or_insert(failure)),
+            Err(failure) => return Err(first_failure.unwrap_or(failure)),
+        }
+    }
+    used.ok_or_else(|| first_failure.unwrap_or_else(|| Failure::new("no key specified")))
+}
+
 /// Returns the cluster of the seeds that reply. Fails if they belong to different clusters.
-async fn first_contact(seeds: &[String]) -> Result<ClusterId, Failure> {
+async fn first_contact(seeds: &[String], key: &Arc<KeyConnect>) -> Result<ClusterId, Failure> {
     let asked = seeds.iter().map(|seed| async move {
-        let hello = Client::new(vec![seed.clone()], SEED_TIMEOUT).hello().await;
+        let hello = Client::with_connect(key.clone(), vec![seed.clone()], SEED_TIMEOUT).hello().await;
         (seed, hello)
     });
     // Contact them concurrently, so that the time-outs of unreachable seeds do not add up.
@@ -87,6 +126,11 @@ async fn first_contact(seeds: &[String]) -> Result<ClusterId, Failure> {
                     .hint("specify only seeds of the cluster to join; nothing was changed"));
             }
             (Ok(_), Some(_)) => {}
+            (Err(error), _) if error.code == Code::Denied => {
+                let hint =
+                    "run `cairn node invite` on a member, and use the command that it prints; nothing was changed";
+                failed = Some(Failure::from(error).hint(hint));
+            }
             (Err(error), _) => {
                 let mistyped = error.code == Code::Invalid;
                 let failure = Failure::new(format!("--seed {}: {}", seeds.join(","), error.message))
@@ -173,8 +217,9 @@ impl Prepared {
 /// Joins the cluster of `seeds` and writes the node's identity.
 pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) -> Result<Identity, Failure> {
     let incarnation = prepared.incarnation;
-    let joined = match seeds.join(incarnation, config.profile()?).await {
-        Ok(joined) => joined,
+    let ring = access::prepare_join(&prepared.folder.disk)?;
+    let admitted = match seeds.join_with(incarnation, config.profile()?, Some(ring.node_keys(incarnation))).await {
+        Ok(admitted) => admitted,
         Err(error) => {
             if prepared.fresh && error.outcome == Outcome::None {
                 // The join certainly had no effect, so the directory is free for another `join` or an `init`.
@@ -183,6 +228,8 @@ pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) ->
             return Err(error.into());
         }
     };
+    access::finish_join(config, &prepared.folder.disk, ring, incarnation, admitted.cluster_key)?;
+    let joined = admitted.joined;
     let identity = Identity { cluster: joined.cluster, node: joined.id, incarnation, founder: false };
     // An earlier attempt may have joined with another role.
     if prepared.fresh {

@@ -9,6 +9,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::SystemTime;
 
 use cairn_node::config::{Log, LogFormat, log_filter};
+use cairn_node::gate::caller::AUDIT;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 use tracing::level_filters::LevelFilter;
@@ -33,6 +34,7 @@ pub(crate) fn init(log: &Log) {
         }
         Err(_) => log.level.clone(),
     };
+    let directives = format!("{directives},{AUDIT}={}", if log.audit { "info" } else { "off" });
     // The directives were validated with the rest of the configuration.
     let filter = log_filter(&directives).unwrap_or_default();
     // Otherwise the subscriber reports a full disk by writing to that same disk, and panics.

@@ -4,6 +4,7 @@
 //! - `init`, `join`, `start`: set up and run a node; `data_dir`: its data directory; `owner`: the user who owns it;
 //!   `role`: the role that it joined with; `logs`: logging; `descriptors`: the limit on open files; `spool`:
 //!   leftovers of dead clients, and the status of agents;
+//! - `access`: the keys with which a node creates or joins a cluster; `local_keys`: the keys for local users;
 //! - `recover`: creates a new cluster from a node of a lost one; `former`: the lost cluster's data in the data
 //!   directory; `relocate`: moves that data aside;
 //! - `dev`, `demo`: a local cluster on loopback; `cluster`: plans, starts, monitors and stops it;
@@ -16,6 +17,7 @@
 // The binary builds the real `Env` and never runs in the simulation, so it may bypass `Env`.
 #![allow(clippy::disallowed_methods)]
 
+mod access;
 mod args;
 mod cluster;
 mod completions;
@@ -32,6 +34,7 @@ mod former;
 mod fsck;
 mod init;
 mod join;
+mod local_keys;
 mod logs;
 mod man;
 mod output;

@@ -9,6 +9,7 @@ use cairn_node::catalogue::SledCatalogue;
 use cairn_node::config::Config;
 use cairn_node::env::Env;
 use cairn_node::env::real::{SocketNet, SystemClock, SystemRng, TokioSpawn};
+use cairn_node::keyring::Keyring;
 use cairn_node::node::Node;
 use cairn_node::raft::log::{LogTuning, WalLog};
 use cairn_node::stop::Fault;
@@ -22,8 +23,9 @@ use crate::args::StartArgs;
 use crate::crash;
 use crate::data_dir::{Folder, advice, is_removed};
 use crate::failure::{CONFLICT, Failure};
+use crate::local_keys::{self, Publisher};
 use crate::signals::Signals;
-use crate::{descriptors, logs, owner, parent, role, spool};
+use crate::{access, descriptors, logs, owner, parent, role, spool};
 
 /// Bounds of the number of worker threads, which is otherwise one per core. Each thread has its own allocator memory.
 const WORKERS_MIN: usize = 2;
@@ -45,6 +47,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     }
     let mut config = Config::read(&args.node.config, &args.node.set)?;
     role::check(&config)?;
+    access::check_exposure(&mut config)?;
     logs::init(&config.log);
     #[cfg(all(feature = "crash-points", debug_assertions))]
     {
@@ -104,6 +107,8 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         catalogue,
         objects: config.objects()?,
     };
+    let publisher = Publisher::new(config, identity.incarnation);
+    publisher.prepare(Keyring::read(&folder.disk).map_err(unusable)?.as_ref());
     let node = tokio::select! {
         started = Node::start(config.settings()?, identity, env, log) => started.map_err(unusable)?,
         _ = signals.next() => return Ok(()),
@@ -113,6 +118,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     // Without a service manager that expects notifications, there is no socket to send to.
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     seek(&node.core, peers);
+    tokio::spawn(publisher.keep(node.core.clone()));
     tokio::spawn(spool::watch(node.core.clone()));
     tokio::spawn(role::record_when_known(node.core.clone(), config.dir.clone()));
     let stop = node.core.stop.clone();
@@ -128,6 +134,10 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         () = until_gone(&config.dir) => return Err(folder_gone(&config.dir)),
     };
     if let Err(fault) = ended {
+        if matches!(fault, Fault::Removed) {
+            // The cluster refuses these keys, so leftovers are harmless.
+            let _ = local_keys::remove(&config.dir);
+        }
         // A failed write may detect the missing directory before the periodic check does.
         let is_gone = matches!(fault, Fault::Local(_)) && is_gone(&config.dir).await;
         return Err(if is_gone { folder_gone(&config.dir) } else { failure(id, &fault) });

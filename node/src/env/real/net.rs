@@ -109,7 +109,8 @@ impl Listener for Tcp {
 impl Listener for Unix {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, _) = self.0.accept().await?;
-        Ok((Box::new(Socket::Unix(stream)), "a local process".into()))
+        let from = stream.peer_cred().map_or_else(|_| "a local process".into(), |peer| format!("uid {}", peer.uid()));
+        Ok((Box::new(Socket::Unix(stream)), from))
     }
 
     fn address(&self) -> String {
@@ -228,6 +229,21 @@ impl AsyncWrite for Socket {
             Self::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
             Self::Unix(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
+            Self::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -48,7 +48,7 @@ impl Save {
     /// # Errors
     /// The upload failed. Nothing is committed.
     pub(super) async fn deposit(&self, transfer: &mut Transfer) -> Result<Option<ObjectReceipt>, Error> {
-        let Self { core, request, meter } = self;
+        let Self { core, request, meter, .. } = self;
         if request.ack != Ack::Global {
             return Ok(None);
         }
@@ -97,7 +97,7 @@ impl Save {
         if self.request.ack != Ack::Global {
             return Ok(saved);
         }
-        let Self { core, request, meter } = self;
+        let Self { core, request, meter, .. } = self;
         let state = core.cluster.read(self.deadline()).await.map_err(Error::unknown)?.state;
         if is_archived(&state, saved.segment, saved.version) {
             return Ok(Saved { archived: true, ..saved });

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use cairn_client::api::Error;
+use cairn_store::access::Who;
 use cairn_store::meta::{Command, Scope, State};
 use cairn_store::segment::{Segment, Version};
 
@@ -27,7 +28,15 @@ impl Save {
         }
         let id = segment.id;
         let unregister = |request| Command::Unregister { request, segment: id, scope: Scope::IfEmpty };
-        let freed = propose_step(core, &request.name, self.step(&format!("unregister {id}")), deadline, unregister);
+        // The node frees the name on its own behalf.
+        let freed = propose_step(
+            core,
+            Who::Anonymous,
+            &request.name,
+            self.step(&format!("unregister {id}")),
+            deadline,
+            unregister,
+        );
         if let Err(refused) = freed.await? {
             // The other node was faster. The next try finds its result.
             return Err(Error::unavailable(format!("the save continued on another node: {refused}")));

@@ -135,6 +135,7 @@ impl State {
             && let Some(first) = self.removed.keys().next().copied()
         {
             self.removed.remove(&first);
+            self.access.nodes.remove(&first);
         }
         Ok(Outcome::Done)
     }

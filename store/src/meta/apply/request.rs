@@ -2,8 +2,8 @@
 
 use crate::digest::Digest;
 use crate::id::{NodeId, RequestId, SegmentId};
-use crate::meta::command::{Command, Outcome, Rejection, Reply, Request};
-use crate::meta::state::{Answer, Phase, REQUEST_WINDOW_MAX, REQUESTS_MAX, REQUESTS_RESERVED, State};
+use crate::meta::command::{AccessCommand, Command, Outcome, Rejection, Reply, Request};
+use crate::meta::state::{Answer, KEYS_MAX, Phase, REQUEST_WINDOW_MAX, REQUESTS_MAX, REQUESTS_RESERVED, State};
 
 /// Returns the request of a client's command, or `None` for a worker's command, which is idempotent anyway.
 pub(super) fn of(command: &Command) -> Option<Request> {
@@ -17,7 +17,13 @@ pub(super) fn of(command: &Command) -> Option<Request> {
         | Command::Release { request, .. }
         | Command::Unregister { request, .. }
         | Command::Pin { request, .. }
-        | Command::Unpin { request, .. } => Some(*request),
+        | Command::Unpin { request, .. }
+        | Command::Access(
+            AccessCommand::Rotate { request, .. }
+            | AccessCommand::Grant { request, .. }
+            | AccessCommand::Renew { request, .. }
+            | AccessCommand::Revoke { request, .. },
+        ) => Some(*request),
         Command::Tick
         | Command::Found { .. }
         | Command::Join { .. }
@@ -41,7 +47,9 @@ pub(super) fn of(command: &Command) -> Option<Request> {
         | Command::LoseObject { .. }
         | Command::Refile { .. }
         | Command::Admit { .. }
-        | Command::Raise { .. } => None,
+        | Command::Raise { .. }
+        | Command::As { .. }
+        | Command::Access(_) => None,
     }
 }
 
@@ -51,6 +59,8 @@ pub(super) fn room_for(command: &Command) -> usize {
         Command::Claim { .. } | Command::Lease { .. } | Command::Renew { .. } | Command::Release { .. } => {
             REQUESTS_MAX
         }
+        // An operator must be able to revoke the key that fills the table.
+        Command::Access(_) => REQUESTS_MAX + KEYS_MAX,
         _ => REQUESTS_MAX - REQUESTS_RESERVED,
     }
 }
@@ -71,6 +81,10 @@ pub(super) fn fingerprint(command: &Command) -> u64 {
         Command::Unregister { segment, scope, .. } => format!("unregister {segment} {scope:?}"),
         Command::Pin { segment, version, .. } => format!("pin {segment} {version}"),
         Command::Unpin { segment, version, .. } => format!("unpin {segment} {version:?}"),
+        Command::Access(AccessCommand::Grant { key, .. } | AccessCommand::Renew { key, .. }) => {
+            format!("key {} {}", key.name, key.public)
+        }
+        Command::Access(AccessCommand::Revoke { name, .. }) => format!("revoke {name}"),
         _ => return 0,
     };
     short_hash(&text)

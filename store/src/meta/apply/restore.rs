@@ -82,7 +82,10 @@ impl State {
         match self.phase() {
             None => Err(Rejection::NotRecovering),
             Some(Phase::Loading) => Err(Rejection::Restoring),
-            Some(Phase::Adopting | Phase::Over) => self.advance(Phase::Over),
+            Some(Phase::Adopting | Phase::Over) => {
+                self.end_former_invitations();
+                self.advance(Phase::Over)
+            }
         }
     }
 

@@ -180,5 +180,7 @@ fn rejection(rejection: &Rejection) -> usize {
         // These never reply to a client's request, so they are never stored.
         Rejection::TooOld(_) => 46,
         Rejection::MembersChanged => 47,
+        Rejection::Denied(_) => 48,
+        Rejection::Key(_) => 49,
     }
 }

@@ -82,9 +82,9 @@ pub(crate) struct NodePlan {
 }
 
 impl NodePlan {
-    /// Reads the node's configuration file.
-    pub(crate) fn config(&self) -> Result<Config, Failure> {
-        read(&self.file)
+    /// Reads the node's configuration file, with these overrides.
+    pub(crate) fn config_with(&self, set: &[String]) -> Result<Config, Failure> {
+        read_with(&self.file, set)
     }
 }
 
@@ -248,7 +248,7 @@ fn read_with(file: &Path, set: &[String]) -> Result<Config, Failure> {
 /// Rejects overrides of keys that must differ between nodes.
 fn check_shareable(set: &[String]) -> Result<(), Failure> {
     let own = |flag: &&String| ["node.", "listen."].iter().any(|group| flag.trim_start().starts_with(group));
-    match set.iter().find(own) {
+    match set.iter().filter(|flag| !flag.trim_start().starts_with("listen.insecure=")).find(own) {
         None => Ok(()),
         Some(flag) => Err(Failure::new(format!("--set {flag}: this is a per-node setting"))
             .exit(USAGE)

@@ -88,6 +88,7 @@ pub(super) async fn start(endpoint: &str, words: &[&OsStr]) -> Result<Report, Fa
     command
         .args(["demo-app", "--endpoint", endpoint, "--die-with-parent", &std::process::id().to_string()])
         .args(words)
+        .env_remove(cairn_client::key::KEY_VARIABLE)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -28,7 +28,7 @@ fn commands_since_0_2_0_match_their_fixture() {
         _ => None,
     });
     let (incarnation, profile) = joined.unwrap();
-    let admit = Command::Admit { incarnation, profile, supports: Level(3) };
+    let admit = Command::Admit { incarnation, profile, supports: Level(3), keys: None };
     assert_written_as(
         "log-commands-0.2.0.bin",
         vec![admit, Command::Raise { level: Level(3), members: members.into() }],
@@ -235,5 +235,7 @@ fn number(command: &Command) -> usize {
         // Since 0.2.0.
         Command::Admit { .. } => 32,
         Command::Raise { .. } => 33,
+        Command::As { .. } => 34,
+        Command::Access(_) => 35,
     }
 }

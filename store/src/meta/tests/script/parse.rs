@@ -238,7 +238,7 @@ pub(super) fn command(
         "admit" => {
             let supports = Level(u16::try_from(words.number("supports", "3")).unwrap());
             let (incarnation, profile) = joiner(words);
-            Command::Admit { incarnation, profile, supports }
+            Command::Admit { incarnation, profile, supports, keys: None }
         }
         "raise" => {
             let asked = words.get("members").split(',').map(|pair| pair.split_once('/').unwrap());

@@ -1,0 +1,45 @@
+//! The first exchange of a push or a pull, on a kept connection or a new one.
+
+use std::time::Duration;
+
+use cairn_client::wire::{self, Body, WireError};
+use cairn_store::id::NodeId;
+
+use super::Transfers;
+use crate::cluster::links::{LinkError, Port};
+use crate::env::Stream;
+
+impl Transfers {
+    /// Sends a request to a member's data port. Returns the connection and the reply, or `None` if there is no reply
+    /// within `limit`.
+    pub(super) async fn request<A: Body, E: From<LinkError> + From<WireError>>(
+        &self,
+        to: NodeId,
+        request: &impl Body,
+        limit: Duration,
+    ) -> Result<Option<(Box<dyn Stream>, A)>, E> {
+        let exchange = |mut stream: Box<dyn Stream>| {
+            self.env.timeout(limit, async move {
+                wire::send(&mut stream, request).await?;
+                wire::receive(&mut stream).await.map(|answer| (stream, answer))
+            })
+        };
+        if let Some(kept) = self.cluster.links.idle.take(to, self.env.clock.now()) {
+            match exchange(kept).await {
+                // The member has closed the connection, or has restarted.
+                Some(Err(WireError::Io(_))) => {}
+                ended => return Ok(ended.transpose()?),
+            }
+        }
+        let stream = self.cluster.links.dial(to, Port::Data, None).await?;
+        Ok(exchange(stream).await.transpose()?)
+    }
+
+    /// Keeps a connection whose transfer has ended, if opening another one would need a TLS handshake.
+    pub(super) fn keep(&self, to: NodeId, stream: Box<dyn Stream>) {
+        let links = &self.cluster.links;
+        if links.is_closed() {
+            links.idle.keep(to, stream, self.env.clock.now());
+        }
+    }
+}

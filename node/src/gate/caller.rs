@@ -1,0 +1,173 @@
+//! An admitted peer. Its identity is fixed, but its rights are looked up for each request.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use cairn_client::api::Error;
+use cairn_store::access::{Denial, KeyKind, KeyName, Names, Right, Who};
+use cairn_store::id::{NodeId, RequestId};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::Gate;
+use super::verdict::Pass;
+use crate::admit::Speaker;
+use crate::shares::Shares;
+
+/// The log target of the audit log.
+pub const AUDIT: &str = "audit";
+
+/// A permit within a caller's fair share. `None` for a caller whose share is not limited.
+pub type Share = Option<OwnedSemaphorePermit>;
+
+/// The peer of one connection.
+pub struct Caller {
+    gate: Arc<Gate>,
+    /// The service that the peer uses.
+    pub speaker: Speaker,
+    pass: Pass,
+    /// The peer's address, or its user and process if it uses the Unix socket.
+    address: String,
+    /// The name of a client's key, which never changes.
+    key: Option<KeyName>,
+}
+
+impl Caller {
+    pub(super) fn new(gate: Arc<Gate>, speaker: Speaker, pass: Pass, address: &str) -> Self {
+        let key = match pass {
+            Pass::Client(Who::Key(key)) => {
+                gate.cluster.view.borrow().state.access.grants.get(&key).map(|grant| grant.name.clone())
+            }
+            _ => None,
+        };
+        Self { gate, speaker, pass, address: address.to_owned(), key }
+    }
+
+    /// Returns the client `who`, whose request this member has checked and forwarded.
+    #[must_use]
+    pub fn forwarding(&self, who: Who) -> Self {
+        Self::new(self.gate.clone(), Speaker::Client, Pass::Client(who), &self.address)
+    }
+
+    /// Returns the client's identity. A member is anonymous, because it proposes only its own commands.
+    pub fn who(&self) -> Who {
+        if let Pass::Client(who) = self.pass { who } else { Who::Anonymous }
+    }
+
+    /// Returns the member that has proved its own key on this connection.
+    pub fn proven_member(&self) -> Option<NodeId> {
+        if let Pass::Member(node) = self.pass { Some(node) } else { None }
+    }
+
+    /// Whether the connection may still be used. If not, it is closed, and the peer connects again with its current
+    /// key.
+    pub fn is_admitted(&self) -> bool {
+        self.gate.at_door(|door| door.is_valid(self.pass))
+    }
+
+    /// Checks a right against this node's applied state. A member has all rights.
+    ///
+    /// # Errors
+    /// The reason why the caller lacks the right.
+    pub fn may(&self, right: Right, names: Names<'_>) -> Result<(), Denial> {
+        let Pass::Client(who) = self.pass else { return Ok(()) };
+        match self.gate.at_door(|door| door.state.may(who, right, names)) {
+            Err(Denial::Removed(node)) if who == Who::Operator(node) && node == self.gate.cluster.me() => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Whether the caller holds an invitation that has been used.
+    pub fn has_joined(&self) -> bool {
+        let is_used = |kind| matches!(kind, KeyKind::Used(_));
+        self.gate
+            .at_door(|door| door.state.admits(self.who()).ok().flatten().is_some_and(|grant| is_used(grant.kind)))
+    }
+
+    /// Whether the caller has no key that the cluster knows, and does not use the Unix socket.
+    pub fn is_keyless(&self) -> bool {
+        matches!(self.pass, Pass::Client(Who::Anonymous | Who::Key(_))) && self.key.is_none()
+    }
+
+    /// Records a request for `cairn access status`, if the caller has no key.
+    pub fn note_request(&self) {
+        if self.is_keyless() {
+            self.gate.keyless.record(&host_of(&self.address), self.gate.env.clock.now());
+        }
+    }
+
+    /// Returns the id under which the cluster knows a request of this caller. Each named key has its own ids, so it
+    /// can neither read nor block the requests of another. The keys of nodes share theirs, because a retry may reach
+    /// another node.
+    pub fn scoped(&self, request: RequestId) -> RequestId {
+        self.key.as_ref().map_or(request, |name| request.step(&format!("key {name}")))
+    }
+
+    /// Takes one of the caller's connections.
+    ///
+    /// # Errors
+    /// The caller uses its whole share.
+    pub fn connection_share(&self) -> Result<Share, Error> {
+        self.try_share(&self.gate.connections, "connections")
+    }
+
+    /// Takes one of the caller's concurrent requests.
+    ///
+    /// # Errors
+    /// The caller uses its whole share.
+    pub fn request_share(&self) -> Result<Share, Error> {
+        self.try_share(&self.gate.requests, "requests")
+    }
+
+    /// Takes one of the caller's running or queued saves and loads.
+    ///
+    /// # Errors
+    /// The caller uses its whole share.
+    pub fn job_share(&self) -> Result<Share, Error> {
+        self.try_share(&self.gate.jobs, "saves and loads")
+    }
+
+    /// Waits for one of the caller's concurrent transfers.
+    pub async fn transfer_share(&self) -> Share {
+        self.gate.transfers.acquire(self.limited()?).await
+    }
+
+    fn try_share(&self, shares: &Shares<Who>, what: &str) -> Result<Share, Error> {
+        let Some(who) = self.limited() else { return Ok(None) };
+        shares.try_acquire(who).map(Some).ok_or_else(|| {
+            Error::unavailable(format!("this key has reached its limit of {} concurrent {what}", shares.each()))
+        })
+    }
+
+    /// Returns the caller if its share is limited. An operator's is not, nor is anyone's without a key in an open
+    /// cluster.
+    fn limited(&self) -> Option<Who> {
+        match self.who() {
+            who @ Who::Key(_) if self.key.is_some() => Some(who),
+            who @ Who::Application(_) if self.gate.cluster.links.is_closed() => Some(who),
+            _ => None,
+        }
+    }
+
+    /// Writes a line to the audit log. `name` is the segment, node or key that the request is about.
+    pub fn audit(&self, what: &str, name: &str, request: Option<RequestId>, failure: Option<&impl Display>) {
+        if !tracing::enabled!(target: AUDIT, tracing::Level::INFO) {
+            return;
+        }
+        let cluster = &self.gate.cluster;
+        let key = match (self.who(), &self.key) {
+            (_, Some(name)) => name.to_string(),
+            (Who::Operator(node), _) => format!("operator@{}", cluster.name_of(node)),
+            (Who::Application(node), _) => format!("application@{}", cluster.name_of(node)),
+            (Who::Anonymous | Who::Key(_), _) => "-".into(),
+        };
+        let request = request.map(tracing::field::display);
+        let result = failure.map_or_else(|| "done".into(), |error| format!("failed: {error}"));
+        tracing::info!(target: AUDIT, key, address = self.address, what, name, request, result, "audit");
+    }
+}
+
+/// Returns the IP address in `HOST:PORT`. Any other text is returned unchanged.
+pub fn host_of(address: &str) -> String {
+    address.parse::<SocketAddr>().map_or_else(|_| address.to_owned(), |socket| socket.ip().to_canonical().to_string())
+}

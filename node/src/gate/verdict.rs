@@ -1,0 +1,232 @@
+//! Judges a peer's key by what this node knows.
+//!
+//! A member proves its own key, which the replicated state lists. A node that lags behind may not know the leader's
+//! key, and can learn it only from that leader. Such a node therefore admits, for a short time, an unknown member that
+//! proves the cluster's newest key. A node that is up to date never does, because removed nodes hold that key too.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use cairn_client::wire::{Refusal, RefusalCode};
+use cairn_store::access::{Denial, PublicKey, Who};
+use cairn_store::id::NodeId;
+use cairn_store::meta::State;
+
+use crate::admit::Speaker;
+use crate::keyring::Keys;
+use crate::raft::View;
+
+/// Lifetime of a connection from a member that has proved only the cluster's key.
+const PROVISIONAL_MAX: Duration = Duration::from_secs(60);
+
+/// The evidence of a peer's identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// No evidence.
+    None,
+    /// The peer was able to open the node's Unix socket.
+    Socket,
+    /// The peer has signed the TLS handshake with the secret of this key.
+    Key(PublicKey),
+}
+
+/// The grounds on which a peer was admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pass {
+    /// A client.
+    Client(Who),
+    /// A member that has proved its own key.
+    Member(NodeId),
+    /// A member of an open cluster that has proved nothing.
+    Unproven,
+    /// An unknown member that proved the cluster's key at this time.
+    Provisional(NodeId, Duration),
+}
+
+/// The result of [`Door::judge`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The peer is admitted.
+    Admit(Pass),
+    /// The peer is refused.
+    Refuse(Refusal),
+    /// The key is unknown, but may be in entries that this node has not applied.
+    Unknown,
+}
+
+/// This node's knowledge at one moment.
+pub struct Door<'a> {
+    /// The applied state and Raft's membership.
+    pub view: &'a View,
+    /// The applied state, but closed if the keyring says so. A node that has just joined has not applied that yet.
+    pub state: Cow<'a, State>,
+    me: NodeId,
+    keys: &'a Keys,
+    now: Duration,
+}
+
+impl<'a> Door<'a> {
+    /// Collects the knowledge of node `me`.
+    pub fn new(me: NodeId, keys: &'a Keys, view: &'a View, now: Duration) -> Self {
+        let mut state = Cow::Borrowed(&view.state);
+        if keys.ring.is_closed && !state.access.is_closed {
+            state.to_mut().access.is_closed = true;
+        }
+        Self { view, state, me, keys, now }
+    }
+
+    /// Judges a peer whose first frame has been accepted.
+    pub fn judge(&self, speaker: Speaker, proof: Proof) -> Verdict {
+        let Speaker::Node(node) = speaker else { return self.judge_client(proof) };
+        match (proof, self.state.access.nodes.get(&node)) {
+            (Proof::Key(key), Some(known)) if key == known.member => Verdict::Admit(Pass::Member(node)),
+            _ if !self.state.access.is_closed => Verdict::Admit(Pass::Unproven),
+            (Proof::Key(_), None) => Verdict::Unknown,
+            (Proof::Key(_), Some(_)) => Verdict::Refuse(stranger(format!("this is not the key of node {node}"))),
+            (Proof::None | Proof::Socket, _) => Verdict::Refuse(stranger(Denial::NoKey.to_string())),
+        }
+    }
+
+    fn judge_client(&self, proof: Proof) -> Verdict {
+        let who = match proof {
+            Proof::None => Who::Anonymous,
+            Proof::Socket => Who::Application(self.me),
+            Proof::Key(key) if key == self.keys.public.operator => Who::Operator(self.me),
+            Proof::Key(key) if key == self.keys.public.application => Who::Application(self.me),
+            Proof::Key(key) => self.state.identify(key),
+        };
+        match self.admits(who) {
+            Ok(()) => Verdict::Admit(Pass::Client(who)),
+            Err(Denial::Unknown) => Verdict::Unknown,
+            Err(Denial::NoKey) => Verdict::Refuse(stranger(NO_KEY.into())),
+            Err(denial) => Verdict::Refuse(stranger(denial.to_string())),
+        }
+    }
+
+    /// Decides about a key that is still unknown after this node has tried to catch up.
+    ///
+    /// # Errors
+    /// The refusal. `Other` asks a member to present the cluster's key instead.
+    pub fn judge_unknown(&self, speaker: Speaker, proof: Proof, is_current: bool) -> Result<Pass, Refusal> {
+        let is_cluster_key = |key| [self.keys.ring.pin, self.state.access.cluster_key].contains(&Some(key));
+        let behind =
+            |code| Refusal { code, message: "this node cannot check the key until it reaches a quorum".into() };
+        match (speaker, proof) {
+            (Speaker::Node(node), _) if is_current => Err(stranger(format!("node {node} is not a member"))),
+            (Speaker::Node(node), Proof::Key(key)) if is_cluster_key(key) => Ok(Pass::Provisional(node, self.now)),
+            (Speaker::Node(_), _) => Err(behind(RefusalCode::Other)),
+            _ if is_current => Err(stranger(Denial::Unknown.to_string())),
+            _ => Err(behind(RefusalCode::Busy)),
+        }
+    }
+
+    /// Whether the grounds on which a peer was admitted still hold.
+    pub fn is_valid(&self, pass: Pass) -> bool {
+        match pass {
+            Pass::Client(who) => self.admits(who).is_ok(),
+            Pass::Unproven => !self.state.access.is_closed,
+            // Leaving Raft's membership may need the vote of a removed node.
+            Pass::Member(node) => {
+                !self.state.removed.contains_key(&node)
+                    || self.view.membership.membership().get_node(&node.0).is_some()
+            }
+            Pass::Provisional(node, since) => {
+                !self.state.access.nodes.contains_key(&node) && self.now.saturating_sub(since) < PROVISIONAL_MAX
+            }
+        }
+    }
+
+    /// A node that has been removed still replies to its own users, who are waiting for the end of the removal.
+    fn admits(&self, who: Who) -> Result<(), Denial> {
+        match self.state.admits(who) {
+            Err(Denial::Removed(node)) if node == self.me => Ok(()),
+            admitted => admitted.map(drop),
+        }
+    }
+}
+
+/// The refusal for a client without a key. Programs of 0.1.0 show only this text, so it includes the advice.
+const NO_KEY: &str =
+    "this cluster is closed: use cairn 0.2.0 or newer with CAIRN_KEY set to a key file, or as the node's own user";
+
+fn stranger(message: String) -> Refusal {
+    Refusal { code: RefusalCode::Stranger, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_client::key::Secret;
+    use cairn_store::access::NodeKeys;
+    use cairn_store::id::Incarnation;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::keyring::Keyring;
+
+    const ME: NodeId = NodeId(1);
+    const PEER: NodeId = NodeId(2);
+    const CLUSTER_KEY: PublicKey = PublicKey([7; 32]);
+    const PEER_KEYS: NodeKeys =
+        NodeKeys { member: PublicKey([2; 32]), operator: PublicKey([3; 32]), application: PublicKey([4; 32]) };
+
+    fn keys(is_closed: bool) -> Keys {
+        let mut ring = Keyring::new(Secret([1; 32]));
+        (ring.is_closed, ring.pin) = (is_closed, Some(CLUSTER_KEY));
+        Keys::new(ring, Incarnation(Uuid::nil())).unwrap()
+    }
+
+    fn knowing_the_peer() -> View {
+        let mut view = View::default();
+        view.state.access.nodes.insert(PEER, PEER_KEYS);
+        view
+    }
+
+    #[test]
+    fn node_that_has_just_joined_a_closed_cluster_refuses_peers_without_a_key() {
+        let (keys, view) = (keys(true), View::default());
+        let door = Door::new(ME, &keys, &view, Duration::ZERO);
+        for speaker in [Speaker::Client, Speaker::Json, Speaker::Node(PEER)] {
+            assert!(matches!(door.judge(speaker, Proof::None), Verdict::Refuse(_)), "{speaker:?}");
+        }
+        assert!(matches!(door.judge(Speaker::Node(PEER), Proof::Socket), Verdict::Refuse(_)));
+        let own = door.judge(Speaker::Client, Proof::Key(keys.public.operator));
+        assert_eq!(own, Verdict::Admit(Pass::Client(Who::Operator(ME))));
+    }
+
+    #[test]
+    fn known_member_is_admitted_only_with_its_member_key() {
+        let (keys, view) = (keys(true), knowing_the_peer());
+        let judge = |key| Door::new(ME, &keys, &view, Duration::ZERO).judge(Speaker::Node(PEER), Proof::Key(key));
+        assert_eq!(judge(PEER_KEYS.member), Verdict::Admit(Pass::Member(PEER)));
+        for key in [PEER_KEYS.operator, PEER_KEYS.application, CLUSTER_KEY] {
+            assert!(matches!(judge(key), Verdict::Refuse(_)), "{key:?}");
+        }
+    }
+
+    #[test]
+    fn cluster_key_admits_an_unknown_member_only_while_this_node_is_behind() {
+        let (keys, empty, known) = (keys(true), View::default(), knowing_the_peer());
+        let door = |view, seconds| Door::new(ME, &keys, view, Duration::from_secs(seconds));
+        let judge = |speaker, key, is_current| door(&empty, 0).judge_unknown(speaker, Proof::Key(key), is_current);
+        assert_eq!(judge(Speaker::Node(PEER), CLUSTER_KEY, true).unwrap_err().code, RefusalCode::Stranger);
+        assert_eq!(judge(Speaker::Node(PEER), PEER_KEYS.member, false).unwrap_err().code, RefusalCode::Other);
+        assert_eq!(judge(Speaker::Client, CLUSTER_KEY, false).unwrap_err().code, RefusalCode::Busy);
+
+        let pass = judge(Speaker::Node(PEER), CLUSTER_KEY, false).unwrap();
+        assert!(door(&empty, 59).is_valid(pass));
+        assert!(!door(&empty, 60).is_valid(pass) && !door(&known, 1).is_valid(pass));
+    }
+
+    #[test]
+    fn closing_and_removal_end_the_passes_that_depended_on_them() {
+        let (open, closed, mut view) = (keys(false), keys(true), knowing_the_peer());
+        for pass in [Pass::Unproven, Pass::Client(Who::Anonymous)] {
+            assert!(Door::new(ME, &open, &view, Duration::ZERO).is_valid(pass));
+            assert!(!Door::new(ME, &closed, &view, Duration::ZERO).is_valid(pass));
+        }
+        view.state.removed.insert(PEER, Incarnation(Uuid::nil()));
+        for pass in [Pass::Member(PEER), Pass::Client(Who::Operator(PEER))] {
+            assert!(!Door::new(ME, &closed, &view, Duration::ZERO).is_valid(pass));
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The checks that refuse a save before any work is done.
+
+use cairn_client::api::{Code, Error, SaveRequest};
+use cairn_store::archive::Policy;
+use cairn_store::meta::{Outcome, Rejection, State};
+use cairn_store::segment::{Ack, KEEP_MAX, LABEL_BYTES_MAX, LABELS_MAX, REPLICAS_MAX, Segment, Version};
+
+use crate::core::Core;
+use crate::service::errors::{self, unexpected};
+
+/// Maximum length of a file name, in bytes.
+const FILE_NAME_MAX: usize = 255;
+
+pub(super) fn check(request: &SaveRequest) -> Result<(), Error> {
+    let long = |text: &String| text.is_empty() || text.len() > LABEL_BYTES_MAX;
+    let wrong = if request.replicas > REPLICAS_MAX {
+        format!("--replicas must be at most {REPLICAS_MAX}")
+    } else if !(1..=KEEP_MAX).contains(&request.keep) {
+        format!("--keep must be between 1 and {KEEP_MAX}")
+    } else if request.labels.len() > LABELS_MAX
+        || request.labels.keys().any(long)
+        || request.labels.values().any(|value| value.len() > LABEL_BYTES_MAX)
+    {
+        format!("at most {LABELS_MAX} labels are allowed, with keys of 1 to {LABEL_BYTES_MAX} bytes")
+    } else if request.file.len() > FILE_NAME_MAX {
+        // Bounded because the name stays in memory while the save is queued.
+        format!("the name of the spool file is longer than {FILE_NAME_MAX} bytes")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(Code::Invalid, wrong).hint("see `cairn save --help`"))
+}
+
+pub(super) fn check_segment(
+    core: &Core,
+    state: &State,
+    segment: &Segment,
+    request: &SaveRequest,
+) -> Result<(), Error> {
+    let name = &segment.name;
+    let refuse = |rejection| {
+        Err(errors::answer(core, name, Err(rejection)).err().unwrap_or_else(|| unexpected(&Outcome::Done)))
+    };
+    if segment.owner != Some(core.me()) {
+        let refused = refuse(Rejection::NotOwner { owner: segment.owner });
+        // There is nothing to take over while the first save is running.
+        return match segment.head {
+            Version::NONE if segment.owner.is_some() => {
+                refused.map_err(|error| error.hint(errors::without_version(name)))
+            }
+            _ => refused,
+        };
+    }
+    if request.epoch.is_none() && state.lease(segment.id).is_some() {
+        let message = format!("{name} is leased: a save must specify its epoch, currently {}", segment.epoch);
+        let error = Error::new(Code::Conflict, message);
+        return Err(error
+            .hint("pass the epoch from the claim as --epoch E (CAIRN_EPOCH); do not save after losing the lease"));
+    }
+    if request.epoch.is_some_and(|epoch| epoch != segment.epoch) {
+        return refuse(Rejection::StaleEpoch { current: segment.epoch });
+    }
+    if request.if_version.is_some_and(|version| version != segment.head) {
+        return refuse(Rejection::HeadMoved { head: segment.head });
+    }
+    if request.kind != segment.kind {
+        let message = format!("{name} is a {}, not a {}", segment.kind, request.kind);
+        return Err(Error::new(Code::Conflict, message).hint("save it under another name"));
+    }
+    if segment.labelled(&request.labels).len() > LABELS_MAX {
+        let message = format!("{name} would have more than {LABELS_MAX} labels");
+        return Err(Error::new(Code::Invalid, message).hint("remove a label with --label KEY="));
+    }
+    Ok(())
+}
+
+/// Fails early if the save needs global storage and no node has any.
+pub(super) fn check_tier(core: &Core, state: &State, request: &SaveRequest) -> Result<(), Error> {
+    // These policies can apply to any segment by default, so they do not require global storage.
+    let unasked = [None, Some(Policy::Never), Some(Policy::Background)];
+    let asks = request.ack == Ack::Global || !unasked.contains(&request.archive);
+    // This node may not have reported its global storage yet.
+    if !asks || !state.tiers.is_empty() || core.tier.objects().is_some() {
+        return Ok(());
+    }
+    let message = match request.ack {
+        Ack::Global => format!(
+            "durability not reached: no node in this cluster has global storage, so {} was not saved",
+            request.name
+        ),
+        _ => "no node in this cluster has global storage".to_owned(),
+    };
+    let code = if request.ack == Ack::Global { Code::Durability } else { Code::Invalid };
+    Err(Error::new(code, message)
+        .hint("set global.url on a node, or omit --archive and --ack global (docs/global-storage.md)"))
+}
+
+pub(super) fn check_new(request: &SaveRequest) -> Result<(), Error> {
+    let name = &request.name;
+    if request.if_version.is_some_and(|version| version != Version::NONE) {
+        let error = Error::new(Code::Conflict, format!("{name} has no version yet"));
+        return Err(error.hint("omit --if-version, or pass 0"));
+    }
+    if request.epoch.is_some() {
+        let error = Error::new(Code::Conflict, format!("{name} is not registered, so it has no epoch"));
+        return Err(error.hint("omit --epoch (CAIRN_EPOCH) to register the name; it was removed or never saved"));
+    }
+    Ok(())
+}
