@@ -3,8 +3,10 @@
 //! - `agent`: `run` and `follow`; `attend`: the agent under a cluster manager;
 //! - `ownership`: claims and leases; `save`: saves and their replication options;
 //! - `global`: global storage; `member`: nodes; `recovery`: metadata backups and restores;
+//! - `access`: keys and invitations;
 //! - `suggest`: suggestions for mistyped command lines.
 
+mod access;
 mod agent;
 mod attend;
 mod global;
@@ -22,7 +24,7 @@ use std::time::Duration;
 
 use cairn_client::dial::Client;
 use cairn_client::fetch::Range;
-use cairn_client::request;
+use cairn_client::{key, request};
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -38,6 +40,7 @@ use crate::report::Report;
 #[cfg(feature = "sqlite")]
 use crate::run::DatabaseArgs;
 
+pub(crate) use access::{AccessCommand, CloseArgs, InviteArgs, KeyCommand, KeyNewArgs, KeyRenewArgs, KeyRmArgs};
 pub(crate) use agent::{FollowArgs, GuardArgs, RunArgs, WardArgs};
 pub(crate) use attend::{AttendArgs, OrderArg, OrderArgs};
 pub(crate) use global::{AdoptArgs, GlobalCommand, StoredArgs};
@@ -69,7 +72,8 @@ pub(crate) struct Globals {
     /// Output format: a table, one JSON document, or one JSON object per line.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
     pub(crate) output: Format,
-    /// Nodes to send requests to, tried in order: HOST:PORT or unix:PATH, separated by commas. [env:
+    /// Nodes to send requests to, tried in order: HOST:PORT or unix:PATH, separated by commas. Without this
+    /// flag and its variable, the key file in CAIRN_KEY supplies them. [env:
     /// CAIRN_ENDPOINTS=] [default: 127.0.0.1:7420]
     #[arg(long, global = true, value_delimiter = ',', value_name = "ADDR", value_parser = endpoint)]
     endpoint: Vec<String>,
@@ -101,14 +105,15 @@ impl Globals {
         Some(self.endpoint.clone()).filter(|flagged| !flagged.is_empty())
     }
 
-    /// Returns the endpoints from `--endpoint`, or else from `CAIRN_ENDPOINTS`. An empty variable counts as unset.
+    /// Returns the endpoints from `--endpoint`, or else from `CAIRN_ENDPOINTS`, or else from the file that
+    /// `CAIRN_KEY` names. An empty variable counts as unset.
     pub(crate) fn named_endpoints(&self) -> Option<Vec<String>> {
         if let Some(flagged) = self.flagged_endpoints() {
             return Some(flagged);
         }
-        let variable = std::env::var(ENDPOINTS_VARIABLE).ok()?;
+        let variable = std::env::var(ENDPOINTS_VARIABLE).unwrap_or_default();
         let named: Vec<String> = variable.split(',').filter_map(|word| endpoint(word).ok()).collect();
-        Some(named).filter(|named| !named.is_empty())
+        Some(named).filter(|named| !named.is_empty()).or_else(key::named_endpoints)
     }
 }
 
@@ -168,7 +173,7 @@ pub(crate) enum Command {
     #[cfg(feature = "sqlite")]
     #[command(hide = true)]
     Database(DatabaseArgs),
-    /// Show, drain and remove nodes.
+    /// Show, invite, drain and remove nodes.
     Node {
         #[command(subcommand)]
         command: NodeCommand,
@@ -177,6 +182,16 @@ pub(crate) enum Command {
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
+    },
+    /// Create, list, renew and remove the keys of clients.
+    Key {
+        #[command(subcommand)]
+        command: KeyCommand,
+    },
+    /// Close an open cluster, or replace the cluster's key.
+    Access {
+        #[command(subcommand)]
+        command: AccessCommand,
     },
     /// Inspect global storage, or restore a cluster from it.
     Global {

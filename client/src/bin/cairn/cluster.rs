@@ -1,5 +1,6 @@
 //! `cairn cluster`
 
+use cairn_client::api::Code;
 use cairn_client::dial::Client;
 
 use crate::args::UpgradeArgs;
@@ -15,6 +16,13 @@ pub(crate) async fn status(client: &Client, output: &Output) -> Result<u8, Repor
 
 pub(crate) async fn peers(client: &Client, output: &Output) -> Result<u8, Report> {
     let peers = client.peers().await?;
+    // A node cannot refuse this request other than by listing nobody. The next one needs the same right.
+    if peers.is_empty()
+        && let Err(error) = client.health().await
+        && error.code == Code::Denied
+    {
+        return Err(error.into());
+    }
     output.print(&views::Peers::new(&peers))?;
     Ok(0)
 }

@@ -2,7 +2,7 @@
 //!
 //! - `args`: command-line arguments;
 //! - one module per command: `save`, `load`, `ls`, `show`, `history`, `rm`, `pin`, `watch`, `claim`, `renew`,
-//!   `release`, `follow`, `node`, `drain`, `cluster`, `global`, `recover`, `recovery`, `meta`, `bench`,
+//!   `release`, `follow`, `node`, `drain`, `cluster`, `access`, `global`, `recover`, `recovery`, `meta`, `bench`,
 //!   `completions`, `man`;
 //! - `run/`: the failover agent;
 //! - `views`: each command's result, as JSON and as a table; `output`: writes it to stdout or stderr;
@@ -10,6 +10,7 @@
 //! - `report`: errors; `progress`: the progress bar; `waiting`: the notice shown while no node replies;
 //! - `outage`: the time-out of `watch` and `follow`.
 
+mod access;
 mod args;
 mod bench;
 mod claim;
@@ -51,7 +52,9 @@ use cairn_client::api::Outcome;
 use cairn_client::hangup::Hangup;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::args::{Args, ClusterCommand, Command, GlobalCommand, MetaCommand, NodeCommand};
+use crate::args::{
+    AccessCommand, Args, ClusterCommand, Command, GlobalCommand, KeyCommand, MetaCommand, NodeCommand,
+};
 use crate::output::Output;
 use crate::report::Report;
 use crate::waiting::Waiting;
@@ -109,6 +112,8 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
             | Command::Watch(_)
             | Command::Follow(_)
             | Command::Node { command: NodeCommand::Ls(_) | NodeCommand::Show(_) | NodeCommand::Check(_) }
+            | Command::Key { command: KeyCommand::Ls }
+            | Command::Access { command: AccessCommand::Status }
             | Command::Global { command: GlobalCommand::Status | GlobalCommand::Backup(_) }
             | Command::Meta { command: MetaCommand::Backup(_) | MetaCommand::Inspect(_) }
             | Command::Cluster {
@@ -197,6 +202,7 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Database(_) => Ok(0),
         Command::Node { command: NodeCommand::Ls(args) } => node::ls(&client, args, output).await,
         Command::Node { command: NodeCommand::Show(args) } => node::show(&client, args, output).await,
+        Command::Node { command: NodeCommand::Invite(args) } => access::invite(&client, args, output).await,
         Command::Node { command: NodeCommand::Drain(args) } => drain::drain(&client, &globals, args, output).await,
         Command::Node { command: NodeCommand::Undrain(args) } => drain::undrain(&client, args, output).await,
         Command::Node { command: NodeCommand::Remove(args) } => node::remove(&client, args, output).await,
@@ -208,6 +214,8 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Cluster { command: ClusterCommand::Upgrade(args) } => cluster::upgrade(&client, args, output).await,
         Command::Cluster { command: ClusterCommand::Recover(args) } => recover::run(&globals, &args),
         Command::Cluster { command: ClusterCommand::Recovery(args) } => recovery::run(&client, args, output).await,
+        Command::Key { command } => access::key(&client, command, output).await,
+        Command::Access { command } => access::access(&client, command, output).await,
         Command::Global { command: GlobalCommand::Status } => global::status(&client, output).await,
         Command::Global { command: GlobalCommand::Backup(args) } => global::backup(&client, args, output).await,
         Command::Global { command: GlobalCommand::Adopt(args) } => global::adopt(&client, args, output).await,

@@ -2,6 +2,7 @@
 //!
 //! Every JSON key is always present, in the order of the fields. Unknown values are `null`.
 
+mod access;
 mod cluster;
 mod global;
 mod member;
@@ -20,6 +21,7 @@ use cairn_store::time::WallTime;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
+pub(crate) use access::{Access, Invitation, Keys, NewKey, RemovedKey};
 pub(crate) use cluster::{Health, Nodes, OneNode, Peers, Repairs, Status};
 pub(crate) use global::GlobalStatus;
 pub(crate) use member::{Check, Drain, ONE_VOTER, Removal, left_on};

@@ -4,12 +4,16 @@ use cairn_client::api::NodeState;
 use cairn_store::node::NodeName;
 use clap::{Subcommand, ValueEnum};
 
+use super::InviteArgs;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List the nodes.
     Ls(NodeLsArgs),
     /// Show the details of a node.
     Show(NodeNameArgs),
+    /// Print the command with which one new node can join.
+    Invite(InviteArgs),
     /// Move all copies and ownership off a node.
     ///
     /// The node's segments have no owner until they are claimed again. The command waits until the node is empty, and
