@@ -19,8 +19,10 @@ use crate::env::{Disk, Env};
 /// The kind of the file's only record.
 pub const KEYRING_KIND: record::Kind = record::Kind { tag: *b"KEYS", version: 1 };
 
-/// Number of cluster keys that a node keeps. A key file that trusts an older one no longer works.
-pub const CLUSTER_KEYS_MAX: usize = 8;
+/// Number of recent cluster keys that a node keeps for members that lag behind, even if no client trusts them.
+const RECENT_KEYS: usize = 8;
+/// Maximum number of cluster keys that a node keeps. A key file that trusts an older one no longer works.
+pub const CLUSTER_KEYS_MAX: usize = 64;
 
 /// The contents of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,19 +99,26 @@ impl Keyring {
         self.cluster.iter().any(|secret| KeyPair::of(secret).public() == key)
     }
 
-    /// Adds the secret of a cluster key and returns its public key. Drops the oldest one at [`CLUSTER_KEYS_MAX`],
-    /// but never the pinned one.
+    /// Adds the secret of a cluster key as the newest one, and returns its public key.
     pub fn add(&mut self, secret: Secret) -> PublicKey {
         let public = KeyPair::of(&secret).public();
-        if !self.cluster.contains(&secret) {
-            self.cluster.push(secret);
-        }
+        self.cluster.retain(|known| *known != secret);
+        self.cluster.push(secret);
         if self.cluster.len() > CLUSTER_KEYS_MAX
             && let Some(oldest) = self.cluster.iter().position(|old| Some(KeyPair::of(old).public()) != self.pin)
         {
             self.cluster.remove(oldest);
         }
         public
+    }
+
+    /// Drops the cluster keys that are neither recent, pinned, nor `trusted` by a client.
+    pub fn forget_unless(&mut self, trusted: impl Fn(PublicKey) -> bool) {
+        let recent = self.cluster.split_off(self.cluster.len().saturating_sub(RECENT_KEYS));
+        let pin = self.pin;
+        let is_needed = |key| Some(key) == pin || trusted(key);
+        self.cluster.retain(|old| is_needed(KeyPair::of(old).public()));
+        self.cluster.extend(recent);
     }
 }
 
@@ -140,6 +149,13 @@ impl Keys {
         let cluster: Vec<KeyPair> = ring.cluster.iter().map(KeyPair::of).collect();
         let acceptor = Acceptor::new(member.clone(), cluster.clone())?;
         Ok(Self { public: ring.node_keys(incarnation), ring, member, operator, cluster, acceptor })
+    }
+
+    /// Returns the secrets that other members may fetch: none that is newer than `announced` and the pinned key. A
+    /// newer one may be meant to exclude a node whose removal this node has not applied yet.
+    pub fn secrets_up_to(&self, announced: Option<PublicKey>) -> Vec<Secret> {
+        let last = self.cluster.iter().rposition(|pair| [announced, self.ring.pin].contains(&Some(pair.public())));
+        self.ring.cluster.iter().take(last.map_or(0, |last| last + 1)).cloned().collect()
     }
 
     /// Returns the pinned cluster key, if this node has its secret.
@@ -233,12 +249,26 @@ mod tests {
     }
 
     #[test]
-    fn oldest_cluster_key_is_dropped_unless_it_is_pinned() {
+    fn old_cluster_key_is_kept_while_it_is_pinned_or_trusted() {
         let mut ring = Keyring::new(Secret([0; 32]));
-        ring.pin = Some(ring.add(Secret([1; 32])));
-        let later: Vec<PublicKey> = (2..=9).map(|number| ring.add(Secret([number; 32]))).collect();
+        let keys: Vec<PublicKey> = (0..11).map(|number| ring.add(Secret([number; 32]))).collect();
+        ring.pin = Some(keys[0]);
+        ring.forget_unless(|key| key == keys[2]);
+        assert_eq!(keys.iter().filter(|key| !ring.holds(**key)).collect::<Vec<_>>(), [&keys[1]]);
+
+        (11..100).for_each(|number| assert!(!keys.contains(&ring.add(Secret([number; 32])))));
         assert_eq!(ring.cluster.len(), CLUSTER_KEYS_MAX);
-        assert!(ring.holds(ring.pin.unwrap()) && !ring.holds(later[0]) && ring.holds(later[1]));
+        assert!(ring.holds(keys[0]));
+    }
+
+    #[test]
+    fn secret_is_not_handed_out_before_its_key_is_announced() {
+        let mut ring = Keyring::new(Secret([0; 32]));
+        let [old, new] = [1, 2].map(|number| ring.add(Secret([number; 32])));
+        ring.pin = Some(old);
+        let keys = Keys::new(ring, incarnation(1)).unwrap();
+        assert_eq!(keys.secrets_up_to(Some(old)), [Secret([1; 32])]);
+        assert_eq!(keys.secrets_up_to(Some(new)).len(), 2);
     }
 
     #[test]

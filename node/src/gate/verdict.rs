@@ -2,7 +2,8 @@
 //!
 //! A member proves its own key, which the replicated state lists. A node that lags behind may not know the leader's
 //! key, and can learn it only from that leader. Such a node therefore admits, for a short time, an unknown member that
-//! proves the cluster's newest key. A node that is up to date never does, because removed nodes hold that key too.
+//! proves the cluster's newest key. Removed nodes do not hold that key, because each removal replaces it. A node that is
+//! up to date admits no unknown member.
 
 use std::borrow::Cow;
 use std::time::Duration;

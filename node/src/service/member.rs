@@ -122,8 +122,9 @@ impl Peer for PeerServer {
 
     async fn cluster_secrets(self, _: Context) -> Vec<Secret> {
         let Service { core, caller } = &self.0;
-        let is_member = caller.proven_member().is_some_and(|node| core.now().state.members.contains_key(&node));
-        if is_member { core.cluster.links.keys.now().ring.cluster.clone() } else { Vec::new() }
+        let (keys, state) = (core.cluster.links.keys.now(), core.now().state);
+        let is_member = caller.proven_member().is_some_and(|node| state.members.contains_key(&node));
+        if is_member { keys.secrets_up_to(state.access.cluster_key) } else { Vec::new() }
     }
 
     async fn access_report(self, _: Context) -> AccessReport {

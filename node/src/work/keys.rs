@@ -1,6 +1,7 @@
 //! Keeps this node's keyring in step with the replicated state.
 //!
-//! After an upgrade from 0.1.0, each node registers its keys, and the leader creates the cluster's key. A node that
+//! After an upgrade from 0.1.0, each node registers its keys, and the leader creates the cluster's key. It
+//! replaces that key after each removal of a node. A node that
 //! lacks the secret of that key fetches it from another member, over a connection on which both have proved their own.
 
 use std::sync::Arc;
@@ -57,42 +58,59 @@ fn is_in_step(core: &Core, keys: &Keys, state: &State) -> bool {
         || (access.nodes.get(&core.me()) == Some(&keys.public)
             && access.cluster_key.is_some()
             && access.cluster_key == keys.served()
+            && !access.is_key_exposed
             && access.is_closed == keys.ring.is_closed)
 }
 
 async fn bring_in_step(core: &Core) -> Result<(), Error> {
     let (cluster, store) = (&core.cluster, &core.cluster.links.keys);
-    let deadline = || core.env.clock.now() + STEP_TIMEOUT;
     // This also stores a new keyring, before its keys are registered.
     let is_closed = core.now().state.access.is_closed;
     change(core, |ring| ring.is_closed |= is_closed).await?;
     // A node that is replaying the log would otherwise go back to an old cluster key.
-    let state = cluster.read(deadline()).await?.state;
+    let state = cluster.read(core.env.clock.now() + STEP_TIMEOUT).await?.state;
     let keys = store.now();
     if state.access.nodes.get(&core.me()) != Some(&keys.public) {
         let (node, incarnation) = (core.me(), cluster.identity.incarnation);
-        let enroll = AccessCommand::Enroll { node, incarnation, keys: keys.public };
-        // A rejection means that the node was removed or has lost its keyring. Both are handled elsewhere.
-        let _ = cluster.propose_and_see(Command::Access(enroll), deadline()).await?;
+        announce(core, AccessCommand::Enroll { node, incarnation, keys: keys.public }).await?;
     }
-    match state.access.cluster_key {
-        Some(newest) => {
-            if !keys.ring.holds(newest) {
-                fetch(core, &state, newest).await?;
-            }
-            change(core, |ring| ring.pin = ring.holds(newest).then_some(newest).or(ring.pin)).await
+    let Some(newest) = state.access.cluster_key else {
+        if cluster.leading().is_none() {
+            return Ok(());
         }
-        None if cluster.leading().is_some() => {
-            // A recovered node has the key of its former cluster, which clients trust. Otherwise, reuse the key of
-            // an earlier round.
-            let key = match keys.served().or(keys.cluster.last().map(|pair| pair.public())) {
-                Some(key) => key,
-                None => store.create_cluster_key().await.map_err(|error| core.storage.storage_failed(&error, ""))?,
-            };
-            cluster.propose_and_see(Command::Access(AccessCommand::FirstKey(key)), deadline()).await.map(drop)
-        }
-        None => Ok(()),
+        // A recovered node has the key of its former cluster, which clients trust.
+        let key = match keys.served() {
+            Some(key) => key,
+            None => create_key(core).await?,
+        };
+        return announce(core, AccessCommand::FirstKey(key)).await;
+    };
+    if state.access.is_key_exposed && cluster.leading().is_some() {
+        return announce(core, AccessCommand::NextKey { old: newest, new: create_key(core).await? }).await;
     }
+    if !keys.ring.holds(newest) {
+        fetch(core, &state, newest).await?;
+    }
+    let pin_newest = |ring: &mut Keyring| {
+        ring.pin = ring.holds(newest).then_some(newest).or(ring.pin);
+        // A restore may still add the clients that trust an older key.
+        if state.origin.is_some() || !state.access.grants.is_empty() {
+            ring.forget_unless(|key| {
+                state.is_recovering() || state.access.grants.values().any(|grant| grant.pin == key)
+            });
+        }
+    };
+    change(core, pin_newest).await
+}
+
+async fn create_key(core: &Core) -> Result<PublicKey, Error> {
+    core.cluster.links.keys.create_cluster_key().await.map_err(|error| core.storage.storage_failed(&error, ""))
+}
+
+/// Proposes a command that is rejected only if this node was removed or has lost its keyring. Both are handled
+/// elsewhere.
+async fn announce(core: &Core, command: AccessCommand) -> Result<(), Error> {
+    core.cluster.propose_and_see(Command::Access(command), core.env.clock.now() + STEP_TIMEOUT).await.map(drop)
 }
 
 /// Asks one member after another for its secrets, until one has that of `wanted`.

@@ -143,7 +143,7 @@ impl Backup {
     /// Returns the keys to restore, in batches: those of clients, and an invitation for each member. The invitation
     /// is the member's operator key, which is in its data directory.
     pub fn key_batches(&self) -> impl Iterator<Item = Vec<(PublicKey, Grant)>> + Send + use<> {
-        let Access { is_closed, cluster_key, nodes, grants } = &self.state.access;
+        let Access { is_closed, cluster_key, nodes, grants, .. } = &self.state.access;
         let regular = grants.iter().filter(|(_, grant)| grant.kind == KeyKind::Regular);
         let members = nodes.iter().filter(|(node, _)| *is_closed && self.state.members.contains_key(*node));
         let invitations = members.filter_map(|(node, keys)| {

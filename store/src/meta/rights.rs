@@ -155,8 +155,11 @@ fn need(command: &Command) -> Need<'_> {
         | Command::Deposited { .. }
         | Command::LoseObject { .. }
         | Command::Raise { .. }
-        | Command::Access(AccessCommand::Begin { .. } | AccessCommand::Enroll { .. } | AccessCommand::FirstKey(_)) => {
-            Need::Nothing
-        }
+        | Command::Access(
+            AccessCommand::Begin { .. }
+            | AccessCommand::Enroll { .. }
+            | AccessCommand::FirstKey(_)
+            | AccessCommand::NextKey { .. },
+        ) => Need::Nothing,
     }
 }

@@ -73,6 +73,8 @@ enum Item {
     NodeKeys(NodeId, NodeKeys),
     /// Since version 8.
     Grant(PublicKey, Arc<Grant>),
+    /// Since version 8.
+    KeyExposed,
 }
 
 /// Reason why a snapshot cannot be read.
@@ -106,14 +108,15 @@ impl State {
         let names = segments.len() + leases.len() + archives.len() + epochs.len() + gone.len();
         let floor = (floor != Epoch::default()).then_some(floor);
         let (kind, level) = if level > Level::FIRST { (SNAPSHOT_KIND, Some(level)) } else { (FIRST_KIND, None) };
-        let Access { is_closed, cluster_key, nodes: node_keys, grants } = self.access.clone();
+        let Access { is_closed, cluster_key, is_key_exposed, nodes: node_keys, grants } = self.access.clone();
         let single = [origin.is_some(), floor.is_some(), level.is_some(), cluster_key.is_some()].map(usize::from);
-        let keys = node_keys.len() + grants.len();
+        let keys = node_keys.len() + grants.len() + usize::from(is_key_exposed);
         let items = 1 + single.iter().sum::<usize>() + nodes + keys + names + answers.len();
         let end = Item::End { items: items as u64 };
         std::iter::once(head)
             .chain(level.map(Item::Level))
             .chain(cluster_key.map(|cluster_key| Item::Access { is_closed, cluster_key }))
+            .chain(is_key_exposed.then_some(Item::KeyExposed))
             .chain(node_keys.into_iter().map(|(id, keys)| Item::NodeKeys(id, keys)))
             .chain(grants.into_iter().map(|(key, grant)| Item::Grant(key, grant)))
             .chain(origin.into_iter().map(|origin| Item::Origin(Origin::clone(&origin))))
@@ -215,6 +218,7 @@ impl Loader {
                 self.state.access.is_closed = is_closed;
                 self.state.access.cluster_key = Some(cluster_key);
             }
+            Item::KeyExposed => self.state.access.is_key_exposed = true,
             Item::NodeKeys(id, keys) => drop(self.state.access.nodes.insert(id, keys)),
             Item::Grant(key, grant) => drop(self.state.access.grants.insert(key, grant)),
             Item::Segment(segment) => self.state.put(Arc::unwrap_or_clone(segment)),
@@ -243,6 +247,7 @@ impl Loader {
             Item::Floor(_) => self.state.floor != Epoch::default(),
             Item::Level(_) => self.state.level != Level::FIRST,
             Item::Access { .. } => self.state.access.cluster_key.is_some(),
+            Item::KeyExposed => self.state.access.is_key_exposed,
             Item::NodeKeys(id, _) => self.state.access.nodes.contains_key(id),
             Item::Grant(key, _) => self.state.access.grants.contains_key(key),
             Item::Member(member) => members.contains_key(&member.id),

@@ -21,8 +21,10 @@ impl State {
                 self.access.cluster_key.get_or_insert(*key);
                 Ok(Outcome::Done)
             }
-            AccessCommand::Rotate { key, .. } => {
+            AccessCommand::NextKey { old, .. } if self.access.cluster_key != Some(*old) => Ok(Outcome::Done),
+            AccessCommand::NextKey { new: key, .. } | AccessCommand::Rotate { key, .. } => {
                 self.access.cluster_key = Some(*key);
+                self.access.is_key_exposed = false;
                 Ok(Outcome::Done)
             }
             AccessCommand::Grant { key, rights, is_invitation, .. } => {

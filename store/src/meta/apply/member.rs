@@ -131,6 +131,7 @@ impl State {
         self.down.remove(&node);
         self.tiers.remove(&node);
         self.removed.insert(node, incarnation);
+        self.access.is_key_exposed |= self.access.cluster_key.is_some() && self.access.nodes.contains_key(&node);
         if self.removed.len() > REMOVED_MAX
             && let Some(first) = self.removed.keys().next().copied()
         {

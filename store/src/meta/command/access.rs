@@ -79,6 +79,13 @@ pub enum AccessCommand {
         /// A batch of its keys.
         grants: Vec<(PublicKey, Grant)>,
     },
+    /// Replaces the cluster's key after the removal of a node, unless it has been replaced already.
+    NextKey {
+        /// The key that the removed node holds.
+        old: PublicKey,
+        /// The new key.
+        new: PublicKey,
+    },
 }
 
 /// A key that is being issued.
