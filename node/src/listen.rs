@@ -1,6 +1,7 @@
 //! The accept loop of the service and data ports: limits connections, performs the handshake, and hands admitted
 //! connections to their handler. The first byte tells TLS from the plain protocol.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,25 +11,25 @@ use cairn_client::wire::{self, Kind, Refusal, RefusalCode, Welcome, WireError};
 use cairn_store::level::Level;
 use cairn_store::meta::state::NODES_MAX;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use crate::admit::Speaker;
 use crate::core::Core;
 use crate::data::port;
 use crate::encrypted::{self, Port};
 use crate::env::{Listener, Stream};
-use crate::gate::caller::{AUDIT, Caller, Share, host_of};
+use crate::gate::caller::{AUDIT, Caller, Share};
 use crate::gate::verdict::Proof;
 use crate::service::Service;
-use crate::shares::Shares;
 use crate::storage::refusal;
 
 /// Connections per port for members, in addition to those for clients. Each member opens a few to every other member.
 /// The separate allowance keeps clients from crowding out Raft.
 const MEMBER_CONNECTIONS_MAX: usize = 4 * NODES_MAX as usize;
 
-/// Maximum number of unfinished handshakes from one host to a port of a closed cluster.
-const HANDSHAKES_PER_HOST_MAX: usize = 1024;
+/// Maximum number of unfinished handshakes per port. A further one closes the oldest, so that peers without a key
+/// cannot keep others out by holding connections open.
+const HANDSHAKES_MAX: usize = 1024;
 /// Maximum size of a connection's first frame, in bytes. Its sender has not been admitted yet.
 const FIRST_FRAME_BYTES_MAX: u64 = 16 << 10;
 
@@ -51,6 +52,24 @@ impl LogLimiter {
     }
 }
 
+/// The unfinished handshakes of one listener, oldest first. Dropping a sender ends its handshake.
+#[derive(Default)]
+struct Handshakes(Mutex<VecDeque<oneshot::Sender<()>>>);
+
+impl Handshakes {
+    /// Registers a handshake until the result is dropped. The result completes if the handshake has to make room.
+    fn begin(&self) -> oneshot::Receiver<()> {
+        let mut unfinished = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        unfinished.retain(|handshake| !handshake.is_closed());
+        if unfinished.len() >= HANDSHAKES_MAX {
+            unfinished.pop_front();
+        }
+        let (sender, evicted) = oneshot::channel();
+        unfinished.push_back(sender);
+        evicted
+    }
+}
+
 /// The state that the connections of one listener share.
 struct Entrance {
     core: Arc<Core>,
@@ -58,8 +77,7 @@ struct Entrance {
     /// The evidence that a peer has before it presents a key.
     proof: Proof,
     clients: Semaphore,
-    /// Unfinished handshakes, by host.
-    handshakes: Shares<String>,
+    handshakes: Handshakes,
     refusals: LogLimiter,
 }
 
@@ -71,7 +89,7 @@ pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, port: Port) {
         port,
         proof: if listener.address().starts_with("unix:") { Proof::Socket } else { Proof::None },
         clients: Semaphore::new(core.limits.connections),
-        handshakes: Shares::new(HANDSHAKES_PER_HOST_MAX),
+        handshakes: Handshakes::default(),
         refusals: LogLimiter::default(),
     });
     loop {
@@ -109,12 +127,11 @@ struct Admitted<'a> {
 impl Entrance {
     async fn converse(&self, stream: Box<dyn Stream>, from: &str) -> Result<(), WireError> {
         let core = &self.core;
-        let handshake = self.handshakes.try_acquire(host_of(from));
-        if handshake.is_none() && core.cluster.links.is_closed() {
-            return Ok(());
-        }
-        let greeted = core.env.timeout(core.limits.handshake, self.greet(stream, from)).await;
-        drop(handshake);
+        let greeted = tokio::select! {
+            biased;
+            _ = self.handshakes.begin() => None,
+            greeted = core.env.timeout(core.limits.handshake, self.greet(stream, from)) => greeted,
+        };
         let timed_out = || Err(WireError::Io(std::io::ErrorKind::TimedOut.into()));
         let Some(Admitted { stream, caller, _permits }) = greeted.unwrap_or_else(timed_out)? else { return Ok(()) };
         match self.port {
@@ -190,6 +207,18 @@ impl Entrance {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_unfinished_handshakes_displace_the_oldest() {
+        let handshakes = Handshakes::default();
+        let mut oldest = handshakes.begin();
+        (0..2 * HANDSHAKES_MAX).for_each(|_| drop(handshakes.begin()));
+        let mut others: Vec<_> = (1..HANDSHAKES_MAX).map(|_| handshakes.begin()).collect();
+        assert_eq!(oldest.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+        let _newest = handshakes.begin();
+        assert_eq!(oldest.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+        assert_eq!(others[0].try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
 
     #[test]
     fn rate_limiter_logs_once_per_interval_and_counts_the_rest() {

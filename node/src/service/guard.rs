@@ -10,7 +10,6 @@ use cairn_store::name::Name;
 use super::Service;
 use crate::cluster::propose::denied;
 use crate::gate::caller::Share;
-use crate::jobs::Meter;
 
 /// A request, as far as rights are concerned.
 #[derive(Clone)]
@@ -104,7 +103,8 @@ impl Service {
     fn enter(&self, asked: &Asked) -> Result<Share, Error> {
         self.caller.note_request();
         self.check(asked)?;
-        self.caller.request_share()
+        // An earlier poll may have started the job, which goes on.
+        self.caller.request_share().map_err(|error| if asked.effect == Effect::Job { error.unknown() } else { error })
     }
 
     /// Checks the rights again, unless the request may have changed something. The work has brought this node up to
@@ -139,12 +139,6 @@ impl Service {
             Subject::Segment(name) => name.as_str(),
         };
         self.caller.audit(asked.what, name, asked.request, result.err());
-    }
-
-    /// Waits until a save or a load fits into the caller's shares.
-    pub(super) async fn job_shares(&self, meter: &Meter) -> Result<[Share; 2], Error> {
-        let job = self.caller.job_share()?;
-        Ok([job, meter.while_queued(&self.core.env, self.caller.transfer_share()).await])
     }
 
     /// Whether the caller may see that a segment exists.

@@ -67,7 +67,8 @@ impl Service {
         let asked = LoadRequest { wait: Duration::ZERO, on: None, ..request.clone() };
         let begin = |meter: Arc<Meter>| async move {
             let begun = core.env.clock.now();
-            let _shares = service.job_shares(&meter).await?;
+            let _job = service.caller.job_share()?;
+            let _transfer = meter.while_queued(&core.env, service.caller.transfer_share()).await;
             let (name, id) = (request.name.clone(), request.request);
             let loaded = match run(&core, service.caller.who(), &request, meter).await {
                 Err(error) if request.claim => Err(owned_or(&core, &request, error).await),

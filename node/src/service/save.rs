@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::{self, Code, Error, Progress, SaveRequest, Saved};
-use cairn_store::access::Who;
 use cairn_store::crash_point;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::state::REGISTRATION_TTL;
@@ -37,6 +36,7 @@ use super::step::{Answered, in_time, propose_step, until};
 use super::{Service, WAIT_MAX};
 use crate::core::Core;
 use crate::env::{ReadAt, is_transient};
+use crate::gate::caller::{Caller, Share};
 use crate::jobs::Meter;
 use crate::planning::candidates;
 use checks::{check, check_new, check_segment, check_tier};
@@ -51,8 +51,8 @@ impl Service {
         let (service, id) = (self.clone(), asked.request);
         let begin = |meter: Arc<Meter>| async move {
             let (Service { core, caller }, begun) = (&service, service.core.env.clock.now());
-            let _shares = service.job_shares(&meter).await?;
-            let save = Save { core: core.clone(), who: caller.who(), request: request.into(), meter };
+            let _job = caller.job_share()?;
+            let save = Save { core: core.clone(), caller: caller.clone(), request: request.into(), meter };
             let saved = save.run().await;
             caller.audit("save", save.request.name.as_str(), Some(id), saved.as_ref().err());
             if saved.is_ok() {
@@ -86,10 +86,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of times that one request may register its name, if the name is freed in between.
 const REGISTERS_MAX: u32 = 64;
 
+/// A place among the caller's concurrent transfers, and one among the node's.
+type Permit = (Share, OwnedSemaphorePermit);
+
 /// One save.
 struct Save {
     core: Arc<Core>,
-    who: Who,
+    caller: Arc<Caller>,
     request: Arc<SaveRequest>,
     meter: Arc<Meter>,
 }
@@ -104,8 +107,9 @@ impl Save {
             );
         }
         let _turn = meter.while_queued(&core.env, core.requests.names.wait(&request.name)).await;
+        let share = meter.while_queued(&core.env, self.caller.transfer_share()).await;
         let permit = meter.while_queued(&core.env, core.transfers.saving.clone().acquire_owned()).await;
-        let permit = permit.map_err(|_| Error::unavailable("the node is stopping"))?;
+        let permit = (share, permit.map_err(|_| Error::unavailable("the node is stopping"))?);
         let deadline = self.deadline();
         let state = core.cluster.read(deadline).await?.state;
         if let Some(done) = self.committed(&state) {
@@ -132,7 +136,7 @@ impl Save {
         }
     }
 
-    async fn attempt(&self, state: &State, deadline: Duration, permit: OwnedSemaphorePermit) -> Result<Saved, Error> {
+    async fn attempt(&self, state: &State, deadline: Duration, permit: Permit) -> Result<Saved, Error> {
         let Self { core, request, meter, .. } = self;
         crash_point!("save.begin");
         let source = self.open().await?;
@@ -250,7 +254,7 @@ impl Save {
         let (name, segment, owner, kind) =
             (request.name.clone(), SegmentId(core.env.uuid()), core.me(), request.kind);
         let register = |request| Command::Register { request, name: name.clone(), segment, owner, kind };
-        let reply = propose_step(core, self.who, &request.name, step, deadline, register).await?;
+        let reply = propose_step(core, self.caller.who(), &request.name, step, deadline, register).await?;
         match errors::answer(core, &request.name, reply)? {
             Outcome::Registered { segment, epoch } => {
                 Ok(Target { segment, registered: step, epoch, head: Version::NONE, new: true })
@@ -306,7 +310,10 @@ impl Save {
         };
         let propose = || {
             let step = until(core, self.step("commit"), deadline);
-            core.cluster.propose(self.command(step, commit.clone(), object, &core.now().state).by(self.who), deadline)
+            core.cluster.propose(
+                self.command(step, commit.clone(), object, &core.now().state).by(self.caller.who()),
+                deadline,
+            )
         };
         let reply = match in_time(core, deadline, propose).await? {
             Answered::Again(Err(refused)) if !self.is_unchanged(target) => {

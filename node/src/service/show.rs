@@ -1,11 +1,11 @@
 //! Lists and describes segments.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_client::api::{
     Error, ListRequest, ObjectDetail, PAGE_MAX, Replica, SegmentDetail, SegmentSummary, VersionDetail,
 };
-use cairn_store::access::{Names, Right};
 use cairn_store::archive::key::Part;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
@@ -23,17 +23,20 @@ impl Service {
             Some(name) => Some(state.node_named(name).ok_or_else(|| no_such_node(name))?.id),
             None => None,
         };
-        let restricted = (!self.sees_names()).then(|| self.caller.who());
+        // If the key is no longer valid, the guard discards the reply.
+        let grant = state.admits(self.caller.who()).ok().flatten();
+        let prefixes = ranges(&request.prefix, grant.map(|grant| &grant.rights.on));
         let list = move || {
-            let sees = |segment: &&Segment| {
-                restricted.is_none_or(|who| state.may(who, Right::Watch, Names::One(&segment.name)).is_ok())
-            };
-            let owned = |segment: &&Segment| owner.is_none() || segment.owner == owner;
-            let segments = state.with_prefix(&request.prefix, request.after.as_ref());
-            segments.filter(owned).filter(sees).take(limit).map(|segment| summary(&state, segment)).collect()
+            let pages = prefixes.iter().flat_map(|(prefix, is_whole_name)| {
+                let segments = state.with_prefix(prefix, request.after.as_ref());
+                let segments = segments.take_while(move |segment| !is_whole_name || segment.name.as_str() == prefix);
+                segments.filter(|segment| owner.is_none() || segment.owner == owner).take(limit)
+            });
+            let sorted: BTreeMap<&Name, &Segment> = pages.map(|segment| (&segment.name, segment)).collect();
+            sorted.into_values().take(limit).map(|segment| summary(&state, segment)).collect()
         };
-        // An unfiltered page is cheap, but a filter may scan many segments.
-        if owner.is_some() || restricted.is_some() { self.blocking(list).await } else { Ok(list()) }
+        // An unfiltered page is cheap, but filtering by owner may scan many segments.
+        if owner.is_some() { self.blocking(list).await } else { Ok(list()) }
     }
 
     pub(super) async fn show_segment(&self, name: Name, wait: Duration) -> Result<SegmentDetail, Error> {
@@ -57,6 +60,22 @@ impl Service {
             revision: segment.revision,
         })
     }
+}
+
+/// Returns the ranges of names that start with `prefix` and that a key with these `scopes` may see. Each is a prefix,
+/// and whether it matches only as a whole name. Reading only these keeps a limited key from scanning all segments.
+fn ranges(prefix: &str, scopes: Option<&BTreeSet<Name>>) -> Vec<(String, bool)> {
+    let Some(scopes) = scopes.filter(|scopes| !scopes.is_empty()) else { return vec![(prefix.to_owned(), false)] };
+    let mut ranges = Vec::new();
+    for scope in scopes {
+        let below = format!("{scope}/");
+        if scope.as_str().starts_with(prefix) {
+            ranges.extend([(scope.to_string(), true), (below, false)]);
+        } else if prefix.starts_with(&below) {
+            ranges.push((prefix.to_owned(), false));
+        }
+    }
+    ranges
 }
 
 fn summary(state: &State, segment: &Segment) -> SegmentSummary {

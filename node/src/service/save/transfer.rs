@@ -15,8 +15,9 @@ use cairn_store::meta::State;
 use cairn_store::plan::enough::{Standing, Verdict, enough};
 use cairn_store::plan::place::{Wish, able, place, unable};
 use cairn_store::segment::{Ack, CopyState, Receipt, Version};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
+use super::Permit;
 use super::global::archivist_for;
 use super::own::keep_own;
 use super::push::{push_with_retries, until_lost};
@@ -87,12 +88,12 @@ pub(super) struct Transfer {
     busy: bool,
     sender: mpsc::Sender<Report>,
     reports: mpsc::Receiver<Report>,
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Permit>,
 }
 
 impl Transfer {
     /// Starts making all copies. The transfer holds the save's `permit`.
-    pub(super) fn begin(order: Order, wish: Wish, permit: OwnedSemaphorePermit) -> Self {
+    pub(super) fn begin(order: Order, wish: Wish, permit: Permit) -> Self {
         let (sender, reports) = mpsc::channel(usize::from(order.request.replicas) + 1);
         let mut transfer = Self {
             order,
