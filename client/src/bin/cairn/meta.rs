@@ -72,6 +72,10 @@ pub(crate) async fn begin(
 ) -> Result<u8, Report> {
     let hello = client.hello().await?;
     check_target(client, backup).await?;
+    if backup.key_batches().next().is_some() {
+        let what = "the backup's keys and nodes regain access, even those that were removed after it was taken";
+        output.note(format!("warning: {what}; review them with `cairn key ls`"));
+    }
     if !dry_run {
         let total = u64::try_from(backup.state.segments.len()).unwrap_or(u64::MAX);
         if !yes {

@@ -1,8 +1,6 @@
 //! The keys with which a node creates or joins a cluster.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
-
+use cairn_client::backup::read_backup;
 use cairn_client::dial::KeyConnect;
 use cairn_client::key::local::OPERATOR_FILE;
 use cairn_client::key::{self, Key, KeyError, Secret};
@@ -15,12 +13,11 @@ use cairn_store::id::Incarnation;
 
 use crate::data_dir::identity;
 use crate::failure::{DENIED, Failure};
+use crate::former::left_behind;
 use crate::local_keys;
 
 /// Minimum size of `cluster.secret_file`, in bytes.
 const SECRET_BYTES_MIN: usize = 32;
-/// The parts of a data directory that contain names or bytes of segments.
-const PRIVATE: [&str; 6] = ["catalogue", "log", "quarantine", "segments", "snapshots", "spool"];
 
 impl From<KeyError> for Failure {
     fn from(error: KeyError) -> Self {
@@ -70,6 +67,12 @@ pub(crate) fn found(
     if disk.has_former()? {
         ring = Keyring::read(disk)?.unwrap_or(ring);
         ring.invitation = None;
+        // The keyring may have been lost, or the node stopped before it had recorded the close.
+        let metadata = || left_behind(&config.dir).and_then(|path| read_backup(&path).ok());
+        ring.is_closed = ring.is_closed || metadata().is_some_and(|backup| backup.state.access.is_closed);
+        if let Some(shared) = shared.filter(|_| ring.is_closed && ring.cluster.is_empty()) {
+            ring.pin = Some(ring.add(shared.cluster));
+        }
     } else if let Some(SharedSecret { cluster, invitation }) = shared {
         ring.pin = Some(ring.add(cluster));
         ring.invitation = Some(KeyPair::of(&invitation).public());
@@ -110,11 +113,7 @@ fn store(config: &Config, disk: &Disk, ring: &Keyring, incarnation: Incarnation)
     ring.write(disk)?;
     local_keys::write(config, ring, incarnation)?;
     if ring.is_closed {
-        // Other users must not read from the disk what the ports refuse them.
-        for path in PRIVATE.map(|name| config.dir.join(name)) {
-            let mode = fs::metadata(&path).map_err(Failure::io(path.display()))?.permissions().mode();
-            fs::set_permissions(&path, Permissions::from_mode(mode & !0o007)).map_err(Failure::io(path.display()))?;
-        }
+        local_keys::protect(&config.dir)?;
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use cairn_client::key::local::{APPLICATION_FILE, OPERATOR_FILE, RuntimeDir};
 use cairn_node::config::{Config, is_loopback};
 use cairn_node::core::Core;
 use cairn_node::keyring::{Keyring, Purpose};
+use cairn_store::disk::FORMER;
 use cairn_store::id::Incarnation;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 
@@ -21,6 +22,25 @@ use crate::durable;
 
 /// Interval at which the files and links are checked. Members change, and programs clean up runtime directories.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The parts of a data directory that contain names or bytes of segments.
+const PRIVATE: [&str; 7] = ["catalogue", FORMER, "log", "quarantine", "segments", "snapshots", "spool"];
+
+/// Keeps other users from reading on the disk what the ports refuse them. A spool that they may write to was opened on
+/// purpose, and stays so.
+pub(crate) fn protect(dir: &Path) -> io::Result<()> {
+    for path in PRIVATE.map(|name| dir.join(name)) {
+        let Ok(mode) = fs::metadata(&path).map(|about| about.mode() & 0o7777) else { continue };
+        if mode & 0o007 != 0 && !(path.ends_with("spool") && mode & 0o002 != 0) {
+            fs::set_permissions(&path, Permissions::from_mode(mode & !0o007)).map_err(at(&path))?;
+        }
+    }
+    Ok(())
+}
+
+fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
 
 /// Writes the key files, or removes them if the cluster has no key.
 ///
@@ -35,8 +55,7 @@ pub(crate) fn write(config: &Config, ring: &Keyring, incarnation: Incarnation) -
     {
         let key = Key { secret: ring.secret(incarnation, purpose), cluster, endpoints: vec![endpoint.clone()] };
         let path = config.dir.join(file);
-        replace(&path, &format!("{}\n", key.to_line()), group)
-            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
+        replace(&path, &format!("{}\n", key.to_line()), group).map_err(at(&path))?;
     }
     Ok(())
 }
@@ -97,9 +116,15 @@ impl Publisher {
     /// Keeps the files and links up to date until the process exits.
     pub(crate) async fn keep(self, core: Arc<Core>) {
         let (publisher, mut keys) = (Arc::new(self), core.cluster.links.keys.watch());
-        let mut logged = None;
+        let (mut logged, mut is_protected) = (None, false);
         while !core.stop.is_set() {
             let (publisher, current) = (publisher.clone(), keys.borrow_and_update().clone());
+            if current.ring.is_closed && !std::mem::replace(&mut is_protected, true) {
+                let dir = publisher.config.dir.clone();
+                if let Err(error) = core.env.blocking(move || protect(&dir)).await.flatten() {
+                    tracing::warn!(%error, "other users of this machine may be able to read the data directory");
+                }
+            }
             let members = core.now().state.members;
             let addresses = members.values().flat_map(|member| [&member.profile.rpc, &member.profile.data]);
             // A member on loopback publishes its own keys.
