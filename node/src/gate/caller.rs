@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cairn_client::api::Error;
 use cairn_store::access::{Denial, KeyKind, KeyName, Names, Right, Who};
-use cairn_store::id::{NodeId, RequestId};
+use cairn_store::id::{Incarnation, NodeId, RequestId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Gate;
@@ -77,11 +77,10 @@ impl Caller {
         }
     }
 
-    /// Whether the caller holds an invitation that has been used.
-    pub fn has_joined(&self) -> bool {
-        let is_used = |kind| matches!(kind, KeyKind::Used(_));
-        self.gate
-            .at_door(|door| door.state.admits(self.who()).ok().flatten().is_some_and(|grant| is_used(grant.kind)))
+    /// Whether the caller holds the invitation with which `incarnation` has joined.
+    pub fn has_invited(&self, incarnation: Incarnation) -> bool {
+        let kind = self.gate.at_door(|door| door.state.admits(self.who()).ok().flatten().map(|grant| grant.kind));
+        kind == Some(KeyKind::Used(incarnation))
     }
 
     /// Whether the caller has no key that the cluster knows, and does not use the Unix socket.

@@ -97,6 +97,10 @@ impl<'a> Door<'a> {
             Proof::Key(key) => self.state.identify(key),
         };
         match self.admits(who) {
+            // An open cluster admits it anyway, but the key's name determines its request ids.
+            Ok(()) if matches!(who, Who::Key(key) if !self.state.access.grants.contains_key(&key)) => {
+                Verdict::Unknown
+            }
             Ok(()) => Verdict::Admit(Pass::Client(who)),
             Err(Denial::Unknown) => Verdict::Unknown,
             Err(Denial::NoKey) => Verdict::Refuse(stranger(NO_KEY.into())),
@@ -116,6 +120,7 @@ impl<'a> Door<'a> {
             (Speaker::Node(node), _) if is_current => Err(stranger(format!("node {node} is not a member"))),
             (Speaker::Node(node), Proof::Key(key)) if is_cluster_key(key) => Ok(Pass::Provisional(node, self.now)),
             (Speaker::Node(_), _) => Err(behind(RefusalCode::Other)),
+            (_, Proof::Key(key)) if !self.state.access.is_closed => Ok(Pass::Client(Who::Key(key))),
             _ if is_current => Err(stranger(Denial::Unknown.to_string())),
             _ => Err(behind(RefusalCode::Busy)),
         }

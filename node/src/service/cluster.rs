@@ -114,7 +114,7 @@ impl Service {
                 None => {}
             }
         }
-        reasons.extend(reason("keys expire soon, see `cairn key renew`", expiring(state)));
+        reasons.extend(named_reason(with_names, "keys expire soon, see `cairn key renew`", expiring(state)));
         reasons.extend(core.agents.reasons(core.cluster.profile.name.as_str(), core.env.clock.wall(), with_names));
         reasons.extend(self.tier_reasons(state).await);
         let (state, after) = (view.state.clone(), core.limits.repair_after);
@@ -206,11 +206,11 @@ fn segment_reasons(state: &State, with_names: bool) -> Vec<String> {
         })
     };
     let reasons = [
-        version_reason(with_names, "under-replicated, and no good copy is left", lacking(Left::Nothing)),
-        version_reason(with_names, "under-replicated, and only global storage has a good copy", lacking(Left::Tier)),
-        version_reason(with_names, "under-replicated", lacking(Left::Some)),
-        version_reason(with_names, "corrupt", in_state(CopyState::Corrupt)),
-        version_reason(with_names, "missing", in_state(CopyState::Missing)),
+        named_reason(with_names, "under-replicated, and no good copy is left", lacking(Left::Nothing)),
+        named_reason(with_names, "under-replicated, and only global storage has a good copy", lacking(Left::Tier)),
+        named_reason(with_names, "under-replicated", lacking(Left::Some)),
+        named_reason(with_names, "corrupt", in_state(CopyState::Corrupt)),
+        named_reason(with_names, "missing", in_state(CopyState::Missing)),
     ];
     reasons.into_iter().flatten().collect()
 }
@@ -225,7 +225,7 @@ fn outage_reasons(state: &State, after: Duration, with_names: bool) -> Vec<Strin
     let named = |what: &str, applies: &dyn Fn(&Segment, &VersionRecord) -> bool| {
         let versions = state.segments.values().flat_map(|s| s.versions.iter().map(move |(v, record)| (s, v, record)));
         let found = versions.filter(|(segment, _, record)| applies(segment, record));
-        version_reason(
+        named_reason(
             with_names,
             what,
             found.map(|(segment, version, _)| format!("version {version} of {}", segment.name)),
@@ -238,8 +238,8 @@ fn outage_reasons(state: &State, after: Duration, with_names: bool) -> Vec<Strin
     short.into_iter().chain(named(&waits, &|_, record| is_deferred(state, after, record))).collect()
 }
 
-/// Formats `what` followed by the first versions of `found`, or else by their number. `None` if there are none.
-fn version_reason(with_names: bool, what: &str, found: impl Iterator<Item = String>) -> Option<String> {
+/// Formats `what` followed by the first items of `found`, or else only by their number. `None` if there are none.
+fn named_reason(with_names: bool, what: &str, found: impl Iterator<Item = String>) -> Option<String> {
     if with_names {
         return reason(what, found);
     }

@@ -11,8 +11,8 @@ use super::guard::Asked;
 
 impl Service {
     pub(super) async fn join_guarded(&self, request: Join) -> Result<Admitted, Error> {
-        // A used invitation has no rights, but may repeat its own join. `apply` tells that from a second use.
-        if self.caller.has_joined() {
+        // A used invitation has no rights, but may repeat its own join.
+        if self.caller.has_invited(request.incarnation) {
             let _share = self.caller.request_share()?;
             return self.join_node(request).await;
         }

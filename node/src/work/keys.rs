@@ -91,14 +91,11 @@ async fn bring_in_step(core: &Core) -> Result<(), Error> {
     if !keys.ring.holds(newest) {
         fetch(core, &state, newest).await?;
     }
+    // A restore may still add the clients that trust an older key.
+    let awaits_keys = state.is_recovering() || core.storage.check_restored().await.is_err();
     let pin_newest = |ring: &mut Keyring| {
         ring.pin = ring.holds(newest).then_some(newest).or(ring.pin);
-        // A restore may still add the clients that trust an older key.
-        if state.origin.is_some() || !state.access.grants.is_empty() {
-            ring.forget_unless(|key| {
-                state.is_recovering() || state.access.grants.values().any(|grant| grant.pin == key)
-            });
-        }
+        ring.forget_unless(|key| awaits_keys || state.access.grants.values().any(|grant| grant.pin == key));
     };
     change(core, pin_newest).await
 }
