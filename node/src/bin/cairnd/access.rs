@@ -125,7 +125,7 @@ fn store(config: &Config, disk: &Disk, ring: &Keyring, incarnation: Incarnation)
 pub(crate) fn join_keys(config: &Config, token: Option<&Key>) -> Result<Vec<KeyConnect>, Failure> {
     let given = match (token, key::named_file()) {
         (Some(token), _) => KeyConnect::Given(token.clone()),
-        (None, Some(file)) => KeyConnect::File(file),
+        (None, Some(file)) => KeyConnect::Given(Key::read(&file)?),
         (None, None) => {
             SharedSecret::read(config)?.map_or(KeyConnect::Local, |shared| KeyConnect::Given(shared.into_key()))
         }

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::child::Child;
 pub(crate) use self::plan::{BasePort, NodePlan, Plan, Spec};
 pub(crate) use self::record::Record;
+use crate::access::SharedSecret;
 use crate::failure::{Failure, UNAVAILABLE};
 use crate::join::Prepared;
 use crate::{data_dir, init, join, output};
@@ -67,7 +68,9 @@ impl Cluster {
                 Some(_) => members.push(node),
                 None if index == 0 => {
                     let config = node.config_with(&self.plan.set)?;
-                    spawn_blocking(move || init::found(&config)).await.map_err(|e| Failure::new(e.to_string()))??;
+                    spawn_blocking(move || init::found(&config, SharedSecret::read(&config)?))
+                        .await
+                        .map_err(|e| Failure::new(e.to_string()))??;
                     members.push(node);
                 }
                 None => {

@@ -16,6 +16,8 @@ pub(crate) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
     let InitArgs { node: args, adopt } = args;
     let mut config = Config::read(&args.config, &args.set)?;
     config.warnings.extend(config.dir_warning());
+    // The file may be readable only by root.
+    let shared = SharedSecret::read(&config)?;
     config.warnings.extend(act_as_owner(&config.dir)?);
     access::check_exposure(&mut config)?;
     output::warn(&config.warnings, format);
@@ -30,7 +32,7 @@ pub(crate) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
         // Also abandon any unfinished join.
         Joining::of(&config.dir).remove()?;
     }
-    let identity = found(&config)?;
+    let identity = found(&config, shared)?;
     let (name, cluster, dir) = (&config.name, identity.cluster, config.dir.display());
     let what = format!("node {name} is the first member of the new cluster {cluster}, with its data in {dir}");
     output::made(&config, &identity, set_aside.as_ref(), &what, format);
@@ -39,7 +41,7 @@ pub(crate) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
 
 /// Creates the data directory and the identity. The identity is written last, and until then the call can be
 /// repeated.
-pub(crate) fn found(config: &Config) -> Result<Identity, Failure> {
+pub(crate) fn found(config: &Config, shared: Option<SharedSecret>) -> Result<Identity, Failure> {
     let dir = &config.dir;
     refuse_used(config)?;
     check_unused(dir)?;
@@ -48,7 +50,6 @@ pub(crate) fn found(config: &Config) -> Result<Identity, Failure> {
             format!("{} has an unfinished join, and that cluster may already list it as a member", dir.display());
         return Err(Failure::new(message).exit(CONFLICT).hint("repeat the join, or use an empty data directory"));
     }
-    let shared = SharedSecret::read(config)?;
     let founded =
         Identity { cluster: ClusterId(new_id()), node: NodeId(1), incarnation: Incarnation(new_id()), founder: true };
     let folder = Folder::make(dir, founded.incarnation)?;

@@ -30,9 +30,11 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
     let mut config = Config::read(&args.node.config, &args.node.set)?;
     config.warnings.extend(config.dir_warning());
+    let token = args.token.as_deref().map(parse_token).transpose()?;
+    // The files may be readable only by root.
+    let keys = access::join_keys(&config, token.as_ref())?;
     config.warnings.extend(act_as_owner(&config.dir)?);
     output::warn(&config.warnings, format);
-    let token = args.token.as_deref().map(parse_token).transpose()?;
     let addresses = token.as_ref().filter(|_| args.seed.is_empty()).map_or(&args.seed, |token| &token.endpoints);
     let runtime = small_runtime()?;
     let dir = config.dir.display().to_string();
@@ -42,7 +44,6 @@ pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
     }
     // Contact the seeds before creating anything, so that wrong seeds leave the directory free for another `join` or
     // `init`.
-    let keys = access::join_keys(&config, token.as_ref())?;
     let (cluster, seeds) = runtime.block_on(first_contact_with(keys, addresses, known.is_some()))?;
     if !runtime.block_on(seeds.is_closed())? {
         let warnings = config.allow_open()?;

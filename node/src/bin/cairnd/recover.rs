@@ -9,6 +9,7 @@ use cairn_store::meta::{Phase, State};
 use cairn_store::time::WallTime;
 use serde::Serialize;
 
+use crate::access::SharedSecret;
 use crate::args::RecoverArgs;
 use crate::failure::{CONFLICT, Failure, USAGE};
 use crate::former::{Former, awaits_restore, left_behind};
@@ -52,6 +53,8 @@ struct Document {
 
 pub(crate) fn run(args: &RecoverArgs, format: Format) -> Result<(), Failure> {
     let mut config = Config::read(&args.node.config, &args.node.set)?;
+    // The secret matters only if the keyring is lost, so a missing file does not stop a recovery.
+    let shared = SharedSecret::read(&config).ok().flatten();
     config.warnings.extend(act_as_owner(&config.dir)?);
     output::warn(&config.warnings, format);
     let file = config.file.display();
@@ -79,7 +82,7 @@ pub(crate) fn run(args: &RecoverArgs, format: Format) -> Result<(), Failure> {
     let path = former.backup();
     former.set_aside()?;
     drop(former);
-    document.new_cluster = Some(found(&config)?.cluster);
+    document.new_cluster = Some(found(&config, shared)?.cluster);
     document.recovered = true;
     document.backup = Some(path.display().to_string());
     let [own, ..] = &config.listen.advertised;
