@@ -54,6 +54,8 @@ fn help_lists_exactly_the_implemented_commands() {
         "follow",
         "node",
         "cluster",
+        "key",
+        "access",
         "global",
         "meta",
         "bench",
@@ -61,7 +63,9 @@ fn help_lists_exactly_the_implemented_commands() {
         "man",
     ];
     assert_eq!(listed(&["--help"]), all);
-    assert_eq!(listed(&["node", "--help"]), ["ls", "show", "drain", "undrain", "remove", "check"]);
+    assert_eq!(listed(&["node", "--help"]), ["ls", "show", "invite", "drain", "undrain", "remove", "check"]);
+    assert_eq!(listed(&["key", "--help"]), ["new", "ls", "renew", "rm"]);
+    assert_eq!(listed(&["access", "--help"]), ["status", "close", "rotate"]);
     assert_eq!(
         listed(&["cluster", "--help"]),
         ["status", "peers", "health", "repairs", "upgrade", "recover", "recovery"]

@@ -13,6 +13,11 @@ pub fn start(nodes: u32, storage: u32, settings: &[(&str, &str, &str)]) -> Clust
     Cluster::start_in(dir, nodes, storage)
 }
 
+/// Starts a cluster that serves callers without a key, as one of release 0.1.0 does.
+pub fn start_open(nodes: u32, storage: u32) -> Cluster {
+    start(nodes, storage, &[("n1", "listen.insecure", "true")])
+}
+
 /// Writes the nodes' configurations with free ports, without starting anything. A data directory may already exist.
 pub fn configure(dir: &Path, nodes: u32, storage: u32, settings: &[(&str, &str, &str)]) {
     let executors = (1..=nodes).map(|n| (format!("n{n}"), "executor"));

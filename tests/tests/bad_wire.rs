@@ -17,10 +17,11 @@ use cairn_store::level::Level;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::LogTime;
 use cairn_tests::wait::{WAIT_TIMEOUT, until};
-use cairn_tests::{Cluster, Run, Shared, files};
+use cairn_tests::{Cluster, Run, Shared, files, prepared};
 use uuid::Uuid;
 
-static CLUSTER: Shared = Shared::new(3, 0);
+/// An open cluster, in which any bytes get past the handshake.
+static CLUSTER: Shared = Shared::by(|| prepared::start_open(3, 0));
 
 /// The id and the incarnation of a node.
 type Member = (NodeId, Incarnation);

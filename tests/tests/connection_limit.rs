@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use cairn_client::wire::{self, Greeting, HEADER_BYTES, Header, RefusalCode, Welcome};
 use cairn_tests::run::{self, peak_kib};
 use cairn_tests::wait::{WAIT_TIMEOUT, until};
-use cairn_tests::{Cluster, Run, files};
+use cairn_tests::{Run, files, prepared};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const CONNECTIONS: usize = 10_000;
@@ -45,7 +45,7 @@ fn connections_above_the_limit_are_refused_as_busy() {
     setrlimit(Resource::Nofile, Rlimit { current: limit, maximum: limit }).unwrap();
     let enough = limit.is_none_or(|limit| limit > CONNECTIONS as u64 + 1000);
     assert!(enough, "this test opens {CONNECTIONS} connections: raise the hard limit of open files");
-    let cluster = Cluster::start(3, 0);
+    let cluster = prepared::start_open(3, 0);
     let (node, greeting) = (cluster.node("n1"), greeting());
     let connections: Vec<(TcpStream, Welcome)> = std::thread::scope(|scope| {
         let dial =

@@ -249,13 +249,21 @@ fn former_leader_rejoins_at_a_new_address() {
 }
 
 #[test]
-fn non_loopback_address_requires_listen_insecure() {
-    let machines = Machines::new(1);
-    let open = "[node]\nname = \"h1\"\ndir = \"data\"\n[listen]\nrpc = \"0.0.0.0:7420\"\n";
-    fs::write(machines.config(1), open).unwrap();
-    for verb in ["init", "start"] {
-        let refused = Run::of(&mut machines.cairnd(1, verb, &[])).expect(78);
-        assert!(refused.stderr.contains("listen.insecure"), "{refused:?}");
+fn only_an_open_cluster_needs_listen_insecure_beyond_loopback() {
+    let machines = Machines::new(2);
+    let exposed = ["--set", "listen.rpc=0.0.0.0:7420", "--set", "node.advertise=h1"];
+    let check = |number| {
+        let mut command = machines.on(number, &bins::cairnd());
+        Run::of(command.args(["config", "check", "--config"]).arg(machines.config(number)).args(exposed))
+    };
+    let settings = |number| format!("[node]\nname = \"h{number}\"\ndir = \"data\"\n");
+    [1, 2].into_iter().for_each(|number| fs::write(machines.config(number), settings(number)).unwrap());
+
+    Run::of(&mut machines.cairnd(1, "init", &exposed)).expect(0);
+    assert!(!check(1).expect(0).stderr.contains("anyone"));
+
+    Run::of(&mut machines.cairnd(2, "init", &["--set", "listen.insecure=true"])).expect(0);
+    for refused in [check(2), Run::of(&mut machines.cairnd(2, "start", &exposed))] {
+        assert!(refused.expect(78).stderr.contains("listen.insecure"));
     }
-    assert!(!machines.folder(1).join("data").exists(), "the data directory must not be created");
 }

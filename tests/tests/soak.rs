@@ -36,15 +36,15 @@ fn count(report: &Value, what: &str) -> u64 {
 /// Asserts that the run exercised the code paths that the simulation does not cover.
 #[track_caller]
 fn assert_real_paths(report: &Value) {
-    for what in ["MiB by sendfile", "MiB by O_DIRECT", "  saves acknowledged", "loads of acknowledged versions"] {
+    for what in ["MiB by O_DIRECT", "  saves acknowledged", "loads of acknowledged versions"] {
         assert!(count(report, what) > 0, "no {what}: {report}");
     }
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_when_nodes_are_killed() {
-    let report = soak(&["kill", "--kills", "10", "--seconds", "40"]).unwrap();
-    assert!(count(&report, "kills") > 0, "{report}");
+    let report = soak(&["kill", "--open", "--kills", "10", "--seconds", "40"]).unwrap();
+    assert!(count(&report, "kills") > 0 && count(&report, "MiB by sendfile") > 0, "{report}");
     assert_real_paths(&report);
 }
 

@@ -201,7 +201,7 @@ fn an_old_node_cannot_join(cluster: &Cluster, old: &Path) {
 /// An unknown request or field does not close the connection.
 #[test]
 fn a_request_of_a_later_release_is_refused_with_the_program_that_the_node_runs() {
-    let cluster = Cluster::start(1, 0);
+    let cluster = prepared::start_open(1, 0);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut stream = tokio::net::TcpStream::connect(cluster.node("n1").endpoint).await.unwrap();

@@ -18,8 +18,8 @@ fn invalid_configuration_is_refused_before_anything_is_created() {
     }
     refused(&run(&["start", "--config", "/no/such.toml"]), 78, &["/no/such.toml"]);
     config(dir.path(), "");
-    let open = ["init", "--config", config_path, "--set", "listen.rpc=0.0.0.0:7420"];
-    refused(&run(&open), 78, &["listen.rpc", "listen.insecure"]);
+    let wildcard = ["init", "--config", config_path, "--set", "listen.rpc=0.0.0.0:7420"];
+    refused(&run(&wildcard), 78, &["listen.rpc", "node.advertise"]);
     let by_variable = cairnd(&["init", "--config", config_path]).env("CAIRN_NODE_ROLE", "boss").output().unwrap();
     refused(&by_variable, 78, &["CAIRN_NODE_ROLE", "storage"]);
     assert!(!dir.path().join("data").exists());

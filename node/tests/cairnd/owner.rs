@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -79,7 +80,9 @@ fn node_starts_as_the_owner_after_root_ran_join() {
     let cluster = TempDir::new().unwrap();
     let _dev = Dev::start(cluster.path());
     let seed = nodes(cluster.path())[0]["endpoint"].as_str().unwrap().to_owned();
-    machine.as_root(&["join", "--seed", &seed, "--set", "node.name=late"]);
+    let client = cairn_client::dial::Client::new(vec![seed], crate::harness::TIMEOUT);
+    let invited = tokio::runtime::Runtime::new().unwrap().block_on(client.invite(Duration::from_secs(3600)));
+    machine.as_root(&["join", "--token", &invited.unwrap().0.to_token(), "--set", "node.name=late"]);
     let file = machine.dir.path().join("c.toml");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"n1\"", "\"late\"")).unwrap();
     machine.assert_starts();

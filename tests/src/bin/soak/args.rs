@@ -23,6 +23,9 @@ pub(crate) struct Args {
     /// directory.
     #[arg(long, global = true)]
     pub(crate) dir: Option<PathBuf>,
+    /// Run open clusters, which send copies with sendfile instead of TLS. Those of `partition` are always open.
+    #[arg(long, global = true)]
+    pub(crate) open: bool,
     /// Use the executables in DIR instead of building them.
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) programs: Option<PathBuf>,

@@ -85,7 +85,7 @@ pub(crate) fn run(ground: &mut Ground, args: &CrashArgs) -> anyhow::Result<()> {
         let names: Vec<String> = recover.into_iter().map(|point| point.name).collect();
         recover::run(ground, &names, args.hits)?;
     }
-    let mut hosts = Site::plan(&ground.root(), 3, 1, &SETTINGS, ".")?;
+    let mut hosts = Site::plan(&ground.root(), 3, 1, &ground.settings(&SETTINGS), ".")?;
     let tier = ground.root().join("tier");
     std::fs::create_dir(&tier)?;
     for host in &mut hosts {

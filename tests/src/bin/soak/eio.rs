@@ -25,7 +25,7 @@ pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
         ground.skip(why);
         return Ok(());
     }
-    let hosts = Site::plan(&ground.root(), 3, 1, &[SNAPSHOT_EVERY], ".")?;
+    let hosts = Site::plan(&ground.root(), 3, 1, &ground.settings(&[SNAPSHOT_EVERY]), ".")?;
     // An injected read error looks like a copy that the disk lost after it was acknowledged.
     ground.checker.disks_lose = true;
     ground.checker.spooled_max = u64::MAX;

@@ -36,7 +36,7 @@ const HANDOVERS_MAX: u32 = 6;
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 pub(crate) fn run(ground: &mut Ground, args: &FailoverArgs) -> anyhow::Result<()> {
-    let site = Site::dev(&ground.root(), 4, 0, &[])?;
+    let site = Site::dev(&ground.root(), 4, 0, &ground.settings(&[]))?;
     let mut scenario = Scenario::open(ground.root(), site, args)?;
     let begun = Instant::now();
     let mut spans: [Vec<Duration>; 2] = Default::default();

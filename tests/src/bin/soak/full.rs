@@ -25,7 +25,7 @@ pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
     }
     note(&format!("on {}", fs.name()));
     let root = ground.root();
-    let hosts = Site::plan(&root, 3, 1, &[SNAPSHOT_EVERY], "disk/node")?;
+    let hosts = Site::plan(&root, 3, 1, &ground.settings(&[SNAPSHOT_EVERY]), "disk/node")?;
     let mut images = Vec::new();
     for host in &hosts {
         let at = host.dir.parent().unwrap_or(&host.dir);

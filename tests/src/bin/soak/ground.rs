@@ -29,6 +29,8 @@ pub(crate) struct Ground {
     pub(crate) chance: Chance,
     pub(crate) book: Arc<Book>,
     pub(crate) checker: Checker,
+    /// Whether the clusters are open, and so send copies with `sendfile` instead of TLS.
+    pub(crate) is_open: bool,
     report: Report,
     /// Calls made to earlier clusters of this soak.
     earlier: Vec<Call>,
@@ -50,13 +52,18 @@ impl Ground {
         let book = Arc::default();
         let checker = Checker::default();
         let report = Report::new(name, seed);
-        Ok(Self { chance: Chance::new(seed), book, checker, report, earlier: Vec::new(), dir })
+        Ok(Self { chance: Chance::new(seed), book, checker, is_open: false, report, earlier: Vec::new(), dir })
     }
 
     /// Resets the history and the checker for a new cluster.
     pub(crate) fn reset_for_new_cluster(&mut self) {
         self.earlier.extend(std::mem::take(&mut self.book).history().calls);
         self.checker.reset_for_new_cluster();
+    }
+
+    /// Returns the nodes' settings: those of the fault, and the kind of cluster.
+    pub(crate) fn settings<'a>(&self, of_fault: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+        of_fault.iter().copied().chain(self.is_open.then_some(("listen.insecure", "true"))).collect()
     }
 
     /// Returns the root directory of this soak.

@@ -15,7 +15,7 @@ const FSCK_PERCENT: u64 = 8;
 const AGAIN_PERCENT: u64 = 15;
 
 pub(crate) fn run(ground: &mut Ground, args: &KillArgs) -> anyhow::Result<()> {
-    let mut site = Site::dev(&ground.root(), 3, 1, &[SNAPSHOT_EVERY])?;
+    let mut site = Site::dev(&ground.root(), 3, 1, &ground.settings(&[SNAPSHOT_EVERY]))?;
     let load = ground.load(&site, Workload::default())?;
     let (mut kills, mut audited) = (0, 0);
     let (begun, mut auditing) = (Instant::now(), Duration::ZERO);

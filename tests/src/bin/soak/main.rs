@@ -89,7 +89,10 @@ fn main() -> ExitCode {
 fn run(args: &Args, seed: u64) -> Report {
     let name = args.trouble.name();
     let mut ground = match Ground::new(name, seed, args.dir.as_deref()) {
-        Ok(ground) => ground,
+        Ok(mut ground) => {
+            ground.is_open = args.open;
+            ground
+        }
         Err(error) => {
             let wrong = vec![format!("{error:#}")];
             return Report { wrong, ..Report::new(name, seed) };

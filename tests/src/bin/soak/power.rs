@@ -66,7 +66,7 @@ fn cut_on(
 ) -> anyhow::Result<bool> {
     let root = ground.root().join(format!("{}-{layout:?}", fs.name()).to_lowercase());
     std::fs::create_dir_all(&root)?;
-    let mut hosts = Site::plan(&root, 3, 1, &[("raft.snapshot_every", "100")], "disk/node")?;
+    let mut hosts = Site::plan(&root, 3, 1, &ground.settings(&[("raft.snapshot_every", "100")]), "disk/node")?;
     // Use a small log, so that older entries exist only in snapshots.
     hosts.iter_mut().for_each(|host| host.env.extend(SMALL_LOG.map(|(key, value)| (key.into(), value.into()))));
     let mut images = match mount(&root, fs, layout, &hosts) {

@@ -16,7 +16,7 @@ pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
         ground.skip(why);
         return Ok(());
     }
-    let hosts = Site::plan(&ground.root(), 3, 1, &[SNAPSHOT_EVERY], ".")?;
+    let hosts = Site::plan(&ground.root(), 3, 1, &ground.settings(&[SNAPSHOT_EVERY]), ".")?;
     let site = Site::found(hosts)?;
     let mut held_back = 0;
     Rounds::begin(ground, site)?.run(args, |rounds| {

@@ -13,7 +13,7 @@ use crate::rounds::Rounds;
 const STILL_MS: (u64, u64) = (1300, 6000);
 
 pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
-    let hosts = Site::plan(&ground.root(), 3, 1, &[SNAPSHOT_EVERY], ".")?;
+    let hosts = Site::plan(&ground.root(), 3, 1, &ground.settings(&[SNAPSHOT_EVERY]), ".")?;
     let site = Site::found(hosts)?;
     Rounds::begin(ground, site)?.run(args, |rounds| {
         let index = rounds.victim()?;
