@@ -209,7 +209,7 @@ impl Links {
     }
 
     /// Connects with TLS and this node's own key. A member that lags too far behind to know that key asks for the
-    /// cluster's instead, and may know only an older one.
+    /// cluster's instead, and may know only an older one. It may also catch up in between.
     async fn greet_encrypted(
         &self,
         address: &str,
@@ -220,7 +220,7 @@ impl Links {
         let member = self.view.borrow().state.access.nodes.get(&to.0).map(|known| Pin::Member(known.member));
         let pin = member.or_else(|| self.cluster_pin()).ok_or(LinkError::Unknown(to.0))?;
         let mut greeted = self.greet_at(self.supports, address, to, Some((port, &keys.member, pin))).await;
-        for key in keys.cluster.iter().rev() {
+        for key in keys.cluster.iter().rev().chain([&keys.member]) {
             if !matches!(&greeted, Err(LinkError::Refused(_, refusal)) if refusal.code == RefusalCode::Other) {
                 break;
             }

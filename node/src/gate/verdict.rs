@@ -83,6 +83,11 @@ impl<'a> Door<'a> {
             (Proof::Key(key), Some(known)) if key == known.member => Verdict::Admit(Pass::Member(node)),
             _ if !self.state.access.is_closed => Verdict::Admit(Pass::Unproven),
             (Proof::Key(_), None) => Verdict::Unknown,
+            // This node has caught up since it asked for the cluster's key.
+            (Proof::Key(key), Some(_)) if self.is_cluster_key(key) => Verdict::Refuse(Refusal {
+                code: RefusalCode::Other,
+                message: format!("node {node} must present its own key"),
+            }),
             (Proof::Key(_), Some(_)) => Verdict::Refuse(stranger(format!("this is not the key of node {node}"))),
             (Proof::None | Proof::Socket, _) => Verdict::Refuse(stranger(Denial::NoKey.to_string())),
         }
@@ -111,14 +116,15 @@ impl<'a> Door<'a> {
     /// Decides about a key that is still unknown after this node has tried to catch up.
     ///
     /// # Errors
-    /// The refusal. `Other` asks a member to present the cluster's key instead.
+    /// The refusal. `Other` asks a member to present another key.
     pub fn judge_unknown(&self, speaker: Speaker, proof: Proof, is_current: bool) -> Result<Pass, Refusal> {
-        let is_cluster_key = |key| [self.keys.ring.pin, self.state.access.cluster_key].contains(&Some(key));
         let behind =
             |code| Refusal { code, message: "this node cannot check the key until it reaches a quorum".into() };
         match (speaker, proof) {
             (Speaker::Node(node), _) if is_current => Err(stranger(format!("node {node} is not a member"))),
-            (Speaker::Node(node), Proof::Key(key)) if is_cluster_key(key) => Ok(Pass::Provisional(node, self.now)),
+            (Speaker::Node(node), Proof::Key(key)) if self.is_cluster_key(key) => {
+                Ok(Pass::Provisional(node, self.now))
+            }
             (Speaker::Node(_), _) => Err(behind(RefusalCode::Other)),
             (_, Proof::Key(key)) if !self.state.access.is_closed => Ok(Pass::Client(Who::Key(key))),
             _ if is_current => Err(stranger(Denial::Unknown.to_string())),
@@ -137,9 +143,13 @@ impl<'a> Door<'a> {
                     || self.view.membership.membership().get_node(&node.0).is_some()
             }
             Pass::Provisional(node, since) => {
-                !self.state.access.nodes.contains_key(&node) && self.now.saturating_sub(since) < PROVISIONAL_MAX
+                !self.state.removed.contains_key(&node) && self.now.saturating_sub(since) < PROVISIONAL_MAX
             }
         }
+    }
+
+    fn is_cluster_key(&self, key: PublicKey) -> bool {
+        [self.keys.ring.pin, self.state.access.cluster_key].contains(&Some(key))
     }
 
     /// A node that has been removed still replies to its own users, who are waiting for the end of the removal.
@@ -211,7 +221,8 @@ mod tests {
 
     #[test]
     fn cluster_key_admits_an_unknown_member_only_while_this_node_is_behind() {
-        let (keys, empty, known) = (keys(true), View::default(), knowing_the_peer());
+        let (keys, empty, mut removed) = (keys(true), View::default(), knowing_the_peer());
+        removed.state.removed.insert(PEER, Incarnation(Uuid::nil()));
         let door = |view, seconds| Door::new(ME, &keys, view, Duration::from_secs(seconds));
         let judge = |speaker, key, is_current| door(&empty, 0).judge_unknown(speaker, Proof::Key(key), is_current);
         assert_eq!(judge(Speaker::Node(PEER), CLUSTER_KEY, true).unwrap_err().code, RefusalCode::Stranger);
@@ -220,7 +231,7 @@ mod tests {
 
         let pass = judge(Speaker::Node(PEER), CLUSTER_KEY, false).unwrap();
         assert!(door(&empty, 59).is_valid(pass));
-        assert!(!door(&empty, 60).is_valid(pass) && !door(&known, 1).is_valid(pass));
+        assert!(!door(&empty, 60).is_valid(pass) && !door(&removed, 1).is_valid(pass));
     }
 
     #[test]
