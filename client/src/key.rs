@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use base64_simd::URL_SAFE_NO_PAD;
 use cairn_store::access::PublicKey;
 use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::{Deserialize, Serialize};
 
@@ -101,11 +102,23 @@ pub struct KeyError {
     pub message: String,
     /// Suggested next step.
     pub hint: String,
+    /// Whether the cause is a failing disk or a lack of resources, and not the key.
+    pub is_transient: bool,
+}
+
+impl KeyError {
+    pub(crate) fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { message: message.into(), hint: hint.into(), is_transient: false }
+    }
 }
 
 impl From<KeyError> for io::Error {
     fn from(error: KeyError) -> Self {
-        Self::new(io::ErrorKind::PermissionDenied, error)
+        if error.is_transient {
+            Self::other(error.message)
+        } else {
+            Self::new(io::ErrorKind::PermissionDenied, error)
+        }
     }
 }
 
@@ -163,9 +176,11 @@ impl Key {
 
     fn read_open(path: &Path, file: File, about: &Metadata) -> Result<Self, KeyError> {
         let bytes = read_private(path, file, about)?;
-        Self::parse(&String::from_utf8_lossy(&bytes)).map_err(|why| KeyError {
-            message: format!("cannot use the key file {}: {why}", path.display()),
-            hint: "copy the file again, or replace the key with `cairn key renew NAME > FILE`".into(),
+        Self::parse(&String::from_utf8_lossy(&bytes)).map_err(|why| {
+            KeyError::new(
+                format!("cannot use the key file {}: {why}", path.display()),
+                "copy the file again, or replace the key with `cairn key renew NAME > FILE`",
+            )
         })
     }
 }
@@ -213,16 +228,16 @@ fn open(path: &Path) -> io::Result<(File, Metadata)> {
 fn read_private(path: &Path, file: File, about: &Metadata) -> Result<Vec<u8>, KeyError> {
     let (shown, mode) = (path.display(), about.mode() & 0o777);
     if !about.is_file() || about.len() > FILE_BYTES_MAX {
-        return Err(KeyError {
-            message: format!("cannot use the key file {shown}: it is not a file of at most {FILE_BYTES_MAX} bytes"),
-            hint: "specify a regular file that contains only the key".into(),
-        });
+        return Err(KeyError::new(
+            format!("cannot use the key file {shown}: it is not a file of at most {FILE_BYTES_MAX} bytes"),
+            "specify a regular file that contains only the key",
+        ));
     }
     if mode & MODE_FORBIDDEN != 0 {
-        return Err(KeyError {
-            message: format!("cannot use the key file {shown}: other users can read or change it (mode {mode:04o})"),
-            hint: format!("run `chmod 600 {shown}`, or 640 to share it with a group"),
-        });
+        return Err(KeyError::new(
+            format!("cannot use the key file {shown}: other users can read or change it (mode {mode:04o})"),
+            format!("run `chmod 600 {shown}`, or 640 to share it with a group"),
+        ));
     }
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| unreadable(path, &error))?;
@@ -231,14 +246,19 @@ fn read_private(path: &Path, file: File, about: &Metadata) -> Result<Vec<u8>, Ke
 
 fn unreadable(path: &Path, error: &io::Error) -> KeyError {
     if path.to_str().is_some_and(|text| Key::parse(text).is_ok()) {
-        return KeyError {
-            message: "a key was given where the path of a key file is expected".into(),
-            hint: "write the key to a file with mode 600, and specify that file".into(),
-        };
+        return KeyError::new(
+            "a key was given where the path of a key file is expected",
+            "write the key to a file with mode 600, and specify that file",
+        );
     }
+    let is_transient =
+        matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::MFILE | Errno::NFILE | Errno::NOMEM));
     KeyError {
-        message: format!("cannot read the key file {}: {}", path.display(), Cause(error)),
-        hint: "check the path, and that this user may read the file".into(),
+        is_transient,
+        ..KeyError::new(
+            format!("cannot read the key file {}: {}", path.display(), Cause(error)),
+            "check the path, and that this user may read the file",
+        )
     }
 }
 

@@ -94,8 +94,8 @@ pub async fn encrypt(stream: impl Stream + 'static, key: &Key, file: Option<Path
     let origin = file.map_or_else(|| "the token or secret".into(), |file| file.display().to_string());
     if tls::is_other_key(&error) {
         let message = format!("it does not belong to the cluster for which {origin} was made");
-        let hint = "check the address, or use a key of that node's cluster; nothing was sent to it".into();
-        return Err(KeyError { message, hint }.into());
+        let hint = "check the address, or use a key of that node's cluster; nothing was sent to it";
+        return Err(KeyError::new(message, hint).into());
     }
     let cause = Cause(&error);
     let message = format!("the TLS handshake with the key in {origin} failed: {cause} (cairnd 0.1.0 has no TLS)");

@@ -10,11 +10,13 @@
 //! The number identifies the network namespace. A client that finds a link uses TLS, and never falls back to the plain
 //! protocol.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use rustix::process::geteuid;
 
@@ -33,6 +35,9 @@ const FILES: [&str; 2] = [OPERATOR_FILE, APPLICATION_FILE];
 const SYSTEM_DIR: &str = "/run/cairn";
 /// Mode of a runtime directory: anyone can follow a link, but only the owner can list or change them.
 const DIR_MODE: u32 = 0o711;
+
+/// Maximum number of links whose keys a process remembers.
+const REMEMBERED_MAX: usize = 4096;
 
 /// A directory that holds links to key files.
 #[derive(Clone, Debug)]
@@ -126,17 +131,30 @@ impl RuntimeDir {
     }
 
     /// Reads the best key for `address` that this user may read.
+    ///
+    /// A key that has been read once stays in use while its link exists. The data directory may have failed, and an
+    /// agent then needs the other nodes most.
     fn read(&self, address: &str) -> Result<Option<(PathBuf, Key)>, KeyError> {
-        for link in FILES.into_iter().filter_map(|file| self.link(address, file)) {
-            match open(&link) {
+        static READ: Mutex<BTreeMap<PathBuf, Key>> = Mutex::new(BTreeMap::new());
+        let links = FILES.into_iter().filter_map(|file| self.link(address, file));
+        for link in links.filter(|link| link.is_symlink()) {
+            let read = match open(&link) {
                 // Another user may have re-created the path of a data directory that was deleted.
-                Ok((file, about)) if about.uid() == self.owner => {
-                    return Key::read_open(&link, file, &about).map(|key| Some((link, key)));
+                Ok((_, about)) if about.uid() != self.owner => continue,
+                Ok((file, about)) => Key::read_open(&link, file, &about).map(Some),
+                Err(error) if is_absent(&error) => Ok(None),
+                Err(error) => Err(super::unreadable(&link, &error)),
+            };
+            let mut known = READ.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Ok(Some(key)) = &read {
+                if known.len() >= REMEMBERED_MAX {
+                    known.pop_first();
                 }
-                Err(error) if link.is_symlink() && !is_absent(&error) => {
-                    return Err(super::unreadable(&link, &error));
-                }
-                _ => {}
+                known.insert(link.clone(), key.clone());
+            }
+            match known.get(&link) {
+                Some(key) => return Ok(Some((link, key.clone()))),
+                None => drop(read?),
             }
         }
         Ok(None)
@@ -200,20 +218,20 @@ mod tests {
     }
 
     #[test]
-    fn link_leads_to_the_best_key_for_as_long_as_it_exists() {
+    fn link_leads_to_the_best_key_and_outlives_its_file() {
         let (run, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let dir = runtime_dir(run.path(), DIR_MODE).unwrap();
         let read = |address| dir.read(address).unwrap().map(|(_, key)| key);
-        let operator = write_key(&data.path().join(OPERATOR_FILE), 1);
         let application = write_key(&data.path().join(APPLICATION_FILE), 2);
-        dir.publish(&["h1:7420".into()], Some(data.path())).unwrap();
-        assert_eq!((read("h1:7420"), read("h2:7420")), (Some(operator), None));
-        fs::remove_file(data.path().join(OPERATOR_FILE)).unwrap();
-        assert_eq!(read("h1:7420"), Some(application));
+        dir.publish(&["h1:7420".into(), "h2:7420".into()], Some(data.path())).unwrap();
+        assert_eq!((read("h1:7420"), read("h3:7420")), (Some(application), None));
+        let operator = write_key(&data.path().join(OPERATOR_FILE), 1);
+        assert_eq!(read("h1:7420"), Some(operator.clone()));
+
         drop(data);
-        assert_eq!(read("h1:7420"), None);
+        assert_eq!((read("h1:7420"), read("h2:7420")), (Some(operator), None), "only a key that was read is kept");
         dir.prune().unwrap();
-        assert_eq!(fs::read_dir(run.path()).unwrap().count(), 0);
+        assert_eq!((read("h1:7420"), fs::read_dir(run.path()).unwrap().count()), (None, 0));
     }
 
     #[test]
