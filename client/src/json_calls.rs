@@ -72,7 +72,7 @@ impl Client {
                 let is_lost = failure.sent && !failure.answered;
                 if is_lost && self.is_data_port(endpoint, retry.left()).await {
                     unreached = Some(Failure::unreached(self.data_port(endpoint)));
-                } else if is_lost || failure.answered {
+                } else if is_lost || failure.answered || failure.error.code == Code::Denied {
                     retry.again(failure).await?;
                 } else if unreached.as_ref().is_none_or(|known| !known.error.retryable) {
                     // An invalid endpoint fails the request only if no other endpoint is worth retrying.

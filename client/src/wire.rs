@@ -220,7 +220,7 @@ pub enum RefusalCode {
     Corrupt,
     /// Any other reason.
     Other,
-    /// The connecting node has been removed from the cluster.
+    /// The connecting node has been removed from the cluster, or the client's key is no longer valid.
     Removed,
 }
 

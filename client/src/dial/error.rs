@@ -82,6 +82,10 @@ impl DialError {
 
 /// Returns the error for a round in which no endpoint could be reached. It is retryable if any cause is transient.
 pub(crate) fn unreached(causes: &[(&str, DialError)]) -> Error {
+    // All nodes refuse a key that is no longer valid, so the client need not wait for those that are down.
+    let is_final =
+        |error: &DialError| matches!(error, DialError::Refused(refusal) if refusal.code == RefusalCode::Removed);
+    let causes = causes.iter().find(|(_, error)| is_final(error)).map_or(causes, std::slice::from_ref);
     let (message, first) = match causes {
         [] => {
             return Error::new(Code::Invalid, "no endpoint is configured").hint("set --endpoint or CAIRN_ENDPOINTS");
@@ -155,6 +159,15 @@ mod tests {
         let error = unreached(&[("h1", DialError::Address), ("h2:1", refused()), ("h3:1", refused())]);
         assert_eq!((error.code, error.retryable), (Code::Unavailable, true));
         assert_eq!(error.hint, Some(format!("add the node's listen.rpc port, for example h1:7420; {CHECK_NODE}")));
+    }
+
+    #[test]
+    fn revoked_key_is_final_even_if_another_node_is_down() {
+        let refusal = |code| DialError::Refused(Refusal { code, message: "no".into() });
+        let with = |code| unreached(&[("h1:1", failed(io::ErrorKind::ConnectionRefused)), ("h2:1", refusal(code))]);
+        let (revoked, keyless) = (with(RefusalCode::Removed), with(RefusalCode::Stranger));
+        assert_eq!((revoked.code, revoked.retryable), (Code::Denied, false));
+        assert!(keyless.retryable, "the local node publishes a key when it starts");
     }
 
     #[test]

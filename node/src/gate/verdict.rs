@@ -109,7 +109,7 @@ impl<'a> Door<'a> {
             Ok(()) => Verdict::Admit(Pass::Client(who)),
             Err(Denial::Unknown) => Verdict::Unknown,
             Err(Denial::NoKey) => Verdict::Refuse(stranger(NO_KEY.into())),
-            Err(denial) => Verdict::Refuse(stranger(denial.to_string())),
+            Err(denial) => Verdict::Refuse(ended(&denial)),
         }
     }
 
@@ -127,7 +127,7 @@ impl<'a> Door<'a> {
             }
             (Speaker::Node(_), _) => Err(behind(RefusalCode::Other)),
             (_, Proof::Key(key)) if !self.state.access.is_closed => Ok(Pass::Client(Who::Key(key))),
-            _ if is_current => Err(stranger(Denial::Unknown.to_string())),
+            _ if is_current => Err(ended(&Denial::Unknown)),
             _ => Err(behind(RefusalCode::Busy)),
         }
     }
@@ -164,6 +164,11 @@ impl<'a> Door<'a> {
 /// The refusal for a client without a key. Programs of 0.1.0 show only this text, so it includes the advice.
 const NO_KEY: &str =
     "this cluster is closed: use cairn 0.2.0 or newer with CAIRN_KEY set to a key file, or as the node's own user";
+
+/// Returns the refusal of a key that no node will accept, so that the client tries no other.
+fn ended(denial: &Denial) -> Refusal {
+    Refusal { code: RefusalCode::Removed, message: denial.to_string() }
+}
 
 fn stranger(message: String) -> Refusal {
     Refusal { code: RefusalCode::Stranger, message }
