@@ -367,6 +367,9 @@ pub fn denied(denial: &Denial) -> Error {
         Denial::Used => "create another invitation with `cairn node invite`".into(),
         Denial::Expired(name) => format!("replace it with `cairn key renew {name} > FILE`"),
         Denial::Lacks { key: None, .. } => "run the command as root or as the node's user, over its TCP port".into(),
+        Denial::Lacks { right, names: Some(_), .. } => {
+            format!("use a key with --may {right} whose --on covers the name; see `cairn key ls`")
+        }
         Denial::Lacks { right, .. } => format!("use a key that was created with --may {right}; see `cairn key ls`"),
         Denial::NoKey | Denial::Unknown | Denial::Removed(_) => {
             "on a node's machine, create a key with `cairn key new NAME > FILE`; then set CAIRN_KEY=FILE".into()

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::api::{SegmentDetail, VersionDetail};
+use cairn_client::api::{Code, SegmentDetail, VersionDetail};
 use cairn_client::dial::Client;
 use cairn_client::request;
+use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{CopyState, Version};
 
@@ -21,7 +22,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
     if dry_run || (must_confirm && can_warn) {
         client.check_remove(&name, version).await?;
     }
-    let mut warning = if can_warn { warning(&client.show(&name).await?, version) } else { None };
+    let mut warning = if can_warn { look_for_warning(client, &name, version).await? } else { None };
     if must_confirm {
         let question = match version {
             Some(version) => format!("Remove version {version} of {name}?"),
@@ -38,6 +39,14 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
     }
     output.print(&views::Removed { name: &name, version, removed: !dry_run })?;
     Ok(0)
+}
+
+async fn look_for_warning(client: &Client, name: &Name, version: Option<Version>) -> Result<Option<String>, Report> {
+    match client.show(name).await {
+        // A key may have the right to remove a segment, but not to see it.
+        Err(error) if error.code == Code::Denied => Ok(None),
+        shown => Ok(warning(&shown?, version)),
+    }
 }
 
 /// Returns a warning if the removal includes pinned versions, or leaves all remaining versions on one node.
