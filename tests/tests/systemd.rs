@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_tests::{Run, bins, skipped};
+use cairn_tests::{Cluster, Run, bins, ports, skipped};
 use tempfile::TempDir;
 
 const UNITS: [&str; 2] = ["cairnd.service", "cairn-run@.service"];
@@ -159,4 +159,20 @@ fn configuration_and_usage_errors_prevent_a_restart() {
         let prevented = value(unit, "RestartPreventExitStatus");
         assert!(prevented.split_whitespace().any(|word| word == code), "{unit}: {code} is not among {prevented}");
     }
+}
+
+/// After a reboot the runtime directory is empty until the node starts. Exit code 8 would prevent a restart.
+#[test]
+fn agent_without_a_key_waits_for_its_node_although_another_node_refuses_it() {
+    let cluster = Cluster::start(1, 0);
+    let other = cluster.node("n1").endpoint;
+    let own = format!("127.0.0.1:{}", ports::reserve(1).start);
+    let run = |endpoints: &str, timeout: &str| {
+        let mut command = Command::new(bins::cairn());
+        command.env("CAIRN_RUNTIME_DIR", cluster.scratch().join("empty")).env_remove("CAIRN_KEY");
+        command.args(["--endpoint", endpoints, "--timeout", timeout, "run", "app/state", "--state"]);
+        Run::of(command.arg(cluster.scratch().join("state")).args(["--", "true"]))
+    };
+    run(&other, "60s").expect(8);
+    run(&format!("{own},{other}"), "2s").expect(5);
 }

@@ -34,13 +34,15 @@ impl Home {
     /// spool cannot be read, are skipped.
     pub(super) async fn find(endpoints: &[String], limit: Duration) -> Result<Self, Report> {
         let mut remote = None;
-        let mut unreachable = None;
+        let mut unreachable: Option<Error> = None;
         let mut unreadable = None;
         for endpoint in endpoints {
             let hello = match Client::new(vec![endpoint.clone()], limit).hello().await {
                 Ok(hello) => hello,
                 // The local node is usually listed first, so an outage of a later one must not hide a lack of access.
                 Err(_) if unreadable.is_some() => continue,
+                // After a reboot, the key for other nodes is unavailable until the local node has started.
+                Err(error) if error.code == Code::Denied && unreachable.is_some() => continue,
                 Err(error) => {
                     unreachable = Some(error);
                     continue;
