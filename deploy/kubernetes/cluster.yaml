@@ -1,4 +1,5 @@
-# Resources shared by all nodes.
+# Resources shared by all nodes. The Secret "cairn" is not among them: docs/install.md shows how to create it, and how
+# to close a cluster of 0.1.0 before you apply this file.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -19,9 +20,10 @@ data:
     # The socket has its own directory, which applications mount. A mount of the socket itself would go stale when the
     # node restarts.
     unix = "run/cairnd.sock"
-    # Other pods must reach this one, so it cannot listen on loopback. Connections are not authenticated: anyone who
-    # reaches these ports can read and change everything. Only the NetworkPolicy below restricts access.
-    insecure = true
+
+    [cluster]
+    # Only `cairnd init` and `cairnd join` read this file.
+    secret_file = "/etc/cairn-secret/secret"
 
     [log]
     format = "json"
@@ -37,6 +39,8 @@ data:
     mkdir -p "$dir/run"
     # The first node does not join: the job in found.yaml initialises its data directory.
     until [ -e "$dir/node.toml" ]; do
+        # A key with the right "join" replaces the secret in a cluster that was not created from it.
+        [ ! -e /etc/cairn-secret/join.key ] || export CAIRN_KEY=/etc/cairn-secret/join.key
         code=0
         cairnd join --config /etc/cairn/cairnd.toml --seed "$SEEDS" || code=$?
         case $code in
@@ -44,6 +48,11 @@ data:
             # 5: no seed is reachable yet. 4: most likely the disk was replaced and a member still has this name. The
             # join succeeds once an operator has removed that member.
             4 | 5) sleep 3 ;;
+            # Fail, so that the pod's status shows the problem. Kubernetes retries with the current Secret.
+            8)
+                echo "cannot join: the Secret \"cairn\" is missing, or the cluster does not accept it" >&2
+                exit 8
+                ;;
             *) exit "$code" ;;
         esac
     done
@@ -62,13 +71,20 @@ data:
         echo "the data directory is already initialised"
         exit 0
     fi
-    code=0
-    cairn --endpoint "$SEEDS" --timeout 10s cluster peers || code=$?
-    if [ "$code" -ne 5 ]; then
-        # If the first node has lost its disk, it rejoins like any other node.
-        echo "not creating a cluster: members of an existing cluster are reachable" >&2
+    # Ask each seed separately. In one request, an unreachable seed would hide the refusal of another.
+    for seed in $(echo "$SEEDS" | tr , ' '); do
+        code=0
+        cairn --endpoint "$seed" --timeout 10s cluster peers || code=$?
+        case $code in
+            # The seed is unreachable.
+            5) continue ;;
+            # A closed cluster refuses this request, which has no key. If the first node has lost its disk, it rejoins
+            # like any other node.
+            0 | 8) echo "not creating a cluster: $seed is a member of an existing one" >&2 ;;
+            *) echo "not creating a cluster: the request to $seed failed with exit code $code" >&2 ;;
+        esac
         exit 1
-    fi
+    done
     exec cairnd init --config /etc/cairn/cairnd.toml
 ---
 # Gives each pod a stable DNS name, such as executor-0.nodes.cairn.svc.
@@ -96,8 +112,8 @@ spec:
       port: 7422
       targetPort: http
 ---
-# The only access control for the nodes: see listen.insecure. Check that your network plugin enforces network
-# policies.
+# Defence in depth: ports 7420 and 7421 also require a key. Port 7422 does not, so only this policy restricts it. Add a
+# rule for clients that have their own keys.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

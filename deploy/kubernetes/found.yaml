@@ -57,10 +57,18 @@ spec:
               readOnly: true
             - name: data
               mountPath: /var/lib/cairn
+            - name: secret
+              mountPath: /etc/cairn-secret
+              readOnly: true
       volumes:
         - name: config
           configMap:
             name: cairn
+        - name: secret
+          secret:
+            secretName: cairn
+            # 0440. The file belongs to root and to fsGroup. cairnd refuses the default mode, 0644.
+            defaultMode: 288
         # The claim created by the StatefulSet. Its volume schedules this pod on the host of executor-0.
         - name: data
           persistentVolumeClaim:

@@ -94,12 +94,15 @@ spec:
               memory: 64Mi
             limits:
               memory: 256Mi
-          volumeMounts: &mounts
+          volumeMounts:
             - name: config
               mountPath: /etc/cairn
               readOnly: true
             - name: data
               mountPath: /var/lib/cairn
+            - name: secret
+              mountPath: /etc/cairn-secret
+              readOnly: true
       containers:
         - name: cairnd
           image: example.com/cairn:0.2.0
@@ -146,11 +149,30 @@ spec:
             # about 900 MiB.
             limits:
               memory: 2Gi
-          volumeMounts: *mounts
+          volumeMounts:
+            - name: config
+              mountPath: /etc/cairn
+              readOnly: true
+            - name: data
+              mountPath: /var/lib/cairn
+            # The node keeps links to its key files here, so that `kubectl exec … cairn` acts as an operator.
+            - name: tmp
+              mountPath: /tmp
       volumes:
         - name: config
           configMap:
             name: cairn
+        - name: secret
+          secret:
+            secretName: cairn
+            # 0440. The file belongs to root and to fsGroup. cairnd refuses the default mode, 0644.
+            defaultMode: 288
+            # A node that has joined starts without it.
+            optional: true
+        - name: tmp
+          emptyDir:
+            medium: Memory
+            sizeLimit: 16Mi
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,20 +1,25 @@
-//! Validates the Kubernetes manifests, the scripts in them and the commands in those scripts.
+//! Validates the Kubernetes manifests, the scripts in them and the commands in those scripts. The scripts that
+//! create and join a cluster also run with real nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
-use cairn_tests::{Run, bins, skipped};
+use cairn_tests::wait::until;
+use cairn_tests::{Run, bins, ports, skipped, tied};
+use tempfile::TempDir;
 
 /// The validator package, which bundles the Kubernetes schemas.
 const VALIDATOR: &str = "kubernetes-validate==1.37.0";
 
 /// Invalid edits: the file, the old text, the new text and the expected error.
-const BROKEN: [(&str, &str, &str, &str); 4] = [
+const BROKEN: [(&str, &str, &str, &str); 5] = [
     ("executors.yaml", "  replicas: 3\n", "  replica: 3\n", "'replica' was unexpected"),
     ("executors.yaml", "  replicas: 3\n", "  replicas: 3\n  replicas: 3\n", "'replicas' is given twice"),
     ("cluster.yaml", "kind: Service\n", "kind: Servize\n", "cannot be checked"),
+    ("found.yaml", "defaultMode: 288", "defaultMode: 420", "needs defaultMode 288"),
     ("workload.yaml", "/scripts/saver.sh]", "/scripts/server.sh]", "which is in no config map"),
 ];
 
@@ -72,11 +77,17 @@ fn indentation(line: &str) -> usize {
 
 /// Returns every script, that is, every block under a key that ends with `.sh`.
 fn scripts() -> Vec<Script> {
+    let found = files_ending_with(".sh");
+    assert!(found.len() >= 8, "found only {} scripts", found.len());
+    found
+}
+
+fn files_ending_with(suffix: &str) -> Vec<Script> {
     let mut found = Vec::new();
     for (file, text) in manifests() {
         let lines: Vec<&str> = text.lines().collect();
         for (index, line) in lines.iter().enumerate() {
-            let Some(name) = line.trim().strip_suffix(": |").filter(|name| name.ends_with(".sh")) else { continue };
+            let Some(name) = line.trim().strip_suffix(": |").filter(|name| name.ends_with(suffix)) else { continue };
             let below = lines[index + 1..].iter();
             let block: Vec<&str> = below
                 .copied()
@@ -88,7 +99,6 @@ fn scripts() -> Vec<Script> {
             found.push(Script { file: file.clone(), name: name.to_owned(), text });
         }
     }
-    assert!(found.len() >= 8, "found only {} scripts", found.len());
     found
 }
 
@@ -223,4 +233,113 @@ fn every_command_and_flag_in_the_scripts_exists() {
         }
     }
     assert_eq!(used.iter().map(String::as_str).collect::<Vec<_>>(), COMMANDS);
+}
+
+/// A node's pod, with directories in place of its volumes and its own ports on loopback.
+struct Pod {
+    name: &'static str,
+    dir: TempDir,
+    first_port: u16,
+    node: Option<Child>,
+}
+
+impl Pod {
+    fn new(name: &'static str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().to_str().unwrap();
+        for volume in ["cairn", "cairn-secret", "data"] {
+            fs::create_dir(dir.path().join(volume)).unwrap();
+        }
+        for Script { name, text, .. } in scripts().into_iter().chain(files_ending_with(".toml")) {
+            let text = text.replace("/etc/", &format!("{root}/")).replace("/var/lib/cairn", &format!("{root}/data"));
+            // The arguments tie the node to the test process.
+            let text = text.replace("exec cairnd start", "exec cairnd start \"$@\"");
+            fs::write(dir.path().join("cairn").join(name), text).unwrap();
+        }
+        Self { name, dir, first_port: ports::reserve(3).start, node: None }
+    }
+
+    fn endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.first_port)
+    }
+
+    fn mount_secret(&self, file: &str, text: &str) {
+        let path = self.dir.path().join("cairn-secret").join(file);
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o440)).unwrap();
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let programs = bins::cairn().parent().unwrap().to_owned();
+        let mut command = Command::new(program);
+        command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default()));
+        command.env("CAIRN_NODE_NAME", self.name).env("CAIRN_ENDPOINTS", self.endpoint()).env_remove("CAIRN_KEY");
+        command.env("CAIRN_RUNTIME_DIR", self.dir.path().join("tmp"));
+        for (port, key) in (self.first_port..).zip(["RPC", "DATA", "HTTP"]) {
+            command.env(format!("CAIRN_LISTEN_{key}"), format!("127.0.0.1:{port}"));
+        }
+        command
+    }
+
+    fn script(&self, name: &str, seeds: &[&Self]) -> Command {
+        let seeds: Vec<String> = seeds.iter().map(|pod| pod.endpoint()).collect();
+        let mut command = self.command("sh");
+        command.arg(self.dir.path().join("cairn").join(name)).env("SEEDS", seeds.join(","));
+        command
+    }
+
+    /// Runs `cairn` as `kubectl exec` would.
+    fn exec(&self, words: &[&str]) -> Run {
+        Run::of(self.command("cairn").args(["-o", "json"]).args(words))
+    }
+
+    fn start(&mut self) {
+        Run::of(&mut self.script("member.sh", &[])).expect(0);
+        let mut command = self.script("start.sh", &[]);
+        command.stderr(Stdio::null());
+        self.node = Some(tied::spawn(command));
+        until("the node replies", || (self.exec(&["node", "ls"]).code == 0).then_some(()));
+    }
+
+    fn is_member(&self) -> bool {
+        self.dir.path().join("data/node.toml").exists()
+    }
+}
+
+impl Drop for Pod {
+    fn drop(&mut self) {
+        if let Some(node) = &mut self.node {
+            let _ = node.kill();
+            let _ = node.wait();
+        }
+    }
+}
+
+#[test]
+fn scripts_create_one_closed_cluster_that_only_pods_with_the_secret_join() {
+    let secret = "0123456789abcdef0123456789abcdef";
+    let [mut first, mut second, third] = ["executor-0", "executor-1", "executor-2"].map(Pod::new);
+    first.mount_secret("secret", secret);
+    Run::of(&mut first.script("found.sh", &[&first])).expect(0);
+    first.start();
+
+    let refused = Run::of(&mut second.script("member.sh", &[&first])).expect(8);
+    assert!(refused.stderr.contains("the Secret \"cairn\" is missing"), "{refused:?}");
+    second.mount_secret("secret", secret);
+    Run::of(&mut second.script("member.sh", &[&first])).expect(0);
+    second.start();
+    let status = second.exec(&["access", "status"]).expect(0).json();
+    assert_eq!((&status["closed"], status["nodes"].as_array().unwrap().len()), (&true.into(), 2), "{status}");
+
+    // The pod's own address is unreachable, and the other seed refuses the request.
+    third.mount_secret("secret", secret);
+    let refused = Run::of(&mut third.script("found.sh", &[&third, &first])).expect(1);
+    assert!(refused.stderr.contains("is a member of an existing one") && !third.is_member(), "{refused:?}");
+
+    first.exec(&["key", "rm", "secret-file"]).expect(0);
+    Run::of(&mut third.script("member.sh", &[&first])).expect(8);
+    let issued = first.exec(&["key", "new", "joiner", "--may", "join"]).expect(0).json();
+    third.mount_secret("join.key", issued["key"].as_str().unwrap());
+    Run::of(&mut third.script("member.sh", &[&first])).expect(0);
+    assert!(third.is_member());
 }
