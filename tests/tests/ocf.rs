@@ -22,7 +22,7 @@ const NOT_RUNNING: i32 = 7;
 const PROMOTED: i32 = 8;
 const FAILED_PROMOTED: i32 = 9;
 
-const PARAMETERS: [&str; 8] = ["name", "state", "endpoint", "every", "replicas", "lease", "cairn", "user"];
+const PARAMETERS: [&str; 9] = ["name", "state", "endpoint", "every", "replicas", "lease", "cairn", "user", "key"];
 const ACTIONS: [&str; 8] = ["start", "stop", "promote", "demote", "monitor", "notify", "meta-data", "validate-all"];
 
 /// Directory in which resource-agents installs the meta-data schemas.
@@ -451,6 +451,33 @@ fn demotion_without_a_quorum_fails_and_the_stop_after_it_does_not() {
 }
 
 #[test]
+fn key_parameter_replaces_the_local_key() {
+    let cluster = CLUSTER.get();
+    let name = "app/keyed";
+    let one = Machine::new(&cluster, "n1", name);
+    let path = one.path("app.key");
+    let issued = cluster.cairn("n1", ["key", "new", "keyed", "--on", name]).expect(0).json();
+    fs::write(&path, issued["key"].as_str().unwrap()).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    let one = one.with("key", path.to_str().unwrap());
+    one.write("one");
+    one.act("start", SUCCESS);
+    one.act("promote", SUCCESS);
+    one.act("monitor", PROMOTED);
+    one.write("two");
+    one.act("stop", SUCCESS);
+    assert_eq!(head(&cluster, "n2", name), 2);
+
+    cluster.cairn("n1", ["key", "rm", "keyed"]).expect(0);
+    one.refuse("start", GENERIC, "does not know this key");
+
+    // Without the parameter, a variable in Pacemaker's environment has no effect.
+    let one = one.with("key", "");
+    Run::of(one.command("start").env("CAIRN_KEY", &path)).expect(SUCCESS);
+    one.act("promote", SUCCESS);
+}
+
+#[test]
 fn each_kind_of_misconfiguration_has_its_ocf_exit_code() {
     let cluster = CLUSTER.get();
     let machine = || Machine::new(&cluster, "n1", "app/wrong");
@@ -470,7 +497,9 @@ fn each_kind_of_misconfiguration_has_its_ocf_exit_code() {
         ("replicas", "-1", CONFIGURED),
         ("lease", "999ms", CONFIGURED),
         ("lease", "61min", CONFIGURED),
+        ("key", "app.key", CONFIGURED),
         // Errors that apply only to this machine.
+        ("key", "/there/is/none", ARGS),
         ("state", "/there/is/none", ARGS),
         ("state", "/dev/null", ARGS),
         ("user", "there-is-none", ARGS),
