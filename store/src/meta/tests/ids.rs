@@ -1,7 +1,11 @@
 //! Short ids: `S1`, `c1`, `r1`, `i1`, `k1` and `t1` stand for fixed UUIDs, `n1` for a node.
+//!
+//! Public keys are `p1` for a client, `x1` for a cluster, and `m1`, `o1` and `a1` for a node as a member, its operator
+//! and its applications.
 
 use uuid::Uuid;
 
+use crate::access::{NodeKeys, PublicKey};
 use crate::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId, TierId};
 
 pub(super) fn segment(number: u64) -> SegmentId {
@@ -30,6 +34,21 @@ pub(super) fn tier(number: u64) -> TierId {
 
 pub(super) fn node(number: u64) -> NodeId {
     NodeId(number)
+}
+
+pub(super) fn key(letter: char, number: u64) -> PublicKey {
+    let mut bytes = [0; 32];
+    bytes[..16].copy_from_slice(uuid(letter, number).as_bytes());
+    PublicKey(bytes)
+}
+
+pub(super) fn node_keys(number: u64) -> NodeKeys {
+    NodeKeys { member: key('m', number), operator: key('o', number), application: key('a', number) }
+}
+
+/// Returns the short form of a public key.
+pub(super) fn short_key(key: PublicKey) -> String {
+    short(Uuid::from_slice(&key.0[..16]).unwrap())
 }
 
 /// Parses the number after the letter.

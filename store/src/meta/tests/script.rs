@@ -1,17 +1,21 @@
 //! Runs the golden scripts.
 
+mod keys;
 mod parse;
 mod print;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use self::parse::Words;
 pub(super) use self::parse::profile;
 use self::print::Printer;
 use super::ids;
+use crate::access::Who;
+use crate::level::Level;
 use crate::meta::apply::Position;
 use crate::meta::backup::Backup;
-use crate::meta::command::{Command, Entry, Reply, Stamp};
+use crate::meta::command::{AccessCommand, Command, Entry, Reply, Stamp};
 use crate::meta::event::Watched;
 use crate::meta::history::History;
 use crate::meta::invariant::violations;
@@ -105,13 +109,15 @@ impl Script {
     }
 
     /// `> CLOCK[@TERM] COMMAND KEY=VALUE…`. The term defaults to 1, and `stamp=` gives the stamp a different term.
+    /// `as=` names the caller's public key.
     fn step(&mut self, mut words: Words<'_>) -> Vec<String> {
         let at = words.first();
         let (clock, term) = at.split_once('@').unwrap_or((at, "1"));
         let (clock, term) = (parse::time(clock), term.parse().unwrap());
         let stamp = Stamp { clock, term: words.or("stamp", "").parse().unwrap_or(term) };
         let now = if stamp.term == term { self.state.time.max(clock) } else { self.state.time };
-        let command = parse::command(&mut words, now, &mut self.printer, self.backup.as_ref());
+        let who = words.optional("as").map_or(Who::Anonymous, |key| self.state.identify(keys::public(key)));
+        let command = parse::command(&mut words, now, &mut self.printer, self.backup.as_ref()).by(who);
         words.finish();
         let reply = self.apply(term, stamp, command);
         let mut output = vec![self.printer.reply(&reply)];
@@ -120,15 +126,32 @@ impl Script {
     }
 
     /// `cluster executors=3 storage=1`: creates the members for most scripts, all up, at log time 0.
+    ///
+    /// With `closed=yes`, cluster `k1` has the key `x1`, and its nodes have `m1`, `m2`… Cluster `k2` has `x2`, and
+    /// `m11`, `m12`…
     fn set_up(&mut self, mut words: Words<'_>) -> Vec<String> {
         let executors: u64 = words.or("executors", "3").parse().unwrap();
         let storage: u64 = words.or("storage", "0").parse().unwrap();
+        let is_closed = words.or("closed", "no") == "yes";
         words.finish();
+        let first_keys = 10 * (self.cluster - 1);
+        let keys_of = |number| ids::node_keys(first_keys + number);
+        if is_closed {
+            let cluster_key = ids::key('x', self.cluster);
+            let begin = AccessCommand::Begin { keys: keys_of(1), cluster_key, invitation: None };
+            for command in [Command::Raise { level: Level::KEYS, members: BTreeMap::new() }, Command::Access(begin)] {
+                self.apply(1, Stamp::default(), command).unwrap();
+            }
+        }
         for number in 1..=executors + storage {
             let role = if number <= executors { Role::Executor } else { Role::Storage };
             let (incarnation, profile) = (ids::incarnation(number), profile(number, role));
             let command = match number {
                 1 => Command::Found { cluster: ids::cluster(self.cluster), incarnation, profile },
+                _ if is_closed => {
+                    Command::Admit { incarnation, profile, supports: Level::KEYS, keys: Some(keys_of(number)) }
+                        .by(Who::Operator(ids::node(1)))
+                }
                 _ => Command::Join { incarnation, profile },
             };
             self.apply(1, Stamp::default(), command).unwrap();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::super::ids;
+use super::keys;
 use super::print::Printer;
 use crate::archive::{ObjectReceipt, Policy, Reach};
 use crate::digest::Digest;
@@ -43,15 +44,19 @@ impl<'a> Words<'a> {
         self.named.remove(key).unwrap_or(default)
     }
 
+    pub(super) fn optional(&mut self, key: &str) -> Option<&'a str> {
+        self.named.remove(key)
+    }
+
     pub(super) fn finish(&self) {
         assert!(self.plain.is_empty() && self.named.is_empty(), "unknown words: {:?} {:?}", self.plain, self.named);
     }
 
-    fn get(&mut self, key: &str) -> &'a str {
+    pub(super) fn get(&mut self, key: &str) -> &'a str {
         self.named.remove(key).unwrap_or_else(|| panic!("{key}= is missing"))
     }
 
-    fn id(&mut self, key: &str, letter: char) -> u64 {
+    pub(super) fn id(&mut self, key: &str, letter: char) -> u64 {
         ids::number(letter, self.get(key))
     }
 
@@ -59,7 +64,7 @@ impl<'a> Words<'a> {
         self.or(key, default).parse().unwrap_or_else(|_| panic!("{key}= is not a number"))
     }
 
-    fn request(&mut self, now: LogTime) -> Request {
+    pub(super) fn request(&mut self, now: LogTime) -> Request {
         let until = self.named.remove("until").map_or_else(|| now.after(REQUEST_LASTS), time);
         Request { id: ids::request(self.id("by", 'r')), until }
     }
@@ -238,10 +243,11 @@ pub(super) fn command(
         "admit" => {
             let supports = Level(u16::try_from(words.number("supports", "3")).unwrap());
             let (incarnation, profile) = joiner(words);
-            Command::Admit { incarnation, profile, supports, keys: None }
+            Command::Admit { incarnation, profile, supports, keys: words.optional("keys").map(keys::of_node) }
         }
         "raise" => {
-            let asked = words.get("members").split(',').map(|pair| pair.split_once('/').unwrap());
+            let asked = words.get("members").split(',').filter(|pair| *pair != "none");
+            let asked = asked.map(|pair| pair.split_once('/').unwrap());
             let member = |(node, incarnation)| {
                 (ids::node(ids::number('n', node)), ids::incarnation(ids::number('i', incarnation)))
             };
@@ -250,7 +256,7 @@ pub(super) fn command(
                 members: asked.map(member).collect(),
             }
         }
-        other => panic!("no such command: {other:?}"),
+        other => Command::Access(keys::command(other, words, now, backup)),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Prints replies and states in short form.
 
 use super::super::ids::{self, short};
-use super::clock;
 use super::parse::{self, Words};
+use super::{clock, keys};
 use crate::archive::{Archive, Object, Reach};
 use crate::digest::Digest;
 use crate::id::{CopyId, NodeId};
@@ -86,6 +86,8 @@ impl Printer {
         match what {
             "time" => vec![clock(state.time)],
             "level" => vec![state.level.to_string()],
+            "access" => keys::show_access(state),
+            "keys" => keys::show_grants(state),
             "origin" => match &state.origin {
                 Some(origin) => {
                     let Origin { source, ancestors, floor, since, phase } = &**origin;
