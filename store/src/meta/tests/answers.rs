@@ -3,29 +3,20 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::fixture::assert_written_as;
 use super::ids;
 use crate::digest::Digest;
+use crate::level::Level;
 use crate::meta::command::{Outcome, Rejection, Reply, Source};
+use crate::meta::reply::KeyRejection;
 use crate::meta::state::{Answer, State};
 use crate::segment::{Epoch, Version};
 use crate::time::LogTime;
 
-/// `UPDATE_FIXTURE=1` rewrites the fixture. Use it only for a format that has not been released.
 #[test]
 fn every_reply_matches_the_fixture_of_each_version() {
-    let mut state = State::default();
-    for (number, reply) in (0..).zip(replies()) {
-        let answer = Answer { until: LogTime(60_000 + number), fingerprint: number, reply };
-        state.remember_answer(ids::request(number), answer);
-    }
-    let written: Vec<u8> = state.records().flat_map(Result::unwrap).collect();
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/answers-v7.bin");
-    if std::env::var_os("UPDATE_FIXTURE").is_some() {
-        std::fs::write(&path, &written).unwrap();
-    }
-    let kept = std::fs::read(&path).unwrap();
-    assert_eq!(State::read(&mut &kept[..]).unwrap().answers, state.answers);
-    assert!(kept == written, "the encoding of the replies has changed");
+    let state = storing(Level::FIRST, replies());
+    assert_written_as("answers-v7.bin", &state);
     // Most versions added new rejections.
     let older = [
         ("answers-v6.bin", 0),
@@ -41,6 +32,30 @@ fn every_reply_matches_the_fixture_of_each_version() {
         assert_eq!(older.len(), state.answers.len() - fewer);
         assert!(older.iter().all(|(id, answer)| state.answers.get(id) == Some(answer)));
     }
+}
+
+#[test]
+fn rejections_of_key_commands_match_the_fixture_of_version_8() {
+    let refused = [
+        KeyRejection::NoSuchKey("web".parse().unwrap()),
+        KeyRejection::NameTaken("web".parse().unwrap()),
+        KeyRejection::Known,
+        KeyRejection::TooMany(4096),
+        KeyRejection::Rights("a rule".into()),
+        KeyRejection::NotEnrolled(ids::node(3)),
+        KeyRejection::NoClusterKey,
+        KeyRejection::OtherKeys(ids::node(3)),
+    ];
+    assert_written_as("answers-v8.bin", &storing(Level(3), refused.map(|why| Err(why.into())).into()));
+}
+
+fn storing(level: Level, replies: Vec<Reply>) -> State {
+    let mut state = State { level, ..State::default() };
+    for (number, reply) in (0..).zip(replies) {
+        let answer = Answer { until: LogTime(60_000 + number), fingerprint: number, reply };
+        state.remember_answer(ids::request(number), answer);
+    }
+    state
 }
 
 fn replies() -> Vec<Reply> {
@@ -181,6 +196,7 @@ fn rejection(rejection: &Rejection) -> usize {
         Rejection::TooOld(_) => 46,
         Rejection::MembersChanged => 47,
         Rejection::Denied(_) => 48,
+        // Since version 8, which has a fixture of its own.
         Rejection::Key(_) => 49,
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{ids, script};
+use crate::access::{Grant, KeyKind, Right, Rights};
 use crate::archive::{Archive, Object, Policy, Reach};
 use crate::digest::Digest;
 use crate::lease::Lease;
@@ -13,7 +14,7 @@ use crate::meta::apply::Position;
 use crate::meta::command::{Command, Commit, Entry, Finding, Request, Scope, Source, Stamp};
 use crate::meta::invariant::violations;
 use crate::meta::snapshot::SnapshotError;
-use crate::meta::state::{Origin, Phase, State};
+use crate::meta::state::{Access, Origin, Phase, State};
 use crate::node::Role;
 use crate::segment::{Ack, CopyState, Epoch, Kind, Receipt, Version};
 use crate::time::{LogTime, WallTime};
@@ -31,7 +32,7 @@ fn the_snapshot_of_version_7_is_written_and_read() {
 /// Written since 0.2.0, once the cluster's level has been raised.
 #[test]
 fn the_snapshot_of_version_8_is_written_and_read() {
-    assert_written_as("snapshot-v8.bin", &State { level: Level(3), ..state() });
+    assert_written_as("snapshot-v8.bin", &with_keys());
 }
 
 #[test]
@@ -43,7 +44,7 @@ fn a_snapshot_of_a_higher_level_is_refused_with_the_release_to_install() {
 }
 
 #[track_caller]
-fn assert_written_as(fixture: &str, state: &State) {
+pub(super) fn assert_written_as(fixture: &str, state: &State) {
     let written: Vec<u8> = state.records().flat_map(Result::unwrap).collect();
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(fixture);
     if std::env::var_os("UPDATE_FIXTURE").is_some() {
@@ -101,7 +102,7 @@ fn the_snapshot_of_version_1_is_read() {
 
 #[test]
 fn snapshot_with_a_duplicate_record_is_rejected() {
-    let records: Vec<_> = state().records().map(Result::unwrap).collect();
+    let records: Vec<_> = with_keys().records().map(Result::unwrap).collect();
     let (end, items) = records.split_last().unwrap();
     assert!(State::read(&mut &records.concat()[..]).is_ok());
     for again in &items[1..] {
@@ -110,7 +111,37 @@ fn snapshot_with_a_duplicate_record_is_rejected() {
     }
 }
 
-/// Returns a state with every kind of record and most of their possible contents.
+/// Returns the sample state as a closed cluster, with every kind of key and every right.
+pub(super) fn with_keys() -> State {
+    let grant = |name: &str, rights, span: Option<Duration>, kind| Grant {
+        name: name.parse().unwrap(),
+        rights,
+        pin: ids::key('x', 1),
+        span,
+        expires: span.map(|span| LogTime(7).after(span)),
+        kind,
+    };
+    let all = Rights { may: Right::ALL.into(), on: [].into() };
+    let web =
+        Rights { may: [Right::Load, Right::Save].into(), on: ["db", "web"].map(|on| on.parse().unwrap()).into() };
+    let hour = Some(Duration::from_secs(3600));
+    let grants = [
+        grant("admin", all, None, KeyKind::Regular),
+        grant("web", web.clone(), hour, KeyKind::Regular),
+        grant("web", web, hour, KeyKind::Replaced),
+        grant("fresh", Rights::to_join(), hour, KeyKind::Invitation),
+        grant("used", Rights::to_join(), hour, KeyKind::Used(ids::incarnation(3))),
+    ];
+    let access = Access {
+        is_closed: true,
+        cluster_key: Some(ids::key('x', 2)),
+        nodes: (1..=4).map(|number| (ids::node(number), ids::node_keys(number))).collect(),
+        grants: (1..).zip(grants).map(|(number, grant)| (ids::key('p', number), Arc::new(grant))).collect(),
+    };
+    State { level: Level(3), access, ..state() }
+}
+
+/// Returns a state with every kind of record of version 7 and most of their possible contents.
 pub(super) fn state() -> State {
     State { floor: Epoch(5), ..before_floors() }
 }

@@ -13,7 +13,7 @@ use crate::meta::apply::Position;
 use crate::meta::backup::{BACKUP_KIND, Backup, BackupError, READMIT_BYTES, RestoreStep};
 use crate::meta::command::{Command, Entry, Rejection, Reply, Stamp};
 use crate::meta::invariant::{broken, violations};
-use crate::meta::state::{Phase, State};
+use crate::meta::state::{Access, Phase, State};
 use crate::node::Role;
 use crate::record;
 use crate::segment::{Epoch, Version, VersionRecord};
@@ -67,6 +67,26 @@ fn the_backup_of_version_1_is_written_and_read() {
     let kept = std::fs::read(&path).unwrap();
     assert_eq!(Backup::read(&mut &kept[..]).unwrap(), backup);
     assert!(kept == bytes(&backup), "the encoding of the backup has changed");
+}
+
+#[test]
+fn backup_of_an_open_cluster_without_keys_of_clients_is_written_as_version_7() {
+    let closed = fixture::with_keys();
+    let access = Access { is_closed: false, grants: Default::default(), ..closed.access.clone() };
+    let backup = Backup { taken: WallTime(1_700_000_000_000), state: State { access, ..closed } };
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1-of-7.bin");
+    assert!(bytes(&backup) == std::fs::read(path).unwrap(), "release 0.1.0 cannot read the backup");
+}
+
+#[test]
+fn backup_keeps_the_keys_if_the_cluster_is_closed_or_a_client_has_one() {
+    let both = fixture::with_keys();
+    let open = Access { is_closed: false, ..both.access.clone() };
+    let without_clients = Access { grants: Default::default(), ..both.access.clone() };
+    for access in [both.access.clone(), open, without_clients] {
+        let backup = Backup { taken: WallTime(1), state: State { access, ..both.clone() } };
+        assert_eq!(Backup::read(&mut &bytes(&backup)[..]).unwrap(), backup);
+    }
 }
 
 #[test]

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_store::access::{Grant, KeyKind, NodeKeys, PublicKey, Right, Rights, Who};
 use cairn_store::archive::{Archive, Object, ObjectReceipt, Policy, Reach};
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId, TierId};
 use cairn_store::level::Level;
-use cairn_store::meta::{Commit, Finding, Request, Scope, Source};
+use cairn_store::meta::{AccessCommand, Commit, Finding, NewKey, Request, Scope, Source};
 use cairn_store::node::{Profile, Role};
 use cairn_store::segment::{Ack, CopyState, Epoch, Kind, Receipt, Registration, Segment, Version, VersionRecord};
 use codeq::{Decode, Encode};
@@ -28,11 +29,67 @@ fn commands_since_0_2_0_match_their_fixture() {
         _ => None,
     });
     let (incarnation, profile) = joined.unwrap();
-    let admit = Command::Admit { incarnation, profile, supports: Level(3), keys: None };
-    assert_written_as(
-        "log-commands-0.2.0.bin",
-        vec![admit, Command::Raise { level: Level(3), members: members.into() }],
+    let admit = |keys| Command::Admit { incarnation, profile: profile.clone(), supports: Level(3), keys };
+    let mut all =
+        vec![admit(None), admit(Some(NODE_KEYS)), Command::Raise { level: Level(3), members: members.into() }];
+    let callers =
+        [Who::Anonymous, Who::Key(PublicKey([4; 32])), Who::Operator(NodeId(1)), Who::Application(NodeId(300))];
+    all.extend(
+        callers.map(|who| Command::As { who, command: Box::new(Command::Mark { node: NodeId(2), up: true }) }),
     );
+    all.extend(access_commands().into_iter().map(Command::Access));
+    all.push(Command::Access(AccessCommand::Close).by(Who::Operator(NodeId(1))));
+    assert_written_as("log-commands-0.2.0.bin", all);
+}
+
+const NODE_KEYS: NodeKeys =
+    NodeKeys { member: PublicKey([1; 32]), operator: PublicKey([2; 32]), application: PublicKey([3; 32]) };
+
+/// Returns every command that changes keys, with every variant of the enums that it contains.
+fn access_commands() -> Vec<AccessCommand> {
+    let incarnation = Incarnation(Uuid::from_u128(2));
+    let request = Request { id: RequestId(Uuid::from_u128(5)), until: LogTime(60_000) };
+    let (public, pin) = (PublicKey([4; 32]), PublicKey([5; 32]));
+    let span = Some(Duration::from_millis(3_600_500));
+    let name = || "web".parse().unwrap();
+    let key = |span| NewKey { name: name(), public, pin, span };
+    let rights = || Rights { may: Right::ALL.into(), on: ["app/web".parse().unwrap(), "db".parse().unwrap()].into() };
+    let grant =
+        |kind| (public, Grant { name: name(), rights: rights(), pin, span, expires: Some(LogTime(70_000)), kind });
+    let kinds = [KeyKind::Regular, KeyKind::Replaced, KeyKind::Invitation, KeyKind::Used(incarnation)];
+    let source = Source { cluster: ClusterId(Uuid::from_u128(9)), revision: 70_000 };
+    let all = vec![
+        AccessCommand::Begin { keys: NODE_KEYS, cluster_key: pin, invitation: None },
+        AccessCommand::Begin { keys: NODE_KEYS, cluster_key: pin, invitation: Some(public) },
+        AccessCommand::Enroll { node: NodeId(2), incarnation, keys: NODE_KEYS },
+        AccessCommand::FirstKey(pin),
+        AccessCommand::Rotate { request, key: pin },
+        AccessCommand::Grant { request, key: key(None), rights: rights(), is_invitation: false },
+        AccessCommand::Grant { request, key: key(span), rights: Rights::to_join(), is_invitation: true },
+        AccessCommand::Renew { request, key: key(span), grace: Duration::from_millis(2500) },
+        AccessCommand::Revoke { request, name: name() },
+        AccessCommand::Close,
+        AccessCommand::Restore { source, time: LogTime(50_000), grants: kinds.map(grant).into() },
+    ];
+    let mut numbers: Vec<_> = all.iter().map(access_number).collect();
+    numbers.dedup();
+    assert_eq!(numbers, (0..numbers.len()).collect::<Vec<_>>(), "every command appears, in order");
+    all
+}
+
+/// The match is exhaustive, so a new command fails to compile until it is added to these tests.
+fn access_number(command: &AccessCommand) -> usize {
+    match command {
+        AccessCommand::Begin { .. } => 0,
+        AccessCommand::Enroll { .. } => 1,
+        AccessCommand::FirstKey(_) => 2,
+        AccessCommand::Rotate { .. } => 3,
+        AccessCommand::Grant { .. } => 4,
+        AccessCommand::Renew { .. } => 5,
+        AccessCommand::Revoke { .. } => 6,
+        AccessCommand::Close => 7,
+        AccessCommand::Restore { .. } => 8,
+    }
 }
 
 /// `UPDATE_FIXTURE=1` rewrites the fixture. Use it only for a format that has not been released.
