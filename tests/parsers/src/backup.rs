@@ -2,6 +2,7 @@
 
 use cairn_store::meta::{Backup, RestoreStep, State};
 
+use crate::snapshot::STATE_V8;
 use crate::{crc, named};
 
 /// Fixture from the store's tests, with every kind of record.
@@ -16,7 +17,11 @@ pub fn run(bytes: &[u8]) {
 fn read(bytes: &[u8]) {
     let Ok(backup) = Backup::read(&mut &bytes[..]) else { return };
     let written: Vec<u8> = backup.records().flat_map(|record| record.expect("a decoded backup encodes")).collect();
-    assert_eq!(Backup::read(&mut &written[..]).expect("an encoded backup decodes"), backup);
+    let access = &backup.state.access;
+    // An open cluster whose clients have no keys writes the format of 0.1.0.
+    let expected = if access.is_closed || !access.grants.is_empty() { backup.clone() } else { backup.without_keys() };
+    assert_eq!(Backup::read(&mut &written[..]).expect("an encoded backup decodes"), expected);
+    assert!(backup.key_batches().all(|batch| !batch.is_empty()));
     // Restoring any backup yields a `Begin` step, the segments, and an `End` step.
     let steps: Vec<RestoreStep> = backup.steps().expect("a decoded backup has a cluster id").collect();
     assert!(matches!(steps.first(), Some(RestoreStep::Begin { .. })));
@@ -29,9 +34,11 @@ fn read(bytes: &[u8]) {
     assert_eq!(segments.sum::<usize>(), with_versions.count());
 }
 
-/// Returns a backup with every kind of record, and one that belongs to no cluster.
+/// Returns a backup with every kind of record, one with keys, and one that belongs to no cluster.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let nobody = Backup { taken: Default::default(), state: State::default() };
     let nobody: Vec<u8> = nobody.records().flat_map(Result::unwrap).collect();
-    named([("everything", BACKUP_V1.to_vec()), ("nobody", nobody)])
+    let keys = Backup { taken: Default::default(), state: State::read(&mut &STATE_V8[..]).unwrap() };
+    let keys: Vec<u8> = keys.records().flat_map(Result::unwrap).collect();
+    named([("everything", BACKUP_V1.to_vec()), ("keys", keys), ("nobody", nobody)])
 }

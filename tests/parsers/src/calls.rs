@@ -4,18 +4,24 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bincode::Options;
-use cairn_client::api::json::{CairnJsonRequest, CairnJsonResponse, Call, Join};
+use cairn_client::api::access::{
+    Access, AccessReport, AddKey, Close, IsClosed, Issued, KeyInfo, NodeAccess, RemoveKey, RenewKey, RestoreKeys,
+    Rotate, ShowAccess,
+};
+use cairn_client::api::json::{CairnJsonRequest, CairnJsonResponse, Call, FinishUpgrade, Join, ShowUpgrade};
 use cairn_client::api::{
     CairnRequest, CairnResponse, Code, Error, FRAME_BYTES_MAX, JoinRequest, LoadRequest, Progress, SaveRequest,
     WatchRequest,
 };
 use cairn_client::codec;
+use cairn_client::key::Secret;
 use cairn_node::raft::message::{AppendRequest, VoteRequest};
 use cairn_node::raft::rpc::{self, NotNow, PeerRequest, PeerResponse, Stopped};
 use cairn_node::raft::types::Vote;
+use cairn_store::access::{Grant, PublicKey, Who};
 use cairn_store::archive::Policy;
-use cairn_store::id::{CopyId, Incarnation, RequestId};
-use cairn_store::meta::Command;
+use cairn_store::id::{ClusterId, CopyId, Incarnation, RequestId};
+use cairn_store::meta::{Command, Source};
 use cairn_store::node::{Profile, Role};
 use cairn_store::segment::{Ack, Kind, Version};
 use cairn_store::time::LogTime;
@@ -23,9 +29,11 @@ use futures::StreamExt;
 use futures::executor::block_on;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tarpc::{ClientMessage, Request, Response};
 use uuid::Uuid;
 
+use crate::log::{NODE_KEYS, key_commands, sample_grant};
 use crate::{assert_round_trip, named};
 
 /// Parses `bytes` as requests and replies of the public service. Both nodes and clients must treat these as
@@ -36,16 +44,47 @@ pub fn client(bytes: &[u8]) {
     json(bytes);
 }
 
-/// Parses `bytes` as the JSON requests that were added in 0.2.0.
+/// Parses `bytes` as the JSON requests and replies that were added in 0.2.0.
 fn json(bytes: &[u8]) {
-    let stream = tokio::io::join(bytes, tokio::io::sink());
-    let messages = codec::json::<_, ClientMessage<CairnJsonRequest>, Response<CairnJsonResponse>>(stream);
-    let mut messages = pin!(messages);
-    while let Some(Ok(message)) = block_on(messages.next()) {
+    let stream = || tokio::io::join(bytes, tokio::io::sink());
+    let mut requests = pin!(codec::json::<_, ClientMessage<CairnJsonRequest>, Response<CairnJsonResponse>>(stream()));
+    while let Some(Ok(message)) = block_on(requests.next()) {
         if let ClientMessage::Request(Request { message: CairnJsonRequest::Call { request, .. }, .. }) = message {
-            let _ = serde_json::from_value::<Join>(request);
+            document(&request);
         }
     }
+    let mut replies = pin!(codec::json::<_, Response<CairnJsonResponse>, ClientMessage<CairnJsonRequest>>(stream()));
+    while let Some(Ok(response)) = block_on(replies.next()) {
+        if let Ok(CairnJsonResponse::Call(Ok(reply))) = response.message {
+            document(&reply);
+        }
+    }
+}
+
+/// Parses a JSON document as each request and its reply, so that the fuzzer need not guess the request's name.
+fn document(value: &Value) {
+    fn call<C: Call>(value: &Value) {
+        assert_json_round_trip::<C>(value);
+        assert_json_round_trip::<C::Reply>(value);
+    }
+    call::<Join>(value);
+    call::<ShowUpgrade>(value);
+    call::<FinishUpgrade>(value);
+    call::<AddKey>(value);
+    call::<RenewKey>(value);
+    call::<RemoveKey>(value);
+    call::<ShowAccess>(value);
+    call::<Close>(value);
+    call::<Rotate>(value);
+    call::<RestoreKeys>(value);
+    call::<IsClosed>(value);
+}
+
+fn assert_json_round_trip<T: Serialize + DeserializeOwned>(value: &Value) {
+    let Ok(parsed) = serde_json::from_value::<T>(value.clone()) else { return };
+    let written = serde_json::to_value(parsed).expect("a decoded value encodes");
+    let again: T = serde_json::from_value(written.clone()).expect("an encoded value decodes");
+    assert_eq!(serde_json::to_value(again).ok(), Some(written), "the value changed in a round trip");
 }
 
 /// Parses `bytes` as requests and replies between members.
@@ -119,17 +158,6 @@ pub fn client_seeds() -> Vec<(String, Vec<u8>)> {
         labels: [("app".to_owned(), "postgres".to_owned())].into(),
         archive: Some(Policy::Every(3)),
     };
-    let load = LoadRequest {
-        request: id,
-        wait,
-        name: name(),
-        version: Some(Version(4)),
-        on: Some("n2".parse().unwrap()),
-        claim: true,
-        lease: Some(Duration::from_secs(5)),
-        stale: false,
-        from_tier: true,
-    };
     let address = |port: u16| format!("127.0.0.1:{port}");
     let profile = Profile {
         name: "n1".parse().unwrap(),
@@ -144,26 +172,76 @@ pub fn client_seeds() -> Vec<(String, Vec<u8>)> {
     let watch = WatchRequest { prefix: "app/".into(), from: Some(3), cluster: None, wait };
     let refused = Error::new(Code::Conflict, "the name is taken").hint("use another one");
     let hello = request(CairnRequest::Hello {});
-    named([
+    let json_join = |keys| json_request(&Join::new(join.incarnation, join.profile.clone(), keys, wait));
+    let seeds = named([
         ("hello", hello.clone()),
-        ("json", framed(&serde_json::to_vec(&json_join(join.clone())).unwrap())),
+        ("json", json_join(None)),
+        ("join-with-keys", json_join(Some(NODE_KEYS))),
         ("two-frames", [framed(&hello), framed(&hello)].concat()),
         ("save", request(CairnRequest::Save { request: save })),
-        ("load", request(CairnRequest::Load { request: load })),
+        ("load", request(CairnRequest::Load { request: load_request() })),
         ("join", request(CairnRequest::Join { request: join })),
         ("watch", request(CairnRequest::Watch { request: watch })),
         ("show", request(CairnRequest::Show { name: name(), wait })),
         ("running", response(CairnResponse::Save(Ok(Progress::Running { done: 1, total: 2, steps: 3 })))),
         ("refused", response(CairnResponse::Load(Err(refused)))),
         ("nodes", response(CairnResponse::Nodes(Ok(Vec::new())))),
+    ]);
+    [seeds, key_seeds()].concat()
+}
+
+fn load_request() -> LoadRequest {
+    LoadRequest {
+        request: RequestId(Uuid::from_u128(3)),
+        wait: Duration::from_secs(30),
+        name: "app/state".parse().unwrap(),
+        version: Some(Version(4)),
+        on: Some("n2".parse().unwrap()),
+        claim: true,
+        lease: Some(Duration::from_secs(5)),
+        stale: false,
+        from_tier: true,
+    }
+}
+
+fn json_request<C: Call>(call: &C) -> Vec<u8> {
+    let message = CairnJsonRequest::Call { name: C::NAME.into(), request: serde_json::to_value(call).unwrap() };
+    let request = ClientMessage::Request(Request { context: rpc::context(), id: 7, message });
+    framed(&serde_json::to_vec(&request).unwrap())
+}
+
+fn json_response<C: Call>(reply: &C::Reply) -> Vec<u8> {
+    let message = Ok(CairnJsonResponse::Call(Ok(serde_json::to_value(reply).unwrap())));
+    framed(&serde_json::to_vec(&Response { request_id: 7, message }).unwrap())
+}
+
+/// Returns the JSON requests that concern keys, and their replies.
+fn key_seeds() -> Vec<(String, Vec<u8>)> {
+    let request = RequestId(Uuid::from_u128(3));
+    let wait = Duration::from_secs(30);
+    let (key, grant) = sample_grant();
+    let Grant { name, rights, pin, span, .. } = grant.clone();
+    let source = Source { cluster: ClusterId(Uuid::from_u128(2)), revision: 70 };
+    let info = KeyInfo { public: key, grant: grant.clone(), remaining: span };
+    let node = NodeAccess { node: "n1".parse().unwrap(), key: Some(NODE_KEYS.member), report: Some(access_report()) };
+    let access = Access { is_closed: true, cluster_key: Some(pin), nodes: vec![node], keys: vec![info.clone()] };
+    let add = AddKey { request, name: name.clone(), key, rights, span, is_invitation: false, wait };
+    named([
+        ("add-key", json_request(&add)),
+        ("renew-key", json_request(&RenewKey { request, name: name.clone(), key, span, grace: wait, wait })),
+        ("remove-key", json_request(&RemoveKey { request, name, wait })),
+        ("show-access", json_request(&ShowAccess { wait })),
+        ("close", json_request(&Close { wait })),
+        ("rotate", json_request(&Rotate { request, wait })),
+        ("restore-keys", json_request(&RestoreKeys { source, time: LogTime(7), grants: vec![(key, grant)], wait })),
+        ("is-closed", json_request(&IsClosed {})),
+        ("issued", json_response::<AddKey>(&Issued { key: info, endpoints: vec!["127.0.0.1:1".into()] })),
+        ("access", json_response::<ShowAccess>(&access)),
     ])
 }
 
-fn json_join(join: JoinRequest) -> ClientMessage<CairnJsonRequest> {
-    let JoinRequest { incarnation, profile, wait } = join;
-    let request = serde_json::to_value(Join::new(incarnation, profile, None, wait)).unwrap();
-    let message = CairnJsonRequest::Call { name: Join::NAME.into(), request };
-    ClientMessage::Request(Request { context: rpc::context(), id: 7, message })
+fn access_report() -> AccessReport {
+    AccessReport { cluster_key: Some(PublicKey([5; 32])), keyless: vec![("10.0.0.9".into(), Duration::from_secs(3))] }
 }
 
 /// Returns Raft messages and other requests and replies between members.
@@ -173,7 +251,11 @@ pub fn member_seeds() -> Vec<(String, Vec<u8>)> {
     let append = AppendRequest { vote, prev_log_id: None, entries, leader_commit: None };
     let ask = VoteRequest { vote, last_log_id: None, leadership_transfer: false };
     let copy = CopyId(Uuid::from_u128(2));
-    named([
+    let who = Who::Key(sample_grant().0);
+    let proposals = key_commands().into_iter();
+    let proposals =
+        proposals.map(|(name, command)| (format!("propose-{name}"), request(PeerRequest::Propose { command })));
+    let seeds = named([
         ("append", request(PeerRequest::Append { request: append })),
         ("vote", request(PeerRequest::Vote { request: ask })),
         ("propose", request(PeerRequest::Propose { command: Command::Tick })),
@@ -182,5 +264,11 @@ pub fn member_seeds() -> Vec<(String, Vec<u8>)> {
         ("stopped", response(PeerResponse::Append(Err(Stopped("a full disk".into()))))),
         ("not-now", response(PeerResponse::Propose(Err(NotNow::Unsure)))),
         ("heard", response(PeerResponse::Heard(Ok(vec![(cairn_store::id::NodeId(1), 5)])))),
-    ])
+        ("load-for", request(PeerRequest::LoadFor { who, request: load_request() })),
+        ("cluster-secrets", request(PeerRequest::ClusterSecrets {})),
+        ("secrets", response(PeerResponse::ClusterSecrets(vec![Secret([1; 32]), Secret([2; 32])]))),
+        ("access-report", request(PeerRequest::AccessReport {})),
+        ("reported", response(PeerResponse::AccessReport(access_report()))),
+    ]);
+    seeds.into_iter().chain(proposals).collect()
 }

@@ -8,6 +8,7 @@
 //! - [`calls`]: tarpc messages of clients and members;
 //! - [`toc`]: a copy's block table; [`snapshot`], [`backup`]: the replicated state; [`log`]: the Raft log on disk;
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
+//! - [`key`]: key files and tokens; [`keyring`]: a node's secret keys;
 //! - [`status`]: the status file of a failover agent;
 //! - [`tier`]: keys, manifests and the marker object in global storage;
 //! - [`tree`]: unpacking a directory from a tar stream;
@@ -26,6 +27,8 @@ pub mod config;
 mod crc;
 pub mod frames;
 pub mod identity;
+pub mod key;
+pub mod keyring;
 pub mod log;
 pub mod names;
 pub mod snapshot;
@@ -60,7 +63,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: [Target; 16] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
@@ -75,6 +78,8 @@ pub const TARGETS: [Target; 14] = [
     Target { name: "status", run: status::run, seeds: status::seeds },
     Target { name: "identity", run: identity::run, seeds: identity::seeds },
     Target { name: "tier", run: tier::run, seeds: tier::seeds },
+    Target { name: "key", run: key::run, seeds: key::seeds },
+    Target { name: "keyring", run: keyring::run, seeds: keyring::seeds },
 ];
 
 /// Runs the target named `target` under the memory limit. Memory that is allocated but never touched counts too.

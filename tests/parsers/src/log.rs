@@ -2,13 +2,16 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bincode::Options;
 use cairn_node::raft::log::{LogTuning, WalLog};
 use cairn_node::raft::types::{AppEntry, LogEntry, LogId, Peer, Types, Vote};
+use cairn_store::access::{Grant, KeyKind, NodeKeys, PublicKey, Right, Rights, Who};
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};
-use cairn_store::meta::{Command, Commit, Entry, Request, Stamp};
+use cairn_store::level::Level;
+use cairn_store::meta::{AccessCommand, Command, Commit, Entry, NewKey, Request, Source, Stamp};
 use cairn_store::node::{Profile, Role};
 use cairn_store::record;
 use cairn_store::segment::{Ack, Epoch, Kind, Receipt, Version};
@@ -120,7 +123,70 @@ fn append(log: &mut WalLog, entries: Vec<LogEntry>) {
 pub fn entry_seeds() -> Vec<(String, Vec<u8>)> {
     let carried = |entry: LogEntry| record::bincode_options().serialize(&entry.payload).unwrap();
     let numbered = (0..).zip(entries());
-    numbered.map(|(number, entry)| (format!("entry-{number}"), carried(entry))).collect()
+    let keys = key_commands().into_iter().map(|(name, command)| {
+        let payload = EntryPayload::Normal(AppEntry(Entry { stamp: Stamp::default(), at: WallTime(1), command }));
+        (name.to_owned(), carried(LogEntry { log_id: id(1, 1), payload }))
+    });
+    numbered.map(|(number, entry)| (format!("entry-{number}"), carried(entry))).chain(keys).collect()
+}
+
+/// The keys of a node.
+pub(crate) const NODE_KEYS: NodeKeys =
+    NodeKeys { member: PublicKey([1; 32]), operator: PublicKey([2; 32]), application: PublicKey([3; 32]) };
+
+/// Returns a client's key that is limited to a name and has a lifetime.
+pub(crate) fn sample_grant() -> (PublicKey, Grant) {
+    let grant = Grant {
+        name: "web".parse().unwrap(),
+        rights: Rights { may: [Right::Load, Right::Save].into(), on: ["app/web".parse().unwrap()].into() },
+        pin: PublicKey([5; 32]),
+        span: Some(Duration::from_secs(3600)),
+        expires: Some(LogTime(3_600_000)),
+        kind: KeyKind::Regular,
+    };
+    (PublicKey([4; 32]), grant)
+}
+
+/// Returns each command that concerns keys, and each kind of caller.
+pub(crate) fn key_commands() -> Vec<(&'static str, Command)> {
+    let (public, grant) = sample_grant();
+    let Grant { name, rights, pin, span, .. } = grant.clone();
+    let key = NewKey { name: name.clone(), public, pin, span };
+    let (node, incarnation) = (NodeId(1), Incarnation(Uuid::from_u128(1)));
+    let request = Request { id: RequestId(Uuid::from_u128(6)), until: LogTime(60_000) };
+    let source = Source { cluster: ClusterId(Uuid::from_u128(2)), revision: 70 };
+    let admit = Command::Admit { incarnation, profile: profile(), supports: Level::KEYS, keys: Some(NODE_KEYS) };
+    let release = Command::Release { request, segment: SegmentId(Uuid::from_u128(5)), epoch: Epoch(1) };
+    let by_operator = |command| Command::Access(command).by(Who::Operator(node));
+    let begin = AccessCommand::Begin { keys: NODE_KEYS, cluster_key: pin, invitation: Some(public) };
+    vec![
+        ("as-key", admit.by(Who::Key(public))),
+        ("as-application", release.by(Who::Application(node))),
+        ("begin", Command::Access(begin)),
+        ("enroll", Command::Access(AccessCommand::Enroll { node, incarnation, keys: NODE_KEYS })),
+        ("first-key", Command::Access(AccessCommand::FirstKey(pin))),
+        ("rotate", by_operator(AccessCommand::Rotate { request, key: pin })),
+        ("grant", by_operator(AccessCommand::Grant { request, key: key.clone(), rights, is_invitation: false })),
+        ("renew-key", by_operator(AccessCommand::Renew { request, key, grace: Duration::from_secs(60) })),
+        ("revoke", by_operator(AccessCommand::Revoke { request, name })),
+        ("close", by_operator(AccessCommand::Close)),
+        (
+            "restore-keys",
+            by_operator(AccessCommand::Restore { source, time: LogTime(7), grants: vec![(public, grant)] }),
+        ),
+    ]
+}
+
+fn profile() -> Profile {
+    Profile {
+        name: "n1".parse().unwrap(),
+        role: Role::Executor,
+        zone: "a".into(),
+        rpc: "127.0.0.1:1".into(),
+        data: "127.0.0.1:2".into(),
+        http: "127.0.0.1:3".into(),
+        capacity: 1 << 40,
+    }
 }
 
 fn id(term: u64, index: u64) -> LogId {
@@ -133,15 +199,6 @@ pub(crate) fn entries() -> Vec<LogEntry> {
     let request = |number| Request { id: RequestId(uuid(number)), until: LogTime(60_000) };
     let peer = Peer { rpc: "127.0.0.1:1".into(), data: "127.0.0.1:2".into(), incarnation: Some(incarnation) };
     let membership = Membership::new(vec![[1].into_iter().collect()], std::collections::BTreeMap::from([(1, peer)]));
-    let profile = Profile {
-        name: "n1".parse().unwrap(),
-        role: Role::Executor,
-        zone: "a".into(),
-        rpc: "127.0.0.1:1".into(),
-        data: "127.0.0.1:2".into(),
-        http: "127.0.0.1:3".into(),
-        capacity: 1 << 40,
-    };
     let segment = SegmentId(uuid(5));
     let register = Command::Register {
         request: request(6),
@@ -165,7 +222,7 @@ pub(crate) fn entries() -> Vec<LogEntry> {
         labels: [("app".to_owned(), "postgres".to_owned())].into(),
     };
     let commands = [
-        Command::Found { cluster: ClusterId(uuid(2)), incarnation, profile },
+        Command::Found { cluster: ClusterId(uuid(2)), incarnation, profile: profile() },
         Command::Tick,
         register,
         Command::Commit { request: request(8), commit },

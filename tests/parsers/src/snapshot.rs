@@ -11,9 +11,10 @@ use openraft::type_config::alias::StoredMembershipOf;
 
 use crate::{crc, named};
 
-/// The oldest and the newest fixture from the store's tests, with every kind of record.
+/// The oldest and the two newest fixtures from the store's tests, with every kind of record.
 const STATE_V1: &[u8] = include_bytes!("../../../store/fixtures/snapshot-v1.bin");
 const STATE_V7: &[u8] = include_bytes!("../../../store/fixtures/snapshot-v7.bin");
+pub(crate) const STATE_V8: &[u8] = include_bytes!("../../../store/fixtures/snapshot-v8.bin");
 
 /// Parses `bytes` as a snapshot file and as bare state records, both unchanged and with corrected checksums.
 pub fn run(bytes: &[u8]) {
@@ -65,6 +66,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("empty", empty.clone()),
         ("state", STATE_V1.to_vec()),
         ("state-v7", STATE_V7.to_vec()),
+        ("state-v8", STATE_V8.to_vec()),
         ("empty-file", [place(None), empty].concat()),
         ("file", [place(applied), STATE_V1.to_vec()].concat()),
     ])

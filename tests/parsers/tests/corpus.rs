@@ -44,6 +44,7 @@ fn corpus_contains_every_seed() {
         for (name, bytes) in (target.seeds)() {
             let path = corpus().join(target.name).join(format!("seed-{name}"));
             if std::env::var_os("UPDATE").is_some() && !path.exists() {
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
                 fs::write(&path, bytes).unwrap();
             }
             assert!(path.exists(), "{} is missing: run with UPDATE=1 to create it", path.display());
