@@ -1,18 +1,23 @@
 //! `cairn bench`: its output, its usage errors and its clean-up. No test asserts a minimum speed.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use cairn_client::key::{Key, Secret};
+use cairn_store::access::PublicKey;
 use cairn_tests::cluster::gone;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, skipped};
+use cairn_tests::{Cluster, Run, bins, ports, skipped};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// Returns a benchmark command that starts its own nodes and works in `dir`.
+/// Returns a benchmark command that starts its own nodes and works in `dir`. It must ignore its `CAIRN_KEY`, which
+/// names a missing file.
 fn standalone(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(bins::cairn());
+    command.env("CAIRN_KEY", dir.join("missing.key"));
     command.env_remove("CAIRN_ENDPOINTS").arg("bench").args(args).arg("--dir").arg(dir).stdin(Stdio::null());
     command
 }
@@ -54,7 +59,7 @@ fn save_and_load_benchmarks_start_their_own_nodes_and_clean_up() {
         let report = Run::of(&mut standalone(dir.path(), &args)).expect(0).json();
         assert_eq!((&report["bench"], &report["copies"]), (&bench.into(), &copies.into()));
         assert_eq!((&report["size_bytes"], &report["runs"]), (&(1 << 20).into(), &1.into()));
-        assert_eq!(report["worth_keeping"], false);
+        assert_eq!((&report["worth_keeping"], &report["closed"]), (&false.into(), &true.into()));
         let took = format!("{bench}_ms");
         let cpu = ["cpu_seconds_per_gb_and_copy", "limit_cpu_seconds_per_gb_and_copy"];
         assert_figures(&report, &[&took, "limit_ms", cpu[0], cpu[1]], &["limit_ratio", "peak_bytes"]);
@@ -63,6 +68,29 @@ fn save_and_load_benchmarks_start_their_own_nodes_and_clean_up() {
         }
         assert_eq!(entries(dir.path()), Vec::<PathBuf>::new());
     }
+}
+
+#[test]
+fn handshake_benchmark_runs_on_a_closed_cluster_unless_open_is_given() {
+    let dir = tempfile::tempdir().unwrap();
+    for (flags, is_closed) in [(&[][..], true), (&["--open"][..], false)] {
+        let args = ["handshake", "--clients", "2", "--seconds", "1", "-o", "json"];
+        let report = Run::of(standalone(dir.path(), &args).args(flags)).expect(0).json();
+        assert_eq!((&report["bench"], &report["closed"]), (&"handshake".into(), &is_closed.into()));
+        assert_figures(&report, &["handshakes_per_second", "p50_ms", "p99_ms"], &["clients", "seconds", "runs"]);
+        assert_eq!(entries(dir.path()), Vec::<PathBuf>::new());
+    }
+}
+
+#[test]
+fn endpoints_in_a_key_file_do_not_select_the_cluster() {
+    let (dir, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let endpoints = vec![format!("127.0.0.1:{}", ports::reserve(1).start)];
+    let file = keys.path().join("other.key");
+    fs::write(&file, Key { secret: Secret([1; 32]), cluster: PublicKey([2; 32]), endpoints }.to_line()).unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+    let mut bench = standalone(dir.path(), &["handshake", "--clients", "1", "--seconds", "1", "-o", "json"]);
+    assert_eq!(Run::of(bench.env("CAIRN_KEY", file)).expect(0).json()["closed"], true);
 }
 
 #[test]
@@ -189,6 +217,7 @@ fn invalid_arguments_are_a_usage_error() {
         &["meta", "--size", "1MiB"],
         &["memory", "--runs", "2"],
         &["shaped", "--rate", "1000"],
+        &["handshake", "--clients", "0"],
         &[],
     ] {
         Run::of(&mut standalone(dir.path(), args)).expect(2);
@@ -199,9 +228,9 @@ fn invalid_arguments_are_a_usage_error() {
 }
 
 /// Starts a long-running benchmark and returns it with the process ids of its nodes.
-fn start_long_run(dir: &Path) -> (Child, Vec<i32>) {
+fn start_long_run(dir: &Path, flags: &[&str]) -> (Child, Vec<i32>) {
     let mut bench = standalone(dir, &["small", "--seconds", "600", "--runs", "1", "-o", "json"]);
-    let bench = bench.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let bench = bench.args(flags).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let pids = until("the benchmark is running", || {
         let work_dir = entries(dir).pop()?;
         // The benchmark has started writing to the spools.
@@ -215,10 +244,27 @@ fn start_long_run(dir: &Path) -> (Child, Vec<i32>) {
     (bench, pids)
 }
 
+/// A client that used the nodes' local keys would go on working.
+#[test]
+fn open_benchmark_is_denied_once_its_cluster_is_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut bench, _) = start_long_run(dir.path(), &["--open", "--clients", "1"]);
+    let record = fs::read_to_string(entries(dir.path())[0].join("cluster/cluster.json")).unwrap();
+    let record: Value = serde_json::from_str(&record).unwrap();
+    let mut close = Command::new(bins::cairn());
+    close.args(["access", "close", "--yes", "--endpoint", record["nodes"][0]["endpoint"].as_str().unwrap()]);
+    // Closing fails until every node has a key.
+    until("the benchmark has ended", || {
+        Run::of(close.env_remove("CAIRN_KEY"));
+        bench.try_wait().unwrap()
+    });
+    assert_eq!(Run::from(bench.wait_with_output().unwrap()).expect(8).error()["code"], "denied");
+}
+
 #[test]
 fn killing_the_benchmark_kills_its_nodes() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut bench, pids) = start_long_run(dir.path());
+    let (mut bench, pids) = start_long_run(dir.path(), &[]);
     bench.kill().unwrap();
     bench.wait().unwrap();
     until("the benchmark's nodes have exited", || pids.iter().all(|pid| gone(*pid)).then_some(()));
@@ -227,7 +273,7 @@ fn killing_the_benchmark_kills_its_nodes() {
 #[test]
 fn sigint_stops_the_benchmark_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
-    let (bench, pids) = start_long_run(dir.path());
+    let (bench, pids) = start_long_run(dir.path(), &[]);
     kill_process(Pid::from_raw(i32::try_from(bench.id()).unwrap()).unwrap(), Signal::INT).unwrap();
     let ended = Run::from(bench.wait_with_output().unwrap()).expect(130);
     assert_eq!(ended.error()["code"], "interrupted");
@@ -252,6 +298,8 @@ fn many_benchmark_runs_only_on_its_own_cluster() {
     let cluster = Cluster::start(1, 0);
     let refused = cluster.cairn("n1", ["bench", "many", "--segments", "10"]).expect(2).error();
     assert!(refused["message"].as_str().unwrap().contains("cluster that the benchmark starts"), "{refused}");
+    let refused = cluster.cairn("n1", ["bench", "handshake", "--open"]).expect(2).error();
+    assert!(refused["message"].as_str().unwrap().starts_with("--open can be used only"), "{refused}");
     assert_eq!(cluster.cairn("n1", ["cluster", "status"]).expect(0).json()["segments"], 0);
 }
 

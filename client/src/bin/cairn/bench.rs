@@ -4,9 +4,10 @@
 //!
 //! - `args`: command-line arguments; `size`: parses sizes;
 //! - `site`: the cluster under test, either a running one or a `cairnd dev` child; `scratch`: the scratch directory;
-//! - `transfer`: `bench save` and `bench load`; `small`, `meta`, `memory`, `many`, `repair`, `lead`: one benchmark
-//!   each;
+//! - `transfer`: `bench save` and `bench load`; `small`, `meta`, `memory`, `many`, `repair`, `lead`,
+//!   `handshake`: one benchmark each;
 //! - `lab`: the peers (rsync, etcd) and the rate-limited link of `bench shaped`;
+//! - `plain`: the unencrypted connections of `--open`;
 //! - `clients`: concurrent clients that repeat an operation and record its latency;
 //! - `limit`: the machine's limit for the same work;
 //! - `stats`: medians; `cpu`: resource usage of processes; `machine`: describes the host; `results`: the printed
@@ -19,6 +20,7 @@
 mod args;
 mod clients;
 mod cpu;
+mod handshake;
 mod lab;
 mod lead;
 mod limit;
@@ -26,6 +28,7 @@ mod machine;
 mod many;
 mod memory;
 mod meta;
+mod plain;
 mod program;
 mod repair;
 mod results;
@@ -57,14 +60,17 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
         return Err(site::not_own("links can be rate-limited only"));
     }
     // `shaped` runs in its own network namespace, so it cannot reach the nodes in `CAIRN_ENDPOINTS`.
-    let named = globals.named_endpoints().filter(|_| !is_shaped);
+    let named = named_endpoints(globals).filter(|_| !is_shaped);
+    let common = command.common();
+    if common.open && named.is_some() {
+        return Err(site::not_own("--open can be used only"));
+    }
     // Report missing programs before starting anything.
     let peers = Peers::find(&command)?;
     if let BenchCommand::Shaped(args) = &command {
         shaped::enter(args)?;
     }
     let stage = Stage::new();
-    let common = command.common();
     let prepared = async {
         stage.say("starting");
         match named {
@@ -76,7 +82,7 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
             None => {
                 let ground = Ground::make(common.dir.as_deref().unwrap_or(&std::env::temp_dir()))?;
                 let shape = shape(&command);
-                let site = Site::start(&ground.folder("cluster")?, &shape, globals.timeout()).await?;
+                let site = Site::start(&ground.folder("cluster")?, &shape, common.open, globals.timeout()).await?;
                 Ok((site, ground))
             }
         }
@@ -91,6 +97,7 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
     };
     stage.say("cleaning up");
     // The order matters: delete the directory only after all processes that write to it have stopped.
+    let is_closed = site.is_closed;
     let cleaned_up = site.clean_up().await;
     drop(ground);
     drop(stage);
@@ -101,8 +108,16 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
         }
         (measured, _) => measured?,
     };
-    output.print(&sheet)?;
+    output.print(&sheet.fact("closed", is_closed))?;
     cleaned_up.map(|()| 0)
+}
+
+/// Returns the endpoints of an existing cluster to measure. Those in a key file do not count, so that a key in the
+/// environment is not enough to put its cluster under load.
+fn named_endpoints(globals: &Globals) -> Option<Vec<String>> {
+    let variable = std::env::var("CAIRN_ENDPOINTS").unwrap_or_default();
+    let is_listed = variable.split(',').any(|word| !word.trim().is_empty());
+    if is_listed { globals.named_endpoints() } else { globals.flagged_endpoints() }
 }
 
 /// Returns the shape of the cluster to start for `command`.
@@ -113,6 +128,7 @@ fn shape(command: &BenchCommand) -> Shape {
         BenchCommand::Small(args) => holding(args.replicas),
         BenchCommand::Many(args) => many::shape(args),
         BenchCommand::Repair(args) => repair::shape(args),
+        BenchCommand::Handshake(_) => Shape { nodes: 1, ..Shape::default() },
         _ => Shape::default(),
     }
 }
@@ -141,5 +157,6 @@ async fn measure(
         BenchCommand::Many(args) => many::run(args, site, ground, stage).await,
         BenchCommand::Repair(args) => repair::run(args, site, ground, stage).await,
         BenchCommand::Lead(args) => lead::run(args, site, ground, stage).await,
+        BenchCommand::Handshake(args) => handshake::run(args, site, ground, stage).await,
     }
 }

@@ -65,6 +65,12 @@ pub(crate) enum BenchCommand {
     /// Uses a temporary cluster. After each kill, measures a small save through another node. During each handover,
     /// claims a name repeatedly through another node and reports the slowest claim.
     Lead(LeadArgs),
+    /// Open new connections to one node from concurrent clients.
+    ///
+    /// An operation connects over TCP, performs the TLS handshake and the greeting, and disconnects. With --open there
+    /// is no TLS handshake.
+    #[command(mut_arg("runs", |runs| runs.default_value("1")))]
+    Handshake(HandshakeArgs),
 }
 
 impl BenchCommand {
@@ -79,6 +85,7 @@ impl BenchCommand {
             Self::Many(args) => &args.common,
             Self::Repair(args) => &args.common,
             Self::Lead(args) => &args.common,
+            Self::Handshake(args) => &args.common,
         }
     }
 }
@@ -94,6 +101,9 @@ pub(crate) struct Common {
     /// Skip the comparison with rsync or etcd.
     #[arg(long)]
     pub(super) without_peers: bool,
+    /// Start an open cluster and connect to it without TLS, as a baseline for the cost of encryption.
+    #[arg(long)]
+    pub(super) open: bool,
 }
 
 /// The `--runs` option.
@@ -227,6 +237,19 @@ pub(crate) struct RepairArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LeadArgs {
+    #[command(flatten)]
+    pub(super) runs: Runs,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct HandshakeArgs {
+    /// Number of concurrent clients.
+    #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
+    pub(super) clients: u32,
+    #[command(flatten)]
+    pub(super) span: Span,
     #[command(flatten)]
     pub(super) runs: Runs,
     #[command(flatten)]

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use cairn_client::api::CairnClient;
 use cairn_client::dial::{CONNECT_MAX, Client, channel, dial};
+use cairn_client::key::KEY_VARIABLE;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::{RestoreStep, Source};
@@ -210,7 +211,8 @@ async fn join(site: &Site, dir: &Path, segments: u64) -> Result<(Running, Durati
     let begun = Instant::now();
     let mut joining = Command::new(cairnd()?.as_os_str());
     joining.arg("join").arg("--config").arg(&config).arg("--seed").args(&site.endpoints);
-    let joined = joining.stdin(Stdio::null()).output();
+    // Without the variable, the node joins with the operator key that the seeds have left on this machine.
+    let joined = joining.env_remove(KEY_VARIABLE).stdin(Stdio::null()).output();
     let joined = joined.map_err(|error| Report::internal(format!("cannot start cairnd: {error}")))?;
     if !joined.status.success() {
         let why = String::from_utf8_lossy(&joined.stderr);
@@ -223,7 +225,7 @@ async fn join(site: &Site, dir: &Path, segments: u64) -> Result<(Running, Durati
 
 /// Waits until the node has applied all committed entries, by making a linearizable look-up.
 async fn wait_until_caught_up(site: &Site, endpoint: &str, segments: u64) -> Result<(), Report> {
-    let client = Client::new(vec![endpoint.to_owned()], START_MAX.max(site.client.timeout()));
+    let client = site.client_with(vec![endpoint.to_owned()], START_MAX.max(site.client.timeout()));
     client.show(&name(segments - 1)?).await?;
     Ok(())
 }

@@ -72,7 +72,7 @@ pub(super) async fn run(args: &RepairArgs, site: &Site, ground: &Ground, stage: 
 
     ground.settle().await?;
     stage.say("repairing");
-    let watch = Client::new(others.iter().map(|node| node.endpoint.clone()).collect(), site.client.timeout());
+    let watch = site.client_with(others.iter().map(|node| node.endpoint.clone()).collect(), site.client.timeout());
     lost.kill()?;
     let (bytes, begin) = begun(&watch).await?;
     let (ended, busy) = tokio::join!(

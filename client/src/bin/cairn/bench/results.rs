@@ -37,6 +37,12 @@ impl Sheet {
         self
     }
 
+    /// Adds a parameter.
+    pub(super) fn fact(mut self, key: &'static str, value: impl Into<Value>) -> Self {
+        self.facts.push((key, value.into()));
+        self
+    }
+
     /// Records the number of runs, and whether it is enough for a result worth keeping.
     pub(super) fn runs(mut self, runs: u32) -> Self {
         self.facts.push(("runs", runs.into()));

@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_client::api::NodeInfo;
-use cairn_client::dial::Client;
+use cairn_client::dial::{Client, Connect, KeyConnect, SocketConnect};
 use cairn_client::request;
 use cairn_client::spool::Spool;
 use cairn_store::name::Name;
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
+use super::plain::PlainConnect;
 use super::program::Running;
 use super::scratch::{Ground, failed};
 use crate::daemon::find_cairnd;
@@ -71,6 +73,9 @@ struct Record {
 pub(super) struct Site {
     pub(super) client: Client,
     pub(super) endpoints: Vec<String>,
+    /// Whether the cluster refuses callers without a key.
+    pub(super) is_closed: bool,
+    connect: Arc<dyn Connect>,
     timeout: Duration,
     spool: PathBuf,
     /// The local nodes, if `cairnd dev` started them.
@@ -104,16 +109,21 @@ struct Own {
 impl Site {
     /// Connects to an existing cluster.
     pub(super) async fn running(endpoints: Vec<String>, timeout: Duration) -> Result<Self, Report> {
-        let client = Client::new(endpoints.clone(), timeout);
+        Self::reach(Arc::new(SocketConnect), endpoints, timeout).await
+    }
+
+    async fn reach(connect: Arc<dyn Connect>, endpoints: Vec<String>, timeout: Duration) -> Result<Self, Report> {
+        let client = Client::with_connect(connect.clone(), endpoints.clone(), timeout);
         let spool = client.hello().await?.spool;
+        let is_closed = client.is_closed().await?;
         // `cairnd dev` keeps the data directories and `cluster.json` in one parent directory.
         let nodes = spool.ancestors().nth(2).and_then(|dir| record_in(dir).ok()).unwrap_or_default();
         let prefix = format!("bench-{}/", Uuid::now_v7().simple());
-        Ok(Self { client, endpoints, timeout, spool, nodes, prefix, own: None })
+        Ok(Self { client, endpoints, is_closed, connect, timeout, spool, nodes, prefix, own: None })
     }
 
     /// Starts a temporary cluster with its data directories in `dir`.
-    pub(super) async fn start(dir: &Path, shape: &Shape, timeout: Duration) -> Result<Self, Report> {
+    pub(super) async fn start(dir: &Path, shape: &Shape, is_open: bool, timeout: Duration) -> Result<Self, Report> {
         let (begun, program) = (Instant::now(), find_cairnd(NO_DAEMON)?);
         let log = dir.join("dev.log");
         let errors = File::create(&log).map_err(failed("create", &log))?;
@@ -121,6 +131,9 @@ impl Site {
         dev.arg("dev").arg("--dir").arg(dir).args(["--base-port", "0", "--storage-nodes", "0"]);
         dev.args(["--nodes", &shape.nodes.to_string()]);
         dev.args(shape.set.iter().flat_map(|set| ["--set", set]));
+        if is_open {
+            dev.args(["--set", "listen.insecure=true"]);
+        }
         // The cluster must die if this process is killed. The signal is tied to the spawning thread, which lives
         // until the benchmark ends.
         dev.args(["--die-with-parent", &std::process::id().to_string()]);
@@ -143,7 +156,9 @@ impl Site {
         }
         let own = Own { _dev: dev, ready: begun.elapsed() };
         let endpoints = record_in(dir)?.into_iter().map(|node| node.endpoint).collect();
-        Ok(Self { own: Some(own), ..Self::running(endpoints, timeout).await? })
+        // The key in `CAIRN_KEY` would belong to another cluster.
+        let connect: Arc<dyn Connect> = if is_open { Arc::new(PlainConnect) } else { Arc::new(KeyConnect::Local) };
+        Ok(Self { own: Some(own), ..Self::reach(connect, endpoints, timeout).await? })
     }
 
     /// Returns how long the temporary cluster took to become ready.
@@ -169,7 +184,12 @@ impl Site {
 
     /// Returns a client that uses only `endpoint`.
     pub(super) fn client_of(&self, endpoint: &str) -> Client {
-        Client::new(vec![endpoint.to_owned()], self.timeout)
+        self.client_with(vec![endpoint.to_owned()], self.timeout)
+    }
+
+    /// Returns a client that connects like all others of this benchmark.
+    pub(super) fn client_with(&self, endpoints: Vec<String>, timeout: Duration) -> Client {
+        Client::with_connect(self.connect.clone(), endpoints, timeout)
     }
 
     /// Returns `count` clients, each with its own connection, spread over the endpoints.
