@@ -1,7 +1,7 @@
 //! Fuzz target for a node's secret keys, the file `keyring`.
 
 use cairn_client::key::Secret;
-use cairn_node::keyring::{CLUSTER_KEYS_MAX, KEYRING_KIND, Keyring, Keys};
+use cairn_node::keyring::{KEYRING_KIND, Keyring, Keys};
 use cairn_store::access::PublicKey;
 use cairn_store::id::Incarnation;
 use cairn_store::record;
@@ -37,7 +37,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     first.pin = Some(first.add(Secret([2; 32])));
     first.invitation = Some(PublicKey([3; 32]));
     let mut rotated = first.clone();
-    for number in (4..).take(CLUSTER_KEYS_MAX) {
+    for number in 4..12 {
         rotated.pin = Some(rotated.add(Secret([number; 32])));
     }
     let rings = [("open", open), ("joined", joined), ("first", first), ("rotated", rotated)];

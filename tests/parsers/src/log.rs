@@ -165,6 +165,7 @@ pub(crate) fn key_commands() -> Vec<(&'static str, Command)> {
         ("begin", Command::Access(begin)),
         ("enroll", Command::Access(AccessCommand::Enroll { node, incarnation, keys: NODE_KEYS })),
         ("first-key", Command::Access(AccessCommand::FirstKey(pin))),
+        ("next-key", Command::Access(AccessCommand::NextKey { old: pin, new: public })),
         ("rotate", by_operator(AccessCommand::Rotate { request, key: pin })),
         ("grant", by_operator(AccessCommand::Grant { request, key: key.clone(), rights, is_invitation: false })),
         ("renew-key", by_operator(AccessCommand::Renew { request, key, grace: Duration::from_secs(60) })),

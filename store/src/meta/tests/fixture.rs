@@ -135,6 +135,7 @@ pub(super) fn with_keys() -> State {
     let access = Access {
         is_closed: true,
         cluster_key: Some(ids::key('x', 2)),
+        is_key_exposed: true,
         nodes: (1..=4).map(|number| (ids::node(number), ids::node_keys(number))).collect(),
         grants: (1..).zip(grants).map(|(number, grant)| (ids::key('p', number), Arc::new(grant))).collect(),
     };

@@ -70,6 +70,7 @@ fn access_commands() -> Vec<AccessCommand> {
         AccessCommand::Revoke { request, name: name() },
         AccessCommand::Close,
         AccessCommand::Restore { source, time: LogTime(50_000), grants: kinds.map(grant).into() },
+        AccessCommand::NextKey { old: pin, new: public },
     ];
     let mut numbers: Vec<_> = all.iter().map(access_number).collect();
     numbers.dedup();
@@ -89,6 +90,7 @@ fn access_number(command: &AccessCommand) -> usize {
         AccessCommand::Revoke { .. } => 6,
         AccessCommand::Close => 7,
         AccessCommand::Restore { .. } => 8,
+        AccessCommand::NextKey { .. } => 9,
     }
 }
 

@@ -25,6 +25,7 @@ pub(super) fn command(verb: &str, words: &mut Words<'_>, now: LogTime, backup: O
             keys: of_node(words.get("keys")),
         },
         "first-key" => AccessCommand::FirstKey(public(words.get("key"))),
+        "next-key" => AccessCommand::NextKey { old: public(words.get("old")), new: public(words.get("key")) },
         "rotate" => AccessCommand::Rotate { request: words.request(now), key: public(words.get("key")) },
         "grant" | "invite" => AccessCommand::Grant {
             request: words.request(now),
@@ -90,8 +91,9 @@ fn span(text: &str) -> Duration {
 pub(super) fn show_access(state: &State) -> Vec<String> {
     let how = if state.access.is_closed { "closed" } else { "open" };
     let key = state.access.cluster_key.map_or_else(|| "none".into(), short_key);
+    let exposed = if state.access.is_key_exposed { " exposed" } else { "" };
     let nodes = state.access.nodes.iter().map(|(node, keys)| format!("n{} {}", node.0, short_key(keys.member)));
-    std::iter::once(format!("{how} key={key}")).chain(nodes).collect()
+    std::iter::once(format!("{how} key={key}{exposed}")).chain(nodes).collect()
 }
 
 /// Prints the keys of clients.
