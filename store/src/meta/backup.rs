@@ -13,9 +13,9 @@ use crate::access::{Grant, KeyKind, PublicKey, Rights};
 use crate::archive::Archive;
 use crate::id::{ClusterId, SegmentId};
 use crate::level::Level;
-use crate::meta::command::{Command, Source};
+use crate::meta::command::{Command, Rejection, Source};
 use crate::meta::snapshot::SnapshotError;
-use crate::meta::state::{Access, State};
+use crate::meta::state::{Access, Forgettable, State};
 use crate::record::{self, RecordError};
 use crate::segment::{Epoch, Segment};
 use crate::time::WallTime;
@@ -136,7 +136,14 @@ impl Backup {
     /// Returns the backup in a form that every release can read.
     #[must_use]
     pub fn without_keys(&self) -> Self {
-        let state = State { level: Level::FIRST, access: Access::default(), ..self.state.clone() };
+        let mut state = State { level: Level::FIRST, access: Access::default(), ..self.state.clone() };
+        for (id, answer) in &self.state.answers {
+            // Release 0.1.0 cannot decode this reply.
+            if let Err(Rejection::Key(_)) = answer.reply {
+                state.answers.remove(id);
+                state.forgettable.remove(&(answer.until, Forgettable::Answer(*id)));
+            }
+        }
         Self { taken: self.taken, state }
     }
 

@@ -13,7 +13,8 @@ use crate::meta::apply::Position;
 use crate::meta::backup::{BACKUP_KIND, Backup, BackupError, READMIT_BYTES, RestoreStep};
 use crate::meta::command::{Command, Entry, Rejection, Reply, Stamp};
 use crate::meta::invariant::{broken, violations};
-use crate::meta::state::{Access, Phase, State};
+use crate::meta::reply::KeyRejection;
+use crate::meta::state::{Access, Answer, Phase, State};
 use crate::node::Role;
 use crate::record;
 use crate::segment::{Epoch, Version, VersionRecord};
@@ -73,7 +74,10 @@ fn the_backup_of_version_1_is_written_and_read() {
 fn backup_of_an_open_cluster_without_keys_of_clients_is_written_as_version_7() {
     let closed = fixture::with_keys();
     let access = Access { is_closed: false, grants: Default::default(), ..closed.access.clone() };
-    let backup = Backup { taken: WallTime(1_700_000_000_000), state: State { access, ..closed } };
+    let mut backup = Backup { taken: WallTime(1_700_000_000_000), state: State { access, ..closed } };
+    let reply = Err(KeyRejection::NoSuchKey("web".parse().unwrap()).into());
+    backup.state.remember_answer(ids::request(99), Answer { until: LogTime(60_000), fingerprint: 0, reply });
+    assert_eq!(backup.without_keys().state, fixture::state());
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1-of-7.bin");
     assert!(bytes(&backup) == std::fs::read(path).unwrap(), "release 0.1.0 cannot read the backup");
 }
