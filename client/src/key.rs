@@ -154,9 +154,7 @@ impl Key {
             Some(second) if !has_key(second) => return Err(InvalidKey::Damaged),
             Some(_) => return Err(InvalidKey::Several),
             // A file without a final newline may have had another one appended.
-            None if rest.split(':').any(|part| part.len() > ENCODED_BYTES && part.ends_with("cairn-key")) => {
-                return Err(InvalidKey::Several);
-            }
+            None if rest.split(':').any(is_followed_by_prefix) => return Err(InvalidKey::Several),
             None => {}
         }
         let (endpoints, encoded) = rest.rsplit_once(':').ok_or(InvalidKey::Damaged)?;
@@ -187,6 +185,12 @@ impl Key {
 
 /// Length of the encoded part of a key, in bytes.
 const ENCODED_BYTES: usize = 91;
+
+/// Whether the text between two colons is the end of one key and the start of another.
+fn is_followed_by_prefix(part: &str) -> bool {
+    let part = part.trim_end_matches(',');
+    part.len() > ENCODED_BYTES && (part.ends_with("cairn-key") || part.ends_with("cairn-join"))
+}
 
 fn decode(encoded: &str) -> Option<(Secret, PublicKey)> {
     let bytes = URL_SAFE_NO_PAD.decode_to_vec(encoded).ok()?;
@@ -298,6 +302,7 @@ mod tests {
         let line = key().to_line();
         assert_eq!(Key::parse(&format!("{line}\n{line}\n")), Err(InvalidKey::Several));
         assert_eq!(Key::parse(&format!("{line}{line}")), Err(InvalidKey::Several));
+        assert_eq!(Key::parse(&format!("{line}{}", key().to_token())), Err(InvalidKey::Several));
         assert_eq!(Key::parse(&line.replacen("AQEB", "AQEC", 1)), Err(InvalidKey::Damaged));
         assert_eq!(Key::parse("ssh-ed25519 AAAA"), Err(InvalidKey::Prefix));
     }
