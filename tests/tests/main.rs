@@ -5,6 +5,7 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
+mod access;
 mod addresses;
 mod bad_agents;
 mod bad_disk;

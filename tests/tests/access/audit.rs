@@ -1,0 +1,62 @@
+//! With `log.audit`, a node logs each change and each refusal with its caller.
+
+use cairn_client::tls::KeyPair;
+use cairn_tests::Cluster;
+use cairn_tests::wait::until;
+use serde_json::Value;
+
+use super::user::User;
+use super::{CLUSTER, DENIED, UNKNOWN_KEY, logged, operate};
+
+fn audit_log(cluster: &Cluster, node: &str) -> Vec<Value> {
+    logged(&cluster.node(node).dir.join("cairnd.log"), "audit")
+}
+
+/// Waits for the line with these fields, and returns it.
+#[track_caller]
+fn line_with(cluster: &Cluster, node: &str, fields: &[(&str, &str)]) -> Value {
+    let matches = |line: &Value| fields.iter().all(|(field, value)| line[field] == *value);
+    until(&format!("{node} has logged {fields:?}"), || audit_log(cluster, node).into_iter().find(matches))
+}
+
+#[test]
+fn changes_and_refusals_are_logged_with_their_caller() {
+    let cluster = CLUSTER.get();
+    let [n1, n2] = ["n1", "n2"].map(|node| cluster.node(node).endpoint);
+    let user = User::issued(operate(&cluster, "key new audited --on audited"));
+    line_with(
+        &cluster,
+        "n1",
+        &[("key", "operator@n1"), ("what", "add key"), ("name", "audited"), ("result", "done")],
+    );
+
+    user.run(&n1, "save audited/state state").expect(0);
+    let saved = line_with(&cluster, "n1", &[("key", "audited"), ("what", "save"), ("name", "audited/state")]);
+    assert!(saved["result"] == "done" && saved["request"].is_string(), "{saved}");
+    assert!(saved["address"].as_str().unwrap().starts_with("127.0.0.1:"), "{saved}");
+
+    user.run(&n1, "rm audited/state --yes").expect(DENIED);
+    let refused = line_with(&cluster, "n1", &[("key", "audited"), ("what", "rm"), ("name", "audited/state")]);
+    assert!(refused["result"].as_str().unwrap().contains("lacks the right \"rm\""), "{refused}");
+
+    // A forwarded request keeps its caller.
+    user.run(&n2, "load audited/state --on n3 --claim").expect(0);
+    line_with(&cluster, "n3", &[("key", "audited"), ("what", "load and claim"), ("result", "done")]);
+
+    let fingerprint = KeyPair::of(&user.key().secret).public().fingerprint();
+    operate(&cluster, "key rm audited").expect(0);
+    [&n2, &n1].iter().for_each(|node| drop(user.run(node, "ls").expect(DENIED)));
+    let stranger = line_with(&cluster, "n1", &[("key", &fingerprint), ("what", "connect")]);
+    assert!(stranger["result"].as_str().unwrap().contains(UNKNOWN_KEY), "{stranger}");
+    assert!(audit_log(&cluster, "n2").is_empty(), "n2 does not set log.audit");
+}
+
+#[test]
+fn caller_on_the_socket_is_logged_with_its_user() {
+    let cluster = CLUSTER.get();
+    let socket = format!("unix:{}", cluster.node("n1").dir.join("cairnd.sock").display());
+    User::keyless().run(&socket, "save on-the-socket state").expect(0);
+    let saved = line_with(&cluster, "n1", &[("key", "application@n1"), ("what", "save"), ("name", "on-the-socket")]);
+    let user = format!("uid {}", rustix::process::geteuid().as_raw());
+    assert!(saved["address"].as_str().unwrap().contains(&user), "{saved}");
+}

@@ -1,0 +1,62 @@
+//! One key, or one host, cannot use up all connections of a node.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use cairn_client::wire::RefusalCode;
+use cairn_tests::wait::until;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+
+use super::machine::Machine;
+use super::user::{User, block_on};
+
+/// Number of connections that the HTTP port serves.
+const HTTP_CONNECTIONS: usize = 256;
+
+#[test]
+fn key_at_its_connection_limit_leaves_room_for_another() {
+    let n1 = Machine::new("n1", &[("limits.connections", "16"), ("limits.idle", "10m")]).found();
+    let [greedy, modest] = ["greedy", "modest"].map(|name| User::issued(n1.cairn(&format!("key new {name}"))));
+    for port in [&n1.data, &n1.rpc] {
+        // The node may not have noticed yet that the connections to the previous port were closed.
+        let held: Vec<_> = (0..8).map(|_| until("the key gets its share", || greedy.dial(port).ok())).collect();
+        let refusal = greedy.refusal(port);
+        assert_eq!(refusal.code, RefusalCode::Busy, "{refusal}");
+        assert!(refusal.message.contains("this key has reached its limit of 8 concurrent connections"), "{refusal}");
+        modest.dial(port).unwrap();
+        modest.run(&n1.rpc, "ls").expect(0);
+        drop(held);
+    }
+    greedy.run(&n1.rpc, "ls").expect(0);
+}
+
+fn connect_from(host: Ipv4Addr, to: &str) -> TcpStream {
+    block_on(async {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::from((host, 0))).unwrap();
+        socket.connect(to.parse().unwrap()).await.unwrap()
+    })
+}
+
+fn is_served(host: Ipv4Addr, http: &str) -> bool {
+    let (mut stream, mut reply) = (connect_from(host, http), String::new());
+    // A refused connection is closed or reset.
+    let _ = block_on(async {
+        stream.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+        stream.read_to_string(&mut reply).await
+    });
+    reply.starts_with("HTTP/1.1 200")
+}
+
+#[test]
+fn one_host_cannot_take_all_http_connections() {
+    let n1 = Machine::new("n1", &[]).found();
+    let greedy = Ipv4Addr::new(127, 0, 0, 2);
+    assert!(is_served(greedy, &n1.http));
+    // The node closes idle connections, so a slow machine may need another round.
+    until("only the host with too many connections is refused", || {
+        let _held: Vec<_> = (0..HTTP_CONNECTIONS).map(|_| connect_from(greedy, &n1.http)).collect();
+        (is_served(Ipv4Addr::LOCALHOST, &n1.http) && !is_served(greedy, &n1.http)).then_some(())
+    });
+    until("the host is served again", || is_served(greedy, &n1.http).then_some(()));
+}
