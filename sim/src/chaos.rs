@@ -48,6 +48,9 @@ pub fn random_run(plan: Rc<Plan>, tally: Tally) -> Scenario {
 
 async fn play(cluster: Cluster, plan: Rc<Plan>, tally: Tally) -> anyhow::Result<()> {
     cluster.ready().await?;
+    if plan.spec.closed {
+        cluster.become_operator().await?;
+    }
     let desk = Desk::new(&cluster, &tally);
     let clients = plan.clients.iter().map(|steps| work::client(&desk, steps));
     let strikes = plan.strikes.iter().map(|strike| inject::carry_out(&desk, strike));

@@ -1,6 +1,7 @@
 //! The interface through which a scenario drives the cluster. It records acknowledged saves, and [`Cluster::settle`]
 //! checks that they survive.
 
+mod keys;
 mod promise;
 mod settle;
 
@@ -12,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use cairn_client::api::{Error, LoadRequest, Loaded, Progress, SaveRequest, Saved, SegmentDetail};
 use cairn_client::dial::Client;
+use cairn_client::key::Key;
 use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
@@ -20,7 +22,7 @@ use cairn_store::segment::{Ack, Kind, Version};
 use tokio::time::{Instant, sleep};
 
 use crate::history::Moment;
-use crate::net::SimNet;
+use crate::net::Keyed;
 use crate::objects::Store;
 use crate::rng::SplitMix;
 use crate::world::{Action, CLIENTS, Control, Machine, Oracle, Spec};
@@ -48,6 +50,8 @@ pub struct Cluster {
     /// The scenario's random number generator.
     pub rng: Rc<SplitMix>,
     promises: Rc<RefCell<Promises>>,
+    /// The key of the clients that this handle creates.
+    key: Rc<RefCell<Option<Key>>>,
     pace: u32,
 }
 
@@ -61,7 +65,7 @@ impl Cluster {
         spec: Rc<Spec>,
     ) -> Self {
         let (machines, pace, rng) = (machines.into(), spec.pace, Rc::new(rng));
-        Self { machines, control, oracle, objects, spec, rng, promises: Rc::default(), pace }
+        Self { machines, control, oracle, objects, spec, rng, promises: Rc::default(), key: Rc::default(), pace }
     }
 
     /// Returns all machines.
@@ -87,7 +91,7 @@ impl Cluster {
 
     /// Like [`Self::client`], with an explicit time-out.
     pub fn client_for(&self, machine: &str, timeout: Duration) -> anyhow::Result<Client> {
-        Ok(Client::with_connect(Arc::new(SimNet::default()), vec![self.machine(machine)?.rpc()], timeout))
+        Ok(Client::with_connect(Arc::new(Keyed(self.key())), vec![self.machine(machine)?.rpc()], timeout))
     }
 
     /// Returns the current moment.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_client::dial::{self, Connect};
+use cairn_client::key::Key;
 use cairn_node::data::stream;
 use cairn_node::env::{Env, Listener, Net, PayloadLimits, Progress, ReadAt, Sink, Stream};
 use futures::future::BoxFuture;
@@ -114,6 +115,22 @@ impl Connect for SimNet {
         Box::pin(async move {
             let stream: Box<dyn dial::Stream> = Box::new(SimNet::connect(self, endpoint).await?);
             Ok(stream)
+        })
+    }
+}
+
+/// The simulated network for a client that may have a key. With a key, its connections use the real TLS.
+#[derive(Clone, Debug)]
+pub struct Keyed(pub Option<Key>);
+
+impl Connect for Keyed {
+    fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn dial::Stream>>> {
+        Box::pin(async move {
+            let stream = SimNet::default().connect(endpoint).await?;
+            match &self.0 {
+                Some(key) => dial::encrypt(stream, key, None).await,
+                None => Ok(Box::new(stream) as Box<dyn dial::Stream>),
+            }
         })
     }
 }

@@ -63,6 +63,8 @@ pub struct Spec {
     pub supports: Level,
     /// Whether applications run on the executors ([`Machine::install`]).
     pub applications: bool,
+    /// Whether the cluster is created closed, as with the same `cluster.secret_file` on every machine.
+    pub closed: bool,
 }
 
 /// The machines that are configured with global storage. All of them share one object store.
@@ -140,6 +142,7 @@ impl Default for Spec {
             step: Duration::from_millis(1),
             supports: Level::NEWEST,
             applications: false,
+            closed: false,
         }
     }
 }

@@ -8,6 +8,8 @@ use cairn_node::node::RaftTimes;
 use crate::rng::SplitMix;
 use crate::world::Spec;
 
+/// A seed that is a multiple of this number runs a closed cluster.
+const CLOSED_EVERY: u64 = 3;
 /// Number of concurrent clients.
 const CLIENTS: usize = 6;
 /// Number of steps per client.
@@ -226,7 +228,7 @@ impl Plan {
     /// Generates the plan for `seed`.
     pub fn of(seed: u64) -> Self {
         let rng = SplitMix::of(seed, "plan", 0);
-        let spec = spec(&rng);
+        let spec = Spec { closed: seed.is_multiple_of(CLOSED_EVERY), ..spec(&rng) };
         let clients = (0..CLIENTS).map(|client| {
             let step = |number| step(client * STEPS + number, seed);
             (0..STEPS).map(step).collect()

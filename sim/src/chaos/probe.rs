@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use cairn_node::raft::rpc::Decided;
+use cairn_store::access::{PublicKey, Who};
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};
-use cairn_store::meta::{Command, Commit, Request, Scope, State};
+use cairn_store::meta::{AccessCommand, Command, Commit, Request, Scope, State};
 use cairn_store::name::Name;
 use cairn_store::node::Role;
 use cairn_store::segment::{Ack, CopyState, Epoch, Kind, Receipt, Segment, Version};
@@ -29,7 +30,11 @@ pub(super) async fn probe(desk: &Desk, name: &Name, rng: &SplitMix) -> anyhow::R
     let probe = Probe { state: &state, name, rng };
     let Some(command) = probe.command() else { return Ok(()) };
     let what = format!("{command:?}").chars().take_while(|c| c.is_alphanumeric()).collect::<String>();
-    let sent = command.clone();
+    let sent = match command.clone() {
+        wrapped @ Command::As { .. } => wrapped,
+        // A closed cluster would reject a client's command for the lack of a key alone.
+        bare => bare.by(desk.cluster.who()),
+    };
     let proposed = leader.send(move |core| async move { core.cluster.propose_here(sent).await });
     let proposed = tokio::time::timeout(KEPT, proposed).await;
     desk.tally.call(format!("probe {what}"));
@@ -67,7 +72,7 @@ impl Probe<'_> {
     fn command(&self) -> Option<Command> {
         let segment = self.state.by_name(self.name).cloned();
         let with_segment = || segment.clone();
-        Some(match self.rng.below(24) {
+        Some(match self.rng.below(26) {
             0 => {
                 let member = self.state.members.values().next()?;
                 let cluster = if self.rng.below(2) == 0 { self.state.cluster? } else { ClusterId(self.uuid()) };
@@ -139,6 +144,8 @@ impl Probe<'_> {
             }
             21 => self.end_too_early()?,
             22 => self.lease()?,
+            23 => Command::Access(AccessCommand::Revoke { request: self.request(), name: "nobody".parse().ok()? }),
+            24 => self.by_stranger(&*with_segment()?)?,
             _ => {
                 // Reuse the id of a completed request, whose reply is still remembered, for another command.
                 let old = self.state.answers.iter().filter(|(_, answer)| answer.until > self.state.time.after(KEPT));
@@ -147,6 +154,13 @@ impl Probe<'_> {
                 Command::Pin { request, segment: self.unknown(), version: Version(FAR) }
             }
         })
+    }
+
+    /// Returns a valid removal by a key that a closed cluster does not know.
+    fn by_stranger(&self, segment: &Segment) -> Option<Command> {
+        let stranger = Who::Key(PublicKey(self.rng.bytes(32).try_into().ok()?));
+        let remove = Command::Unregister { request: self.request(), segment: segment.id, scope: Scope::Segment };
+        self.state.access.is_closed.then(|| remove.by(stranger))
     }
 
     /// Returns the expiry of a lease that is still valid, or a renewal by an arbitrary caller.

@@ -69,7 +69,7 @@ kinds!(
 
 /// Rejections that random runs never or rarely reach, each with the reason. The store's golden scripts and limit
 /// tests cover them.
-pub const UNMET: [(&str, &str); 16] = [
+pub const UNMET: [(&str, &str); 13] = [
     ("TooManyNodes", "needs a thousand members"),
     ("TooManyCopies", "needs a thousand lost copies of a version"),
     ("TooManyPins", "needs 64 pinned versions of a segment"),
@@ -82,8 +82,5 @@ pub const UNMET: [(&str, &str); 16] = [
     ("NotRecovering", "a random run never restores a backup"),
     ("NoObject", "a random run has no global storage; the scenario `global` does"),
     ("Archived", "a random run has no global storage; the scenario `global` does"),
-    ("TooOld", "a random run has only one release; the scenario `upgrade` has an older one"),
     ("MembersChanged", "a random run starts at the newest level; the scenario `upgrade` raises the level"),
-    ("Denied", "a random run revokes no key"),
-    ("Key", "a random run changes no key"),
 ];

@@ -116,7 +116,8 @@ pub(super) async fn remove_absent(desk: &Desk, at: &Machine, here: &BTreeSet<Nod
         let preview = client.check_remove_node(name, true).await?;
         ensure!(preview.refusal.is_none(), "G: {name} cannot be removed: {:?}", preview.refusal);
         client.remove_node(member.id, true).await.with_context(|| format!("G: the removal of {name} failed"))?;
-        match client.join(member.incarnation, member.profile.clone()).await {
+        let keys = state.access.nodes.get(&member.id).copied();
+        match client.join_with(member.incarnation, member.profile.clone(), keys).await {
             Err(error) if error.code == Code::Conflict => {}
             other => bail!("I: {name} was removed, but its request to rejoin returned {other:?}"),
         }

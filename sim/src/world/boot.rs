@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use cairn_client::api::{Code, Error, JoinRequest, Joined};
+use cairn_client::api::json::Admitted;
+use cairn_client::api::{Code, Error, JoinRequest};
 use cairn_client::dial::Client;
 use cairn_node::env::{Env, Objects};
 use cairn_node::identity::Identity;
+use cairn_node::keyring::Keyring;
 use cairn_node::node::{Node, Settings};
 use cairn_node::stop::Fault;
+use cairn_store::access::NodeKeys;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
 
@@ -18,7 +21,7 @@ use super::{Machine, Spec};
 use crate::catalogue::MemCatalogue;
 use crate::clock::SimClock;
 use crate::log::MemLog;
-use crate::net::SimNet;
+use crate::net::{Keyed, SimNet};
 use crate::objects::Store;
 use crate::rng::SplitMix;
 use crate::spawn::SimSpawn;
@@ -50,7 +53,11 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
     let identity = match machine.disk.read_identity()? {
         Some(text) => Identity::from_toml(&text)?,
         None => {
-            let identity = first_identity(machine, seeds).await?;
+            let (identity, ring) = first_identity(machine, spec, seeds).await?;
+            // 0.1.0 has no keyring.
+            if machine.supports() >= Level::KEYS {
+                ring.write(&machine.disk)?;
+            }
             machine.disk.write_identity(&identity.to_toml()?)?;
             identity
         }
@@ -96,11 +103,11 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
 pub(super) struct TooOld(Error);
 
 /// Sends the join request that the machine's program would send. 0.1.0 uses a different one.
-async fn join(client: &Client, machine: &Machine) -> Result<Joined, Error> {
+async fn join(client: &Client, machine: &Machine, keys: NodeKeys) -> Result<Admitted, Error> {
     let profile = machine.profile().map_err(|error| Error::new(Code::Invalid, error.to_string()))?;
     let incarnation = machine.incarnation();
     if machine.supports() > Level::FIRST {
-        return client.join(incarnation, profile).await;
+        return client.join_with(incarnation, profile, Some(keys)).await;
     }
     let request = JoinRequest { incarnation, profile, wait: client.wait_in_all() };
     client
@@ -109,19 +116,25 @@ async fn join(client: &Client, machine: &Machine) -> Result<Joined, Error> {
             async move { rpc.join(context, request).await }
         })
         .await
+        .map(|joined| Admitted::new(joined, None))
 }
 
-async fn first_identity(machine: &Machine, seeds: &[String]) -> anyhow::Result<Identity> {
+/// Creates or joins a cluster, and returns the node's identity and keyring.
+async fn first_identity(machine: &Machine, spec: &Spec, seeds: &[String]) -> anyhow::Result<(Identity, Keyring)> {
     let incarnation = machine.incarnation();
     if let Some(cluster) = machine.founded() {
-        return Ok(Identity { cluster, node: NodeId(1), incarnation, founder: true });
+        let identity = Identity { cluster, node: NodeId(1), incarnation, founder: true };
+        return Ok((identity, machine.first_keyring(spec.closed)));
     }
     let others = seeds.iter().filter(|seed| **seed != machine.rpc()).cloned().collect();
-    let client = Client::with_connect(Arc::new(SimNet::default()), others, JOIN_TIMEOUT);
+    let client = Client::with_connect(Arc::new(Keyed(machine.invitation())), others, JOIN_TIMEOUT);
+    let mut ring = machine.first_keyring(false);
     for _ in 0..JOINS_MAX {
-        match join(&client, machine).await {
-            Ok(joined) => {
-                return Ok(Identity { cluster: joined.cluster, node: joined.id, incarnation, founder: false });
+        match join(&client, machine, ring.node_keys(incarnation)).await {
+            Ok(Admitted { joined, cluster_key, .. }) => {
+                (ring.is_closed, ring.pin) = (cluster_key.is_some(), cluster_key);
+                let identity = Identity { cluster: joined.cluster, node: joined.id, incarnation, founder: false };
+                return Ok((identity, ring));
             }
             Err(e) if e.code == Code::Unavailable => tracing::info!(error = %e, "not joined yet"),
             Err(e) if machine.supports() < Level::NEWEST => return Err(TooOld(e).into()),

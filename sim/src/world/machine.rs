@@ -8,7 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::key::{Key, Secret};
+use cairn_client::tls::KeyPair;
 use cairn_node::core::Core;
+use cairn_node::keyring::{Keyring, Keys};
 use cairn_node::raft::View;
 use cairn_node::raft::types::Vote;
 use cairn_node::stop::Fault;
@@ -68,6 +71,8 @@ pub struct Machine {
     tier: Cell<bool>,
     /// The highest level that the installed program supports.
     supports: Cell<Level>,
+    /// The key with which the node joins.
+    invitation: RefCell<Option<Key>>,
     boots: Cell<u64>,
     on: Cell<bool>,
     lost: Cell<bool>,
@@ -117,6 +122,7 @@ impl Machine {
             founds: Cell::new(name == FOUNDER),
             tier: Cell::new(false),
             supports: Cell::new(spec.supports),
+            invitation: RefCell::new(spec.closed.then(|| shared_invitation(seed))),
             boots: Cell::new(0),
             on: Cell::new(true),
             lost: Cell::new(false),
@@ -189,6 +195,33 @@ impl Machine {
         let cluster =
             || ClusterId(random_uuid(&SplitMix::of(self.seed, "cluster", u64::from(self.generation.get()))));
         self.founds.get().then(cluster)
+    }
+
+    /// Returns the keyring with which the node creates or joins a cluster. `closed` is true only for the node that
+    /// creates a closed one.
+    pub(super) fn first_keyring(&self, closed: bool) -> Keyring {
+        let mut ring = Keyring::new(secret(self.seed, &format!("node {}", self.incarnation())));
+        if closed {
+            ring.pin = Some(ring.add(secret(self.seed, "cluster")));
+            ring.invitation = Some(KeyPair::of(&shared_invitation(self.seed).secret).public());
+            ring.is_closed = true;
+        }
+        ring
+    }
+
+    /// Returns the key with which the node joins, if it has one.
+    pub(super) fn invitation(&self) -> Option<Key> {
+        self.invitation.borrow().clone()
+    }
+
+    /// Sets the key with which the node joins.
+    pub fn invite(&self, key: Key) {
+        self.invitation.replace(Some(key));
+    }
+
+    /// Returns the node's keys, or `None` if no node is running.
+    pub fn keys(&self) -> Option<Arc<Keys>> {
+        self.node.borrow().as_ref().map(|node| node.core.cluster.links.keys.now())
     }
 
     /// Whether the node is configured with global storage.
@@ -402,6 +435,16 @@ impl Machine {
         self.disk.wipe();
         self.log.wipe();
     }
+}
+
+fn secret(seed: u64, purpose: &str) -> Secret {
+    Secret::derive(&seed.to_le_bytes(), purpose)
+}
+
+/// Returns the key with which any machine can join a cluster that was created closed.
+fn shared_invitation(seed: u64) -> Key {
+    let cluster = KeyPair::of(&secret(seed, "cluster")).public();
+    Key { secret: secret(seed, "invitation"), cluster, endpoints: Vec::new() }
 }
 
 /// Draws a UUID that no other part of the simulation generates.

@@ -24,7 +24,7 @@ use super::Machine;
 use super::course::Course;
 use crate::chronicle::Chronicle;
 use crate::invariants::ids::Ids;
-use crate::invariants::{archived, deleted, durable, owner};
+use crate::invariants::{archived, deleted, durable, owner, rights};
 use crate::objects::Store;
 
 /// Tolerance of the log time check, because clocks are read within a step.
@@ -178,15 +178,17 @@ impl Oracle {
             wrong.extend(given_up);
             if let EntryPayload::Normal(app) = &entry.payload {
                 let (command, level) = (&app.0.command, before.level);
-                if let Command::Raise { level, .. } = command {
+                let (who, inner) = command.unwrapped();
+                if let Command::Raise { level, .. } = inner {
                     let members = before.members.keys().filter_map(|id| self.machine_of(machines, *id));
                     if let Some(old) = members.into_iter().find(|machine| machine.supports() < *level) {
                         bail!("R18: the log raises the level to {level}, which {} does not support", old.name);
                     }
                 }
                 ensure!(command.level() <= level, "R18: {command:?} is in the log of a cluster at level {level}");
-                wrong.extend(deleted::expired_receipts(&before, &app.0.command, &after));
-                wrong.extend(owner::deposed(&before, &app.0.command, &after));
+                wrong.extend(deleted::expired_receipts(&before, inner, &after));
+                wrong.extend(owner::deposed(&before, inner, &after));
+                wrong.extend(rights::exceeded(&before, who, inner, &after));
             }
             if revision.is_multiple_of(FULL_CHECK_EVERY) {
                 wrong.extend(violations(&after));
@@ -346,5 +348,8 @@ fn difference(one: &State, other: &State) -> String {
         };
     }
     first!(members down removed segments leases archives tiers names epochs gone answers usage open);
+    if one.access != other.access {
+        return format!("access: {:?} and {:?}", one.access, other.access);
+    }
     format!("log time ({:?} and {:?}) or another field", one.time, other.time)
 }
