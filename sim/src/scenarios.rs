@@ -10,6 +10,7 @@ mod copies;
 mod corrupt;
 mod full;
 mod global;
+mod keys;
 mod lasting;
 mod leader;
 mod members;
@@ -79,6 +80,7 @@ pub static ALL: &[Play] = &[
     play!(surplus, Spec { executors: 5, ..Spec::repairing().unscrubbed() }),
     play!(thirty, Spec { executors: 22, storage: 8, zones: 5, step: Duration::from_millis(5), ..Spec::repairing() }),
     play!(upgrade, Spec { executors: 5, late: 1, supports: Level::FIRST, ..Spec::default() }),
+    play!(keys, Spec { executors: 5, late: 2, step: Duration::from_millis(2), ..Spec::default() }),
     play!(storage, Spec { executors: 2, storage: 2, ..Spec::default() }),
     play!(agents, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     // At least one of any three machines has global storage, so every version with two replicas can be archived.

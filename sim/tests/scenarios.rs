@@ -38,6 +38,11 @@ fn rolling_upgrade_finishes_only_when_no_old_program_remains() {
 }
 
 #[test]
+fn keys_keep_to_their_rights_while_they_are_revoked_renewed_and_rotated() {
+    play("keys");
+}
+
+#[test]
 fn loaded_copy_survives_a_clock_jump_on_all_nodes() {
     play("asleep");
 }
@@ -169,7 +174,7 @@ fn thirty_nodes_replace_their_voters() {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    for scenario in ["save_load", "power", "leader", "partition", "reborn", "agents"] {
+    for scenario in ["save_load", "power", "leader", "partition", "reborn", "agents", "keys"] {
         let (first, second, other) = (replay(scenario, 7), replay(scenario, 7), replay(scenario, 8));
         assert_eq!(first, second);
         assert_ne!(first, other);
