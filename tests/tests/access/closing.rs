@@ -10,7 +10,7 @@ use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, bins, prepared, released, run};
 use rustix::process::Signal;
 
-use super::user::{User, assert_stranger};
+use super::user::{User, assert_key_refused};
 use super::{DENIED, NO_KEY, assert_denied, operate};
 use crate::rolling::{Ending, Saver, until_all_saved};
 
@@ -112,7 +112,7 @@ fn close_under_load(down: Option<&str>) {
         let refused = old_client(&node.endpoint, "ls").expect(DENIED);
         assert!(refused.stderr.contains("use cairn 0.2.0 or newer with CAIRN_KEY"), "{refused:?}");
         assert_denied(&keyless.run(&node.endpoint, "ls"), NO_KEY);
-        assert_stranger(&keyless.refusal(&node.data), NO_KEY);
+        assert_key_refused(&keyless.refusal(&node.data), NO_KEY);
         let mode = || node.dir.join("segments").metadata().unwrap().mode();
         until("other users cannot read the copies", || (mode() & 0o007 == 0).then_some(()));
     }

@@ -13,7 +13,7 @@ use cairn_tests::wait::{WAIT_TIMEOUT, until};
 use cairn_tests::{Cluster, Run, bins};
 
 use super::machine::Machine;
-use super::user::{User, assert_stranger, block_on, exchange, pull_of};
+use super::user::{User, assert_key_refused, block_on, exchange, pull_of};
 use super::{
     CLUSTER, DENIED, NO_KEY, OTHER_CLUSTER, UNKNOWN_KEY, assert_denied, key_states, operate, until_key_states,
 };
@@ -25,7 +25,7 @@ const COMMANDS: [&str; 3] = ["ls", "save refused/state state", "key ls"];
 #[track_caller]
 fn assert_refused(user: &User, rpc: &str, data: &str, reason: &str) {
     COMMANDS.iter().for_each(|line| assert_denied(&user.run(rpc, line), reason));
-    [rpc, data].iter().for_each(|address| assert_stranger(&user.refusal(address), reason));
+    [rpc, data].iter().for_each(|address| assert_key_refused(&user.refusal(address), reason));
 }
 
 #[track_caller]
@@ -116,7 +116,7 @@ fn client_that_introduces_itself_as_a_member_is_refused() {
                 first.send(&mut stream).await.unwrap();
                 wire::receive(&mut stream).await.unwrap()
             });
-            assert_stranger(&welcome.unwrap_err(), reason);
+            assert_key_refused(&welcome.unwrap_err(), reason);
         }
     }
 }

@@ -9,7 +9,7 @@ use cairn_tests::wait::until;
 use cairn_tests::{Run, files};
 
 use super::machine::Machine;
-use super::user::{User, assert_stranger, backup, block_on, exchange, pull_of};
+use super::user::{User, assert_key_refused, backup, block_on, exchange, pull_of};
 use super::{CLUSTER, NO_KEY, assert_denied, operate};
 
 /// The commands that need each right on a name. `NAME` stands for a segment with one version. In this order they all
@@ -162,9 +162,9 @@ fn data_port_serves_only_covered_copies_and_backs_up_only_for_operators() {
     assert_eq!(pull_as(&owner).unwrap().digest.to_string(), files::digest(&owner.path("state")));
     for user in [key("pull-neighbour --on pull/web"), key("pull-watcher --may watch,save,claim,rm,monitor,join")] {
         let refusal = pull_as(&user).unwrap_err();
-        assert_stranger(&refusal, &lacks(Right::Load));
+        assert_key_refused(&refusal, &lacks(Right::Load));
         assert!(!refusal.message.contains("webshop"), "{refusal}");
-        assert_stranger(&back_up_as(&user).unwrap_err(), &lacks(Right::Operate));
+        assert_key_refused(&back_up_as(&user).unwrap_err(), &lacks(Right::Operate));
     }
     assert_eq!(back_up_as(&key("pull-operator --may operate")), Ok(()));
 }

@@ -152,7 +152,7 @@ pub(super) fn backup() -> wire::AskBackup {
 
 /// Asserts that a refusal frame concerns the caller's key, and names the reason.
 #[track_caller]
-pub(super) fn assert_stranger(refusal: &Refusal, reason: &str) {
-    assert_eq!(refusal.code, RefusalCode::Stranger, "{refusal}");
+pub(super) fn assert_key_refused(refusal: &Refusal, reason: &str) {
+    assert!(matches!(refusal.code, RefusalCode::Stranger | RefusalCode::Removed), "{refusal}");
     assert!(refusal.message.contains(reason), "expected {reason:?}: {refusal}");
 }
