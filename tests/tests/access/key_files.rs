@@ -146,7 +146,11 @@ fn client_clock_that_is_ten_years_off_has_no_effect() {
         let save = |user: &User| {
             let mut command = shifted(shift);
             command.arg(bins::cairn()).args(["-o", "json", "--endpoint", &cluster.node("n1").endpoint]);
-            Run::of(user.equip(command.args(["save", "clock/state", "state"])))
+            user.equip(command.args(["save", "clock/state", "state"]));
+            // faketime names a semaphore after its process id, and does not start if a killed one has left that name.
+            until("faketime starts", || {
+                Some(Run::of(&mut command)).filter(|run| !run.stderr.starts_with("faketime:"))
+            })
         };
         save(&valid).expect(0);
         assert_denied(&save(&expired), "has expired");
