@@ -103,7 +103,7 @@ fn hint_of(exit: u8) -> &'static str {
         5 => "see `cairn cluster health`, and try again",
         6 => "see `cairn cluster repairs`, and `cairn history NAME`",
         7 => "see `cairn node ls`",
-        8 => "check the permissions of the node's socket and spool",
+        8 => "check the key's rights with `cairn key ls`, and the permissions of the node's socket and spool",
         _ => "check the node's log, or set CAIRN_LOG=debug for details from this command",
     }
 }
