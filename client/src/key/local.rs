@@ -17,7 +17,9 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
 
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::process::geteuid;
 
 use super::{Key, KeyError, open};
@@ -36,6 +38,8 @@ const SYSTEM_DIR: &str = "/run/cairn";
 /// Mode of a runtime directory: anyone can follow a link, but only the owner can list or change them.
 const DIR_MODE: u32 = 0o711;
 
+/// Time after which a link that was not published again may be removed. A running node publishes every second.
+const ABANDONED_AFTER: Duration = Duration::from_secs(300);
 /// Maximum number of links whose keys a process remembers.
 const REMEMBERED_MAX: usize = 4096;
 
@@ -91,8 +95,9 @@ impl RuntimeDir {
             let Some(link) = self.link(address, file) else { continue };
             let target = data_dir.map(|dir| dir.join(file));
             match target {
-                _ if fs::read_link(&link).ok() == target => {}
-                None => fs::remove_file(&link)?,
+                None if link.is_symlink() => fs::remove_file(&link)?,
+                None => {}
+                Some(target) if fs::read_link(&link).is_ok_and(|found| found == target) => touch(&link)?,
                 Some(target) => {
                     let draft = self.path.join("draft");
                     let _ = fs::remove_file(&draft);
@@ -104,15 +109,18 @@ impl RuntimeDir {
         Ok(())
     }
 
-    /// Removes the links whose key files no longer exist.
+    /// Removes the links that are abandoned at `now` and whose key files do not exist. The file of a running node
+    /// may be missing too: its disk may have failed, or it may be in another mount namespace.
     ///
     /// # Errors
     /// The directory cannot be read or changed.
-    pub fn prune(&self) -> io::Result<()> {
+    pub fn prune(&self, now: SystemTime) -> io::Result<()> {
         let _lock = self.lock()?;
         for entry in fs::read_dir(&self.path)? {
             let path = entry?.path();
-            if path.is_symlink() && matches!(path.try_exists(), Ok(false)) {
+            let about = fs::symlink_metadata(&path)?;
+            let is_abandoned = now.duration_since(about.modified()?).is_ok_and(|age| age >= ABANDONED_AFTER);
+            if about.is_symlink() && is_abandoned && matches!(path.try_exists(), Ok(false)) {
                 fs::remove_file(path)?;
             }
         }
@@ -159,6 +167,12 @@ impl RuntimeDir {
         }
         Ok(None)
     }
+}
+
+/// Sets the modification time of the link itself.
+fn touch(link: &Path) -> io::Result<()> {
+    let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+    Ok(utimensat(CWD, link, &Timestamps { last_access: now, last_modification: now }, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 fn is_absent(error: &io::Error) -> bool {
@@ -230,8 +244,25 @@ mod tests {
 
         drop(data);
         assert_eq!((read("h1:7420"), read("h2:7420")), (Some(operator), None), "only a key that was read is kept");
-        dir.prune().unwrap();
+        dir.prune(SystemTime::now() + ABANDONED_AFTER).unwrap();
         assert_eq!((read("h1:7420"), fs::read_dir(run.path()).unwrap().count()), (None, 0));
+    }
+
+    #[test]
+    fn link_that_is_still_published_stays_although_its_file_is_missing() {
+        let run = tempfile::tempdir().unwrap();
+        let dir = runtime_dir(run.path(), DIR_MODE).unwrap();
+        let publish = |address: &str| dir.publish(&[address.into()], Some(Path::new("/in/another/namespace")));
+        let link = |address| dir.link(address, OPERATOR_FILE).unwrap();
+        let past = Timespec { tv_sec: 1, tv_nsec: 0 };
+        let past = Timestamps { last_access: past, last_modification: past };
+        for address in ["running:1", "stopped:1"] {
+            publish(address).unwrap();
+            utimensat(CWD, link(address), &past, AtFlags::SYMLINK_NOFOLLOW).unwrap();
+        }
+        publish("running:1").unwrap();
+        dir.prune(SystemTime::now()).unwrap();
+        assert_eq!((link("running:1").is_symlink(), link("stopped:1").is_symlink()), (true, false));
     }
 
     #[test]

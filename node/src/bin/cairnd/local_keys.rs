@@ -7,7 +7,7 @@ use std::net::ToSocketAddrs;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use cairn_client::key::Key;
 use cairn_client::key::local::{APPLICATION_FILE, OPERATOR_FILE, RuntimeDir};
@@ -110,7 +110,7 @@ impl Publisher {
         if is_free(&self.config.listen.rpc) && is_free(&self.config.listen.data) {
             let _ = self.publish(ring, &[]);
         }
-        let _ = RuntimeDir::own().and_then(|dir| dir.prune());
+        let _ = RuntimeDir::own().and_then(|dir| dir.prune(SystemTime::now()));
     }
 
     /// Keeps the files and links up to date until the process exits.
