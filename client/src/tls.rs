@@ -118,6 +118,11 @@ pub fn is_other_key(error: &io::Error) -> bool {
     matches!(error.get_ref().and_then(|inner| inner.downcast_ref()), Some(Error::InvalidCertificate(_)))
 }
 
+/// Whether the connecting side asked for a member's own key, as only members do.
+pub fn is_between_members<S>(stream: &TlsStream<S>) -> bool {
+    stream.get_ref().1.alpn_protocol() == Some(ALPN_MEMBER)
+}
+
 fn server_name(key: PublicKey) -> String {
     format!("{}.cairn", key.fingerprint())
 }

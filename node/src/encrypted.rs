@@ -1,26 +1,36 @@
-//! A connection inside TLS. Messages and payloads both travel as TLS records.
+//! A connection inside TLS.
 //!
-//! Each block of a payload is read, encrypted and sent on a thread of its own, as in the plain protocol. On a thread of
-//! the runtime, that work would delay Raft's heartbeats.
+//! - `records`: transfers a payload as TLS records, like the messages around it;
+//! - `blocks`: encrypts a large payload between two members, which travels on the socket between two records.
+
+mod blocks;
+mod records;
 
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_client::tls::{self, Acceptor, KeyPair, TlsStream};
 use cairn_store::access::PublicKey;
-use cairn_store::digest::BLOCK_BYTES;
-use futures::future::{AbortHandle, abortable};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Empty, ReadBuf};
+use tokio_util::either::Either;
 
-use crate::env::{Env, Pace, PayloadLimits, Progress, ReadAt, Sink, Stream};
+use crate::env::{Env, PayloadLimits, Progress, ReadAt, Sink, Stream};
+use blocks::{Cipher, Decrypting, Encrypting, KEY_BYTES};
 
-/// Interval at which the progress within a block is checked and reported.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Smallest payload that travels in blocks, in bytes. Blocks cost one more round trip. Part of the protocol.
+const BLOCKS_FROM_BYTES: u64 = 1 << 20;
+/// The byte with which a receiver states that it has stopped reading records. TLS reads ahead, and would otherwise
+/// consume the start of the first block.
+const READY: u8 = 1;
+/// The label under which the keys of payloads are exported from the TLS session.
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-cairn-payload";
+
+/// The socket under TLS. It is absent while it carries blocks.
+type Socket = Either<Box<dyn Stream>, Empty>;
 
 /// One of a member's ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +43,8 @@ pub enum Port {
 
 impl Port {
     /// Adds a read buffer, because the TLS library reads only 4 KiB at a time.
-    fn buffered(self, stream: Box<dyn Stream>) -> BufReader<Box<dyn Stream>> {
-        BufReader::with_capacity(if self == Self::Data { 128 << 10 } else { 8 << 10 }, stream)
+    fn buffered(self, stream: Box<dyn Stream>) -> BufReader<Socket> {
+        BufReader::with_capacity(if self == Self::Data { 128 << 10 } else { 8 << 10 }, Either::Left(stream))
     }
 }
 
@@ -49,7 +59,7 @@ pub async fn connect(
     pin: tls::Pin,
 ) -> io::Result<Box<dyn Stream>> {
     match tls::connect(port.buffered(stream), own, pin).await {
-        Ok(stream) => Ok(Box::new(Encrypted(stream))),
+        Ok(stream) => Ok(Box::new(Encrypted::new(stream))),
         Err(error) if tls::is_other_key(&error) => {
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "another node listens at its address"))
         }
@@ -67,10 +77,51 @@ pub async fn accept(
     acceptor: &Acceptor,
 ) -> io::Result<(Box<dyn Stream>, Option<PublicKey>)> {
     let (stream, key) = acceptor.accept(port.buffered(stream)).await?;
-    Ok((Box::new(Encrypted(stream)), key))
+    Ok((Box::new(Encrypted::new(stream)), key))
 }
 
-struct Encrypted(TlsStream<BufReader<Box<dyn Stream>>>);
+struct Encrypted {
+    tls: TlsStream<BufReader<Socket>>,
+    /// Number of payloads that have travelled in blocks, in either direction.
+    payloads: u64,
+}
+
+impl Encrypted {
+    fn new(tls: TlsStream<BufReader<Socket>>) -> Self {
+        Self { tls, payloads: 0 }
+    }
+
+    /// Whether a payload of `length` bytes travels in blocks. Both ends come to the same result.
+    fn uses_blocks(&self, length: u64) -> bool {
+        length >= BLOCKS_FROM_BYTES && tls::is_between_members(&self.tls)
+    }
+
+    /// Derives the cipher of the next payload from the TLS session (RFC 8446, section 7.5).
+    fn next_cipher(&mut self, is_sender: bool, length: u64) -> io::Result<Cipher> {
+        self.payloads += 1;
+        let is_from_client = matches!(self.tls, TlsStream::Client(_)) == is_sender;
+        let context = [&[u8::from(is_from_client)], self.payloads.to_be_bytes().as_slice()].concat();
+        let (key, context) = ([0; KEY_BYTES], Some(context.as_slice()));
+        let key = match &self.tls {
+            TlsStream::Client(tls) => tls.get_ref().1.export_keying_material(key, EXPORTER_LABEL, context),
+            TlsStream::Server(tls) => tls.get_ref().1.export_keying_material(key, EXPORTER_LABEL, context),
+        };
+        Cipher::new(&key.map_err(io::Error::other)?, length)
+    }
+
+    /// Takes the socket from under TLS, until [`Encrypted::with_socket`] puts it back.
+    fn take_socket(&mut self) -> io::Result<Box<dyn Stream>> {
+        match std::mem::replace(self.tls.get_mut().0.get_mut(), Either::Right(tokio::io::empty())) {
+            Either::Left(socket) => Ok(socket),
+            Either::Right(_) => Err(io::ErrorKind::NotConnected.into()),
+        }
+    }
+
+    fn with_socket(mut self: Box<Self>, socket: Box<dyn Stream>) -> Box<dyn Stream> {
+        *self.tls.get_mut().0.get_mut() = Either::Left(socket);
+        self
+    }
+}
 
 #[async_trait]
 impl Stream for Encrypted {
@@ -82,145 +133,53 @@ impl Stream for Encrypted {
         limits: PayloadLimits,
         progress: Progress,
     ) -> io::Result<Box<dyn Stream>> {
-        let (mut watchdog, mut block) = (Watchdog::new(env, limits, progress), Vec::new());
-        for at in (offset..file.size()).step_by(BLOCK_BYTES) {
-            block.resize(block_bytes(file.size() - at), 0);
-            let (file, activity) = (file.clone(), watchdog.activity.clone());
-            let send = async move {
-                activity.on_disk(|| file.read_exact_at(&mut block, at))?;
-                let mut rest = block.as_slice();
-                while !rest.is_empty() {
-                    activity.count(self.write_buf(&mut rest).await?)?;
-                }
-                self.flush().await?;
-                Ok((self, block))
-            };
-            (self, block) = watchdog.run(send).await?;
+        let length = file.size().saturating_sub(offset);
+        if !self.uses_blocks(length) {
+            return records::send(self, env, file, offset, limits, progress).await;
         }
-        Ok(self)
+        let ready = async {
+            self.flush().await?;
+            self.read_u8().await
+        };
+        if env.timeout(limits.idle, ready).await.ok_or(io::ErrorKind::TimedOut)?? != READY {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the receiver does not expect a payload"));
+        }
+        let blocks = Arc::new(Encrypting::new(self.next_cipher(true, length)?, file, offset));
+        let socket = self.take_socket()?.send_payload(env, blocks, 0, limits, capped(progress, length)).await?;
+        Ok(self.with_socket(socket))
     }
 
     async fn receive_payload(
         mut self: Box<Self>,
         env: &Env,
         length: u64,
-        mut sink: Box<dyn Sink>,
+        sink: Box<dyn Sink>,
         limits: PayloadLimits,
     ) -> io::Result<Box<dyn Stream>> {
-        let (mut watchdog, mut block) = (Watchdog::new(env, limits, Arc::new(|_| Ok(()))), Vec::new());
-        for at in (0..length).step_by(BLOCK_BYTES) {
-            block.resize(block_bytes(length - at), 0);
-            let activity = watchdog.activity.clone();
-            let receive = async move {
-                let mut rest = block.as_mut_slice();
-                while !rest.is_empty() {
-                    activity.count(self.read_buf(&mut rest).await?)?;
-                }
-                activity.on_disk(|| sink.block(&block))?;
-                Ok((self, block, sink))
-            };
-            (self, block, sink) = watchdog.run(receive).await?;
-            let early = watchdog.pace.early(env.clock.now());
-            if !early.is_zero() {
-                env.clock.sleep(early).await;
-            }
+        if !self.uses_blocks(length) {
+            return records::receive(self, env, length, sink, limits).await;
         }
-        Ok(self)
+        let ready = async {
+            self.write_u8(READY).await?;
+            self.flush().await
+        };
+        env.timeout(limits.idle, ready).await.ok_or(io::ErrorKind::TimedOut)??;
+        let cipher = self.next_cipher(false, length)?;
+        let (wire_bytes, sink) = (cipher.wire_bytes(), Box::new(Decrypting::new(cipher, sink)));
+        let socket = self.take_socket()?.receive_payload(env, wire_bytes, sink, limits).await?;
+        Ok(self.with_socket(socket))
     }
 }
 
-fn block_bytes(left: u64) -> usize {
-    usize::try_from(left).unwrap_or(usize::MAX).min(BLOCK_BYTES)
-}
-
-/// The progress of a block's thread.
-#[derive(Default)]
-struct Activity {
-    /// Bytes that were transferred and not yet reported.
-    bytes: AtomicU64,
-    /// Whether the thread waits for the local disk, which is not the peer's fault.
-    is_on_disk: AtomicBool,
-}
-
-impl Activity {
-    fn count(&self, bytes: usize) -> io::Result<()> {
-        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        if bytes == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
-    }
-
-    fn on_disk<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.is_on_disk.store(true, Ordering::Relaxed);
-        let result = work();
-        self.is_on_disk.store(false, Ordering::Relaxed);
-        result
-    }
-}
-
-/// Runs the blocks of one payload, and enforces its limits.
-struct Watchdog<'a> {
-    env: &'a Env,
-    idle: Duration,
-    pace: Pace,
-    progress: Progress,
-    activity: Arc<Activity>,
-}
-
-impl<'a> Watchdog<'a> {
-    fn new(env: &'a Env, limits: PayloadLimits, progress: Progress) -> Self {
-        Self { env, idle: limits.idle, pace: Pace::new(limits, env.clock.now()), progress, activity: Arc::default() }
-    }
-
-    /// Runs the transfer of one block on its own thread, and aborts it if it stalls.
-    async fn run<T: Send + 'static>(
-        &mut self,
-        block: impl Future<Output = io::Result<T>> + Send + 'static,
-    ) -> io::Result<T> {
-        let (block, abort) = abortable(block);
-        let abort = AbortOnDrop(abort);
-        let mut running = pin!(self.env.dedicated(block));
-        let mut last_active = self.env.clock.now();
-        loop {
-            let ended = self.env.timeout(CHECK_INTERVAL, running.as_mut()).await;
-            let checked = self.check(&mut last_active);
-            match (ended, checked) {
-                (Some(ended), checked) => {
-                    return ended?.map_err(io::Error::other)?.and_then(|done| checked.map(|()| done));
-                }
-                (None, Ok(())) => {}
-                (None, Err(error)) => {
-                    // Wait for the thread, so that no block reaches the sink after the error.
-                    drop(abort);
-                    let _ = running.await;
-                    return Err(error);
-                }
-            }
-        }
-    }
-
-    fn check(&mut self, last_active: &mut Duration) -> io::Result<()> {
-        let (now, bytes) = (self.env.clock.now(), self.activity.bytes.swap(0, Ordering::Relaxed));
-        if bytes > 0 || self.activity.is_on_disk.load(Ordering::Relaxed) {
-            *last_active = now;
-        }
-        if bytes > 0 {
-            self.pace.moved(bytes, now)?;
-            (self.progress)(bytes)?;
-        }
-        if now.saturating_sub(*last_active) < self.idle { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }
-    }
-}
-
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+/// Returns a callback that reports at most `length` bytes in total, so that the tags do not count.
+fn capped(progress: Progress, length: u64) -> Progress {
+    let sent = AtomicU64::new(0);
+    Arc::new(move |bytes| progress(bytes.min(length.saturating_sub(sent.fetch_add(bytes, Ordering::Relaxed)))))
 }
 
 impl AsyncRead for Encrypted {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match Pin::new(&mut self.0).poll_read(cx, buf) {
+        match Pin::new(&mut self.tls).poll_read(cx, buf) {
             // Peers close their connections without TLS's farewell. Every message states its length, so a truncated
             // one is still detected.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
@@ -231,14 +190,14 @@ impl AsyncRead for Encrypted {
 
 impl AsyncWrite for Encrypted {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
+        Pin::new(&mut self.tls).poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.tls).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.tls).poll_shutdown(cx)
     }
 }

@@ -22,6 +22,9 @@ const NAME: &str = "payroll/december";
 const MARKER: &str = "the salary of the director";
 /// Number of bytes of a transfer that pass before the damage. The offset lies within the payload.
 const INTO_PAYLOAD: usize = 100_000;
+/// Sizes of replicas that travel as TLS records and in encrypted blocks.
+const SMALL_BYTES: u64 = 300_000;
+const LARGE_BYTES: u64 = 3 * files::BLOCK;
 
 /// A node, and the proxies through which all other nodes reach it.
 struct Proxied {
@@ -62,12 +65,15 @@ fn client_proxy(node: &str) -> Proxy {
 /// Runs the probes of a proxy against a pair of nodes, and returns whether each has succeeded.
 fn probe([n1, n2]: &[Proxied; 2], user: &User) -> Vec<(&'static str, bool)> {
     let (rpc, data) = (client_proxy(&n1.node.rpc), client_proxy(&n1.node.data));
-    let content = MARKER.repeat(10_000).into_bytes();
-    fs::write(user.path("state"), &content).unwrap();
-    user.run(&rpc.address, &format!("save {NAME} state --replicas 1")).expect(0);
-    user.assert_loads(&n2.node.rpc, NAME, &user.path("state"));
+    let [small, content] = [SMALL_BYTES, LARGE_BYTES]
+        .map(|size| MARKER.repeat(usize::try_from(size).unwrap() / MARKER.len()).into_bytes());
+    for content in [&small, &content] {
+        fs::write(user.path("state"), content).unwrap();
+        user.run(&rpc.address, &format!("save {NAME} state --replicas 1")).expect(0);
+        user.assert_loads(&n2.node.rpc, NAME, &user.path("state"));
+    }
     let pushed: usize = n2.data.sessions().iter().map(|session| session[Direction::ToNode as usize].len()).sum();
-    assert!(pushed > content.len(), "the replica bypassed the proxy");
+    assert!(pushed > small.len() + content.len(), "a replica bypassed the proxy");
 
     // These pulls skip the client's check of digests, so only the link protects them.
     let request = pull_of(user.run(&n1.node.rpc, &format!("load {NAME}")));
@@ -161,17 +167,18 @@ fn damage_between_nodes_never_yields_wrong_data() {
     let [n1, n2] = start_pair(&[]);
     let user = User::issued(n1.node.cairn("key new web"));
     let places = [
-        (&n2.data, Direction::ToNode, INTO_PAYLOAD),
-        (&n2.data, Direction::FromNode, 10),
-        (&n2.rpc, Direction::ToNode, 200),
+        (&n2.data, Direction::ToNode, INTO_PAYLOAD, SMALL_BYTES),
+        (&n2.data, Direction::ToNode, INTO_PAYLOAD, LARGE_BYTES),
+        (&n2.data, Direction::FromNode, 10, SMALL_BYTES),
+        (&n2.rpc, Direction::ToNode, 200, SMALL_BYTES),
     ];
     let mut saves = 0;
-    for (proxy, direction, bytes) in places {
+    for (proxy, direction, bytes, size) in places {
         for damage in [Damage::Flip, Damage::Cut] {
             proxy.arm(direction, damage, bytes);
             until("a save succeeds after the damage", || {
                 saves += 1;
-                let file = files::random(&user.path(""), "state", 300_000, saves);
+                let file = files::random(&user.path(""), "state", size, saves);
                 // There is no other target, so the damage may fail the save.
                 if user.run(&n1.node.rpc, &format!("save state-{saves} state --replicas 1")).code != 0 {
                     return None;
