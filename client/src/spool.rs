@@ -72,7 +72,9 @@ impl Spool {
     pub fn writer(&self) -> Result<SpoolFile, Fault> {
         let name = format!("cairn-{}.part", Uuid::now_v7().simple());
         let path = self.dir.join(&name);
+        // NFS grants a shared lock only on a file that is open for reading.
         let file = OpenOptions::new()
+            .read(true)
             .write(true)
             .create_new(true)
             .mode(0o660)

@@ -61,9 +61,9 @@ pub(super) fn text(bytes: Vec<u8>) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|error| io::Error::new(ErrorKind::InvalidData, error.utf8_error()))
 }
 
-/// Opens or creates a file for writing, without truncating it.
+/// Opens or creates a lock file. NFS needs write access for an exclusive lock, and read access for a shared one.
 pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
-    open(path, OFlags::WRONLY | OFlags::CREATE)
+    open(path, OFlags::RDWR | OFlags::CREATE)
 }
 
 /// Opens a regular file without following a symbolic link and without blocking.

@@ -94,7 +94,9 @@ impl ClientFile {
         if age <= if self.locked_at_once { LOCKED_WITHIN } else { LEFT_AFTER } {
             return false;
         }
-        match plain::try_open(path, OFlags::RDONLY).map(|file| file.try_lock()) {
+        // NFS grants an exclusive lock only on a file that is open for writing.
+        let opened = plain::try_open(path, OFlags::RDWR).or_else(|_| plain::try_open(path, OFlags::RDONLY));
+        match opened.map(|file| file.try_lock()) {
             Ok(Ok(())) => true,
             Ok(Err(TryLockError::WouldBlock)) => false,
             Ok(Err(TryLockError::Error(_))) | Err(_) => age > LEFT_WITHOUT_LOCKS,
