@@ -1,6 +1,8 @@
 //! A temporary copy of the log's directory, because raft-log cannot be opened without writing.
 //!
 //! A copy is locked while it is in use. The next check removes the unlocked copies that interrupted checks have left.
+//! The lock is on a file in the copy, because NFS keeps the lock of a directory on one machine. The directory is locked
+//! too, for older programs.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -11,8 +13,10 @@ use tempfile::TempDir;
 
 /// Start of the names of temporary copies.
 const PREFIX: &str = "cairnd-log-copy-";
-/// The log's ballast and lock files, which hold no data.
-const LEFT_OUT: [&str; 2] = ["ballast", "LOCK"];
+/// Name of the copy's lock file. raft-log ignores it.
+const IN_USE: &str = "in-use";
+/// The ballast and the lock files, which hold no data.
+const LEFT_OUT: [&str; 3] = ["ballast", "LOCK", IN_USE];
 /// Size of the copy buffer, in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -28,8 +32,9 @@ pub(super) enum Copied {
 
 /// A temporary directory that is locked until it is dropped, which removes it.
 pub(super) struct TempCopy {
+    /// Closed first: NFS cannot remove a directory while a file in it is open.
+    _locks: [File; 2],
     dir: TempDir,
-    _lock: File,
 }
 
 impl TempCopy {
@@ -44,10 +49,12 @@ impl TempCopy {
         // The log holds every name and label, and other users can list `parent`.
         let private = Permissions::from_mode(0o700);
         let dir = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
-        let lock = File::open(dir.path())?;
+        let folder = File::open(dir.path())?;
+        let file = File::create_new(dir.path().join(IN_USE))?;
         // On a file system without locks, no other check can lock and remove the copy either.
-        let _ = lock.try_lock();
-        Ok(Self { dir, _lock: lock })
+        let _ = folder.try_lock_shared();
+        let _ = file.try_lock();
+        Ok(Self { _locks: [folder, file], dir })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -58,8 +65,16 @@ impl TempCopy {
 fn remove_if_abandoned(path: &Path) -> io::Result<()> {
     let about = fs::symlink_metadata(path)?;
     let is_own = about.is_dir() && about.uid() == rustix::process::geteuid().as_raw();
-    // An empty directory may belong to a check that is about to lock it.
-    if is_own && fs::read_dir(path)?.next().is_some() && File::open(path)?.try_lock().is_ok() {
+    // A directory without data may belong to a check that is about to lock it.
+    if !is_own || fs::read_dir(path)?.flatten().all(|entry| entry.file_name() == IN_USE) {
+        return Ok(());
+    }
+    let lock = match File::open(path.join(IN_USE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => File::open(path)?,
+        lock => lock?,
+    };
+    if lock.try_lock_shared().is_ok() {
+        drop(lock);
         fs::remove_dir_all(path)?;
     }
     Ok(())

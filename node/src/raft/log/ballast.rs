@@ -14,7 +14,8 @@ const LOCK: &str = "LOCK";
 
 /// Releases the reserved space under the log's lock. Fails with `WouldBlock` if the log is open elsewhere.
 pub(super) fn release_unless_locked(dir: &Path) -> io::Result<()> {
-    let lock = match File::open(dir.join(LOCK)) {
+    // NFS grants an exclusive lock only on a file that is open for writing.
+    let lock = match File::options().write(true).open(dir.join(LOCK)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return release(dir),
         lock => lock?,
     };

@@ -27,7 +27,7 @@ pub(super) fn lock(dir: &Path) -> Result<Option<File>, Failure> {
             let message = format!("another `cairnd dev` is running in {}", dir.display());
             Err(Failure::new(message).exit(CONFLICT).hint("stop it first, or use another --dir"))
         }
-        // Some network file systems cannot lock a directory. Each node still takes its own lock.
+        // Network file systems lock a directory on one machine only, or not at all. Each node also locks a file.
         _ => Ok(Some(File::from(folder))),
     }
 }
