@@ -37,7 +37,12 @@ pub(crate) fn is_database_at(path: &Path) -> bool {
     // Opening a FIFO must not block.
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
     let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
-    opened.is_ok_and(|file| begins_with(&file, MAGIC))
+    opened.is_ok_and(|file| has_header(&file))
+}
+
+/// Returns whether an open file begins like a database.
+pub(crate) fn has_header(file: &File) -> bool {
+    begins_with(file, MAGIC)
 }
 
 /// Returns whether the rollback journal exists and was written by SQLite. SQLite would delete any other file of that
