@@ -8,8 +8,10 @@
 //! | [`keep_aside`] | never: a hidden file next to the copy, `.NAME.replaced.keep`, protects it |
 //!
 //! A copy of an SQLite database includes the `-wal`, `-journal` and `-shm` files (see [`database`]), so it opens as
-//! the original did. Symbolic links are never followed: the link itself is moved or removed.
+//! the original did. Symbolic links are never followed: the link itself is moved or removed. The removal of a copy is
+//! logged as a warning.
 
+mod relocate;
 mod replaced;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ use crate::tree::check_unmounted;
 use crate::tree::walk::walk;
 
 pub use crate::files::{sync_folder_of, taken};
+pub(crate) use relocate::relocate;
 pub use replaced::Replaced;
 
 /// File name suffix of a copy.
@@ -113,6 +116,7 @@ fn remove_oldest(
             break;
         }
         remove_copy(&copy).map_err(|error| FileFault::new("remove", &copy, &error))?;
+        tracing::warn!("removed {} to make room for {bytes} bytes", copy.display());
         removed.push(copy);
     }
     Ok(removed)
@@ -122,15 +126,23 @@ fn remove_oldest(
 pub(crate) fn free_replaced(path: &Path) -> io::Result<PathBuf> {
     let copies = replaced(path);
     match copies.first().filter(|_| copies.len() >= REPLACED_MAX) {
-        Some(oldest) => remove_copy(oldest).map(|()| oldest.clone()),
+        Some(oldest) => {
+            remove_copy(oldest)?;
+            tracing::warn!("removed {}: only the newest {REPLACED_MAX} replaced copies are kept", oldest.display());
+            Ok(oldest.clone())
+        }
         None => free_name(path),
     }
 }
 
+/// Works like [`free_replaced`], but allows a tenth copy, for content that is about to be removed.
+pub(crate) fn spare_name(path: &Path) -> io::Result<PathBuf> {
+    if replaced(path).len() > REPLACED_MAX { free_replaced(path) } else { free_name(path) }
+}
+
 /// Moves the files of an SQLite database to a backup name, even if the main file is missing, and returns that name.
-/// Allows a tenth copy, because most callers remove it soon.
 pub(crate) fn move_database(path: &Path) -> io::Result<PathBuf> {
-    let aside = if replaced(path).len() > REPLACED_MAX { free_replaced(path)? } else { free_name(path)? };
+    let aside = spare_name(path)?;
     move_all(path, &aside, &database::beside(path))?;
     Ok(aside)
 }
@@ -167,7 +179,7 @@ fn move_aside(path: &Path, choose: impl Fn(&Path) -> io::Result<PathBuf>) -> Res
 /// without a database.
 fn move_all(from: &Path, to: &Path, beside: &[&str]) -> io::Result<()> {
     let sync = || sync_folder_of(to).map_err(|fault| io::Error::other(fault.message));
-    let rename_main = || match rename_new(from, to) {
+    let rename_main = || match relocate(from, to) {
         Err(error) if error.kind() == ErrorKind::NotFound && !beside.is_empty() => Ok(()),
         renamed => renamed,
     };

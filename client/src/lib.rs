@@ -77,6 +77,8 @@ pub mod database;
 pub mod deliver;
 #[doc(hidden)]
 pub mod dial;
+#[doc(hidden)]
+pub mod durable;
 mod facade;
 #[doc(hidden)]
 pub mod fault;

@@ -19,9 +19,6 @@ use crate::temporary;
 
 pub(crate) use folder::PartFolder;
 
-/// Maximum attempts to create a part. Another process may sweep it as abandoned before it is locked.
-const TRIES: u32 = 16;
-
 /// A temporary file next to its destination. It is removed if dropped before it is published.
 pub(crate) struct Part {
     file: Option<File>,
@@ -54,15 +51,16 @@ impl Part {
     fn open(target: &Path, mode: u32) -> Result<Self, FileFault> {
         let failed = |error: io::Error| FileFault::new("write to", target, &error);
         temporary::sweep(folder_of(target));
-        for _ in 0..TRIES {
+        for _ in 0..temporary::TRIES {
             let path = temporary::part_path(target);
-            let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path).map_err(failed)?;
+            let file = OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(&path);
+            let file = file.map_err(failed)?;
             let part = Self { file: Some(file), path, target: target.into() };
             if temporary::hold(part.file()?).map_err(failed)? {
                 return Ok(part);
             }
         }
-        Err(swept_repeatedly(target))
+        Err(failed(temporary::swept_repeatedly()))
     }
 
     /// Returns the temporary path.
@@ -92,7 +90,7 @@ impl Part {
     /// destination was missing or not a database, they may belong to something else. They are then kept, and
     /// `replaced` records where.
     pub(crate) fn publish_version(self, force: bool, replaced: &Replaced) -> Result<(), Fault> {
-        if !database::is_database_at(&self.path) || database::beside(&self.target).is_empty() {
+        if !self.is_database() || database::beside(&self.target).is_empty() {
             return self.publish(force);
         }
         let is_database = database::is_database_at(&self.target);
@@ -107,6 +105,11 @@ impl Part {
             replaced.set_copy(&aside);
         }
         Ok(())
+    }
+
+    fn is_database(&self) -> bool {
+        // On SMB, the part's lock makes reads through any other descriptor fail.
+        self.file.as_ref().map_or_else(|| database::is_database_at(&self.path), database::has_header)
     }
 
     /// Durably renames the part to its destination. Replaces an existing file only with `force`.
@@ -132,12 +135,4 @@ impl Drop for Part {
             let _ = fs::remove_file(&self.path);
         }
     }
-}
-
-/// Returns the error for a part that was swept as abandoned on every attempt.
-fn swept_repeatedly(target: &Path) -> FileFault {
-    FileFault::other(format!(
-        "cannot write to {}: other processes keep removing the temporary file",
-        target.display()
-    ))
 }

@@ -1,10 +1,14 @@
 //! The names and the removal of temporary files, called *parts*. A part whose lock is free was abandoned by a killed
 //! process.
+//!
+//! NFS grants an exclusive lock only on a file that is open for writing, and keeps the lock of a directory on one
+//! machine. The owner therefore locks a file exclusively: the part itself, or a lock file beside a directory. The
+//! sweep tests it with a shared lock.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, OFlags, flock};
@@ -12,6 +16,7 @@ use rustix::io::Errno;
 use rustix::process::geteuid;
 use uuid::Uuid;
 
+use crate::fault::FileFault;
 use crate::files::{folder_of, rename_new};
 use crate::tree::{check_unmounted, remove};
 
@@ -19,12 +24,89 @@ use crate::tree::{check_unmounted, remove};
 const START: &str = ".cairn-";
 /// File name suffix of a part.
 const END: &str = ".part";
+/// File name extension of the lock file beside a directory.
+const LOCK_EXTENSION: &str = "lock";
 /// File name suffix of a temporary hard link.
 const LINK_END: &str = ".link";
 /// Length of the id in a part's name, in characters.
 const ID_CHARS: usize = 32;
 /// Maximum number of directory entries to scan, so that a huge directory does not delay a load.
 const SCAN_MAX: usize = 10_000;
+/// Maximum attempts to create a part. Another process may sweep it as abandoned before it is locked.
+pub(crate) const TRIES: u32 = 16;
+
+/// A part that is a directory, private to this user. Dropping it removes whatever has its name.
+pub(crate) struct Folder {
+    path: PathBuf,
+    /// The open directory. It is locked too, because release 0.1.0 does not know the lock file.
+    opened: File,
+    _lock: LockFile,
+}
+
+impl Folder {
+    /// Creates an empty directory next to `target`.
+    pub(crate) fn create(target: &Path) -> io::Result<Self> {
+        for _ in 0..TRIES {
+            let path = part_path(target);
+            let Some(_lock) = LockFile::create(path.with_extension(LOCK_EXTENSION))? else { continue };
+            fs::DirBuilder::new().mode(0o700).create(&path)?;
+            let opened = match open(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                opened => opened?,
+            };
+            let folder = Self { path, opened, _lock };
+            if hold_as(&folder.opened, FlockOperation::NonBlockingLockShared)? {
+                return Ok(folder);
+            }
+        }
+        Err(swept_repeatedly())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn opened(&self) -> &File {
+        &self.opened
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        if let Err(error) = remove(&self.path)
+            && error.kind() != ErrorKind::NotFound
+        {
+            tracing::warn!("{}", FileFault::new("remove", &self.path, &error));
+        }
+    }
+}
+
+/// A locked, empty file that is removed on drop.
+struct LockFile {
+    path: PathBuf,
+    file: File,
+}
+
+impl LockFile {
+    /// Returns `None` if another process swept the file before it was locked.
+    fn create(path: PathBuf) -> io::Result<Option<Self>> {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+        let lock = Self { path, file };
+        Ok(hold(&lock.file)?.then_some(lock))
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        // If this fails, the next sweep removes the file.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// Returns the error for a part that was swept as abandoned on every attempt.
+pub(crate) fn swept_repeatedly() -> io::Error {
+    io::Error::other("other processes keep removing the temporary file")
+}
 
 /// Returns a unique path for a part in the directory of `target`.
 pub(crate) fn part_path(target: &Path) -> PathBuf {
@@ -37,11 +119,14 @@ pub(crate) fn link_path(target: &Path) -> PathBuf {
     beside(target, LINK_END)
 }
 
-/// Locks a new part for as long as `part` is open. Returns false if another process swept it as abandoned first. On
-/// file systems without locks, nothing is ever swept.
+/// Locks a new part, which must be open for writing, for as long as it is open. Returns false if another process swept
+/// it as abandoned first. On file systems without locks, nothing is ever swept.
 pub(crate) fn hold(part: &File) -> io::Result<bool> {
-    let locked = flock(part, FlockOperation::NonBlockingLockExclusive);
-    Ok(locked != Err(Errno::WOULDBLOCK) && part.metadata()?.nlink() > 0)
+    hold_as(part, FlockOperation::NonBlockingLockExclusive)
+}
+
+fn hold_as(part: &File, how: FlockOperation) -> io::Result<bool> {
+    Ok(flock(part, how) != Err(Errno::WOULDBLOCK) && part.metadata()?.nlink() > 0)
 }
 
 /// Removes the abandoned parts in a directory. Best effort, since they are harmless.
@@ -59,7 +144,11 @@ pub(crate) fn sweep(folder: &Path) {
 pub(crate) fn discard(path: &Path) -> io::Result<()> {
     check_unmounted(path)?;
     let part = part_path(path);
-    fs::rename(path, &part)?;
+    match fs::rename(path, &part) {
+        // overlayfs does not rename a directory of a container's image.
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => return remove(path),
+        renamed => renamed?,
+    }
     match remove(&part) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             // Restore the original name, so that the user can identify what is left.
@@ -74,14 +163,21 @@ fn beside(target: &Path, end: &str) -> PathBuf {
     folder_of(target).join(format!("{START}{}{end}", Uuid::now_v7().simple()))
 }
 
+/// Returns whether `name` is that of a part or of a lock file.
 fn is_part(name: &OsStr) -> bool {
-    let id = name.to_str().and_then(|name| name.strip_prefix(START)?.strip_suffix(END));
+    let rest = name.to_str().and_then(|name| name.strip_prefix(START));
+    let id =
+        rest.and_then(|rest| rest.strip_suffix(END).or_else(|| rest.strip_suffix(LOCK_EXTENSION)?.strip_suffix('.')));
     id.is_some_and(|id| id.len() == ID_CHARS && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-fn remove_left(path: &Path) -> io::Result<()> {
+fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY).bits()).unwrap_or(0);
-    let part = File::options().read(true).custom_flags(flags).open(path)?;
+    File::options().read(true).custom_flags(flags).open(path)
+}
+
+fn remove_left(path: &Path) -> io::Result<()> {
+    let part = open(path)?;
     let there = part.metadata()?;
     let kind = there.file_type();
     if !kind.is_file() && !kind.is_dir() {
@@ -92,6 +188,12 @@ fn remove_left(path: &Path) -> io::Result<()> {
         return Err(ErrorKind::PermissionDenied.into());
     }
     // Hold the lock during the removal. A process that has just created the part then finds it locked or unlinked.
-    flock(&part, FlockOperation::NonBlockingLockExclusive)?;
+    flock(&part, FlockOperation::NonBlockingLockShared)?;
+    if kind.is_dir() {
+        match open(&path.with_extension(LOCK_EXTENSION)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            lock => flock(lock?, FlockOperation::NonBlockingLockShared)?,
+        }
+    }
     remove(path)
 }

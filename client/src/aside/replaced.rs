@@ -15,6 +15,7 @@ pub struct Replaced(Arc<Mutex<Inner>>);
 #[derive(Debug, Default)]
 struct Inner {
     stays: Option<PathBuf>,
+    is_removed: bool,
     written: Option<Fingerprint>,
 }
 
@@ -27,6 +28,15 @@ impl Replaced {
 
     pub(crate) fn set(&self, stays: PathBuf) {
         self.lock().stays = Some(stays);
+    }
+
+    /// Returns whether the previous content was a directory that was removed, because it held only a saved version.
+    pub fn is_removed(&self) -> bool {
+        self.lock().is_removed
+    }
+
+    pub(crate) fn set_removed(&self) {
+        self.lock().is_removed = true;
     }
 
     /// Records the first non-empty file of a copy, or removes the copy if all its files are empty.

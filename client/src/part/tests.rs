@@ -26,13 +26,14 @@ fn abandoned_parts_are_removed_and_active_parts_are_kept() {
     let id = Uuid::now_v7().simple().to_string();
     fs::create_dir_all(at(&format!(".cairn-{id}.part/inner"))).unwrap();
     fs::write(at(&format!(".cairn-{id}.part/inner/half")), "half").unwrap();
+    fs::write(at(&format!(".cairn-{id}.lock")), "").unwrap();
     // Names that are not those of parts.
     let others = [".cairn-x.part", ".cairn-notes", "state.part"];
     others.iter().for_each(|name| fs::write(at(name), "mine").unwrap());
 
     let new = Part::create(&at("new")).unwrap();
     let mut expected: Vec<String> = others.iter().map(|name| (*name).to_owned()).collect();
-    for path in [&live.path, &new.path, &filling.path().to_owned()] {
+    for path in [&live.path, &new.path, &filling.path().to_owned(), &filling.path().with_extension("lock")] {
         expected.push(path.file_name().unwrap().to_str().unwrap().to_owned());
     }
     expected.sort();
@@ -43,6 +44,27 @@ fn abandoned_parts_are_removed_and_active_parts_are_kept() {
     filling.publish(&folder, false, &Replaced::default()).unwrap();
     drop(new);
     assert_eq!(names(dir.path()), [".cairn-notes", ".cairn-x.part", "filling", "live", "state.part"]);
+}
+
+#[test]
+fn directory_is_kept_while_either_of_its_locks_is_held() {
+    let dir = tempfile::tempdir().unwrap();
+    let part = temporary::part_path(&dir.path().join("out"));
+    fs::create_dir(&part).unwrap();
+    // Release 0.1.0 locks only the directory. From another NFS client, only the file's lock is visible.
+    for open in [|part: &Path| File::open(part), |part: &Path| File::create(part.with_extension("lock"))] {
+        let held = open(&part).unwrap();
+        held.lock().unwrap();
+        temporary::sweep(dir.path());
+        assert!(part.exists());
+        held.unlock().unwrap();
+    }
+    temporary::sweep(dir.path());
+    assert_eq!(names(dir.path()), [""; 0]);
+
+    let filling = PartFolder::create(&dir.path().join("out")).unwrap();
+    let of_release = File::open(filling.path()).unwrap().try_lock();
+    assert!(matches!(of_release, Err(fs::TryLockError::WouldBlock)), "the sweep of 0.1.0 would remove it");
 }
 
 /// Writes a file and a `-wal` file next to it, which may or may not be a real write-ahead log.
