@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use cairn_client::aside::taken;
+use cairn_store::name::Name;
 use clap::ValueEnum;
+use rustix::fs::{FileType, fstat};
 
 use crate::confirm;
 use crate::output::{Format, Output};
@@ -47,6 +50,29 @@ pub(crate) fn note_format_name(path: &Path, output: &Output) {
     if let Some(name) = path.to_str().filter(|name| Format::from_str(name, false).is_ok()) {
         output.note(format_args!("note: --out writes to a file named {name}; did you mean `--output {name}`?"));
     }
+}
+
+/// Prints a note if standard output is a file or a pipe, where the user may expect the content of `name`. Prints
+/// nothing if the note would become part of the report.
+pub(crate) fn note_redirected_report(name: &Name, output: &Output) {
+    let Ok(stdout) = fstat(io::stdout()) else { return };
+    let is_redirected = matches!(FileType::from_raw_mode(stdout.st_mode), FileType::RegularFile | FileType::Fifo);
+    let is_shared = fstat(io::stderr()).is_ok_and(|err| (err.st_dev, err.st_ino) == (stdout.st_dev, stdout.st_ino));
+    if is_redirected && !is_shared {
+        output.note(format_args!(
+            "note: standard output received a report, not the content of {name}; add `--out -` for the content"
+        ));
+    }
+}
+
+/// If `path` is the working directory or one of its parents, returns a path to it that stays valid while it is
+/// replaced.
+pub(crate) fn around_working_dir(path: &Path) -> Option<PathBuf> {
+    let name = path.file_name()?;
+    let real = fs::canonicalize(std::path::absolute(path).ok()?.parent()?).ok()?.join(name);
+    let is_around = std::env::current_dir().ok()?.starts_with(&real);
+    // A trailing slash is significant.
+    is_around.then(|| if path.as_os_str().as_bytes().ends_with(b"/") { real.join("") } else { real })
 }
 
 /// Reports on stderr that the previous content of `path` was moved to `kept`.

@@ -51,6 +51,9 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
     }
     let closed = Arc::new(AtomicBool::new(false));
     let out = args.out.clone();
+    // Resolve the paths now: the load may replace the working directory.
+    let shown = out.clone().map(|out| if to_stdout { "-".into() } else { absolute(&out).unwrap_or(out) });
+    let around = out.as_deref().filter(|_| !to_stream).and_then(destination::around_working_dir);
     let destination = match args.out {
         Some(_) if to_stdout => Some(deliver::Output::stream(Stdout(Arc::clone(&closed)))),
         Some(_) if to_null => Some(deliver::Output::stream(io::sink())),
@@ -58,7 +61,7 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
             destination::check(&path)?;
             destination::note_format_name(&path, output);
             let force = destination::may_replace(&path, args.force).await?;
-            Some(deliver::Output::File { path, force, link: args.link })
+            Some(deliver::Output::File { path: around.clone().unwrap_or(path), force, link: args.link })
         }
         None => None,
     };
@@ -83,23 +86,32 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
     if let (Some(out), Some(kept)) = (&out, replaced.take()) {
         destination::report_kept(out, &kept);
     }
+    if let Some(out) = out.as_deref().filter(|_| replaced.is_removed()) {
+        output
+            .note(format_args!("the former content of {} was an unmodified version, and is not kept", out.display()));
+    }
     let loaded = match loaded {
         // A closed pipe is not an error, except with `--claim`: the caller must learn that ownership may have
         // changed.
         Err(_) if closed.load(Ordering::Relaxed) && !claims => return Ok(0),
         loaded => loaded?,
     };
-    let out = out.map(|out| if to_stdout { "-".into() } else { absolute(&out).unwrap_or(out) });
-    let path = match &out {
+    if let Some(around) = around {
+        output.note(format_args!("note: the working directory was replaced; run `cd {}`", around.display()));
+    }
+    let path = match &shown {
         // The node keeps the file of a stale load only to deliver it, so print the output path instead.
         Some(out) if stale => (!to_stream).then_some(out),
         _ => Some(&loaded.path),
     };
-    let view = views::Loaded::new(&loaded, path.map(PathBuf::as_path), out.as_deref(), start.elapsed());
+    let view = views::Loaded::new(&loaded, path.map(PathBuf::as_path), shown.as_deref(), start.elapsed());
     if to_stdout {
         output.print_to_stderr(&view)?
     } else {
         output.print(&view)?
+    }
+    if out.is_none() {
+        destination::note_redirected_report(&loaded.name, output);
     }
     Ok(0)
 }

@@ -14,15 +14,16 @@ use cairn_client::agent::{Mark, Print};
 use cairn_client::aside::sync_folder_of;
 use cairn_client::database::is_database;
 use cairn_client::deliver::Output;
+use cairn_client::durable::sync_tree;
 use cairn_client::fault::{Fault, FileFault};
 use cairn_client::tree::{self, pack};
 use cairn_store::digest::Digest;
 use cairn_store::disk::read_text;
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
-use rustix::fs::syncfs;
 
 use super::stage::sidecars;
+use crate::destination::around_working_dir;
 use crate::report::Report;
 
 /// Maximum number of directory entries that are scanned. A larger state always counts as changed.
@@ -48,7 +49,7 @@ impl StatePath {
         let failed = |doing: &str, path: &Path, error: &io::Error, hint: &str| {
             Report::from(Fault::from(FileFault::new(doing, path, error).hint(hint)))
         };
-        let path = std::path::absolute(given)
+        let path = std::path::absolute(around_working_dir(given).as_deref().unwrap_or(given))
             .map_err(|error| failed("use", given, &error, "specify the path of a file or directory"))?;
         // Strip a trailing slash: it would make lookups follow a symlink, and sibling names are derived from the
         // path.
@@ -152,8 +153,7 @@ impl StatePath {
         let content = move || {
             let file = fs::File::open(&path)?;
             if file.metadata()?.is_dir() {
-                // One `syncfs` covers all files in the directory.
-                return Ok(syncfs(&file)?);
+                return sync_tree(&path, &file);
             }
             file.sync_all()?;
             // A log that no longer exists has been merged into the database.
