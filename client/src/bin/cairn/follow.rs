@@ -46,7 +46,7 @@ pub(crate) async fn run(
         destination::note_format_name(path, output);
         destination::may_replace(path, args.force).await?;
     }
-    let path = args.out.map(absolute).transpose();
+    let path = args.out.map(|path| absolute(destination::around_working_dir(&path).unwrap_or(path))).transpose();
     let path =
         path.map_err(|error| Report::invalid(format!("invalid path for --out: {error}"), "pass the path of a file"))?;
     let follower = Follower { name: &args.name, path: path.as_deref(), globals, output, waiting };
