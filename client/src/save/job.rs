@@ -328,6 +328,9 @@ impl Job {
                 && let Err(error) = std::fs::remove_file(file.path())
             {
                 tracing::warn!("saved, but {}", FileFault::new("remove", file.path(), &error));
+            } else if written(file) {
+                // An SMB server may also update the time of the last write late.
+                tracing::warn!("saved, but {} was not removed: it changed during the save", file.path().display());
             }
         }
     }
