@@ -2,6 +2,10 @@
 //!
 //! This process adopts orphaned descendants (`PR_SET_CHILD_SUBREAPER`), so if it has no children it has no
 //! descendants.
+//!
+//! With `hidepid` or systemd's `ProtectProc=`, /proc hides a process that is not dumpable, such as `ssh-agent`, even
+//! from its own user. Its parent's `children` file still lists it. The children of a hidden process are adopted once
+//! it is killed, and are found in the next round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,7 +13,9 @@ use std::time::Duration;
 
 use cairn_client::backoff::Backoff;
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, test_kill_process, wait,
+};
 
 /// Delays between attempts to kill all descendants.
 const KILL_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(5), Duration::from_secs(1));
@@ -64,20 +70,31 @@ pub(super) fn descendants(root: Pid) -> Vec<Pid> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
-        let Ok(stat) = fs::read_to_string(entry.path().join("stat")) else { continue };
-        if let Some(parent) = parent_if_alive(&stat) {
+        let Ok(stat) = fs::read(entry.path().join("stat")) else { continue };
+        // The kernel cuts the program name after 15 bytes, even within a character.
+        if let Some(parent) = parent_if_alive(&String::from_utf8_lossy(&stat)) {
             children.entry(parent).or_default().push(pid);
         }
     }
     let (mut found, mut next) = (BTreeSet::new(), vec![root.as_raw_nonzero().get()]);
     while let Some(parent) = next.pop() {
-        for child in children.get(&parent).into_iter().flatten() {
-            if found.insert(*child) {
-                next.push(*child);
-            }
-        }
+        let visible = children.remove(&parent).unwrap_or_default();
+        next.extend(visible.into_iter().chain(hidden_children(parent)).filter(|child| found.insert(*child)));
     }
     found.into_iter().filter_map(Pid::from_raw).collect()
+}
+
+/// Returns the children of `parent` whose entries in /proc cannot be read. Finds none on a kernel that was built
+/// without `CONFIG_PROC_CHILDREN`.
+fn hidden_children(parent: i32) -> Vec<i32> {
+    let mut children: Vec<i32> = Vec::new();
+    for thread in fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten() {
+        let listed = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        children.extend(listed.split_whitespace().filter_map(|pid| pid.parse::<i32>().ok()));
+    }
+    let exists = |pid: i32| Pid::from_raw(pid).is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH));
+    children.retain(|pid| fs::read(format!("/proc/{pid}/stat")).is_err() && exists(*pid));
+    children
 }
 
 /// Parses the parent's id from the contents of `/proc/PID/stat`. Returns `None` if the process has exited. The
