@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_client::agent::{Event, Topic};
 use cairn_client::fault::{Fault, FileFault};
+use cairn_client::tree;
 use cairn_store::segment::Version;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
@@ -108,7 +109,7 @@ impl Snapshot {
     fn new(agent: &Agent) -> Result<Self, FileFault> {
         let folder = agent.state.hidden(".snapshot");
         // A killed agent may have left the directory behind.
-        let _ = fs::remove_dir_all(&folder);
+        let _ = tree::remove(&folder);
         fs::create_dir(&folder).map_err(|error| FileFault::new("create", &folder, &error))?;
         let path = folder.join(agent.state.path().file_name().unwrap_or_default());
         Ok(Self { folder, path })
@@ -122,7 +123,7 @@ impl Snapshot {
 impl Drop for Snapshot {
     fn drop(&mut self) {
         // If this fails, the next snapshot removes the directory.
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = tree::remove(&self.folder);
     }
 }
 
