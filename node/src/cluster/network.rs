@@ -97,7 +97,11 @@ impl Link {
         Ok(self.client.insert(client).clone())
     }
 
-    /// Connects within the time-out of `option`, then waits up to `limit` for the reply.
+    /// Connects within the soft time-out of `option`, then waits up to `limit` for the reply.
+    ///
+    /// openraft may cancel a call at its hard time-out, and suggests the soft one so that a transport can clean up
+    /// first. [`lend`] cleans up in either case, so a reply may take the whole time: with the soft time-out, no heartbeat
+    /// would succeed on a link whose round trip exceeds three quarters of `raft.heartbeat`.
     async fn call<T, F>(
         &mut self,
         action: RPCTypes,
@@ -111,17 +115,29 @@ impl Link {
         let env = self.env.clone();
         let (id, target) = (self.me.0, self.target.0);
         let late = |timeout| RPCError::Timeout(Timeout { action, id, target, timeout });
-        let dialled = env.timeout(option.hard_ttl(), self.client()).await;
-        let client = dialled.unwrap_or_else(|| Err(late(option.hard_ttl())))?;
-        let failed = match env.timeout(limit, call(client)).await {
-            Some(Ok(answer)) => return answer.map_err(|e| unreachable(&e)),
-            Some(Err(e)) => RPCError::Network(NetworkError::new(&e)),
-            None => late(limit),
-        };
-        // A connection that broke or timed out is not reused.
-        self.client = None;
-        Err(failed)
+        let is_new = self.client.is_none();
+        let dialled = env.timeout(option.soft_ttl(), self.client()).await;
+        let client = dialled.unwrap_or_else(|| Err(late(option.soft_ttl())))?;
+        let replied = lend(&mut self.client, is_new, env.timeout(limit, call(client))).await;
+        match replied {
+            Some(Ok(answer)) => answer.map_err(|e| unreachable(&e)),
+            Some(Err(e)) => Err(RPCError::Network(NetworkError::new(&e))),
+            None => Err(late(limit)),
+        }
     }
+}
+
+/// Awaits `call`, and keeps the connection in `slot` only if a reply arrives. A new connection also survives a
+/// cancellation, because dialling may have used most of the call's time.
+async fn lend<C: Clone, T, E>(
+    slot: &mut Option<C>,
+    is_new: bool,
+    call: impl Future<Output = Option<Result<T, E>>>,
+) -> Option<Result<T, E>> {
+    let connection = if is_new { slot.clone() } else { slot.take() };
+    let replied = call.await;
+    *slot = connection.filter(|_| matches!(replied, Some(Ok(_))));
+    replied
 }
 
 impl RaftNetworkV2<Types> for Link {
@@ -178,7 +194,7 @@ impl RaftNetworkV2<Types> for Link {
                 .dial(self.target, Port::Data, Some(&self.node))
                 .await
                 .map_err(|e| StreamingError::Unreachable(Unreachable::new(&e)))?;
-            snapshot::send(&self.env, stream, vote, snapshot, option.hard_ttl())
+            snapshot::send(&self.env, stream, vote, snapshot, option.soft_ttl())
                 .await
                 .map(|reply| SnapshotResponse::new(reply.vote))
                 .map_err(|e| StreamingError::Network(NetworkError::new(&AnyError::error(e))))
@@ -187,6 +203,30 @@ impl RaftNetworkV2<Types> for Link {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = work => sent,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use futures::future::{pending, ready};
+
+    use super::*;
+
+    fn is_kept(is_new: bool, call: impl Future<Output = Option<Result<(), ()>>>) -> bool {
+        let mut slot = Some("connection");
+        let _ = lend(&mut slot, is_new, call).now_or_never();
+        slot.is_some()
+    }
+
+    #[test]
+    fn silent_connection_is_closed_even_if_raft_cancels_the_call() {
+        assert!(!is_kept(false, pending()));
+        assert!(is_kept(true, pending()));
+        for is_new in [false, true] {
+            let kept = [Some(Ok(())), Some(Err(())), None].map(|reply| is_kept(is_new, ready(reply)));
+            assert_eq!(kept, [true, false, false]);
         }
     }
 }
