@@ -14,9 +14,10 @@ data:
     dir = "/var/lib/cairn"
 
     [listen]
-    rpc = "0.0.0.0:7420"
-    data = "0.0.0.0:7421"
-    http = "0.0.0.0:7422"
+    # All addresses of the pod, whether the cluster uses IPv4, IPv6 or both.
+    rpc = "[::]:7420"
+    data = "[::]:7421"
+    http = "[::]:7422"
     # The socket has its own directory, which applications mount. A mount of the socket itself would go stale when the
     # node restarts.
     unix = "run/cairnd.sock"

@@ -42,6 +42,10 @@ spec:
         # Set the volume's group only once, while it is empty, so that the permissions of copies never change.
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        # With SELinux, each pod would get random categories, and applications could use neither the spool nor the socket.
+        # All pods in these manifests therefore have the same level. Other hosts ignore it.
+        seLinuxOptions:
+          level: "s0:c742,c743"
         seccompProfile:
           type: RuntimeDefault
       affinity:

@@ -27,6 +27,8 @@ spec:
         runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        seLinuxOptions:
+          level: "s0:c742,c743"
         seccompProfile:
           type: RuntimeDefault
       containers:

@@ -43,6 +43,9 @@ spec:
         # Set the volume's group only once, while it is empty, so that the permissions of copies never change.
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        # See executors.yaml.
+        seLinuxOptions:
+          level: "s0:c742,c743"
         seccompProfile:
           type: RuntimeDefault
       affinity:

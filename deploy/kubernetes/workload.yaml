@@ -178,6 +178,9 @@ spec:
         runAsGroup: 10002
         supplementalGroups: [10001]
         fsGroup: 10002
+        # See executors.yaml.
+        seLinuxOptions:
+          level: "s0:c742,c743"
         seccompProfile:
           type: RuntimeDefault
       affinity:

@@ -5,6 +5,7 @@
 //! - [`prepared`]: clusters with per-node settings; [`ports`]: ports that no other test uses;
 //! - [`store`]: global storage in a directory, or on an S3 server with fault injection;
 //! - [`mounts`]: small and read-only file systems, and files with a bad sector;
+//! - [`confined`]: runs a command in namespaces of its own, or under `strace`;
 //! - [`run`]: the exit code and output of a program; [`released`]: the interfaces of release 0.1.0;
 //! - [`agent`]: the failover agent and its events; [`follower`]: `cairn follow` and its output;
 //! - [`files`]: realistic input, such as SQLite databases and random files;
@@ -25,6 +26,7 @@ pub mod bins;
 pub mod chance;
 pub mod checker;
 pub mod cluster;
+pub mod confined;
 pub mod files;
 pub mod follower;
 pub mod killed;

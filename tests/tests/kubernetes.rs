@@ -3,23 +3,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::rc::Rc;
 
+use cairn_tests::confined::Namespace;
 use cairn_tests::wait::until;
-use cairn_tests::{Run, bins, ports, skipped, tied};
+use cairn_tests::{Run, bins, files, ports, skipped, tied};
 use tempfile::TempDir;
 
 /// The validator package, which bundles the Kubernetes schemas.
 const VALIDATOR: &str = "kubernetes-validate==1.37.0";
 
 /// Invalid edits: the file, the old text, the new text and the expected error.
-const BROKEN: [(&str, &str, &str, &str); 5] = [
+const BROKEN: [(&str, &str, &str, &str); 6] = [
     ("executors.yaml", "  replicas: 3\n", "  replica: 3\n", "'replica' was unexpected"),
     ("executors.yaml", "  replicas: 3\n", "  replicas: 3\n  replicas: 3\n", "'replicas' is given twice"),
     ("cluster.yaml", "kind: Service\n", "kind: Servize\n", "cannot be checked"),
     ("found.yaml", "defaultMode: 288", "defaultMode: 420", "needs defaultMode 288"),
+    ("agent.yaml", "s0:c742,c743", "s0:c1,c2", "needs the same seLinuxOptions.level"),
     ("workload.yaml", "/scripts/saver.sh]", "/scripts/server.sh]", "which is in no config map"),
 ];
 
@@ -235,11 +239,15 @@ fn every_command_and_flag_in_the_scripts_exists() {
     assert_eq!(used.iter().map(String::as_str).collect::<Vec<_>>(), COMMANDS);
 }
 
-/// A node's pod, with directories in place of its volumes and its own ports on loopback.
+/// A node's pod, with directories in place of its volumes and its own ports.
 struct Pod {
     name: &'static str,
     dir: TempDir,
     first_port: u16,
+    /// The pod's address.
+    host: &'static str,
+    /// The network of the pods, if it is not that of the test.
+    network: Option<Rc<Namespace>>,
     node: Option<Child>,
 }
 
@@ -247,20 +255,36 @@ impl Pod {
     fn new(name: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().to_str().unwrap();
+        let first_port = ports::reserve(3).start;
         for volume in ["cairn", "cairn-secret", "data"] {
             fs::create_dir(dir.path().join(volume)).unwrap();
         }
         for Script { name, text, .. } in scripts().into_iter().chain(files_ending_with(".toml")) {
             let text = text.replace("/etc/", &format!("{root}/")).replace("/var/lib/cairn", &format!("{root}/data"));
+            let own_port =
+                |text: String, nth: u16| text.replace(&format!(":742{nth}\""), &format!(":{}\"", first_port + nth));
+            let text = (0..3).fold(text, own_port);
             // The arguments tie the node to the test process.
             let text = text.replace("exec cairnd start", "exec cairnd start \"$@\"");
             fs::write(dir.path().join("cairn").join(name), text).unwrap();
         }
-        Self { name, dir, first_port: ports::reserve(3).start, node: None }
+        Self { name, dir, first_port, host: "127.0.0.1", network: None, node: None }
+    }
+
+    /// Creates a pod with an IPv6 address, which listens as the manifest says.
+    fn in_network(name: &'static str, host: &'static str, network: &Rc<Namespace>) -> Self {
+        let mut pod = Self::new(name);
+        pod.host = host;
+        pod.network = Some(network.clone());
+        pod
+    }
+
+    fn address(&self, port: u16) -> String {
+        SocketAddr::new(self.host.parse().unwrap(), port).to_string()
     }
 
     fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.first_port)
+        self.address(self.first_port)
     }
 
     fn mount_secret(&self, file: &str, text: &str) {
@@ -275,6 +299,9 @@ impl Pod {
         command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default()));
         command.env("CAIRN_NODE_NAME", self.name).env("CAIRN_ENDPOINTS", self.endpoint()).env_remove("CAIRN_KEY");
         command.env("CAIRN_RUNTIME_DIR", self.dir.path().join("tmp"));
+        if let Some(network) = &self.network {
+            return network.enter(command.env("CAIRN_NODE_ADVERTISE", self.host));
+        }
         for (port, key) in (self.first_port..).zip(["RPC", "DATA", "HTTP"]) {
             command.env(format!("CAIRN_LISTEN_{key}"), format!("127.0.0.1:{port}"));
         }
@@ -342,4 +369,40 @@ fn scripts_create_one_closed_cluster_that_only_pods_with_the_secret_join() {
     third.mount_secret("join.key", issued["key"].as_str().unwrap());
     Run::of(&mut third.script("member.sh", &[&first])).expect(0);
     assert!(third.is_member());
+}
+
+#[test]
+fn cluster_works_in_a_network_that_has_only_ipv6() {
+    let setup = "command -v curl > /dev/null
+        ip link set lo up
+        ip -4 address flush dev lo
+        for host in 1 2 3; do ip address add fd00::$host/128 dev lo nodad; done";
+    let Some(network) = Namespace::of_network(setup).map(Rc::new) else { return };
+    let [mut first, mut second, mut third] = [("n0", "fd00::1"), ("n1", "fd00::2"), ("n2", "fd00::3")]
+        .map(|(name, host)| Pod::in_network(name, host, &network));
+    for pod in [&first, &second, &third] {
+        pod.mount_secret("secret", "0123456789abcdef0123456789abcdef");
+    }
+    Run::of(&mut first.script("found.sh", &[&first])).expect(0);
+    first.start();
+    for pod in [&mut second, &mut third] {
+        Run::of(&mut pod.script("member.sh", &[&first])).expect(0);
+        pod.start();
+    }
+    for pod in [&first, &second, &third] {
+        // The kubelet sends its probes to the pod's address.
+        let mut probe = pod.command("curl");
+        probe.args(["--fail", "--globoff", "--noproxy", "*"]);
+        probe.arg(format!("http://{}/readyz", pod.address(pod.first_port + 2)));
+        until("the pod is ready", || (Run::of(&mut probe).code == 0).then_some(()));
+    }
+
+    let file = files::random(first.dir.path(), "state", files::BLOCK + 1, 1);
+    let save = ["save", "state", file.to_str().unwrap(), "--replicas", "2"];
+    until("two replicas are saved", || (first.exec(&save).code == 0).then_some(()));
+    let out = third.dir.path().join("state");
+    third.exec(&["load", "state", "--out", out.to_str().unwrap()]).expect(0);
+    files::same(&file, &out);
+    let listed = second.exec(&["node", "show", "n2"]).expect(0).text();
+    assert!(listed.contains(&third.endpoint()), "{listed}");
 }

@@ -1,6 +1,6 @@
 //! Validation of the listen addresses, and the advertised addresses derived from them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::PathBuf;
 
 use super::{ConfigError, Listen, Values, switch};
@@ -12,7 +12,11 @@ pub(super) fn listen(values: &Values, unix: Option<PathBuf>) -> Result<Listen, C
     let mut advertised = <[String; 3]>::default();
     for (key, address) in KEYS.into_iter().zip(&mut advertised) {
         let (host, port) = values.parse(key, split)?;
-        *address = format!("{}:{port}", public_host(values, key, host)?);
+        *address = match public_host(values, key, host)? {
+            // Kubernetes and `ip address` print an IPv6 address without brackets.
+            host if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+            host => format!("{host}:{port}"),
+        };
     }
     let [rpc, data, http] = &advertised;
     if rpc == data || rpc == http || data == http {

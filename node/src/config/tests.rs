@@ -77,6 +77,14 @@ fn open_cluster_beyond_loopback_requires_insecure() {
 }
 
 #[test]
+fn ipv6_address_is_advertised_in_brackets() {
+    for host in ["fd00::1", "[fd00::1]"] {
+        let text = format!("{MINIMAL}advertise = \"{host}\"\n[listen]\nrpc = \"[::]:7420\"\n");
+        assert_eq!(parse(&text, &[], &[]).unwrap().listen.advertised[0], "[fd00::1]:7420");
+    }
+}
+
+#[test]
 fn invalid_values_are_refused_with_file_and_line() {
     for (section, line) in [
         ("node", "role = \"boss\""),

@@ -1,6 +1,7 @@
 //! TCP and Unix sockets.
 
 use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,9 +10,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_client::dial;
+use rustix::io::Errno;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
 use super::payload;
 use super::resolver::Names;
@@ -55,13 +57,7 @@ impl Net for SocketNet {
         }
         let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the host name resolves to no address");
         for resolved in tokio::net::lookup_host(address).await? {
-            let bound =
-                if resolved.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() };
-            match bound.and_then(|socket| {
-                socket.set_reuseaddr(true)?;
-                socket.bind(resolved)?;
-                socket.listen(BACKLOG)
-            }) {
+            match bind(resolved).or_else(|error| without_ipv6(resolved, error).and_then(bind)) {
                 Ok(listener) => return Ok(Box::new(Tcp(listener))),
                 Err(e) => last = e,
             }
@@ -78,6 +74,21 @@ impl Net for SocketNet {
         prepare(&stream)?;
         Ok(Box::new(Socket::Tcp(stream)))
     }
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Returns `0.0.0.0` in place of `[::]` if `error` means that the kernel has no IPv6, and otherwise the error.
+fn without_ipv6(address: SocketAddr, error: io::Error) -> io::Result<SocketAddr> {
+    if address.ip() == Ipv6Addr::UNSPECIFIED && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) {
+        return Ok((Ipv4Addr::UNSPECIFIED, address.port()).into());
+    }
+    Err(error)
 }
 
 /// Sets `TCP_NODELAY` and keep-alive, so that an idle connection to a machine that lost power closes within a minute.
@@ -97,6 +108,8 @@ impl Listener for Tcp {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, from) = self.0.accept().await?;
         prepare(&stream)?;
+        // A listener on `[::]` reports an IPv4 peer as `::ffff:a.b.c.d`.
+        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         Ok((Box::new(Socket::Tcp(stream)), from.to_string()))
     }
 
@@ -264,6 +277,14 @@ impl AsyncWrite for Socket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_ipv6_wildcard_falls_back_to_ipv4() {
+        let after = |address: &str, error: Errno| without_ipv6(address.parse().unwrap(), error.into()).ok();
+        assert_eq!(after("[::]:7420", Errno::AFNOSUPPORT), "0.0.0.0:7420".parse().ok());
+        assert_eq!(after("[::1]:7420", Errno::AFNOSUPPORT), None);
+        assert_eq!(after("[::]:7420", Errno::ADDRINUSE), None);
+    }
 
     #[tokio::test]
     async fn unix_socket_is_replaced_only_if_it_is_stale() {
