@@ -19,7 +19,8 @@ pub trait Objects: Send + Sync {
     /// Returns the store's address for display, without secrets.
     fn address(&self) -> String;
 
-    /// Whether the store verifies uploads against a checksum that is sent with them. If not, uploads are read back.
+    /// Whether every upload so far has been verified against a checksum. If not, uploads are read back. Any upload can
+    /// change the result to `false`, so call this after the upload.
     fn compares(&self) -> bool;
 
     /// Creates a small object. Returns `false` if it already exists; it is never overwritten.

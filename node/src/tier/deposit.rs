@@ -154,6 +154,8 @@ impl Upload<'_> {
         let mut upload = self.within(0, call(&global.env, objects.upload(key, size))).await?;
         meter.add(upload.offset());
         let mut pace = Pace::new(limits, env.clock.now());
+        // A part waits for an earlier one, so even a short last part needs the time-out of a full one.
+        let longest = usize::try_from(size).unwrap_or(usize::MAX).min(upload.part_bytes());
         while upload.offset() < size {
             let offset = upload.offset();
             let length = usize::try_from(size - offset).unwrap_or(usize::MAX).min(upload.part_bytes());
@@ -161,7 +163,7 @@ impl Upload<'_> {
             let part = env.blocking(move || supply.part(offset, length)).await.and_then(|part| part);
             let part = part.map_err(|e| TierError::Copy(e.to_string()))?;
             let sent = async { upload.part(part).await.map_err(TierError::Store) };
-            self.within(length, sent).await?;
+            self.within(longest, sent).await?;
             let sent = u64::try_from(length).unwrap_or(u64::MAX);
             meter.add(sent);
             global.metrics.archived.inc_by(sent);
@@ -209,8 +211,8 @@ async fn compare(
     let (key, part) = (stem.key(Part::Bytes).to_string(), PART_BYTES as u64);
     let mut offset = 0;
     while offset < table.size() {
-        let read =
-            call(&global.env, objects.read(&key, offset..offset.saturating_add(part).min(table.size()))).await?;
+        let read = call(&global.env, objects.read(&key, offset..offset.saturating_add(part).min(table.size())));
+        let read = meter.while_ticking(&global.env, read).await?;
         let expected = table.clone();
         let (length, first) = (read.len() as u64, offset / BLOCK_BYTES as u64);
         let same = global.env.blocking(move || {

@@ -5,13 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use object_store::multipart::{MultipartStore, PartId};
+use object_store::multipart::PartId;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use tokio::task::JoinSet;
 
+use super::bucket::Bucket;
+use super::directory::Directory;
+use super::error::{describe, failed, has_code, not_written};
 use super::threads::Threads;
-use super::{failed, not_written};
 use crate::env::{ObjectError, PART_BYTES, Upload};
 
 /// Maximum number of parts of one object in flight.
@@ -21,6 +23,12 @@ const PARTS_MAX: u64 = 10_000;
 /// Maximum number of attempts to complete a multipart upload. According to its documentation, S3 may take minutes for
 /// that, which exceeds the request time-out.
 const COMPLETIONS_MAX: u32 = 5;
+/// Number of times that a reachable store may fail all those attempts before the upload starts over. S3 can report a
+/// permanent failure with status 200, and `object_store` then drops the error code.
+const FAILED_ROUNDS_MAX: u32 = 3;
+/// Error codes of S3 and Azure for a list of parts that can never be completed. If a request that timed out arrives
+/// after its retry, it replaces the part, and with SSE-KMS the same bytes then have another ETag.
+const INVALID_PARTS: [&str; 4] = ["InvalidPart", "InvalidPartOrder", "EntityTooSmall", "InvalidBlockList"];
 /// Maximum number of interrupted uploads that are kept for resuming.
 const BROKEN_MAX: usize = 64;
 
@@ -33,36 +41,37 @@ pub(super) struct Begun {
     id: String,
     size: u64,
     done: BTreeMap<usize, PartId>,
+    /// See `FAILED_ROUNDS_MAX`.
+    failed_rounds: u32,
 }
 
 /// Starts an upload, or resumes an interrupted one.
 pub(super) async fn begin(
-    store: &Arc<dyn ObjectStore>,
-    parts: &Arc<dyn MultipartStore>,
+    bucket: &Arc<Bucket>,
     broken: &Arc<Mutex<Broken>>,
     path: Path,
     size: u64,
 ) -> Result<Box<dyn Upload>, ObjectError> {
-    let at = At { store: store.clone(), path: path.clone(), size, part: part_bytes(size), offset: 0 };
+    let at = At::start(bucket.store.clone(), path.clone(), size);
     if size <= PART_BYTES as u64 {
-        return Ok(Box::new(Single { at, bytes: Bytes::new() }));
+        return Ok(Box::new(Single { at, bucket: bucket.clone(), bytes: Bytes::new() }));
     }
     let known = take(&mut lock(broken), &path, size);
-    let begun = match known {
+    let mut begun = match known {
         Some(begun) => begun,
         None => {
-            let id = parts.create_multipart(&path).await.map_err(not_written)?;
-            Begun { id, size, done: BTreeMap::new() }
+            let id = bucket.parts.create_multipart(&path).await.map_err(not_written)?;
+            Begun { id, size, done: BTreeMap::new(), failed_rounds: 0 }
         }
     };
     // Keep the consecutive parts from the start. Parts after a gap are sent again.
     let whole = (0..).take_while(|nth| begun.done.contains_key(nth)).count();
     let offset = u64::try_from(whole).unwrap_or(0).saturating_mul(at.part as u64).min(size);
-    let done = begun.done.into_iter().filter(|(nth, _)| *nth < whole).collect();
+    begun.done.retain(|nth, _| *nth < whole);
     Ok(Box::new(Parts {
         at: At { offset, ..at },
-        parts: parts.clone(),
-        begun: Arc::new(Mutex::new(Begun { id: begun.id, size, done })),
+        bucket: bucket.clone(),
+        begun: Arc::new(Mutex::new(begun)),
         sending: JoinSet::new(),
         next: whole,
         broken: Some(broken.clone()),
@@ -71,26 +80,14 @@ pub(super) async fn begin(
 
 /// Starts an upload to a directory store.
 pub(super) async fn begin_whole(
-    store: &Arc<dyn ObjectStore>,
-    threads: Option<Arc<Threads>>,
+    directory: &Directory,
     path: Path,
     size: u64,
 ) -> Result<Box<dyn Upload>, ObjectError> {
-    let at = At { store: store.clone(), path: path.clone(), size, part: part_bytes(size), offset: 0 };
-    let store = store.clone();
-    let upload = run(threads.as_ref(), async move { store.put_multipart(&path).await }).await.map_err(not_written)?;
+    let (store, threads) = (directory.store.clone(), directory.threads.clone());
+    let at = At::start(store.clone(), path.clone(), size);
+    let upload = threads.run(async move { store.put_multipart(&path).await }).await.map_err(not_written)?;
     Ok(Box::new(Whole { at, upload: Some(upload), threads }))
-}
-
-/// Runs `work` on the directory store's threads, or directly if there are none.
-pub(super) async fn run<T: Send + 'static>(
-    threads: Option<&Arc<Threads>>,
-    work: impl Future<Output = object_store::Result<T>> + Send + 'static,
-) -> object_store::Result<T> {
-    match threads {
-        Some(threads) => threads.run(work).await,
-        None => work.await,
-    }
 }
 
 /// Returns the part size for an object. It grows with the object, to stay within `PARTS_MAX`.
@@ -99,8 +96,8 @@ pub(super) fn part_bytes(size: u64) -> usize {
     usize::try_from(least).unwrap_or(usize::MAX).max(PART_BYTES)
 }
 
-fn lock(broken: &Mutex<Broken>) -> MutexGuard<'_, Broken> {
-    broken.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn take(broken: &mut Broken, path: &Path, size: u64) -> Option<Begun> {
@@ -119,6 +116,10 @@ struct At {
 }
 
 impl At {
+    fn start(store: Arc<dyn ObjectStore>, path: Path, size: u64) -> Self {
+        Self { store, path, size, part: part_bytes(size), offset: 0 }
+    }
+
     /// Checks that the stored object has the expected size.
     async fn confirm(&self) -> Result<(), ObjectError> {
         let found = self.store.head(&self.path).await.map_err(failed)?.size;
@@ -133,6 +134,7 @@ impl At {
 /// An upload in a single request.
 struct Single {
     at: At,
+    bucket: Arc<Bucket>,
     bytes: Bytes,
 }
 
@@ -153,8 +155,7 @@ impl Upload for Single {
     }
 
     async fn finish(self: Box<Self>) -> Result<(), ObjectError> {
-        let payload = PutPayload::from_bytes(self.bytes.clone());
-        self.at.store.put(&self.at.path, payload).await.map_err(not_written)?;
+        self.bucket.put(&self.at.path, self.bytes.clone(), PutMode::Overwrite).await.map_err(not_written)?;
         self.at.confirm().await
     }
 }
@@ -169,14 +170,14 @@ struct Whole {
     at: At,
     /// `None` after `finish`.
     upload: Option<Box<dyn MultipartUpload>>,
-    threads: Option<Arc<Threads>>,
+    threads: Arc<Threads>,
 }
 
 impl Drop for Whole {
     fn drop(&mut self) {
         // Dropping the upload removes its file, which can hang on a network file system.
-        if let (Some(upload), Some(threads)) = (self.upload.take(), &self.threads) {
-            threads.drop_there(upload);
+        if let Some(upload) = self.upload.take() {
+            self.threads.drop_there(upload);
         }
     }
 }
@@ -195,7 +196,7 @@ impl Upload for Whole {
         self.at.offset += bytes.len() as u64;
         let upload = self.upload.as_mut().ok_or_else(over)?;
         let part = upload.put_part(PutPayload::from_bytes(bytes));
-        run(self.threads.as_ref(), part).await.map_err(not_written)
+        self.threads.run(part).await.map_err(not_written)
     }
 
     async fn finish(mut self: Box<Self>) -> Result<(), ObjectError> {
@@ -204,14 +205,14 @@ impl Upload for Whole {
             upload.complete().await?;
             Ok(at.confirm().await)
         };
-        run(self.threads.as_ref(), done).await.map_err(not_written)?
+        self.threads.run(done).await.map_err(not_written)?
     }
 }
 
 /// A multipart upload with concurrent requests.
 struct Parts {
     at: At,
-    parts: Arc<dyn MultipartStore>,
+    bucket: Arc<Bucket>,
     begun: Arc<Mutex<Begun>>,
     sending: JoinSet<Result<(), object_store::Error>>,
     next: usize,
@@ -221,7 +222,7 @@ struct Parts {
 
 impl Parts {
     fn begun(&self) -> Begun {
-        self.begun.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.begun).clone()
     }
 
     /// Waits until at most `most` parts are in flight.
@@ -229,17 +230,65 @@ impl Parts {
         while self.sending.len() > most {
             match self.sending.join_next().await {
                 Some(Ok(Ok(()))) | None => {}
-                Some(Ok(Err(error))) => {
-                    // The store no longer knows the upload, so it cannot be resumed.
-                    if matches!(error, object_store::Error::NotFound { .. }) {
-                        self.broken = None;
-                    }
-                    return Err(not_written(error));
-                }
+                Some(Ok(Err(error @ object_store::Error::NotFound { .. }))) => return Err(self.forget(error)),
+                Some(Ok(Err(error))) => return Err(not_written(error)),
                 Some(Err(error)) => return Err(ObjectError::Failed(error.to_string())),
             }
         }
         Ok(())
+    }
+
+    /// Handles an upload that the store no longer has, and that therefore cannot be resumed.
+    fn forget(&mut self, error: object_store::Error) -> ObjectError {
+        self.broken = None;
+        if !has_code(&error, &["NoSuchUpload"]) {
+            return not_written(error);
+        }
+        let why =
+            "the store discarded the unfinished upload: allow more days in its lifecycle rule for incomplete uploads";
+        tracing::warn!(key = %self.at.path, sent = self.at.offset, size = self.at.size, "{why}");
+        ObjectError::Failed(why.into())
+    }
+
+    /// Aborts an upload that cannot be completed, so that the next one starts over.
+    async fn abandon(&mut self, error: object_store::Error) -> ObjectError {
+        self.broken = None;
+        tracing::warn!(key = %self.at.path, error = %describe(&error), "the store cannot complete an upload; starting over");
+        let id = self.begun().id;
+        // If the abort fails, the store keeps the parts until its lifecycle rule expires them.
+        let _ = self.bucket.parts.abort_multipart(&self.at.path, &id).await;
+        not_written(error)
+    }
+
+    /// Assembles the object from its parts.
+    async fn complete(&mut self) -> Result<(), ObjectError> {
+        let Begun { id, done, failed_rounds, .. } = self.begun();
+        let parts: Vec<PartId> = done.into_values().collect();
+        let mut tries = 1;
+        loop {
+            let completed = self.bucket.parts.complete_multipart(&self.at.path, &id, parts.clone()).await;
+            let (error, unconfirmed) = match (completed, self.at.confirm().await) {
+                (Ok(_), confirmed) => return confirmed,
+                // The upload is complete, but the reply to this or an earlier attempt was lost.
+                (Err(_), Ok(())) => return Ok(()),
+                (Err(error), Err(unconfirmed)) => (error, unconfirmed),
+            };
+            if matches!(error, object_store::Error::NotFound { .. }) {
+                return Err(self.forget(error));
+            }
+            if has_code(&error, &INVALID_PARTS) {
+                return Err(self.abandon(error).await);
+            }
+            if tries == COMPLETIONS_MAX {
+                let failed_rounds = failed_rounds + u32::from(unconfirmed == ObjectError::Missing);
+                if failed_rounds == FAILED_ROUNDS_MAX {
+                    return Err(self.abandon(error).await);
+                }
+                lock(&self.begun).failed_rounds = failed_rounds;
+                return Err(not_written(error));
+            }
+            tries += 1;
+        }
     }
 }
 
@@ -255,13 +304,13 @@ impl Upload for Parts {
 
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
         self.wait_for(CONCURRENT_PARTS_MAX - 1).await?;
-        let (parts, path, begun, nth) = (self.parts.clone(), self.at.path.clone(), self.begun.clone(), self.next);
+        let (bucket, path, begun, nth) = (self.bucket.clone(), self.at.path.clone(), self.begun.clone(), self.next);
         self.next += 1;
         self.at.offset += bytes.len() as u64;
         let id = self.begun().id;
         self.sending.spawn(async move {
-            let sent = parts.put_part(&path, &id, nth, PutPayload::from_bytes(bytes)).await?;
-            begun.lock().unwrap_or_else(PoisonError::into_inner).done.insert(nth, sent);
+            let sent = bucket.put_part(&path, &id, nth, bytes).await?;
+            lock(&begun).done.insert(nth, sent);
             Ok(())
         });
         Ok(())
@@ -269,32 +318,10 @@ impl Upload for Parts {
 
     async fn finish(mut self: Box<Self>) -> Result<(), ObjectError> {
         self.wait_for(0).await?;
-        let Begun { id, done, .. } = self.begun();
-        let parts: Vec<PartId> = done.into_values().collect();
-        let mut tries = 1;
-        let finished = loop {
-            let completed = self.parts.complete_multipart(&self.at.path, &id, parts.clone()).await;
-            match (completed, self.at.confirm().await) {
-                (Ok(_), confirmed) => break confirmed,
-                // The upload is complete, but the reply to this or an earlier attempt was lost.
-                (Err(_), Ok(())) => break Ok(()),
-                (Err(error), Err(_)) => {
-                    if matches!(error, object_store::Error::NotFound { .. }) {
-                        self.broken = None;
-                        break Err(not_written(error));
-                    }
-                    if tries == COMPLETIONS_MAX {
-                        break Err(not_written(error));
-                    }
-                    tries += 1;
-                }
-            }
-        };
         // After a failure, the next upload resumes with the existing parts.
-        if finished.is_ok() {
-            self.broken = None;
-        }
-        finished
+        self.complete().await?;
+        self.broken = None;
+        Ok(())
     }
 }
 
@@ -308,8 +335,8 @@ impl Drop for Parts {
             && let Some((path, begun)) = broken.pop_front()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            // Best effort: if the abort fails, the store keeps the parts until its life cycle rule expires them.
-            let parts = self.parts.clone();
+            // Best effort: if the abort fails, the store keeps the parts until its lifecycle rule expires them.
+            let parts = self.bucket.parts.clone();
             runtime.spawn(async move { drop(parts.abort_multipart(&path, &begun.id).await) });
         }
     }
@@ -320,8 +347,10 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use object_store::memory::InMemory;
+    use object_store::multipart::MultipartStore;
     use object_store::{MultipartId, PutResult, Result};
 
+    use super::super::bucket::Check;
     use super::*;
 
     /// A store whose first `left` completion requests time out.
@@ -353,23 +382,43 @@ mod tests {
         }
     }
 
+    const SIZE: u64 = PART_BYTES as u64 + 1;
+
+    fn failing(completions: u32) -> Arc<Bucket> {
+        let store = Arc::new(InMemory::new());
+        let parts = Arc::new(Slow { store: store.clone(), left: AtomicU32::new(completions) });
+        Arc::new(Bucket::of_parts(store, parts, Check::ReadBack))
+    }
+
+    /// Starts or resumes an upload. Returns the offset at which it began, and whether it was completed.
+    async fn upload(bucket: &Arc<Bucket>, broken: &Arc<Mutex<Broken>>) -> (u64, bool) {
+        let mut upload = begin(bucket, broken, Path::from("object"), SIZE).await.unwrap();
+        let offset = upload.offset();
+        if offset == 0 {
+            upload.part(Bytes::from(vec![7; PART_BYTES])).await.unwrap();
+            upload.part(Bytes::from_static(&[7])).await.unwrap();
+        }
+        (offset, upload.finish().await.is_ok())
+    }
+
     #[tokio::test]
     async fn completion_is_retried_up_to_the_limit_and_can_be_resumed() {
         for (fails, arrives) in [(0, true), (COMPLETIONS_MAX - 1, true), (COMPLETIONS_MAX, false)] {
-            let memory = Arc::new(InMemory::new());
-            let store: Arc<dyn ObjectStore> = memory.clone();
-            let parts: Arc<dyn MultipartStore> = Arc::new(Slow { store: memory, left: AtomicU32::new(fails) });
-            let (path, size) = (Path::from("object"), PART_BYTES as u64 + 1);
-            let broken = Arc::default();
-            let mut upload = begin(&store, &parts, &broken, path.clone(), size).await.unwrap();
-            upload.part(Bytes::from(vec![7; PART_BYTES])).await.unwrap();
-            upload.part(Bytes::from_static(&[7])).await.unwrap();
-            assert_eq!(upload.finish().await.is_ok(), arrives, "{fails} times");
+            let (bucket, broken) = (failing(fails), Arc::default());
+            assert_eq!(upload(&bucket, &broken).await, (0, arrives), "{fails} times");
             if !arrives {
-                let again = begin(&store, &parts, &broken, path, size).await.unwrap();
-                assert_eq!(again.offset(), size, "no byte is sent again");
-                assert!(again.finish().await.is_ok());
+                assert_eq!(upload(&bucket, &broken).await, (SIZE, true), "no byte is sent again");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn upload_that_a_reachable_store_never_completes_starts_over() {
+        let (bucket, broken) = (failing(COMPLETIONS_MAX * FAILED_ROUNDS_MAX), Arc::default());
+        assert_eq!(upload(&bucket, &broken).await, (0, false));
+        for _ in 1..FAILED_ROUNDS_MAX {
+            assert_eq!(upload(&bucket, &broken).await, (SIZE, false));
+        }
+        assert_eq!(upload(&bucket, &broken).await, (0, true));
     }
 }

@@ -1,0 +1,137 @@
+//! A store in a directory, which the operator must create.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as Key;
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, Result};
+use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
+use rustix::io::Errno;
+use uuid::Uuid;
+
+use super::error::{chain, describe};
+use super::threads::Threads;
+use crate::env::ObjectError;
+
+/// Errors with which file systems refuse all hard links: SMB, FAT and those in user space.
+const NO_LINKS: [Errno; 3] = [Errno::OPNOTSUPP, Errno::PERM, Errno::NOSYS];
+
+/// A directory, and the threads that access it.
+pub(super) struct Directory {
+    pub(super) store: Arc<LocalFileSystem>,
+    pub(super) threads: Arc<Threads>,
+    root: PathBuf,
+}
+
+impl Directory {
+    pub(super) fn new(root: PathBuf) -> io::Result<Self> {
+        let store = Arc::new(LocalFileSystem::new().with_fsync(true));
+        Ok(Self { store, threads: Arc::new(Threads::new()?), root })
+    }
+
+    /// Checks that the directory exists, so that nothing is written in place of an unmounted file system.
+    pub(super) async fn check(&self) -> Result<(), ObjectError> {
+        let root = self.root.clone();
+        let why = match self.threads.run(async move { Ok(tokio::fs::metadata(root).await) }).await {
+            Ok(Ok(found)) if found.is_dir() => return Ok(()),
+            Ok(Err(error)) if error.kind() != ErrorKind::NotFound => format!("cannot be accessed: {error}"),
+            Ok(_) => "does not exist".to_owned(),
+            Err(error) => format!("cannot be accessed: {}", describe(&error)),
+        };
+        Err(ObjectError::Failed(format!("the directory {} {why}", self.root.display())))
+    }
+
+    /// Creates an object, or fails with `AlreadyExists`.
+    pub(super) async fn create(&self, key: Key, bytes: Bytes) -> Result<()> {
+        let store = self.store.clone();
+        let create = async move {
+            // `object_store` publishes the file with a hard link, the only way that is exclusive on NFS.
+            match store.put_opts(&key, bytes.clone().into(), PutMode::Create.into()).await {
+                Err(error) if lacks_links(&error) => {}
+                done => return done.map(drop),
+            }
+            let path = store.path_to_filesystem(&key)?;
+            let created = tokio::task::spawn_blocking(move || create_by_rename(&path, &bytes)).await;
+            created.map_err(|source| Error::JoinError { source })?.map_err(|error| match error.kind() {
+                ErrorKind::AlreadyExists => Error::AlreadyExists { path: key.to_string(), source: error.into() },
+                _ => Error::Generic { store: "LocalFileSystem", source: error.into() },
+            })
+        };
+        self.threads.run(create).await
+    }
+
+    /// Reads a range of an object. A read from its start bypasses the page cache, so that reading back an upload
+    /// verifies the data on disk.
+    pub(super) async fn read(&self, key: Key, range: Range<u64>) -> Result<Bytes> {
+        let store = self.store.clone();
+        let read = async move {
+            if range.start == 0
+                && let Ok(file) = File::open(store.path_to_filesystem(&key)?)
+            {
+                let _ = fadvise(&file, 0, None, Advice::DontNeed);
+            }
+            store.get_range(&key, range).await
+        };
+        self.threads.run(read).await
+    }
+}
+
+fn lacks_links(error: &Error) -> bool {
+    let errno = chain(error).find_map(|cause| Errno::from_io_error(cause.downcast_ref::<io::Error>()?));
+    errno.is_some_and(|errno| NO_LINKS.contains(&errno))
+}
+
+/// Durably creates a file in an existing directory, without a hard link.
+fn create_by_rename(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // Listings omit names that end with `#` and a number.
+    let mut staged = path.as_os_str().to_owned();
+    staged.push(format!("#{}", Uuid::now_v7().as_u64_pair().1));
+    let staged = PathBuf::from(staged);
+    let mut file = File::create_new(&staged)?;
+    let written = file.write_all(bytes).and_then(|()| file.sync_all());
+    // Some file systems cannot rename an open file.
+    drop(file);
+    if let Err(error) = written.and_then(|()| rename_unless_present(&staged, path)) {
+        let _ = fs::remove_file(&staged);
+        return Err(error);
+    }
+    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+fn rename_unless_present(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        // Without this flag, two concurrent creations may both succeed.
+        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) if to.try_exists()? => Err(Errno::EXIST.into()),
+        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => fs::rename(from, to),
+        done => Ok(done?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn creation_by_rename_keeps_an_existing_file_and_leaves_no_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("object");
+        create_by_rename(&path, b"one").unwrap();
+        assert_eq!(create_by_rename(&path, b"two").unwrap_err().kind(), ErrorKind::AlreadyExists);
+        assert_eq!(fs::read(&path).unwrap(), b"one");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[tokio::test]
+    async fn inaccessible_directory_is_not_reported_as_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("loop");
+        std::os::unix::fs::symlink(&root, &root).unwrap();
+        let why = Directory::new(root).unwrap().check().await.unwrap_err().to_string();
+        assert!(why.contains("cannot be accessed") && why.contains("symbolic links"), "{why}");
+    }
+}
