@@ -4,3 +4,15 @@ need() {
     printf 'installing %s\n' "$2" >&2
     apt-get update -qq && apt-get install -y -qq "$2" >/dev/null
 }
+
+# `want PROGRAM PACKAGE` takes a program that Debian lacks from conda-forge, if micromamba is installed, and adds it to
+# PATH. Tests that need the program are skipped without it.
+want() {
+    command -v "$1" >/dev/null 2>&1 && return
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/cairn/$2
+    if [ ! -x "$prefix/bin/$1" ] && command -v micromamba >/dev/null 2>&1; then
+        printf 'installing %s\n' "$2" >&2
+        micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "$2" >&2 || true
+    fi
+    if [ -x "$prefix/bin/$1" ]; then export PATH=$PATH:$prefix/bin; else printf '%s is missing\n' "$1" >&2; fi
+}

@@ -2,9 +2,11 @@
 //!
 //! - [`Tiered`]: starts a cluster with global storage;
 //! - [`S3`]: the `s3d` server, in a temporary directory;
+//! - [`Seaweed`]: a SeaweedFS server, if it is installed;
 //! - this module: helpers that query global storage through `show`, `global status` and `/metrics`.
 
 mod s3;
+mod seaweed;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -18,6 +20,7 @@ use crate::wait::{WAIT_TIMEOUT, until};
 use crate::{prepared, site};
 
 pub use s3::{BUCKET, S3};
+pub use seaweed::Seaweed;
 
 /// Parameters of a cluster with global storage.
 #[derive(Clone, Copy, Debug)]

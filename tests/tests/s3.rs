@@ -9,29 +9,29 @@ use cairn_tests::{Cluster, Run, files};
 use serde_json::{Value, json};
 
 /// Object size that is uploaded in a single request.
-const SMALL: u64 = 300_000;
+pub(crate) const SMALL: u64 = 300_000;
 /// Object size that is uploaded in three parts.
-const LARGE: u64 = 20 * files::BLOCK + 5;
+pub(crate) const LARGE: u64 = 20 * files::BLOCK + 5;
 /// Object size that is uploaded in five parts, which is more than are sent concurrently.
 const HUGE: u64 = 36 * files::BLOCK;
 
 /// Starts an executor and a storage-only node that use this server.
-fn start_two_nodes(s3: &S3, settings: &[(&str, &str)]) -> Cluster {
+pub(crate) fn start_two_nodes(s3: &S3, settings: &[(&str, &str)]) -> Cluster {
     Tiered { nodes: 1, storage: 1, settings, env: &s3.env(), ..Tiered::at(&s3.url()) }.start()
 }
 
-fn file(cluster: &Cluster, name: &str, size: u64, seed: u64) -> PathBuf {
+pub(crate) fn file(cluster: &Cluster, name: &str, size: u64, seed: u64) -> PathBuf {
     files::random(&cluster.scratch(), &format!("{}-{seed}", name.replace('/', "-")), size, seed)
 }
 
 /// Runs `save NAME` on n1.
-fn save(cluster: &Cluster, name: &str, file: &Path, more: &[&str]) -> Run {
+pub(crate) fn save(cluster: &Cluster, name: &str, file: &Path, more: &[&str]) -> Run {
     Run::of(cluster.command("n1", ["save", name, "--replicas", "1"]).args(more).arg(file))
 }
 
 /// Saves a new random file without waiting for global storage, and returns its path.
 #[track_caller]
-fn saved(cluster: &Cluster, name: &str, size: u64, seed: u64) -> PathBuf {
+pub(crate) fn saved(cluster: &Cluster, name: &str, size: u64, seed: u64) -> PathBuf {
     let file = file(cluster, name, size, seed);
     save(cluster, name, &file, &[]).expect(0);
     file
@@ -39,7 +39,7 @@ fn saved(cluster: &Cluster, name: &str, size: u64, seed: u64) -> PathBuf {
 
 /// Asserts that a save with `--ack global` fails with a message that contains `words`, and commits nothing.
 #[track_caller]
-fn refused(cluster: &Cluster, words: &str) {
+pub(crate) fn refused(cluster: &Cluster, words: &str) {
     let file = file(cluster, "asked", SMALL, 99);
     let error = save(cluster, "app/asked", &file, &["--ack", "global"]).expect(7).error();
     assert_eq!((&error["code"], &error["outcome"]), (&json!("durability"), &json!("none")), "{error}");
@@ -50,7 +50,7 @@ fn refused(cluster: &Cluster, words: &str) {
 
 /// Waits until version 1 is archived, asserts that the object equals `file`, and returns its key.
 #[track_caller]
-fn until_uploaded(cluster: &Cluster, s3: &S3, name: &str, file: &Path) -> String {
+pub(crate) fn until_uploaded(cluster: &Cluster, s3: &S3, name: &str, file: &Path) -> String {
     let key = store::until_archived(cluster, "n1", name, 1);
     files::same(&s3.object(&key), file);
     key
@@ -58,7 +58,7 @@ fn until_uploaded(cluster: &Cluster, s3: &S3, name: &str, file: &Path) -> String
 
 /// Loads on node `at`, asserts that the bytes equal `expected`, and returns the sources.
 #[track_caller]
-fn assert_loads(cluster: &Cluster, at: &str, name: &str, more: &[&str], expected: &Path) -> Value {
+pub(crate) fn assert_loads(cluster: &Cluster, at: &str, name: &str, more: &[&str], expected: &Path) -> Value {
     let out = cluster.scratch().join(format!("{}-at-{at}", name.replace('/', "-")));
     let loaded = Run::of(cluster.command(at, ["load", name, "--force", "--out"]).arg(&out).args(more)).expect(0);
     files::same(&out, expected);
@@ -191,7 +191,10 @@ fn wrong_credentials_are_reported_without_leaking_them() {
     refused(&cluster, "refuses access");
     let status = store::until_status(&cluster, "n1", "both nodes report the reason", |status| {
         let nodes = status["nodes"].as_array().unwrap();
-        nodes.len() == 2 && nodes.iter().all(|node| node["failure"].to_string().contains("refuses access"))
+        nodes.len() == 2
+            && nodes.iter().all(|node| {
+                node["failure"].to_string().contains("refuses access: 403 Forbidden: SignatureDoesNotMatch")
+            })
     });
     assert!(wrong.iter().any(|(_, value)| value == "guessed") && !status.to_string().contains("guessed"), "{status}");
     assert_eq!(s3.objects(), [""; 0]);

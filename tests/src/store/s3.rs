@@ -16,8 +16,8 @@ pub const BUCKET: &str = "cairn";
 /// Key prefix of the global storage in the bucket.
 const PREFIX: &str = "tier";
 /// Credentials that the server accepts.
-const KEY: &str = "AKIDFORTESTS";
-const SECRET: &str = "known-to-tests-alone";
+pub(super) const KEY: &str = "AKIDFORTESTS";
+pub(super) const SECRET: &str = "known-to-tests-alone";
 
 /// An `s3d` process with one bucket. Dropping it kills the process and removes its directory.
 pub struct S3 {
@@ -61,8 +61,12 @@ impl S3 {
 
     /// Returns the `global.url` value for this server.
     pub fn url(&self) -> String {
-        let port = self.port;
-        format!("s3://{BUCKET}/{PREFIX}?endpoint=http://127.0.0.1:{port}&region=us-east-1&allow_http=true")
+        url_at(self.port)
+    }
+
+    /// Returns the server's own URL.
+    pub fn endpoint(&self) -> String {
+        format!("http://127.0.0.1:{}", self.port)
     }
 
     /// Returns environment variables with valid credentials.
@@ -139,7 +143,12 @@ impl Drop for S3 {
 
 const FAULTS: &str = "faults.json";
 
-fn variables(secret: &str) -> Vec<(String, String)> {
+/// Returns the `global.url` value for a server on a loopback port.
+pub(super) fn url_at(port: u16) -> String {
+    format!("s3://{BUCKET}/{PREFIX}?endpoint=http://127.0.0.1:{port}&region=us-east-1&allow_http=true")
+}
+
+pub(super) fn variables(secret: &str) -> Vec<(String, String)> {
     [("AWS_ACCESS_KEY_ID", KEY), ("AWS_SECRET_ACCESS_KEY", secret)]
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .to_vec()

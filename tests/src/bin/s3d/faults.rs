@@ -31,10 +31,22 @@ pub(crate) struct Fault {
     pub(crate) rate: Option<NonZeroU64>,
     /// HTTP status to reply with. The request is read but not executed.
     pub(crate) status: Option<u16>,
+    /// S3 error code of that reply, instead of the usual one for the status.
+    pub(crate) code: Option<String>,
     /// Number of body bytes after which the connection is dropped. Bodies up to this size are not affected.
     pub(crate) cut: Option<u64>,
     /// Execute the request, then drop the connection instead of replying.
     pub(crate) lost: bool,
+    /// Alter one byte of an upload after its checksums were verified, like a store that ignores them.
+    pub(crate) flip: bool,
+    /// Reply to an upload with an ETag that is not its MD5 digest, like a bucket with SSE-KMS.
+    pub(crate) opaque_etag: bool,
+    /// Treat an uploaded part as replaced by a late request with another ETag. Its upload cannot be completed.
+    pub(crate) late_part: bool,
+    /// Reply with a version id, like a versioned bucket.
+    pub(crate) versioned: bool,
+    /// Inject faults only into this number of matching requests.
+    first: Option<u64>,
     /// Apply `status`, `cut` and `lost` only to every nth matching request: 3 means the third, the sixth, and so on.
     every: Option<NonZeroU64>,
     /// Match only requests with this HTTP method.
@@ -62,6 +74,9 @@ impl Faults {
             return Ok(Fault::default());
         }
         let nth = self.count(text);
+        if fault.first.is_some_and(|first| nth > first) {
+            return Ok(Fault::default());
+        }
         match fault.every {
             Some(every) if !nth.is_multiple_of(every.get()) => Ok(fault.without_failure()),
             _ => Ok(fault),

@@ -3,12 +3,14 @@
 //! - `faults`: fault injection, configured by a file that is read for every request;
 //! - `paced`: rate-limited or truncated bodies;
 //! - `strict`: a wrapper that adds the S3 guarantees that `s3s-fs` lacks;
+//! - `checked`: the checks that `strict` applies to request bodies;
 //! - `aliases`: short aliases under which `strict` stores long keys.
 //!
 //! `handle` looks up a request's fault and paces its body. `s3s` then checks the signature, `strict` executes the
 //! request, and the reply body is paced too. Only one `s3d` may serve a directory.
 
 mod aliases;
+mod checked;
 mod faults;
 mod paced;
 mod strict;
@@ -24,6 +26,7 @@ use std::time::Duration;
 use clap::Parser;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use hyper::header::{ETAG, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -116,19 +119,27 @@ async fn handle(
 ) -> Result<Response<Body>, StdError> {
     let fault = match faults.of(request.method(), request.uri()).await {
         Ok(fault) => fault,
-        Err(error) => return refusal(StatusCode::INTERNAL_SERVER_ERROR, Some(error)),
+        Err(error) => return refusal(StatusCode::INTERNAL_SERVER_ERROR, None, Some(error)),
     };
     tokio::time::sleep(Duration::from_millis(fault.delay_ms)).await;
     let is_head = *request.method() == Method::HEAD;
     let cut = Cut::default();
-    let request = request.map(|body| Paced::new(body, &fault, &cut));
+    let mut request = request.map(|body| Paced::new(body, &fault, &cut));
+    // `strict` injects the faults that take effect after the signature check.
+    request.extensions_mut().insert(fault.clone());
     if let Some(status) = fault.status {
         drain(request.into_body()).await?;
-        return refusal(StatusCode::from_u16(status)?, None);
+        return refusal(StatusCode::from_u16(status)?, fault.code, None);
     }
-    let response = store.call(request.map(Body::http_body_unsync)).await.map_err(StdError::from)?;
+    let mut response = store.call(request.map(Body::http_body_unsync)).await.map_err(StdError::from)?;
     if cut.happened() || fault.lost {
         return Err("connection dropped by an injected fault".into());
+    }
+    if fault.opaque_etag {
+        response.headers_mut().insert(ETAG, HeaderValue::try_from(format!("\"{}\"", uuid::Uuid::now_v7().simple()))?);
+    }
+    if fault.versioned {
+        response.headers_mut().insert("x-amz-version-id", HeaderValue::from_static("1"));
     }
     Ok(if is_head { response } else { response.map(|body| Body::http_body_unsync(Paced::new(body, &fault, &cut))) })
 }
@@ -143,8 +154,8 @@ async fn drain(mut body: Paced) -> Result<(), StdError> {
 }
 
 /// Builds the S3 error reply for `status`.
-fn refusal(status: StatusCode, why: Option<String>) -> Result<Response<Body>, StdError> {
-    let code = match status {
+fn refusal(status: StatusCode, code: Option<String>, why: Option<String>) -> Result<Response<Body>, StdError> {
+    let usual = match status {
         StatusCode::SERVICE_UNAVAILABLE => S3ErrorCode::SlowDown,
         StatusCode::INTERNAL_SERVER_ERROR => S3ErrorCode::InternalError,
         StatusCode::FORBIDDEN => S3ErrorCode::AccessDenied,
@@ -152,6 +163,7 @@ fn refusal(status: StatusCode, why: Option<String>) -> Result<Response<Body>, St
         StatusCode::PRECONDITION_FAILED => S3ErrorCode::PreconditionFailed,
         other => S3ErrorCode::Custom(other.canonical_reason().unwrap_or("Fault").replace(' ', "").into()),
     };
+    let code = code.map_or(usual, |code| S3ErrorCode::Custom(code.into()));
     let mut error = S3Error::with_message(code, why.unwrap_or_else(|| "injected fault".to_owned()));
     error.set_status_code(status);
     Ok(error.to_http_response()?)

@@ -12,15 +12,13 @@
 //! Writes are checked after the whole body has been read, so that the client gets an error reply instead of a broken
 //! pipe.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryFutureExt};
-use s3s::checksum::ChecksumHasher;
+use futures::{FutureExt, TryFutureExt};
 use s3s::dto::{
     AbortMultipartUploadInput, AbortMultipartUploadOutput, Checksum, CommonPrefix, CompleteMultipartUploadInput,
     CompleteMultipartUploadOutput, CopyObjectInput, CopyObjectOutput, CopySource, CreateBucketInput,
@@ -29,14 +27,14 @@ use s3s::dto::{
     GetBucketLocationInput, GetBucketLocationOutput, GetObjectInput, GetObjectOutput, HeadBucketInput,
     HeadBucketOutput, HeadObjectInput, HeadObjectOutput, ListBucketsInput, ListBucketsOutput, ListObjectsInput,
     ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output, ListPartsInput, ListPartsOutput, Object,
-    PutObjectInput, PutObjectOutput, StreamingBlob, UploadPartCopyInput, UploadPartCopyOutput, UploadPartInput,
-    UploadPartOutput,
+    PutObjectInput, PutObjectOutput, UploadPartCopyInput, UploadPartCopyOutput, UploadPartInput, UploadPartOutput,
 };
-use s3s::{S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result, StdError, s3_error};
+use s3s::{S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use s3s_fs::FileSystem;
-use tokio::sync::OwnedMutexGuard;
 
 use crate::aliases::Aliases;
+use crate::checked::{Gate, Outcome, checked, flipped};
+use crate::faults::Fault;
 
 /// Number of key locks. Two keys may share a lock, which only makes them wait for each other.
 const LOCKS: usize = 64;
@@ -72,10 +70,9 @@ pub(crate) struct Strict {
     root: PathBuf,
     aliases: Aliases,
     locks: Vec<Arc<tokio::sync::Mutex<()>>>,
+    /// Ids of the uploads that met the fault `late_part`.
+    replaced: Mutex<BTreeSet<String>>,
 }
-
-/// Guard of a key lock.
-type Held = OwnedMutexGuard<()>;
 
 /// Implements `S3` for `Strict`. The listed methods are forwarded unchanged to `s3s-fs`.
 macro_rules! store {
@@ -193,7 +190,8 @@ impl Strict {
     /// Wraps `files`, whose directory is the absolute path `root`.
     pub(crate) fn new(files: FileSystem, root: PathBuf) -> io::Result<Self> {
         let aliases = Aliases::open(&root.join(ALIASES))?;
-        Ok(Self { files, root, aliases, locks: std::iter::repeat_with(Arc::default).take(LOCKS).collect() })
+        let locks = std::iter::repeat_with(Arc::default).take(LOCKS).collect();
+        Ok(Self { files, root, aliases, locks, replaced: Mutex::default() })
     }
 
     async fn put(&self, mut req: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
@@ -218,6 +216,9 @@ impl Strict {
         };
         let outcome = Outcome::default();
         input.body = input.body.take().map(|body| checked(body, wanted, Some(gate), &outcome));
+        if req.extensions.get::<Fault>().is_some_and(|fault| fault.flip) {
+            input.body = input.body.take().map(flipped);
+        }
         let done = self.files.put_object(req).await;
         outcome.or(done)
     }
@@ -234,6 +235,13 @@ impl Strict {
         };
         let outcome = Outcome::default();
         input.body = input.body.take().map(|body| checked(body, wanted.clone(), None, &outcome));
+        let fault = req.extensions.get::<Fault>().cloned().unwrap_or_default();
+        if fault.flip {
+            input.body = input.body.take().map(flipped);
+        }
+        if fault.late_part {
+            self.replaced.lock().unwrap_or_else(PoisonError::into_inner).insert(input.upload_id.clone());
+        }
         let done = self.files.upload_part(req).await.map_err(no_upload);
         let mut response = outcome.or(done)?;
         response.output.checksum_crc32 = wanted.checksum_crc32;
@@ -260,6 +268,9 @@ impl Strict {
         &self,
         mut req: S3Request<CompleteMultipartUploadInput>,
     ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
+        if self.replaced.lock().unwrap_or_else(PoisonError::into_inner).contains(&req.input.upload_id) {
+            return Err(s3_error!(InvalidPart));
+        }
         let (short, object) = self.place(&req.input.bucket, &req.input.key)?;
         let key = std::mem::replace(&mut req.input.key, short);
         let input = &req.input;
@@ -443,103 +454,4 @@ fn sidecar(bucket: &str, key: &str, what: &str) -> String {
 /// Maps `AccessDenied`, which `s3s-fs` returns for an unknown upload, to `NoSuchUpload`.
 fn no_upload(error: S3Error) -> S3Error {
     if *error.code() == S3ErrorCode::AccessDenied { s3_error!(NoSuchUpload) } else { error }
-}
-
-/// Preconditions that are checked just before an object becomes visible.
-struct Gate {
-    bucket: PathBuf,
-    object: PathBuf,
-    is_create: bool,
-    lock: Arc<tokio::sync::Mutex<()>>,
-}
-
-impl Gate {
-    /// Locks the key and checks the preconditions. Returns the guard if the write may proceed.
-    async fn pass(self) -> Result<Held, S3Error> {
-        let held = self.lock.lock_owned().await;
-        if !self.bucket.is_dir() {
-            return Err(s3_error!(NoSuchBucket));
-        }
-        if self.is_create && self.object.is_file() {
-            return Err(s3_error!(PreconditionFailed, "the object exists"));
-        }
-        Ok(held)
-    }
-}
-
-/// Result of reading a request body. On success it holds the key lock until the request is complete.
-#[derive(Clone, Default)]
-struct Outcome(Arc<Mutex<Option<Result<Held, S3Error>>>>);
-
-impl Outcome {
-    fn set(&self, ended: Result<Held, S3Error>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(ended);
-    }
-
-    /// Returns the error if the body was rejected, and otherwise `done`. Releases the key lock.
-    fn or<T>(self, done: S3Result<T>) -> S3Result<T> {
-        match self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            Some(Err(refused)) => Err(refused),
-            _ => done,
-        }
-    }
-}
-
-/// Wraps `body` so that it fails at its end if the checksum is wrong or `gate` rejects the write.
-fn checked(body: StreamingBlob, wanted: Checksum, gate: Option<Gate>, outcome: &Outcome) -> StreamingBlob {
-    let hasher = ChecksumHasher {
-        crc32: wanted.checksum_crc32.as_ref().map(|_| Default::default()),
-        crc32c: wanted.checksum_crc32c.as_ref().map(|_| Default::default()),
-        sha1: wanted.checksum_sha1.as_ref().map(|_| Default::default()),
-        sha256: wanted.checksum_sha256.as_ref().map(|_| Default::default()),
-        crc64nvme: wanted.checksum_crc64nvme.as_ref().map(|_| Default::default()),
-    };
-    let reading = Reading { body, hasher, wanted, gate, outcome: outcome.clone() };
-    StreamingBlob::wrap(futures::stream::try_unfold(reading, Reading::next))
-}
-
-/// State of a body that is being checked.
-struct Reading {
-    body: StreamingBlob,
-    hasher: ChecksumHasher,
-    wanted: Checksum,
-    gate: Option<Gate>,
-    outcome: Outcome,
-}
-
-impl Reading {
-    async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
-        match self.body.next().await {
-            Some(Ok(bytes)) => {
-                self.hasher.update(&bytes);
-                Ok(Some((bytes, self)))
-            }
-            Some(Err(error)) => {
-                let refused = broken(&error);
-                self.outcome.set(Err(refused));
-                Err(io::Error::other(error))
-            }
-            None if self.hasher.finalize() != self.wanted => {
-                self.outcome.set(Err(s3_error!(BadDigest)));
-                Err(io::Error::other("the checksum is wrong"))
-            }
-            None => {
-                let Some(gate) = self.gate else { return Ok(None) };
-                let passed = gate.pass().await;
-                let ended = if passed.is_ok() { Ok(None) } else { Err(io::Error::other("a precondition failed")) };
-                self.outcome.set(passed);
-                ended
-            }
-        }
-    }
-}
-
-/// Returns the S3 error for a body that is incomplete or does not match its signed hash.
-fn broken(error: &StdError) -> S3Error {
-    if !error.to_string().contains("Sha256Mismatch") {
-        return s3_error!(IncompleteBody);
-    }
-    let mut refused = S3Error::new(S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into()));
-    refused.set_status_code(hyper::StatusCode::BAD_REQUEST);
-    refused
 }
