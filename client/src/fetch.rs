@@ -1,8 +1,10 @@
 //! Fetching a copy over a node's data plane. Each block is verified before it is returned.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, Mismatch, block_count, block_len, table_len};
+use cairn_store::disk::{Holes, SPARSE_BYTES_MIN};
 use cairn_store::id::{CopyId, RequestId};
 use cairn_store::segment::SIZE_MAX;
 use tokio::io::AsyncReadExt;
@@ -10,7 +12,8 @@ use tokio::time::timeout;
 
 use crate::api::Code;
 use crate::dial::{Connect, DialError, Stream, dial};
-use crate::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+use crate::wire::sparse::{HoleList, PROBE, SpanDone, SparsePull, SparseSupported, spans};
+use crate::wire::{self, Frame, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 
 /// The reason why a fetch failed.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +92,10 @@ pub struct Wanted {
 pub struct Fetch {
     stream: Box<dyn Stream>,
     table: BlockTable,
+    /// The holes that the node leaves out. `None` if it runs 0.1.0.
+    holes: Option<Holes>,
+    /// The offsets at which the node waits for a confirmation.
+    span_starts: BTreeSet<u64>,
     next: u64,
     idle: Duration,
 }
@@ -104,18 +111,43 @@ impl Fetch {
         idle: Duration,
     ) -> Result<Self, FetchError> {
         let mut stream = dial(connect, address, idle).await?;
+        let may_have_holes = wanted.size >= SPARSE_BYTES_MIN;
+        let is_sparse =
+            may_have_holes && timeout(idle, probe(&mut stream)).await.map_err(|_| FetchError::Idle(idle))??;
+        if may_have_holes && !is_sparse {
+            stream = dial(connect, address, idle).await?;
+        }
         let opened = async {
-            wire::send(&mut stream, &Pull { request: wanted.request, copy: wanted.copy, from_block }).await?;
+            let pull = Pull { request: wanted.request, copy: wanted.copy, from_block };
+            if is_sparse {
+                wire::send(&mut stream, &SparsePull(pull)).await?;
+            } else {
+                wire::send(&mut stream, &pull).await?;
+            }
             let PullAnswer(answer) = wire::receive(&mut stream).await?;
             let offer = answer?;
             check(&offer, &wanted)?;
             // The allocation is bounded: `check` limits the size, which determines the table's length.
             let mut table = vec![0; usize::try_from(offer.table).unwrap_or(usize::MAX)];
             stream.read_exact(&mut table).await.map_err(WireError::Io)?;
-            Ok::<_, FetchError>(BlockTable::checked(wanted.size, &table, wanted.digest)?)
+            let table = BlockTable::checked(wanted.size, &table, wanted.digest)?;
+            let holes = if is_sparse {
+                Some(wire::receive::<HoleList>(&mut stream).await?.checked(wanted.size)?)
+            } else {
+                (!may_have_holes).then(Holes::default)
+            };
+            Ok::<_, FetchError>((table, holes))
         };
-        let table = timeout(idle, opened).await.unwrap_or(Err(FetchError::Idle(idle)))?;
-        Ok(Self { stream, table, next: from_block, idle })
+        let (table, holes) = timeout(idle, opened).await.unwrap_or(Err(FetchError::Idle(idle)))?;
+        let rest = from_block.saturating_mul(BLOCK_BYTES as u64)..wanted.size;
+        let spans = holes.as_ref().map(|holes| spans(holes, rest)).unwrap_or_default();
+        let span_starts = spans.iter().skip(1).map(|span| span.start).collect();
+        Ok(Self { stream, table, holes, span_starts, next: from_block, idle })
+    }
+
+    /// Returns the holes of the copy. `None` if the node does not report them.
+    pub(crate) fn holes(&self) -> Option<&Holes> {
+        self.holes.as_ref()
     }
 
     /// Returns the next verified block, or `None` after the last one.
@@ -124,12 +156,38 @@ impl Fetch {
             return Ok(None);
         }
         let mut block = vec![0; block_len(self.table.size(), self.next)];
-        let read = timeout(self.idle, self.stream.read_exact(&mut block)).await;
-        read.map_err(|_| FetchError::Idle(self.idle))?.map_err(WireError::Io)?;
+        let read = timeout(self.idle, self.read_data(&mut block)).await;
+        read.map_err(|_| FetchError::Idle(self.idle))??;
         self.table.verify(self.next, &block)?;
         self.next += 1;
         Ok(Some(block))
     }
+
+    /// Reads the data of the next block, and leaves its holes as they are.
+    async fn read_data(&mut self, mut block: &mut [u8]) -> Result<(), WireError> {
+        let mut at = self.next.saturating_mul(BLOCK_BYTES as u64);
+        if self.span_starts.remove(&at) {
+            wire::send(&mut self.stream, &SpanDone(at)).await?;
+        }
+        let holes = self.holes.clone().unwrap_or_default();
+        while !block.is_empty() {
+            let run = holes.run_at(at, block.len());
+            let (now, later) = block.split_at_mut(run.length);
+            if !run.is_hole {
+                self.stream.read_exact(now).await?;
+            }
+            block = later;
+            at += run.length as u64;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the node understands sparse transfers.
+async fn probe(stream: &mut Box<dyn Stream>) -> Result<bool, WireError> {
+    wire::send(stream, &PROBE).await?;
+    let (kind, _) = wire::receive_bytes(stream).await?;
+    Ok(kind == SparseSupported::NUMBER)
 }
 
 fn check(offer: &Offer, wanted: &Wanted) -> Result<(), FetchError> {

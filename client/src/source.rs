@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use cairn_store::digest::Digest;
-use cairn_store::disk::SequentialFile;
+use cairn_store::disk::{Allocation, Holes, SequentialFile};
 use rustix::fs::{OFlags, ioctl_ficlone};
 
 use crate::fault::{Fault, FileFault};
@@ -100,8 +100,8 @@ impl SourceFile {
         std::fs::symlink_metadata(path).is_ok_and(|metadata| Stamp::of(&metadata) == self.stamp)
     }
 
-    /// Copies the content to `target`, as a reflink if the file system supports it and otherwise through a buffer.
-    /// Fails if the file changes meanwhile.
+    /// Copies the content and its holes to `target`, as a reflink if the file system supports it and otherwise through
+    /// a buffer. Fails if the file changes meanwhile.
     pub(crate) fn copy_to(&self, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
         if self.size() > 0 && ioctl_ficlone(target, &self.file).is_ok() {
             report(self.size()).map_err(|error| self.failed(&error))?;
@@ -131,8 +131,11 @@ impl SourceFile {
     /// Copies through a buffer, up to the original size, so that an ever-growing file cannot fill the disk.
     fn copy_bytes(&self, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
         let write = |error: io::Error| FileFault::new("write to", target_path, &error);
-        check_room(target, self.size()).map_err(write)?;
-        let mut out = SequentialFile::new(target.try_clone().map_err(write)?, self.size());
+        let allocation = Allocation::Known(Holes::of(&self.file, self.size()));
+        let data_bytes = allocation.bytes(self.size());
+        check_room(target, data_bytes).map_err(write)?;
+        let out = SequentialFile::new(target.try_clone().map_err(write)?, data_bytes);
+        let mut out = out.with_holes(self.size(), allocation).map_err(write)?;
         let mut done = 0;
         self.read_all(|bytes| {
             out.append(bytes).map_err(write)?;

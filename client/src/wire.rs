@@ -8,6 +8,10 @@
 //! The frame format is `"CRN1" | protocol u16 | kind u16 | length u32 | crc32c u32 | body`, little-endian. The length
 //! is at most [`BODY_BYTES_MAX`]. The checksum covers the preceding header fields and the body. The body is
 //! size-limited bincode.
+//!
+//! - [`sparse`]: the frames of transfers that leave out holes.
+
+pub mod sparse;
 
 use std::time::Duration;
 
@@ -68,6 +72,16 @@ pub enum Kind {
 pub trait Body: Serialize + DeserializeOwned {
     /// The kind of frame that carries the message.
     const KIND: Kind;
+}
+
+/// A message with a numeric kind. Those added since 0.2.0 have no [`Kind`] variant.
+pub trait Frame: Serialize + DeserializeOwned {
+    /// The number of the frame's kind.
+    const NUMBER: u16;
+}
+
+impl<B: Body> Frame for B {
+    const NUMBER: u16 = B::KIND as u16;
 }
 
 macro_rules! bodies {
@@ -322,9 +336,9 @@ impl Header {
 }
 
 /// Sends one frame.
-pub async fn send<B: Body>(stream: &mut (impl AsyncWrite + Unpin + ?Sized), body: &B) -> Result<(), WireError> {
+pub async fn send<B: Frame>(stream: &mut (impl AsyncWrite + Unpin + ?Sized), body: &B) -> Result<(), WireError> {
     let body = options().serialize(body).map_err(|e| WireError::Body(e.to_string()))?;
-    send_bytes(stream, B::KIND, &body).await
+    send_as(stream, B::NUMBER, &body).await
 }
 
 /// Sends one frame whose body is already encoded.
@@ -333,16 +347,20 @@ pub async fn send_bytes(
     kind: Kind,
     body: &[u8],
 ) -> Result<(), WireError> {
-    stream.write_all(&encode(kind, body)?).await?;
+    send_as(stream, kind as u16, body).await
+}
+
+async fn send_as(stream: &mut (impl AsyncWrite + Unpin + ?Sized), kind: u16, body: &[u8]) -> Result<(), WireError> {
+    stream.write_all(&encode_as(kind, body)?).await?;
     stream.flush().await?;
     Ok(())
 }
 
 /// Receives one frame, which must be of the kind of `B`.
-pub async fn receive<B: Body>(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -> Result<B, WireError> {
+pub async fn receive<B: Frame>(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -> Result<B, WireError> {
     let (kind, body) = receive_bytes(stream).await?;
-    if kind != B::KIND as u16 {
-        return Err(WireError::Kind { found: kind, wanted: B::KIND as u16 });
+    if kind != B::NUMBER {
+        return Err(WireError::Kind { found: kind, wanted: B::NUMBER });
     }
     decode(&body)
 }
@@ -359,7 +377,7 @@ pub async fn receive_bytes(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -> Re
 }
 
 /// Decodes a body.
-pub fn decode<B: Body>(body: &[u8]) -> Result<B, WireError> {
+pub fn decode<B: Frame>(body: &[u8]) -> Result<B, WireError> {
     options().deserialize(body).map_err(|e| WireError::Body(e.to_string()))
 }
 

@@ -12,6 +12,7 @@
 //! - `request`: starts a push or a pull, on a kept connection if there is one;
 //! - `draft`: a copy that a push or a pull is writing;
 //! - [`pull`] and [`serve`]: the two sides of a load's transfer, which can resume at any block;
+//! - `sparse`: transfers a payload without its holes, which `packed` removes and restores;
 //! - [`digest`]: computes the block table and digest of a source in one pass;
 //! - [`stream`]: transfers payloads over any async stream, for connections without a faster method;
 //! - [`backup`]: sends the replicated state to a client.
@@ -19,18 +20,20 @@
 pub mod backup;
 pub mod digest;
 mod draft;
+mod packed;
 pub mod port;
 pub mod pull;
 pub mod push;
 pub mod receive;
 mod request;
 pub mod serve;
+mod sparse;
 pub mod stream;
 
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use cairn_client::wire::{self, Body, WireError};
+use cairn_client::wire::{self, Frame, WireError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::cluster::Cluster;
@@ -95,7 +98,7 @@ impl Transfers {
     }
 
     /// Sends a reply within the idle time-out, so that a peer that does not read cannot hold a permit for ever.
-    async fn send_reply<B: Body>(&self, stream: &mut Box<dyn Stream>, answer: &B) -> Result<(), WireError> {
+    async fn send_reply<B: Frame>(&self, stream: &mut Box<dyn Stream>, answer: &B) -> Result<(), WireError> {
         let late = || Err(WireError::Io(ErrorKind::TimedOut.into()));
         self.env.timeout(self.limits.idle, wire::send(stream, answer)).await.unwrap_or_else(late)
     }

@@ -126,8 +126,7 @@ impl Fetch<'_> {
             let sources = vec![(Some(self.transfers.cluster.me()), record.size)];
             return Ok(Obtained { copy, receipt, sources, replaces });
         }
-        let begun = Incoming::begin(self.transfers, self.request, record.size, record.digest, meter.clone()).await;
-        let incoming = begun.map_err(|e| disk_failed(self.transfers, &e))?;
+        let incoming = Incoming::new(self.transfers, self.request, record.size, record.digest, meter.clone());
         let obtained = match self.take_from_any(&incoming, replaces, deadline).await {
             Ok(sources) => meter.while_ticking(&self.transfers.env, self.publish(&incoming, sources)).await,
             Err(e) => Err(e),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use cairn_client::api::{Code, Error};
 use cairn_client::wire::{Refusal, RefusalCode};
 use cairn_store::crash_point;
-use cairn_store::disk::Toc;
+use cairn_store::disk::{Allocation, Toc};
 use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::meta::state::COMMIT_WINDOW;
 use cairn_store::segment::{Receipt, Standing, Version};
@@ -89,20 +89,20 @@ impl Storage {
     }
 
     /// Creates a copy of `size` bytes. Fails with `StorageFull` if there is not enough space.
-    pub async fn create(&self, copy: CopyId, size: u64) -> io::Result<(SegmentWriter, Room)> {
+    pub async fn create(&self, copy: CopyId, size: u64, allocation: Allocation) -> io::Result<(SegmentWriter, Room)> {
         let _guard = self.creating.lock().await;
-        if !self.has_room(size, size).await {
+        if !self.has_room(size, allocation.bytes(size)).await {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no space is left on this node"));
         }
         let arriving = self.arriving.clone();
         arriving.fetch_add(size, Ordering::Relaxed);
         let room = Room { bytes: size, arriving };
-        let writer = self.env.on_disk(move |disk| disk.create_copy(copy, size)).await?;
+        let writer = self.env.on_disk(move |disk| disk.create_copy(copy, size, allocation)).await?;
         Ok((writer, room))
     }
 
     /// Returns whether a copy of `size` bytes fits into this node's capacity and leaves the disk's reserve free
-    /// (R17). `new` is the number of its bytes that are not on the disk yet.
+    /// (R17). `new` is the disk space that it still needs. Holes need none, but count towards the capacity.
     pub async fn has_room(&self, size: u64, new: u64) -> bool {
         let used = self.cluster.view.borrow().state.usage_of(self.cluster.me()).bytes;
         let used = used.saturating_add(self.arriving.load(Ordering::Relaxed));

@@ -53,6 +53,17 @@ impl SplitMix {
         }
         bytes
     }
+
+    /// Returns `count` bytes with up to three runs of zeros, each of which may reach either end.
+    pub fn sparse_bytes(&self, count: usize) -> Vec<u8> {
+        let mut bytes = self.bytes(count);
+        for _ in 0..self.below(4) {
+            let middle = self.index(count + 1);
+            let reach = self.index(count / 2 + 1);
+            bytes.get_mut(middle.saturating_sub(reach)..count.min(middle + reach)).unwrap_or_default().fill(0);
+        }
+        bytes
+    }
 }
 
 impl Rng for SplitMix {

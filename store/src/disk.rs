@@ -8,7 +8,7 @@
 //! <dir>/role                            the role that the node joined with; `cairnd` checks its configuration by it
 //! <dir>/snapshots/state                 the newest durable snapshot of the replicated state
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node
-//! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy
+//! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file
 //! <dir>/segments/00…ff/<copy-id>.toc    its description and block table; a copy exists only if this file does
 //! <dir>/quarantine/                     copies that failed verification
 //! <dir>/former/<cluster>/               state that was set aside from this directory's former cluster
@@ -26,6 +26,7 @@
 //! local fault: the caller stops the node and never retries.
 
 mod direct;
+mod holes;
 mod keyring;
 mod layout;
 mod markers;
@@ -43,8 +44,10 @@ mod write;
 use std::any::Any;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
+pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN};
 pub use layout::{Disk, FORMER, SPOOL_MARK};
 pub use plain::read_text;
 pub use read::{forget_cached, is_unreadable};
@@ -68,6 +71,16 @@ pub trait ReadAt: Any + Send + Sync {
 
     /// Returns the underlying file, if there is one, for zero-copy sending.
     fn file(&self) -> Option<&File>;
+
+    /// Returns the range of the underlying file that holds the bytes from `offset` on, as far as they are contiguous.
+    fn extent_at(&self, offset: u64) -> Range<u64> {
+        offset..self.size()
+    }
+
+    /// Returns the holes.
+    fn holes(&self) -> Holes {
+        self.file().map_or_else(Holes::default, |file| Holes::of(file, self.size()))
+    }
 }
 
 /// Space on the file system of the data directory.

@@ -1,12 +1,14 @@
 //! A copy that is being written. Each block is checked before it is appended.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use cairn_store::disk::Allocation;
 use cairn_store::id::CopyId;
 use prometheus_client::metrics::counter::Counter;
 
 use super::Transfers;
+use super::packed::Unpacker;
 use crate::env::{SegmentWriter, Sink};
 use crate::storage::Room;
 
@@ -20,8 +22,10 @@ pub(super) trait Check: Send + 'static {
 pub(super) struct Draft<C> {
     /// Id of the future copy.
     pub(super) copy: CopyId,
+    size: u64,
     inner: Arc<Mutex<Inner<C>>>,
-    _room: Room,
+    /// Set once the file exists.
+    room: OnceLock<Room>,
 }
 
 struct Inner<C> {
@@ -33,16 +37,30 @@ struct Inner<C> {
 }
 
 impl<C: Check> Draft<C> {
-    /// Creates a draft of `size` bytes. Fails with `StorageFull` if there is not enough space.
-    pub(super) async fn begin(transfers: &Transfers, copy: CopyId, size: u64, check: C) -> io::Result<Self> {
-        let (writer, room) = transfers.storage.create(copy, size).await?;
-        let inner = Inner { writer: Some(writer), check, fault: None, received: transfers.metrics.received.clone() };
-        Ok(Self { copy, inner: Arc::new(Mutex::new(inner)), _room: room })
+    /// Returns a draft of `size` bytes that has no file yet.
+    pub(super) fn new(transfers: &Transfers, copy: CopyId, size: u64, check: C) -> Self {
+        let inner = Inner { writer: None, check, fault: None, received: transfers.metrics.received.clone() };
+        Self { copy, size, inner: Arc::new(Mutex::new(inner)), room: OnceLock::new() }
+    }
+
+    /// Creates the file unless it exists. Fails with `StorageFull` if there is not enough space.
+    pub(super) async fn create(&self, transfers: &Transfers, allocation: Allocation) -> io::Result<()> {
+        if self.room.get().is_none() {
+            let (writer, room) = transfers.storage.create(self.copy, self.size, allocation).await?;
+            lock(&self.inner).writer = Some(writer);
+            self.room.get_or_init(|| room);
+        }
+        Ok(())
     }
 
     /// Returns a sink that checks and appends blocks.
     pub(super) fn sink(&self) -> Box<dyn Sink> {
-        Box::new(DraftSink(self.inner.clone()))
+        Box::new(DraftSink { inner: self.inner.clone(), unpacker: None })
+    }
+
+    /// Works like [`Draft::sink`], for the data of a span with holes.
+    pub(super) fn unpacking_sink(&self, unpacker: Unpacker) -> Box<dyn Sink> {
+        Box::new(DraftSink { inner: self.inner.clone(), unpacker: Some(unpacker) })
     }
 
     /// Calls `access` with the draft's check.
@@ -63,19 +81,29 @@ impl<C: Check> Draft<C> {
     }
 }
 
-struct DraftSink<C>(Arc<Mutex<Inner<C>>>);
+struct DraftSink<C> {
+    inner: Arc<Mutex<Inner<C>>>,
+    unpacker: Option<Unpacker>,
+}
 
 impl<C: Check> Sink for DraftSink<C> {
     fn block(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut inner = lock(&self.0);
-        let Inner { writer: Some(writer), check, fault, received } = &mut *inner else {
-            return Err(io::Error::other("the copy is closed"));
-        };
-        received.inc_by(bytes.len() as u64);
-        check.check(bytes)?;
-        writer.append(bytes).map_err(|error| {
+        lock(&self.inner).received.inc_by(bytes.len() as u64);
+        let append = |block: &[u8]| lock(&self.inner).append(block);
+        match &mut self.unpacker {
+            Some(unpacker) => unpacker.push(bytes, append),
+            None => append(bytes),
+        }
+    }
+}
+
+impl<C: Check> Inner<C> {
+    fn append(&mut self, block: &[u8]) -> io::Result<()> {
+        let writer = self.writer.as_mut().ok_or_else(|| io::Error::other("the copy is closed"))?;
+        self.check.check(block)?;
+        writer.append(block).map_err(|error| {
             let generic = io::Error::new(error.kind(), "the disk failed");
-            *fault = Some(error);
+            self.fault = Some(error);
             generic
         })
     }

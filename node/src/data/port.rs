@@ -2,8 +2,11 @@
 
 use std::io::ErrorKind;
 
-use cairn_client::wire::{self, Kind, Refusal, RefusalCode, WireError};
+use cairn_client::wire::sparse::{PROBE, SparsePull, SparsePush, SparseSupported};
+use cairn_client::wire::{self, Frame, Kind, Pull, Refusal, RefusalCode, WireError};
+use cairn_store::disk::Allocation;
 
+use super::serve::Form;
 use super::{Transfers, backup, receive, serve};
 use crate::admit::Speaker;
 use crate::cluster::snapshot;
@@ -30,11 +33,25 @@ pub async fn serve_connection(
         }
         caller.note_request();
         stream = if kind == Kind::Pull as u16 {
-            serve::serve(transfers, stream, wire::decode(&body)?, caller).await?
+            let pull: Pull = wire::decode(&body)?;
+            if pull == PROBE {
+                transfers.send_reply(&mut stream, &SparseSupported).await?;
+                continue;
+            }
+            serve::serve(transfers, stream, pull, Form::Plain, caller).await?
+        } else if kind == SparsePull::NUMBER {
+            let SparsePull(pull) = wire::decode(&body)?;
+            serve::serve(transfers, stream, pull, Form::Sparse, caller).await?
         } else if kind == Kind::AskBackup as u16 {
             backup::serve(transfers, stream, wire::decode(&body)?, caller).await?
         } else if kind == Kind::Push as u16 && member(caller.speaker) {
-            receive::receive(transfers, stream, wire::decode(&body)?).await?
+            // From the level of sparse pushes on, a plain push shows that the file has no holes.
+            let allocation = if transfers.members_know_holes() { Allocation::full() } else { Allocation::Guessed };
+            receive::receive(transfers, stream, wire::decode(&body)?, allocation).await?
+        } else if kind == SparsePush::NUMBER && member(caller.speaker) {
+            let SparsePush(push, holes) = wire::decode(&body)?;
+            let allocation = Allocation::Known(holes.checked(push.size)?);
+            receive::receive(transfers, stream, push, allocation).await?
         } else if kind == Kind::Snapshot as u16 && member(caller.speaker) {
             snapshot::receive(&transfers.cluster, stream, &body).await?
         } else {

@@ -3,16 +3,18 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::wire::{Pull, PullAnswer, Refusal, RefusalCode, WireError};
+use cairn_client::wire::sparse::{HoleList, SparsePull};
+use cairn_client::wire::{self, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::archive::key::{Part, Stem};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, Mismatch, table_len};
+use cairn_store::disk::Allocation;
 use cairn_store::id::{CopyId, RequestId};
 use cairn_store::plan::source::Holder;
 use futures::StreamExt;
 use tokio::io::AsyncReadExt;
 
-use super::Transfers;
 use super::draft::{Check, Draft};
+use super::{Transfers, sparse};
 use crate::cluster::links::LinkError;
 use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits};
 use crate::jobs::Meter;
@@ -69,17 +71,11 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Creates an empty copy for a version with the given size and digest.
-    pub async fn begin(
-        transfers: &Transfers,
-        request: RequestId,
-        size: u64,
-        digest: Digest,
-        meter: Arc<Meter>,
-    ) -> io::Result<Self> {
+    /// Starts a copy of a version with the given size and digest. Its file is created when the first source has
+    /// replied, because the space that it needs depends on its holes.
+    pub fn new(transfers: &Transfers, request: RequestId, size: u64, digest: Digest, meter: Arc<Meter>) -> Self {
         let check = Comparing { table: None, verified: 0, mismatch: None, meter };
-        let draft = Draft::begin(transfers, transfers.env.copy_id(), size, check).await?;
-        Ok(Self { request, size, digest, draft })
+        Self { request, size, digest, draft: Draft::new(transfers, transfers.env.copy_id(), size, check) }
     }
 
     /// Returns the id of the future copy.
@@ -110,7 +106,12 @@ impl Incoming {
         let idle = limits.idle;
         let from_block = self.draft.with(|check| check.verified);
         let pull = Pull { request: self.request, copy: source.copy, from_block };
-        let answered = transfers.request::<_, PullError>(source.node, &pull, idle).await?;
+        let is_sparse = transfers.members_know_holes();
+        let answered = if is_sparse {
+            transfers.request::<_, PullError>(source.node, &SparsePull(pull), idle).await?
+        } else {
+            transfers.request::<_, PullError>(source.node, &pull, idle).await?
+        };
         let (mut stream, PullAnswer(answer)) = answered.ok_or(PullError::Silent)?;
         let offer = answer.map_err(PullError::Refused)?;
         if (offer.size, offer.digest, offer.table) != (self.size, self.digest, table_len(self.size)) {
@@ -122,8 +123,16 @@ impl Incoming {
         // Verify against the digest that the cluster agreed on, not the one that the source offered.
         let table = BlockTable::checked(self.size, &table, self.digest)?;
         self.draft.with(|check| check.table = Some(Arc::new(table)));
-        let left = self.size.saturating_sub(self.bytes());
-        let received = stream.receive_payload(&transfers.env, left, self.draft.sink(), limits).await;
+        let allocation = if is_sparse {
+            let list = transfers.env.timeout(idle, wire::receive::<HoleList>(&mut stream)).await;
+            Allocation::Known(list.ok_or(PullError::Silent)??.checked(self.size)?)
+        } else {
+            Allocation::Guessed
+        };
+        let holes = allocation.holes();
+        self.draft.create(transfers, allocation).await.map_err(PullError::Disk)?;
+        let rest = self.bytes()..self.size;
+        let received = sparse::receive(&transfers.env, stream, &self.draft, &holes, rest, limits).await;
         transfers.keep(source.node, received.map_err(WireError::Io)?);
         Ok(())
     }
@@ -174,6 +183,7 @@ impl Incoming {
         let table = call(&transfers.env, objects.read(&table, 0..table_size)).await?;
         let table = BlockTable::checked(self.size, &table, self.digest)?;
         self.draft.with(|check| check.table = Some(Arc::new(table)));
+        self.draft.create(transfers, Allocation::Guessed).await.map_err(PullError::Disk)?;
         let (first, part) = (self.bytes(), PART_BYTES as u64);
         let ranges = (0..).map_while(|nth: u64| {
             let start = first.saturating_add(nth.saturating_mul(part));

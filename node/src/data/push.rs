@@ -6,15 +6,18 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cairn_client::wire::sparse::{HoleList, SparsePush};
 use cairn_client::wire::{self, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::BlockTable;
+use cairn_store::disk::Holes;
 use cairn_store::id::NodeId;
 use cairn_store::segment::Receipt;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
 use super::Transfers;
+use super::sparse::{Outgoing, holes_of};
 use crate::cluster::links::LinkError;
 use crate::env::{Progress, ReadAt, is_transient};
 use crate::jobs::Meter;
@@ -73,7 +76,13 @@ pub async fn push(
 
     let _permit =
         meter.while_queued(&transfers.env, transfers.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
-    let answered = transfers.request::<_, PushError>(target, &push, transfers.limits.idle).await?;
+    let holes =
+        if transfers.members_know_holes() { holes_of(&transfers.env, &source).await? } else { Holes::default() };
+    let answered = if holes.is_empty() {
+        transfers.request::<_, PushError>(target, &push, limits.idle).await?
+    } else {
+        transfers.request::<_, PushError>(target, &SparsePush(push, HoleList::of(&holes)), limits.idle).await?
+    };
     let (mut stream, PushAnswer(answer)) = answered.ok_or(PushError::Silent)?;
     answer.map_err(PushError::Refused)?;
     crash_point!("push.begin");
@@ -85,7 +94,8 @@ pub async fn push(
         // A separate thread sends the payload. Dropping this future does not stop that thread, but this error does.
         if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     });
-    stream = stream.send_payload(&transfers.env, source, 0, limits, progress).await?;
+    let payload = Outgoing { source, holes, offset: 0 };
+    stream = payload.send(&transfers.env, stream, limits, progress, |skipped| meter.add(skipped)).await?;
 
     crash_point!("push.sent");
     let table = match table.wait_for(Option::is_some).await {

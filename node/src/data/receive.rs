@@ -6,29 +6,31 @@ use std::time::Duration;
 use cairn_client::wire::{self, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::{BlockTable, TableBuilder, table_len};
-use cairn_store::disk::Toc;
+use cairn_store::disk::{Allocation, Holes, Toc};
 use cairn_store::meta::state::COMMIT_WINDOW;
 use cairn_store::segment::{Receipt, SIZE_MAX};
 use cairn_store::time::LogTime;
 use tokio::io::AsyncReadExt;
 
-use super::Transfers;
 use super::draft::{Check, Draft};
+use super::{Transfers, sparse};
 use crate::env::Stream;
 use crate::storage::refusal;
 
-/// Receives one copy. An error closes the connection and discards the partial copy.
+/// Receives one copy, whose payload lacks the known holes of `allocation`. An error closes the connection and discards the partial copy.
 pub async fn receive(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     push: Push,
+    allocation: Allocation,
 ) -> Result<Box<dyn Stream>, WireError> {
     let Some(_permit) = transfers.acquire_serve_permit().await else {
         let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
         transfers.send_reply(&mut stream, &PushAnswer(Err(busy))).await?;
         return Ok(stream);
     };
-    let draft = match begin(transfers, &push).await {
+    let holes = allocation.holes();
+    let draft = match begin(transfers, &push, allocation).await {
         Ok(draft) => draft,
         Err(refused) => {
             transfers.send_reply(&mut stream, &PushAnswer(Err(refused))).await?;
@@ -36,7 +38,7 @@ pub async fn receive(
         }
     };
     crash_point!("receive.begin");
-    let received = take_bytes(transfers, stream, &push, &draft).await;
+    let received = take_bytes(transfers, stream, &push, &holes, &draft).await;
     match received {
         Ok((mut stream, arrived)) => {
             crash_point!("receive.arrived");
@@ -63,7 +65,7 @@ pub async fn receive(
 }
 
 /// Validates the push and reserves space for the copy.
-async fn begin(transfers: &Transfers, push: &Push) -> Result<Draft<Hashing>, Refusal> {
+async fn begin(transfers: &Transfers, push: &Push, allocation: Allocation) -> Result<Draft<Hashing>, Refusal> {
     if push.size > SIZE_MAX {
         let message = format!("the version has {} bytes, more than the limit of {SIZE_MAX}", push.size);
         return Err(refusal(RefusalCode::Other, message));
@@ -73,8 +75,9 @@ async fn begin(transfers: &Transfers, push: &Push) -> Result<Draft<Hashing>, Ref
     if push.save && known.is_some_and(|known| known > push.epoch) {
         return Err(refusal(RefusalCode::StaleEpoch, "the owner has changed"));
     }
-    let check = Hashing(Some(TableBuilder::new(push.size)));
-    Draft::begin(transfers, push.copy, push.size, check).await.map_err(|e| transfers.storage.refuse_io(&e))
+    let draft = Draft::new(transfers, push.copy, push.size, Hashing(Some(TableBuilder::new(push.size))));
+    draft.create(transfers, allocation).await.map_err(|e| transfers.storage.refuse_io(&e))?;
+    Ok(draft)
 }
 
 /// Lowest hashing rate expected of a sender, in bytes per second.
@@ -91,12 +94,13 @@ async fn take_bytes(
     transfers: &Transfers,
     stream: Box<dyn Stream>,
     push: &Push,
+    holes: &Holes,
     draft: &Draft<Hashing>,
 ) -> Result<(Box<dyn Stream>, Result<Arrived, Refusal>), WireError> {
     let limits = transfers.limits.payload();
     let mut stream = stream;
     transfers.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
-    let mut stream = match stream.receive_payload(&transfers.env, push.size, draft.sink(), limits).await {
+    let mut stream = match sparse::receive(&transfers.env, stream, draft, holes, 0..push.size, limits).await {
         Ok(stream) => stream,
         Err(e) => {
             // A disk error, unlike a connection error, may have to stop the node.

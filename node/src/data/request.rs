@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::wire::{self, Body, WireError};
+use cairn_client::wire::{self, Frame, WireError};
 use cairn_store::id::NodeId;
 
 use super::Transfers;
@@ -12,10 +12,10 @@ use crate::env::Stream;
 impl Transfers {
     /// Sends a request to a member's data port. Returns the connection and the reply, or `None` if there is no reply
     /// within `limit`.
-    pub(super) async fn request<A: Body, E: From<LinkError> + From<WireError>>(
+    pub(super) async fn request<A: Frame, E: From<LinkError> + From<WireError>>(
         &self,
         to: NodeId,
-        request: &impl Body,
+        request: &impl Frame,
         limit: Duration,
     ) -> Result<Option<(Box<dyn Stream>, A)>, E> {
         let exchange = |mut stream: Box<dyn Stream>| {

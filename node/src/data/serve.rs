@@ -3,13 +3,15 @@
 use std::io;
 use std::sync::Arc;
 
+use cairn_client::wire::sparse::HoleList;
 use cairn_client::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, block_count};
-use cairn_store::disk::{Toc, is_unreadable};
+use cairn_store::disk::{Holes, Toc, is_unreadable};
 use tokio::io::AsyncWriteExt;
 
+use super::sparse::{Outgoing, holes_of};
 use super::{QUARANTINED, Transfers};
 use crate::admit::Speaker;
 use crate::env::{Progress, ReadAt, Stream, is_transient};
@@ -19,6 +21,15 @@ use crate::storage::refusal;
 /// The block table and the open file of a local copy.
 type Opened = (Toc, Arc<dyn ReadAt>);
 
+/// The form of the payload that a loader has requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// All bytes.
+    Plain,
+    /// The list of holes, and the bytes outside them.
+    Sparse,
+}
+
 /// Serves one pull.
 ///
 /// A copy that appears damaged is verified in the background. An absent copy triggers that check only if a member
@@ -27,6 +38,7 @@ pub async fn serve(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     pull: Pull,
+    form: Form,
     caller: &Caller,
 ) -> Result<Box<dyn Stream>, WireError> {
     let Some(_permit) = transfers.acquire_serve_permit_for(caller).await else {
@@ -45,9 +57,16 @@ pub async fn serve(
     let size = toc.table.size();
     let table = toc.table.as_bytes();
     let offer = Offer { size, digest: toc.digest, table: table.len() as u64 };
+    let holes = match form {
+        Form::Plain => Holes::default(),
+        Form::Sparse => holes_of(&transfers.env, &source).await?,
+    };
     let sent = async {
         wire::send(&mut stream, &PullAnswer(Ok(offer))).await?;
         stream.write_all(table).await?;
+        if form == Form::Sparse {
+            wire::send(&mut stream, &HoleList::of(&holes)).await?;
+        }
         Ok(stream.flush().await?)
     };
     let late = || Err(WireError::Io(io::ErrorKind::TimedOut.into()));
@@ -59,10 +78,10 @@ pub async fn serve(
         counted.inc_by(bytes);
         Ok(())
     });
-    let sent = stream.send_payload(&transfers.env, source, offset, limits, progress).await;
+    let bytes = holes.data_bytes(offset..size);
+    let sent = Outgoing { source, holes, offset }.send(&transfers.env, stream, limits, progress, drop).await;
     crash_point!("serve.sent");
     let Pull { request, copy, .. } = pull;
-    let bytes = size.saturating_sub(offset);
     match &sent {
         Ok(_) => tracing::info!(name = %toc.name, %request, %copy, bytes, "sent a copy to a loader"),
         Err(error) => {

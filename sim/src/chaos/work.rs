@@ -125,7 +125,7 @@ impl Worker<'_> {
             _ => 1_000_000 + self.rng.below(1_500_000),
         };
         let mut bytes = request.0.into_bytes().to_vec();
-        bytes.extend(self.rng.bytes(usize::try_from(length).unwrap_or(0)));
+        bytes.extend(self.rng.sparse_bytes(usize::try_from(length).unwrap_or(0)));
         bytes
     }
 

@@ -3,14 +3,18 @@
 use std::any::Any;
 use std::fmt;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_store::digest::BLOCK_BYTES;
-use cairn_store::disk::{FileSystem, Names, NewFile, ReadAt, Space};
+use cairn_store::disk::{Allocation, FileSystem, Holes, Names, NewFile, ReadAt, Space};
 
 use super::fault::Faults;
 use crate::files::{File, Files};
+
+/// The unit in which zeros are reported as holes, in bytes.
+const PAGE_BYTES: usize = 4096;
 
 /// The file system of one machine. Clones share the same files.
 #[derive(Clone)]
@@ -123,7 +127,8 @@ impl FileSystem for MemFileSystem {
         Ok(Box::new(io::Cursor::new(self.read(path, u64::MAX)?)))
     }
 
-    fn create(&self, path: &Path, size: u64) -> io::Result<Box<dyn NewFile>> {
+    /// Simulated files store their zeros, so holes take space here.
+    fn create(&self, path: &Path, size: u64, _allocation: Allocation) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(self.make("create", path, size)?))
     }
 
@@ -228,6 +233,22 @@ impl ReadAt for OpenFile {
 
     fn file(&self) -> Option<&std::fs::File> {
         None
+    }
+
+    /// Reports every page of zeros as a hole, like a file system that compresses.
+    fn holes(&self) -> Holes {
+        let mut holes: Vec<Range<u64>> = Vec::new();
+        self.file.with(|bytes| {
+            let pages = (0..).step_by(PAGE_BYTES).zip(bytes.chunks(PAGE_BYTES));
+            for (start, page) in pages.filter(|(_, page)| page.iter().all(|byte| *byte == 0)) {
+                let end = start + page.len() as u64;
+                match holes.last_mut() {
+                    Some(last) if last.end == start => last.end = end,
+                    _ => holes.push(start..end),
+                }
+            }
+        });
+        Holes::checked(self.size, holes).unwrap_or_default()
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};
 
 use cairn_store::digest::{BLOCK_BYTES, TableBuilder};
+use cairn_store::disk::Allocation;
 use cairn_store::id::{ClusterId, NodeId, SegmentId};
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::LogTime;
@@ -43,7 +44,7 @@ fn toc(id: CopyId, bytes: &[u8]) -> Toc {
 
 /// Writes a copy with the same operations as a holder.
 fn put(disk: &MemDisk, id: CopyId, bytes: &[u8]) -> io::Result<()> {
-    let mut writer = disk.create_copy(id, bytes.len() as u64)?;
+    let mut writer = disk.create_copy(id, bytes.len() as u64, Allocation::full())?;
     bytes.chunks(1000).try_for_each(|part| writer.append(part))?;
     writer.sync()?;
     disk.publish(&toc(id, bytes))

@@ -1,4 +1,4 @@
-//! A segment that was saved on one node loads on another, whatever its size.
+//! A segment that was saved on one node loads on another, whatever its size and its holes.
 
 use anyhow::ensure;
 use cairn_client::api::LoadRequest;
@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     for size in [0, 1, 5_000, BLOCK_BYTES, 2 * BLOCK_BYTES + 17] {
-        let (name, bytes) = (format!("job/size-{size}"), cluster.rng.bytes(size));
+        let (name, bytes) = (format!("job/size-{size}"), cluster.rng.sparse_bytes(size));
         let saved = cluster.save("n1", &name, &bytes).await?;
         ensure!(saved.version.0 == 1 && saved.replicas.len() == 2, "{saved:?}");
         let (loaded, got) = cluster.load("n2", &name, false).await?;

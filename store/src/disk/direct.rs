@@ -1,15 +1,19 @@
-//! Direct IO for large files: bytes go to the disk as they arrive, instead of all at the final fsync.
+//! Sequential writing of a new file, around its holes. Large files use direct IO: bytes go to the disk as they arrive,
+//! instead of all at the final fsync.
 //!
 //! Measured on a virtual disk with ext4: 1 GiB through the page cache and fdatasync took 4.7 s, with `O_DIRECT` and
-//! 1 MiB writes 0.9 s. File systems without `O_DIRECT` (tmpfs before Linux 6.5) get ordinary writes.
+//! 1 MiB writes 0.9 s. File systems without `O_DIRECT` (tmpfs before Linux 6.5) get ordinary writes, and so do those
+//! that accept the flag but refuse a write (OpenZFS with pages above 4 KiB).
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::OFlags;
+use rustix::fs::{FallocateFlags, OFlags, fallocate};
+
+use super::holes::{Allocation, Run};
 
 /// Minimum size for direct IO, in bytes. Smaller files use the page cache: their fsync is cheap and they are soon
 /// read again.
@@ -17,7 +21,7 @@ pub const DIRECT_BYTES_MIN: u64 = 4 << 20;
 
 /// Size of one direct write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
-/// Alignment of the buffer, offset and length of a direct write. No disk requires more.
+/// Alignment of the buffer, offset and length of a direct write, in bytes.
 const ALIGN_BYTES: usize = 4096;
 
 /// Bytes that this process has written with direct IO. Tests have no other way to see that it was used.
@@ -33,6 +37,11 @@ pub fn direct_bytes() -> u64 {
 pub struct SequentialFile {
     file: File,
     direct: Option<Direct>,
+    allocation: Allocation,
+    /// Number of bytes appended so far, including holes and buffered bytes.
+    length: u64,
+    /// Length of the hole in which the appended bytes end. 0 if they end in data.
+    hole: u64,
 }
 
 #[derive(Debug)]
@@ -42,14 +51,22 @@ struct Direct {
     buffer: Vec<u8>,
     start: usize,
     filled: usize,
-    at: u64,
 }
 
 impl SequentialFile {
-    /// Wraps an empty file to which `size` bytes will be written.
-    pub fn new(file: File, size: u64) -> Self {
-        let direct = if size >= DIRECT_BYTES_MIN { Direct::open(&file) } else { None };
-        Self { file, direct }
+    /// Wraps an empty file to which `data_bytes` will be written. With 0, all writes go through the page cache.
+    pub fn new(file: File, data_bytes: u64) -> Self {
+        let direct = if data_bytes >= DIRECT_BYTES_MIN { Direct::open(&file) } else { None };
+        Self { file, direct, allocation: Allocation::full(), length: 0, hole: 0 }
+    }
+
+    /// Leaves holes where `allocation` permits them. `size` is the final size of the file, in bytes.
+    pub fn with_holes(self, size: u64, allocation: Allocation) -> io::Result<Self> {
+        if !allocation.holes().is_empty() {
+            // XFS allocates ahead of a file that grows, and would keep that space inside the holes.
+            self.file.set_len(size)?;
+        }
+        Ok(Self { allocation, ..self })
     }
 
     /// Returns whether the file is written with direct IO.
@@ -60,30 +77,92 @@ impl SequentialFile {
 
     /// Appends `bytes`.
     pub fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        let Some(direct) = &mut self.direct else { return self.file.write_all(bytes) };
         while !bytes.is_empty() {
-            let room = direct.buffer.get_mut(direct.start + direct.filled..direct.start + WRITE_BYTES);
-            let room = room.unwrap_or_default();
-            let (now, later) = bytes.split_at(room.len().min(bytes.len()));
-            if let Some(room) = room.get_mut(..now.len()) {
-                room.copy_from_slice(now);
+            let Run { length, is_hole } = self.allocation.first_run(self.length, bytes);
+            let (run, later) = bytes.split_at(length);
+            if is_hole {
+                self.write_pending()?;
+                self.length += length as u64;
+                self.hole += length as u64;
+            } else {
+                self.end_hole();
+                self.append_data(run)?;
             }
-            direct.filled += now.len();
             bytes = later;
-            if direct.filled == WRITE_BYTES {
-                direct.write_full()?;
-            }
         }
         Ok(())
     }
 
     /// Writes the buffered bytes and returns the file. Nothing is durable until the caller fsyncs it.
-    pub fn finish(self) -> io::Result<File> {
-        if let Some(direct) = self.direct {
-            // The tail may have an unaligned length, so it goes through the page cache.
-            self.file.write_all_at(direct.pending(), direct.at)?;
+    pub fn finish(mut self) -> io::Result<File> {
+        self.write_pending()?;
+        if self.hole > 0 {
+            self.file.set_len(self.length)?;
+            self.end_hole();
         }
         Ok(self.file)
+    }
+
+    fn append_data(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let Some(direct) = &mut self.direct else {
+                self.file.write_all_at(bytes, self.length)?;
+                self.length += bytes.len() as u64;
+                break;
+            };
+            let (now, later) = bytes.split_at(bytes.len().min(WRITE_BYTES - direct.filled));
+            direct.push(now);
+            self.length += now.len() as u64;
+            bytes = later;
+            if direct.filled == WRITE_BYTES {
+                self.write_pending()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Empties the buffer. A partial one may have an unaligned length, so it goes through the page cache.
+    fn write_pending(&mut self) -> io::Result<()> {
+        let Some(direct) = &mut self.direct else { return Ok(()) };
+        let at = self.length - direct.filled as u64;
+        if direct.filled < WRITE_BYTES {
+            self.file.write_all_at(direct.pending(), at)?;
+            direct.filled = 0;
+            return Ok(());
+        }
+        match direct.file.write_all_at(direct.pending(), at) {
+            Ok(()) => {
+                WRITTEN_BYTES.fetch_add(WRITE_BYTES as u64, Ordering::Relaxed);
+                direct.filled = 0;
+            }
+            // EINVAL refuses the alignment or direct IO itself, and is no fault of the disk.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                self.file.write_all_at(direct.pending(), at)?;
+                self.direct = None;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Releases the space that was preallocated for a guessed hole.
+    fn end_hole(&mut self) {
+        let hole = std::mem::take(&mut self.hole);
+        if hole > 0 && self.allocation == Allocation::Guessed {
+            // If this fails, the range keeps its space and still reads as zeros.
+            let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            let _ = fallocate(&self.file, flags, self.length - hole, hole);
+        }
+    }
+}
+
+impl Write for SequentialFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.append(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.write_pending()
     }
 }
 
@@ -95,25 +174,74 @@ impl Direct {
         let file = OpenOptions::new().write(true).custom_flags(flags).open(path).ok()?;
         let buffer = vec![0; WRITE_BYTES + ALIGN_BYTES];
         let start = buffer.as_ptr().align_offset(ALIGN_BYTES);
-        (start <= ALIGN_BYTES).then_some(Self { file, buffer, start, filled: 0, at: 0 })
+        (start <= ALIGN_BYTES).then_some(Self { file, buffer, start, filled: 0 })
     }
 
     fn pending(&self) -> &[u8] {
         self.buffer.get(self.start..self.start + self.filled).unwrap_or_default()
     }
 
-    fn write_full(&mut self) -> io::Result<()> {
-        self.file.write_all_at(self.pending(), self.at)?;
-        WRITTEN_BYTES.fetch_add(self.filled as u64, Ordering::Relaxed);
-        self.at += self.filled as u64;
-        self.filled = 0;
-        Ok(())
+    /// Buffers `bytes`, which must fit.
+    fn push(&mut self, bytes: &[u8]) {
+        let start = self.start + self.filled;
+        if let Some(room) = self.buffer.get_mut(start..start + bytes.len()) {
+            room.copy_from_slice(bytes);
+        }
+        self.filled += bytes.len();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::holes::Holes;
     use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn holes(size: usize, list: &[(usize, usize)]) -> Holes {
+        Holes::checked(size as u64, list.iter().map(|(start, end)| *start as u64..*end as u64).collect()).unwrap()
+    }
+
+    #[test]
+    fn zeros_become_holes_only_where_the_allocation_permits() {
+        let size = 9 * MIB;
+        let mut bytes = vec![0; size];
+        bytes[MIB..5 * MIB + MIB / 2].fill(7);
+        let cases: [(_, &[_]); 4] = [
+            (Allocation::Guessed, &[(0, MIB), (5 * MIB + MIB / 2, size)]),
+            (Allocation::Known(holes(size, &[(0, MIB), (7 * MIB, size)])), &[(0, MIB), (7 * MIB, size)]),
+            // The list is wrong about the second block.
+            (Allocation::Known(holes(size, &[(0, 2 * MIB)])), &[(0, MIB)]),
+            (Allocation::full(), &[]),
+        ];
+        for ((allocation, expected), data_bytes) in cases.iter().flat_map(|case| [(case, 0), (case, size as u64)]) {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("file");
+            let file = SequentialFile::new(File::create_new(&path).unwrap(), data_bytes);
+            let mut file = file.with_holes(size as u64, allocation.clone()).unwrap();
+            bytes.chunks(MIB).for_each(|block| file.append(block).unwrap());
+            let file = file.finish().unwrap();
+            file.sync_all().unwrap();
+            assert!(std::fs::read(&path).unwrap() == bytes, "{allocation:?}");
+            assert_eq!(Holes::of(&file, size as u64), holes(size, expected), "{allocation:?}");
+        }
+    }
+
+    #[test]
+    fn refused_direct_write_is_repeated_through_the_page_cache() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, size) = (folder.path().join("file"), 5 * MIB);
+        let mut bytes = vec![7; size];
+        bytes[0] = 0;
+        // After a hole of one byte, every direct write is unaligned.
+        let file = SequentialFile::new(File::create_new(&path).unwrap(), size as u64);
+        let mut file = file.with_holes(size as u64, Allocation::Known(holes(size, &[(0, 1)]))).unwrap();
+        let is_accepted = file.direct.as_ref().is_some_and(|direct| direct.file.write_at(&[7], 1).is_ok());
+        file.append(&bytes).unwrap();
+        assert_eq!(file.is_direct(), is_accepted);
+        file.finish().unwrap();
+        assert!(std::fs::read(&path).unwrap() == bytes);
+    }
 
     #[test]
     fn appends_of_any_length_are_read_back() {

@@ -1,7 +1,7 @@
 //! The [`FileSystem`] that the kernel provides.
 
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufReader, ErrorKind, Read};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -11,11 +11,9 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::direct::SequentialFile;
 use super::system::{FileSystem, Names, NewFile};
-use super::{ReadAt, Space, plain};
+use super::{Allocation, ReadAt, Space, plain};
 use crate::digest::{BLOCK_BYTES, block_count, block_len};
 
-/// The unit in which `stat` counts blocks, in bytes. It is independent of the file system's block size.
-const STAT_BLOCK_BYTES: u64 = 512;
 /// Mode of a copy. Copies are immutable, and an application may get a hard link to one.
 const READ_ONLY: u32 = 0o444;
 /// Mode of a copy while it is being created.
@@ -57,8 +55,8 @@ impl FileSystem for RealFileSystem {
         Ok(Box::new(BufReader::new(File::open(path)?)))
     }
 
-    fn create(&self, path: &Path, size: u64) -> io::Result<Box<dyn NewFile>> {
-        Ok(Box::new(create_sequential(path, size)?))
+    fn create(&self, path: &Path, size: u64, allocation: Allocation) -> io::Result<Box<dyn NewFile>> {
+        Ok(Box::new(create_sequential(path, size, allocation)?))
     }
 
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
@@ -166,10 +164,10 @@ fn is_low_on_inodes(stat: &StatVfs) -> bool {
     stat.f_files > 0 && stat.f_favail < INODES_MIN
 }
 
-fn create_sequential(path: &Path, size: u64) -> io::Result<SequentialFile> {
+fn create_sequential(path: &Path, size: u64, allocation: Allocation) -> io::Result<SequentialFile> {
     let file = create_new(path, WRITABLE)?;
-    or_remove(path, reserve(&file, size))?;
-    let new = SequentialFile::new(file, size);
+    or_remove(path, reserve(&file, size, &allocation))?;
+    let new = or_remove(path, SequentialFile::new(file, allocation.bytes(size)).with_holes(size, allocation))?;
     // This must come last: `SequentialFile` reopens the file for writing, and only root may do that to a read-only
     // file.
     or_remove(path, fs::set_permissions(path, Permissions::from_mode(READ_ONLY)))?;
@@ -181,29 +179,25 @@ fn create_new(path: &Path, mode: u32) -> io::Result<File> {
 }
 
 /// Removes `path` if `done` is an error, so that partial files do not keep a full disk full.
-fn or_remove(path: &Path, done: io::Result<()>) -> io::Result<()> {
+fn or_remove<T>(path: &Path, done: io::Result<T>) -> io::Result<T> {
     done.inspect_err(|_| {
         let _ = fs::remove_file(path);
     })
 }
 
 /// Preallocates the space where that is supported, so that a full disk is detected before the transfer starts.
-fn reserve(file: &File, size: u64) -> io::Result<()> {
-    if size > 0 {
-        allocate(file, size)?;
+fn reserve(file: &File, size: u64, allocation: &Allocation) -> io::Result<()> {
+    // Check first: ext4 takes all remaining space before it fails, which would briefly fill the disk for all writers.
+    check_room(file, allocation.bytes(size))?;
+    for data in allocation.holes().data(0..size) {
+        let length = data.end - data.start;
+        match retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), data.start, length)) {
+            Ok(()) => {}
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => break,
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(())
-}
-
-/// Preallocates `bytes`. Returns `false` if the file system does not support that.
-fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
-    // Check first: ext4 takes all remaining space before it fails, which would briefly fill the disk for all writers.
-    check_room(file, bytes.saturating_sub(file.metadata()?.blocks().saturating_mul(STAT_BLOCK_BYTES)))?;
-    match retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes)) {
-        Ok(()) => Ok(true),
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
-        Err(error) => Err(error.into()),
-    }
 }
 
 fn check_room(file: &File, bytes: u64) -> io::Result<()> {
@@ -239,19 +233,21 @@ fn duplicate(source: &dyn ReadAt, new: &File, spare: u64) -> io::Result<()> {
     copy_bytes(source, new, spare)
 }
 
-fn copy_bytes(source: &dyn ReadAt, mut new: &File, spare: u64) -> io::Result<()> {
+fn copy_bytes(source: &dyn ReadAt, new: &File, spare: u64) -> io::Result<()> {
     let size = source.size();
-    check_room(new, size.saturating_add(spare))?;
-    reserve(new, size)?;
+    let allocation = Allocation::Known(source.holes());
+    check_room(new, allocation.bytes(size).saturating_add(spare))?;
+    reserve(new, size, &allocation)?;
+    let mut new = SequentialFile::new(new.try_clone()?, 0).with_holes(size, allocation)?;
     let mut buffer = vec![0; BLOCK_BYTES];
     let mut offset = 0;
     for index in 0..block_count(size) {
         buffer.truncate(block_len(size, index));
         source.read_exact_at(&mut buffer, offset).map_err(unread)?;
-        new.write_all(&buffer)?;
+        new.append(&buffer)?;
         offset += buffer.len() as u64;
     }
-    Ok(())
+    new.finish().map(drop)
 }
 
 /// Maps a read error to `InvalidData`, so that it is blamed on the source file and not on the target disk.
@@ -288,7 +284,8 @@ mod tests {
     fn large_files_use_direct_io_for_every_user() {
         let folder = tempfile::tempdir().unwrap();
         fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).unwrap();
-        let is_direct = |path: PathBuf| create_sequential(&path, DIRECT_BYTES_MIN).unwrap().is_direct();
+        let is_direct =
+            |path: PathBuf| create_sequential(&path, DIRECT_BYTES_MIN, Allocation::full()).unwrap().is_direct();
         let (mine, theirs) = (folder.path().join("mine"), folder.path().join("theirs"));
         let here = is_direct(mine);
         // Root can open any file, so this thread drops its privileges.

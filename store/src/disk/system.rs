@@ -8,7 +8,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-use super::{ReadAt, Space};
+use super::{Allocation, ReadAt, Space};
 
 /// The names in a directory, in any order.
 pub type Names = Box<dyn Iterator<Item = io::Result<OsString>>>;
@@ -33,9 +33,9 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
     /// Opens a file of any size for sequential reading.
     fn stream(&self, path: &Path) -> io::Result<Box<dyn io::Read + Send>>;
 
-    /// Exclusively creates a read-only file to which `size` bytes will be written, and preallocates the space if
-    /// possible. Leaves nothing behind on failure.
-    fn create(&self, path: &Path, size: u64) -> io::Result<Box<dyn NewFile>>;
+    /// Exclusively creates a read-only file to which `size` bytes will be written, and preallocates the space of
+    /// `allocation` if possible. Leaves nothing behind on failure.
+    fn create(&self, path: &Path, size: u64, allocation: Allocation) -> io::Result<Box<dyn NewFile>>;
 
     /// Exclusively creates a small file of unknown size, which will be renamed.
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
@@ -46,9 +46,9 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
     }
 
     /// Exclusively creates `path` with the bytes of `source`: as a hard link if possible, else as a clone, else as a
-    /// copy. The file is read-only, and a link makes the source read-only too. Returns the new file, or `None` for a
-    /// link. Fails with `StorageFull` if a copy would leave fewer than `spare` bytes free. Leaves nothing behind on
-    /// failure.
+    /// copy with the same holes. The file is read-only, and a link makes the source read-only too. Returns the new
+    /// file, or `None` for a link. Fails with `StorageFull` if a copy would leave fewer than `spare` bytes free. Leaves
+    /// nothing behind on failure.
     fn share(&self, source: &dyn ReadAt, path: &Path, spare: u64) -> io::Result<Option<Box<dyn NewFile>>>;
 
     /// Makes the bytes of an open file durable.

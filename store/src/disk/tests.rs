@@ -56,7 +56,7 @@ fn toc(id: CopyId, bytes: &[u8]) -> Toc {
 }
 
 fn put(disk: &Disk, id: CopyId, bytes: &[u8]) -> Toc {
-    let mut writer = disk.create_copy(id, bytes.len() as u64).unwrap();
+    let mut writer = disk.create_copy(id, bytes.len() as u64, Allocation::full()).unwrap();
     bytes.chunks(1000).for_each(|part| writer.append(part).unwrap());
     writer.sync().unwrap();
     let toc = toc(id, bytes);
@@ -171,8 +171,8 @@ impl FileSystem for Damaged {
         self.files.stream(self.check(path)?)
     }
 
-    fn create(&self, path: &Path, size: u64) -> io::Result<Box<dyn NewFile>> {
-        self.files.create(path, size)
+    fn create(&self, path: &Path, size: u64, allocation: Allocation) -> io::Result<Box<dyn NewFile>> {
+        self.files.create(path, size, allocation)
     }
 
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
@@ -249,17 +249,17 @@ fn forget_cached_evicts_a_copy_from_the_page_cache() {
 #[test]
 fn copy_id_cannot_be_reused() {
     let (_dir, disk) = disk();
-    let half = disk.create_copy(copy(1), 5).unwrap();
-    assert_eq!(kind_of(disk.create_copy(copy(1), 5)), ErrorKind::AlreadyExists);
+    let half = disk.create_copy(copy(1), 5, Allocation::full()).unwrap();
+    assert_eq!(kind_of(disk.create_copy(copy(1), 5, Allocation::full())), ErrorKind::AlreadyExists);
     drop(half);
     disk.discard(copy(1)).unwrap();
     disk.discard(copy(1)).unwrap();
     put(&disk, copy(1), b"hello");
-    assert_eq!(kind_of(disk.create_copy(copy(1), 5)), ErrorKind::AlreadyExists);
+    assert_eq!(kind_of(disk.create_copy(copy(1), 5, Allocation::full())), ErrorKind::AlreadyExists);
     assert_eq!(kind_of(disk.discard(copy(1))), ErrorKind::InvalidInput);
 
     disk.quarantine(copy(1)).unwrap();
-    assert_eq!(kind_of(disk.create_copy(copy(1), 5)), ErrorKind::AlreadyExists);
+    assert_eq!(kind_of(disk.create_copy(copy(1), 5, Allocation::full())), ErrorKind::AlreadyExists);
     fs::write(disk.spool().join("f"), "x").unwrap();
     let source = disk.open_spool("f").unwrap();
     assert_eq!(kind_of(disk.adopt("f", &*source, copy(1), 0)), ErrorKind::AlreadyExists);
@@ -268,7 +268,7 @@ fn copy_id_cannot_be_reused() {
 #[test]
 fn writer_accepts_exactly_the_announced_size() {
     let (_dir, disk) = disk();
-    let mut writer = disk.create_copy(copy(1), 3).unwrap();
+    let mut writer = disk.create_copy(copy(1), 3, Allocation::full()).unwrap();
     assert_eq!(kind_of(writer.append(b"four")), ErrorKind::InvalidInput);
     writer.append(b"ab").unwrap();
     assert_eq!(kind_of(writer.sync()), ErrorKind::UnexpectedEof);
@@ -279,7 +279,7 @@ fn writer_accepts_exactly_the_announced_size() {
 fn copy_larger_than_the_disk_fails_and_leaves_no_file() {
     let (_dir, disk) = disk();
     let size = disk.space().unwrap().total * 2;
-    assert_eq!(kind_of(disk.create_copy(copy(1), size)), ErrorKind::StorageFull);
+    assert_eq!(kind_of(disk.create_copy(copy(1), size, Allocation::full())), ErrorKind::StorageFull);
     assert!(!disk.seg(copy(1)).exists());
 }
 
@@ -287,7 +287,7 @@ fn copy_larger_than_the_disk_fails_and_leaves_no_file() {
 fn large_copy_is_read_back_intact() {
     let (_dir, disk) = disk();
     let block: Vec<u8> = (0..BLOCK_BYTES).map(|i| (i % 253) as u8).collect();
-    let mut writer = disk.create_copy(copy(1), 70 * BLOCK_BYTES as u64).unwrap();
+    let mut writer = disk.create_copy(copy(1), 70 * BLOCK_BYTES as u64, Allocation::full()).unwrap();
     (0..70).for_each(|_| writer.append(&block).unwrap());
     writer.sync().unwrap();
     let opened = disk.open_copy(copy(1)).unwrap();
@@ -302,7 +302,7 @@ fn large_copy_is_read_back_intact() {
 fn scan_removes_only_unfinished_files() {
     let (dir, disk) = disk();
     let good = put(&disk, copy(0x01), b"good");
-    drop(disk.create_copy(copy(0x02), 9).unwrap());
+    drop(disk.create_copy(copy(0x02), 9, Allocation::full()).unwrap());
     put(&disk, copy(0x03), b"bytes gone");
     fs::remove_file(disk.seg(copy(0x03))).unwrap();
     let shard = disk.seg(copy(0x01)).parent().unwrap().to_owned();
@@ -398,7 +398,7 @@ fn scan_completes_an_interrupted_quarantine() {
 fn a_toc_of_an_unknown_version_stops_the_scan_before_anything_is_touched() {
     let (dir, disk) = disk();
     put(&disk, copy(0x01), b"good");
-    drop(disk.create_copy(copy(0x02), 9).unwrap());
+    drop(disk.create_copy(copy(0x02), 9, Allocation::full()).unwrap());
     put(&disk, copy(0x03), b"damaged");
     fs::write(toc_path(&disk, copy(0x03)), "damaged").unwrap();
     put(&disk, copy(0xff), b"newer");

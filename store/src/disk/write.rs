@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use super::layout::{Disk, SEG, TOC, at};
 use super::read::check_plain;
 use super::system::NewFile;
-use super::{ReadAt, TOC_KIND, Toc};
+use super::{Allocation, ReadAt, TOC_KIND, Toc};
 use crate::crash_point;
 use crate::id::CopyId;
 use crate::record;
@@ -31,10 +31,10 @@ pub struct SegmentWriter {
 impl Disk {
     /// Starts a new copy of `size` bytes. Fails with `AlreadyExists` if the id was already used here, and with
     /// `StorageFull` if the copy does not fit.
-    pub fn create_copy(&self, copy: CopyId, size: u64) -> io::Result<SegmentWriter> {
+    pub fn create_copy(&self, copy: CopyId, size: u64, allocation: Allocation) -> io::Result<SegmentWriter> {
         self.check_unused(copy)?;
         let path = self.seg(copy);
-        let file = self.files.create(&path, size).map_err(at(&path))?;
+        let file = self.files.create(&path, size, allocation).map_err(at(&path))?;
         crash_point!("seg.create");
         Ok(SegmentWriter { path, file, size, written: 0 })
     }
@@ -148,7 +148,7 @@ impl SegmentWriter {
 
     /// Makes the bytes durable. A writer that is dropped earlier leaves an unfinished copy for [`Disk::discard`].
     pub fn sync(self) -> io::Result<()> {
-        // The space is preallocated, so unwritten bytes would read as zeros.
+        // The file already has its size, so unwritten bytes would read as zeros.
         if self.written != self.size {
             let text = format!("{}: {} of {} bytes were written", self.path.display(), self.written, self.size);
             return Err(io::Error::new(ErrorKind::UnexpectedEof, text));

@@ -1,5 +1,7 @@
-//! Payload transfers on blocking threads. Sending uses `sendfile`, and receiving uses one block-sized buffer.
+//! Payload transfers on blocking threads. Sending uses `sendfile` where it works. Receiving uses one block-sized
+//! buffer.
 
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use cairn_store::digest::BLOCK_BYTES;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
 
 use crate::env::{ReadAt, Sink};
 
@@ -67,7 +70,7 @@ impl Blocking {
             match poll(&mut [PollFd::new(self, PollFlags::OUT)], Some(&idle)) {
                 Ok(0) => return Err(io::ErrorKind::TimedOut.into()),
                 Ok(_) => return Ok(()),
-                Err(rustix::io::Errno::INTR) => {}
+                Err(Errno::INTR) => {}
                 Err(e) => return Err(e.into()),
             }
         }
@@ -84,40 +87,47 @@ pub(super) fn send(
     moved: &mut Moved<'_>,
 ) -> io::Result<()> {
     socket.set_nonblocking(true)?;
-    let end = source.size();
-    let mut at = offset;
-    match source.file() {
-        Some(file) => {
-            while at < end {
-                let count = usize::try_from(end - at).unwrap_or(usize::MAX).min(BLOCK_BYTES);
-                let sent = match rustix::fs::sendfile(socket, file, Some(&mut at), count) {
-                    Ok(sent) => sent,
-                    Err(rustix::io::Errno::INTR) => continue,
-                    Err(rustix::io::Errno::AGAIN) => {
-                        socket.wait_writable(idle)?;
-                        continue;
-                    }
-                    Err(e) => return Err(e.into()),
-                };
-                if sent == 0 {
-                    return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated"));
-                }
+    let mut at = match source.file() {
+        Some(file) => send_file(socket, source, file, offset, idle, moved)?,
+        None => offset,
+    };
+    let mut buffer = Vec::new();
+    while at < source.size() {
+        buffer.resize(usize::try_from(source.size() - at).unwrap_or(usize::MAX).min(BLOCK_BYTES), 0);
+        source.read_exact_at(&mut buffer, at)?;
+        write_all(socket, &buffer, idle, moved)?;
+        at += buffer.len() as u64;
+    }
+    Ok(())
+}
+
+/// Sends `source` from `at` with `sendfile`, as far as the kernel supports that. Returns the offset that it reached.
+fn send_file(
+    socket: &Blocking,
+    source: &dyn ReadAt,
+    file: &File,
+    mut at: u64,
+    idle: Duration,
+    moved: &mut Moved<'_>,
+) -> io::Result<u64> {
+    while at < source.size() {
+        let mut extent = source.extent_at(at);
+        let count = usize::try_from(extent.end - extent.start).unwrap_or(usize::MAX).min(BLOCK_BYTES);
+        match rustix::fs::sendfile(socket, file, Some(&mut extent.start), count) {
+            Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated")),
+            Ok(sent) => {
+                at += sent as u64;
                 SENDFILE_BYTES.fetch_add(sent as u64, Ordering::Relaxed);
                 moved(sent as u64)?;
             }
-        }
-        None => {
-            let mut buffer = vec![0; BLOCK_BYTES];
-            while at < end {
-                let count = usize::try_from(end - at).unwrap_or(usize::MAX).min(BLOCK_BYTES);
-                let block = buffer.get_mut(..count).unwrap_or_default();
-                source.read_exact_at(block, at)?;
-                write_all(socket, block, idle, moved)?;
-                at += count as u64;
-            }
+            Err(Errno::INTR) => {}
+            Err(Errno::AGAIN) => socket.wait_writable(idle)?,
+            // The file system, the socket or a sandbox does not support the call.
+            Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => break,
+            Err(e) => return Err(e.into()),
         }
     }
-    Ok(())
+    Ok(at)
 }
 
 fn write_all(socket: &Blocking, mut bytes: &[u8], idle: Duration, moved: &mut Moved<'_>) -> io::Result<()> {
@@ -166,4 +176,36 @@ pub(super) fn receive(socket: &Blocking, length: u64, sink: &mut dyn Sink, moved
         left -= count as u64;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_store::disk::Disk;
+    use cairn_store::id::Incarnation;
+    use rustix::fs::{OFlags, fcntl_setfl};
+
+    use super::*;
+
+    #[test]
+    fn payload_is_copied_if_sendfile_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = Disk::create(folder.path(), Incarnation(uuid::Uuid::nil())).unwrap();
+        let bytes: Vec<u8> = (0..5000_u32).map(|at| (at % 251) as u8).collect();
+        File::create_new(disk.spool().join("f")).unwrap().write_all(&bytes).unwrap();
+        let source = disk.open_spool("f").unwrap();
+        let (near, mut far) = UnixStream::pair().unwrap();
+        // Linux refuses `sendfile` to a descriptor in append mode.
+        fcntl_setfl(&near, OFlags::APPEND).unwrap();
+        assert_eq!(rustix::fs::sendfile(&near, source.file().unwrap(), Some(&mut 0), 1), Err(Errno::INVAL));
+
+        let mut counted = 0;
+        let mut moved = |more| {
+            counted += more;
+            Ok(())
+        };
+        send(&Blocking::Unix(near), source.as_ref(), 7, Duration::from_secs(60), &mut moved).unwrap();
+        let mut received = Vec::new();
+        far.read_to_end(&mut received).unwrap();
+        assert_eq!((received.as_slice(), counted), (&bytes[7..], 4993));
+    }
 }

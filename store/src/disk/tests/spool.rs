@@ -84,6 +84,20 @@ fn adopting_copies_a_file_that_cannot_be_linked() {
 }
 
 #[test]
+fn adopting_by_copy_keeps_the_holes() {
+    let (_dir, disk) = disk();
+    let path = disk.spool().join("f");
+    fs::write(&path, "head").unwrap();
+    File::options().write(true).open(&path).unwrap().set_len(3 * BLOCK_BYTES as u64).unwrap();
+    let source = disk.open_spool("f").unwrap();
+    fs::remove_file(path).unwrap();
+    disk.adopt("f", &*source, copy(1), 0).unwrap();
+    let adopted = disk.open_copy(copy(1)).unwrap();
+    assert!(!source.holes().is_empty() && adopted.holes() == source.holes());
+    assert!(bytes_of(&*adopted) == bytes_of(&*source));
+}
+
+#[test]
 fn a_copy_is_exposed_read_only_and_exclusively() {
     let (_dir, disk) = disk();
     put(&disk, copy(1), b"state");
