@@ -29,13 +29,13 @@ use crate::blocking::{StopOnDrop, blocking};
 use crate::dial::Client;
 use crate::fault::{Fault, FileFault};
 use crate::fetch::{Fetch, FetchError, Range, Wanted};
-use crate::files::{check_room, folder_of, taken};
+use crate::files::{folder_of, taken};
 use crate::observe::{Observer, Phase, Step};
 use crate::part::Part;
 use crate::retry::{Failure, Retry};
 use crate::spool::Spool;
 use crate::tree::check_unmounted;
-use blocks::{Blocks, check_cancelled, write};
+use blocks::{Blocks, Shape, check_cancelled, write};
 
 /// Maximum number of blocks buffered between the network and the disk.
 const BLOCKS_WAITING_MAX: usize = 4;
@@ -293,8 +293,9 @@ impl Delivery {
             let file = File::open(part.path()).map_err(|error| part.failed(&error))?;
             self.copy(&file, &mut io::sink(), part.path(), stop, self.observer.as_ref())?;
         } else {
-            check_room(part.file()?, self.range.length).map_err(|error| part.failed(&error))?;
-            self.copy(&source, &mut part.file()?, part.path(), stop, self.observer.as_ref())?;
+            let mut file = Shape::of(&source, self.wanted.size, self.range).open(part)?;
+            self.copy(&source, &mut file, part.path(), stop, self.observer.as_ref())?;
+            file.finish().map_err(|error| part.failed(&error))?;
         }
         Ok(())
     }
@@ -303,8 +304,8 @@ impl Delivery {
     fn unpack(&self, source: &File, stop: &AtomicBool) -> Result<(), Undelivered> {
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         std::thread::scope(|scope| {
-            let writer =
-                scope.spawn(|| write(&self.output, &self.replaced, self.kind, self.range.length, waiting, stop));
+            let writer = scope
+                .spawn(|| write(&self.output, &self.replaced, self.kind, &Shape::new(self.range), waiting, stop));
             self.copy(source, &mut Blocks(&blocks), Path::new("-"), stop, self.observer.as_ref())?;
             // Send the end marker only after verification. If the send fails, the writer reports the cause.
             let _ = blocks.blocking_send(Vec::new());
@@ -392,13 +393,14 @@ impl Delivery {
     async fn deliver_remote(&self, client: &Client, stop: Arc<AtomicBool>) -> Result<(), Undelivered> {
         let (output, replaced, kind) = (self.output.clone(), self.replaced.clone(), self.kind);
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
-        let length = self.range.length;
-        let writer = blocking(move || write(&output, &replaced, kind, length, waiting, &stop));
+        let shape = Shape::new(self.range);
+        let shared = shape.clone();
+        let writer = blocking(move || write(&output, &replaced, kind, &shared, waiting, &stop));
         let reader = async {
             let mut next = self.range.first_block();
             let mut retry = Retry::new(client.timeout(), false);
             loop {
-                match self.fetch(client, &blocks, &mut next, &mut retry).await {
+                match self.fetch(client, &blocks, &shape, &mut next, &mut retry).await {
                     Ok(()) => break,
                     Err(error) if error.bad_copy() => {
                         let bad = Undelivered::BadCopy(self.bad_copy_fault(&error));
@@ -430,11 +432,13 @@ impl Delivery {
         &self,
         client: &Client,
         blocks: &mpsc::Sender<Vec<u8>>,
+        shape: &Shape,
         next: &mut u64,
         retry: &mut Retry,
     ) -> Result<(), FetchError> {
         let start = |block: u64| block.saturating_mul(BLOCK_BYTES as u64);
         let mut fetch = Fetch::open(client.connector(), &self.data, self.wanted, *next, client.timeout()).await?;
+        shape.set_holes(fetch.holes());
         while start(*next) < self.range.end() {
             let Some(block) = fetch.next().await? else { break };
             let wanted = self.range.cut(start(*next), &block).to_vec();

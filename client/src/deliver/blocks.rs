@@ -1,39 +1,70 @@
 //! The channel of blocks between the reader of a copy and the writer of an output.
 
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError};
 
+use cairn_store::disk::{Allocation, Holes, SequentialFile};
 use cairn_store::segment::Kind;
 use tokio::sync::mpsc;
 
 use super::Output;
 use crate::aside::Replaced;
 use crate::fault::{Fault, FileFault};
+use crate::fetch::Range;
 use crate::files::check_room;
 use crate::part::{Part, PartFolder};
 use crate::tree;
 
-/// Writes the received blocks, `length` bytes in total, to the output. Publishes the result after the empty block
-/// that marks the end, unless `stop` is set.
+/// The length and the holes of an output file. Clones share the holes, which the reader sets before the first block.
+#[derive(Clone)]
+pub(super) struct Shape {
+    range: Range,
+    holes: Arc<OnceLock<Holes>>,
+}
+
+impl Shape {
+    /// Returns the shape of `range` of a version whose holes are not known yet.
+    pub(super) fn new(range: Range) -> Self {
+        Self { range, holes: Arc::default() }
+    }
+
+    /// Returns the shape of `range` of a local copy of `size` bytes.
+    pub(super) fn of(copy: &File, size: u64, range: Range) -> Self {
+        Self { range, holes: Arc::new(Holes::of(copy, size).into()) }
+    }
+
+    /// Sets the holes of the whole version, if they are reported and were not set before.
+    pub(super) fn set_holes(&self, holes: Option<&Holes>) {
+        if let Some(holes) = holes {
+            self.holes.get_or_init(|| holes.clone());
+        }
+    }
+
+    /// Checks that the file fits, and returns its writer.
+    pub(super) fn open(&self, part: &Part) -> Result<SequentialFile, FileFault> {
+        let Range { offset, length } = self.range;
+        let known = self.holes.get().map(|holes| holes.cut(offset..self.range.end()));
+        let allocation = known.map_or(Allocation::Guessed, Allocation::Known);
+        let file = part.file()?;
+        check_room(file, allocation.bytes(length))
+            .and_then(|()| SequentialFile::new(file.try_clone()?, 0).with_holes(length, allocation))
+            .map_err(|error| part.failed(&error))
+    }
+}
+
+/// Writes the received blocks to the output. Publishes the result after the empty block that marks the end, unless
+/// `stop` is set.
 pub(super) fn write(
     output: &Output,
     replaced: &Replaced,
     kind: Kind,
-    length: u64,
+    shape: &Shape,
     mut blocks: mpsc::Receiver<Vec<u8>>,
     stop: &AtomicBool,
 ) -> Result<(), Fault> {
-    let mut drain = |sink: &mut dyn Write, path: &Path| -> Result<bool, FileFault> {
-        while let Some(block) = blocks.blocking_recv() {
-            if block.is_empty() {
-                return Ok(true);
-            }
-            sink.write_all(&block).map_err(|error| FileFault::new("write to", path, &error))?;
-        }
-        Ok(false)
-    };
     match output {
         Output::File { path, force, .. } if kind == Kind::Tree => {
             let part = PartFolder::create(path)?;
@@ -47,8 +78,10 @@ pub(super) fn write(
         }
         Output::File { path, force, .. } => {
             let part = Part::create(path)?;
-            check_room(part.file()?, length).map_err(|error| part.failed(&error))?;
-            if drain(&mut part.file()?, part.path())? {
+            let Some(first) = blocks.blocking_recv() else { return Ok(()) };
+            let mut file = shape.open(&part)?;
+            if drain(std::iter::once(first).chain(received(blocks)), &mut file, part.path())? {
+                file.finish().map_err(|error| part.failed(&error))?;
                 part.sync()?;
                 check_cancelled(stop)?;
                 part.publish_version(*force, replaced)?;
@@ -56,11 +89,26 @@ pub(super) fn write(
         }
         Output::Stream(stream) => {
             let (path, mut stream) = (Path::new("the output"), stream.lock().unwrap_or_else(PoisonError::into_inner));
-            drain(&mut *stream, path)?;
+            drain(received(blocks), &mut *stream, path)?;
             stream.flush().map_err(|error| FileFault::new("write to", path, &error))?;
         }
     }
     Ok(())
+}
+
+fn received(mut blocks: mpsc::Receiver<Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
+    std::iter::from_fn(move || blocks.blocking_recv())
+}
+
+/// Writes the blocks to `sink`. Returns whether the end marker followed them.
+fn drain(blocks: impl Iterator<Item = Vec<u8>>, sink: &mut dyn Write, path: &Path) -> Result<bool, FileFault> {
+    for block in blocks {
+        if block.is_empty() {
+            return Ok(true);
+        }
+        sink.write_all(&block).map_err(|error| FileFault::new("write to", path, &error))?;
+    }
+    Ok(false)
 }
 
 /// Fails if the load was cancelled. Its caller may be using the destination again, so it must not be replaced.

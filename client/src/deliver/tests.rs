@@ -120,10 +120,10 @@ fn cancelled_delivery_publishes_no_link() {
 fn remote_delivery_that_is_cancelled_after_its_last_block_publishes_nothing() {
     for (kind, bytes) in contents() {
         let (blocks, waiting) = mpsc::channel(BLOCKS_WAITING_MAX);
-        let length = bytes.len() as u64;
+        let shape = Shape::new(Range::all(bytes.len() as u64));
         blocks.try_send(bytes).unwrap();
         blocks.try_send(Vec::new()).unwrap();
         let stop = AtomicBool::new(true);
-        assert_cancelled(false, |output| write(&output, &Replaced::default(), kind, length, waiting, &stop));
+        assert_cancelled(false, |output| write(&output, &Replaced::default(), kind, &shape, waiting, &stop));
     }
 }
