@@ -7,8 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use cairn_client::introduction::{First, Introduction};
+use cairn_client::wire::sparse::{HoleList, SPAN_HOLE_BYTES, SpanDone, SparsePull, SparsePush};
 use cairn_client::wire::{
-    self, BODY_BYTES_MAX, Body, Greeting, HEADER_BYTES, Header, Kind, Pull, PullAnswer, Push, PushAnswer, PushDone,
+    self, BODY_BYTES_MAX, Frame, Greeting, HEADER_BYTES, Header, Kind, Pull, PullAnswer, Push, PushAnswer, PushDone,
     RefusalCode, Sealed, Welcome,
 };
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder};
@@ -62,21 +63,21 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(work)
 }
 
-fn frame(body: &impl Body) -> Vec<u8> {
+fn frame(body: &impl Frame) -> Vec<u8> {
     let mut bytes = Vec::new();
     block_on(wire::send(&mut bytes, body)).unwrap();
     bytes
 }
 
 /// Returns the body of the next frame, or `None` if the connection was closed.
-fn receive<B: Body>(socket: &mut dyn Socket) -> Option<B> {
+fn receive<B: Frame>(socket: &mut dyn Socket) -> Option<B> {
     let mut header = [0; HEADER_BYTES];
     if let Err(e) = socket.read_exact(&mut header) {
         assert!(is_closed(&e), "{e}");
         return None;
     }
     let header = Header::decode(&header).unwrap();
-    assert_eq!(header.kind, B::KIND as u16);
+    assert_eq!(header.kind, B::NUMBER);
     let mut body = vec![0; header.length];
     socket.read_exact(&mut body).unwrap();
     header.check(&body).unwrap();
@@ -320,6 +321,7 @@ fn client_cannot_write_through_the_data_port() {
     let copy = CopyId(Uuid::now_v7());
     for bytes in [
         frame(&push_request(copy, 10)),
+        frame(&SparsePush(push_request(copy, 10), HoleList(vec![0..1, 2..3]))),
         wire::encode(Kind::Snapshot, &[0; 100]).unwrap(),
         wire::encode(Kind::PushDone, &[0; 100]).unwrap(),
         frame(&Greeting::Client),
@@ -414,6 +416,50 @@ fn push_with_corrupt_bytes_digest_or_block_table_is_refused() {
     let mut socket = handshake(&cluster, Port::Data, &introduction(member(&cluster)));
     send(socket.as_mut(), &frame(&push_request(copy, 10)));
     receive::<PushAnswer>(socket.as_mut()).unwrap().0.unwrap_err();
+}
+
+#[test]
+fn push_with_invalid_or_false_holes_leaves_no_files() {
+    let cluster = CLUSTER.get();
+    let copy = CopyId(Uuid::now_v7());
+    let begin = |holes| {
+        let mut socket = handshake(&cluster, Port::Data, &introduction(member(&cluster)));
+        send(socket.as_mut(), &frame(&SparsePush(push_request(copy, 10), HoleList(holes))));
+        socket
+    };
+    for holes in [vec![0..1, 5..11], vec![0..5, 4..6], vec![5..6, 0..1], vec![0..1, 2..u64::MAX]] {
+        assert_closed(begin(holes).as_mut(), "an invalid list of holes");
+    }
+    let mut socket = begin(vec![0..2, 8..10]);
+    assert_eq!(receive::<PushAnswer>(socket.as_mut()), Some(PushAnswer(Ok(()))));
+    let table = table_of(&[1; 10]);
+    send(socket.as_mut(), &[1; 6]);
+    send(socket.as_mut(), &frame(&Sealed { digest: table.digest(), table: 32, time: LogTime(0) }));
+    send(socket.as_mut(), table.as_bytes());
+    assert_eq!(receive::<PushDone>(socket.as_mut()).unwrap().0.unwrap_err().code, RefusalCode::Corrupt);
+    assert!(!has_files_of(&cluster, copy));
+}
+
+#[test]
+fn wrong_confirmation_of_a_span_ends_a_pull() {
+    let cluster = CLUSTER.get();
+    let file = cluster.scratch().join("hole");
+    fs::File::create(&file).unwrap().set_len(SPAN_HOLE_BYTES + 1).unwrap();
+    cluster.cairn("n1", ["save".as_ref(), "hole".as_ref(), file.as_os_str()]).expect(0);
+    let held = cluster.copy_on("n1", &files::digest(&file)).unwrap();
+    let copy: CopyId = held.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    let mut socket = handshake(&cluster, Port::Data, &client());
+    // The connection serves a second pull after the right confirmation.
+    for end in [SPAN_HOLE_BYTES, SPAN_HOLE_BYTES - 1] {
+        send(socket.as_mut(), &frame(&SparsePull(Pull { request: RequestId(Uuid::nil()), copy, from_block: 0 })));
+        let offer = receive::<PullAnswer>(socket.as_mut()).unwrap().0.unwrap();
+        socket.read_exact(&mut vec![0; offer.table as usize]).unwrap();
+        let holes = receive::<HoleList>(socket.as_mut()).unwrap().checked(offer.size).unwrap();
+        assert_eq!(holes.data_bytes(0..offer.size), 0);
+        send(socket.as_mut(), &frame(&SpanDone(end)));
+    }
+    send(socket.as_mut(), &frame(&Pull { request: RequestId(Uuid::nil()), copy, from_block: 0 }));
+    assert_closed(socket.as_mut(), "a wrong confirmation");
 }
 
 #[test]

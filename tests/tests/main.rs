@@ -34,6 +34,7 @@ mod global;
 mod global_damage;
 mod global_no_links;
 mod global_recovery;
+mod holes;
 mod hooks;
 mod http;
 mod in_memory;

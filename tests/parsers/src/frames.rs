@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use bincode::Options;
 use cairn_client::introduction::{self, First, Introduction};
+use cairn_client::wire::sparse::{HoleList, PROBE, SpanDone, SparsePull, SparsePush, SparseSupported, spans};
 use cairn_client::wire::{
-    self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Body, Greeting, HEADER_BYTES, Header, Kind, Offer, Pull,
-    PullAnswer, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, Welcome,
+    self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Frame, Greeting, HEADER_BYTES, Header, Kind, Offer,
+    Pull, PullAnswer, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, Welcome,
 };
 use cairn_node::raft::message::{SnapshotHeader, SnapshotReply};
 use cairn_node::raft::types::{Types, Vote};
-use cairn_store::digest::Digest;
+use cairn_store::digest::{BLOCK_BYTES, Digest};
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};
 use cairn_store::level::Level;
 use cairn_store::record;
-use cairn_store::segment::{Epoch, Receipt, Version};
+use cairn_store::segment::{Epoch, Receipt, SIZE_MAX, Version};
 use cairn_store::time::LogTime;
 use futures::executor::block_on;
 use openraft::type_config::alias::SnapshotMetaOf;
@@ -53,12 +54,22 @@ fn stream(bytes: &[u8]) {
             12 => decoded::<AskBackup>(&body),
             13 => decoded::<BackupAnswer>(&body),
             introduction::KIND => introduced(&body),
+            SparseSupported::NUMBER => decoded::<SparseSupported>(&body),
+            SparsePush::NUMBER => {
+                decoded::<SparsePush>(&body);
+                if let Ok(SparsePush(push, list)) = wire::decode(&body) {
+                    divided(list, push.size.min(SIZE_MAX));
+                }
+            }
+            SparsePull::NUMBER => decoded::<SparsePull>(&body),
+            HoleList::NUMBER => decoded::<HoleList>(&body),
+            SpanDone::NUMBER => decoded::<SpanDone>(&body),
             _ => {}
         }
     }
 }
 
-fn decoded<B: Body>(body: &[u8]) {
+fn decoded<B: Frame>(body: &[u8]) {
     let Ok(value) = wire::decode::<B>(body) else { return };
     let mut sent = Vec::new();
     block_on(wire::send(&mut sent, &value)).expect("a decoded frame encodes");
@@ -66,6 +77,19 @@ fn decoded<B: Body>(body: &[u8]) {
     let mut twice = Vec::new();
     block_on(wire::send(&mut twice, &again)).expect("the frame encodes a second time");
     assert!(sent == twice, "the frame changed in a round trip");
+}
+
+/// Checks that the spans of an accepted list cover the file in whole blocks, and hold all of its data.
+fn divided(list: HoleList, size: u64) {
+    let Ok(holes) = list.checked(size) else { return };
+    let (mut at, mut data) = (0, 0);
+    for span in spans(&holes, 0..size) {
+        assert!(span.start == at && at % BLOCK_BYTES as u64 == 0, "the span {span:?} is misplaced");
+        at = span.end;
+        data += holes.data_bytes(span);
+    }
+    let hole_bytes: u64 = holes.ranges().iter().map(|hole| hole.end - hole.start).sum();
+    assert_eq!((at, data + hole_bytes), (size, size));
 }
 
 fn introduced(body: &[u8]) {
@@ -111,7 +135,16 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut introduction = Vec::new();
     let member = Introduction::member(ClusterId(Uuid::from_u128(5)), Level::NEWEST, node, node);
     block_on(First::Introduction(member).send(&mut introduction)).unwrap();
+    let holes = HoleList(vec![0..4096, 8192..200 << 20]);
+    let sparse = [
+        sent(&SparseSupported),
+        sent(&SparsePush(Push { size: 200 << 20, ..push.clone() }, holes.clone())),
+        sent(&SparsePull(PROBE)),
+        sent(&holes),
+        sent(&SpanDone(65 << 20)),
+    ];
     named([
+        ("sparse", sparse.concat()),
         ("client", sent(&Greeting::Client)),
         ("introduction", introduction),
         ("conversation", conversation.concat()),
@@ -136,7 +169,7 @@ fn installed() -> Vec<u8> {
     record::bincode_options().serialize(&done).unwrap()
 }
 
-fn sent(body: &impl Body) -> Vec<u8> {
+fn sent(body: &impl Frame) -> Vec<u8> {
     let mut bytes = Vec::new();
     block_on(wire::send(&mut bytes, body)).unwrap();
     bytes
