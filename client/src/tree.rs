@@ -20,18 +20,27 @@
 //! Owners, access times and extended attributes are not preserved. Unpacked files belong to the current user, so
 //! their set-user-id and set-group-id bits are dropped.
 
+mod accounts;
+mod acl;
+mod attributes;
 mod entry;
+mod extended;
 mod extent;
 mod fingerprint;
 mod mounts;
+mod owner;
 mod pack;
 mod remove;
 mod time;
 mod unpack;
 pub(crate) mod walk;
 
+pub use accounts::{Account, Accounts};
+pub use attributes::{Attributes, Restorer};
+pub use extended::Extended;
 pub(crate) use fingerprint::Fingerprint;
 pub use mounts::check_unmounted;
+pub use owner::Owner;
 pub use pack::pack;
 #[doc(hidden)]
 pub use pack::{Snapshot, pack_with};

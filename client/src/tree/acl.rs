@@ -1,0 +1,84 @@
+//! POSIX access control lists, in the form in which Linux stores them in extended attributes: a version, then a tag,
+//! permissions and an id for each entry, all little-endian.
+
+use super::accounts::Class;
+
+/// Name of the attribute that controls access to a file or directory.
+pub(super) const ACCESS: &[u8] = b"system.posix_acl_access";
+/// Name of the attribute that new entries of a directory inherit.
+pub(super) const DEFAULT: &[u8] = b"system.posix_acl_default";
+
+const VERSION: [u8; 4] = 2_u32.to_le_bytes();
+const ENTRY_BYTES: usize = 8;
+const NAMED_USER: u16 = 0x02;
+const OWNING_GROUP: u16 = 0x04;
+const NAMED_GROUP: u16 = 0x08;
+
+/// An access control list.
+pub(super) struct Acl(Vec<Entry>);
+
+/// The fields are in the order by which a list is sorted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    tag: u16,
+    id: u32,
+    permissions: u16,
+}
+
+impl Entry {
+    fn class(self) -> Option<Class> {
+        match self.tag {
+            NAMED_USER => Some(Class::User),
+            NAMED_GROUP => Some(Class::Group),
+            _ => None,
+        }
+    }
+}
+
+impl Acl {
+    /// Parses the value of an attribute. The kernel validates the entries when the list is set.
+    pub(super) fn parse(value: &[u8]) -> Option<Self> {
+        let (entries, rest) = value.strip_prefix(&VERSION)?.as_chunks::<ENTRY_BYTES>();
+        let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; ENTRY_BYTES]| Entry {
+            tag: u16::from_le_bytes([t0, t1]),
+            id: u32::from_le_bytes(id),
+            permissions: u16::from_le_bytes([p0, p1]),
+        };
+        rest.is_empty().then(|| Self(entries.iter().map(entry).collect()))
+    }
+
+    /// Returns the users and groups that the list names.
+    pub(super) fn accounts(&self) -> impl Iterator<Item = (Class, u32)> {
+        self.0.iter().filter_map(|entry| Some((entry.class()?, entry.id)))
+    }
+
+    /// Returns the permissions of the file's group, as three bits.
+    pub(super) fn group_permissions(&self) -> u32 {
+        self.0.iter().find(|entry| entry.tag == OWNING_GROUP).map_or(0, |entry| u32::from(entry.permissions) & 0o7)
+    }
+
+    /// Returns the value of the attribute, with other numbers for the named users and groups. Entries that get the
+    /// same number keep only the permissions that they share.
+    pub(super) fn renumbered(mut self, mut number: impl FnMut(Class, u32) -> u32) -> Vec<u8> {
+        for entry in &mut self.0 {
+            if let Some(class) = entry.class() {
+                entry.id = number(class, entry.id);
+            }
+        }
+        self.0.sort_unstable();
+        self.0.dedup_by(|later, earlier| {
+            let is_same = (later.tag, later.id) == (earlier.tag, earlier.id);
+            if is_same {
+                earlier.permissions &= later.permissions;
+            }
+            is_same
+        });
+        let mut value = VERSION.to_vec();
+        for entry in self.0 {
+            value.extend(entry.tag.to_le_bytes());
+            value.extend(entry.permissions.to_le_bytes());
+            value.extend(entry.id.to_le_bytes());
+        }
+        value
+    }
+}
