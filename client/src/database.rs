@@ -80,15 +80,11 @@ pub(crate) fn with_end(path: &Path, end: &str) -> PathBuf {
 #[derive(Debug, Default)]
 pub struct Databases {
     paths: BTreeSet<Vec<u8>>,
-    /// The parent directories of the databases.
-    folders: BTreeSet<Vec<u8>>,
 }
 
 impl Databases {
     /// Adds a database.
     pub fn insert(&mut self, path: &[u8]) {
-        let folder = path.iter().rposition(|byte| *byte == b'/').and_then(|slash| path.get(..slash));
-        self.folders.insert(folder.unwrap_or_default().to_vec());
         self.paths.insert(path.to_vec());
     }
 
@@ -103,12 +99,6 @@ impl Databases {
         let shared = path.len().checked_sub(SUPER_JOURNAL_CHARS).and_then(|end| path.get(..end));
         let shared = shared.and_then(|start| start.strip_suffix(SUPER_JOURNAL));
         owners.any(|owner| self.contains(owner)) || shared.is_some_and(|owner| self.contains(owner))
-    }
-
-    /// Returns whether `folder` directly contains a database. If so, using the database changes the directory's
-    /// timestamps.
-    pub fn lie_in(&self, folder: &[u8]) -> bool {
-        self.folders.contains(folder)
     }
 }
 
@@ -150,8 +140,5 @@ mod tests {
         for other in ["a/one.db", "a/one.db-wal2", "one.db-wal", "a/one.db-mj01", "a/two.db-wal"] {
             assert!(!databases.own(other.as_bytes()), "{other}");
         }
-        assert!(databases.lie_in(b"a") && !databases.lie_in(b"") && !databases.lie_in(b"a/one"));
-        databases.insert(b"top.db");
-        assert!(databases.lie_in(b""));
     }
 }

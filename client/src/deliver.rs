@@ -34,7 +34,7 @@ use crate::observe::{Observer, Phase, Step};
 use crate::part::Part;
 use crate::retry::{Failure, Retry};
 use crate::spool::Spool;
-use crate::tree::check_unmounted;
+use crate::tree::{Owner, check_unmounted};
 use blocks::{Blocks, Shape, check_cancelled, write};
 
 /// Maximum number of blocks buffered between the network and the disk.
@@ -187,6 +187,7 @@ pub(crate) struct Delivery {
     stale: bool,
     output: Output,
     replaced: Replaced,
+    owner: Owner,
     observer: Option<Observer>,
 }
 
@@ -233,12 +234,14 @@ impl Delivery {
             stale: loaded.stale,
             output,
             replaced,
+            owner: Owner::default(),
             observer,
         })
     }
 
     /// Delivers the copy from local storage if possible, and otherwise over the data plane.
-    pub(crate) async fn run(self, client: &Client) -> Result<(), Undelivered> {
+    pub(crate) async fn run(mut self, client: &Client) -> Result<(), Undelivered> {
+        self.owner = client.file_owner();
         let stopped = StopOnDrop::default();
         let (here, stop) = (self.clone(), Arc::clone(&stopped.0));
         if blocking(move || here.deliver_local(&stop)).await?? {
@@ -304,8 +307,8 @@ impl Delivery {
     fn unpack(&self, source: &File, stop: &AtomicBool) -> Result<(), Undelivered> {
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         std::thread::scope(|scope| {
-            let writer = scope
-                .spawn(|| write(&self.output, &self.replaced, self.kind, &Shape::new(self.range), waiting, stop));
+            let Self { output, replaced, owner, kind, range, .. } = self;
+            let writer = scope.spawn(|| write(output, replaced, *owner, *kind, &Shape::new(*range), waiting, stop));
             self.copy(source, &mut Blocks(&blocks), Path::new("-"), stop, self.observer.as_ref())?;
             // Send the end marker only after verification. If the send fails, the writer reports the cause.
             let _ = blocks.blocking_send(Vec::new());
@@ -394,8 +397,8 @@ impl Delivery {
         let (output, replaced, kind) = (self.output.clone(), self.replaced.clone(), self.kind);
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         let shape = Shape::new(self.range);
-        let shared = shape.clone();
-        let writer = blocking(move || write(&output, &replaced, kind, &shared, waiting, &stop));
+        let (owner, shared) = (self.owner, shape.clone());
+        let writer = blocking(move || write(&output, &replaced, owner, kind, &shared, waiting, &stop));
         let reader = async {
             let mut next = self.range.first_block();
             let mut retry = Retry::new(client.timeout(), false);

@@ -22,6 +22,7 @@ use crate::api::{CairnClient, Code, Error};
 use crate::codec::{PATIENCE_MAX, context, transport};
 use crate::introduction::{First, Introduction};
 use crate::retry::{Failure, Retry};
+use crate::tree::Owner;
 use crate::wire::{self, Greeting, Pull, PullAnswer, Welcome};
 use error::format_millis;
 
@@ -121,6 +122,7 @@ pub struct Client {
     timeout: Duration,
     state: Arc<Mutex<State>>,
     contact: Option<OnContact>,
+    file_owner: Owner,
 }
 
 impl fmt::Debug for Client {
@@ -140,7 +142,14 @@ impl Client {
     /// Works like [`Client::new`], but opens connections with `connect`.
     pub fn with_connect(connect: Arc<dyn Connect>, endpoints: Vec<String>, timeout: Duration) -> Self {
         let timeout = timeout.min(TIMEOUT_MAX);
-        Self { connect, endpoints: endpoints.into(), timeout, state: Arc::default(), contact: None }
+        Self {
+            connect,
+            endpoints: endpoints.into(),
+            timeout,
+            state: Arc::default(),
+            contact: None,
+            file_owner: Owner::default(),
+        }
     }
 
     /// Creates a client for another endpoint that opens connections in the same way.
@@ -157,6 +166,16 @@ impl Client {
     #[must_use]
     pub fn telling(self, contact: OnContact) -> Self {
         Self { contact: Some(contact), ..self }
+    }
+
+    /// Sets the user and group that own the directories that this client loads.
+    #[must_use]
+    pub fn loading_as(self, file_owner: Owner) -> Self {
+        Self { file_owner, ..self }
+    }
+
+    pub(crate) fn file_owner(&self) -> Owner {
+        self.file_owner
     }
 
     /// Returns the time-out of each call.

@@ -12,7 +12,7 @@ use std::thread;
 
 use rustix::fs::{FileType, fstatfs, syncfs};
 
-use crate::tree::walk::{open_file, walk};
+use crate::tree::walk::walk;
 
 /// Maximum number of entries in a tree that is synced without `syncfs`.
 const SMALL_ENTRIES_MAX: usize = 1024;
@@ -55,8 +55,8 @@ fn sync_each(root: &Path) -> io::Result<bool> {
     let mut is_complete = true;
     let mut synced = Ok(());
     let walked = walk(root, &mut |found| {
-        if matches!(FileType::from_raw_mode(found.stat.st_mode), FileType::RegularFile | FileType::Directory) {
-            match open_file(found.folder, found.name) {
+        if matches!(found.kind(), FileType::RegularFile | FileType::Directory) {
+            match found.open() {
                 Ok(file) => batch.push(file),
                 Err(error) => is_complete &= error.kind() == ErrorKind::NotFound,
             }

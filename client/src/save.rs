@@ -28,6 +28,7 @@ use crate::fault::Fault;
 use crate::observe::Observer;
 use crate::request;
 use crate::spool::Spooled;
+use crate::tree::Selection;
 use job::Job;
 
 pub use degrade::Degraded;
@@ -116,6 +117,15 @@ impl SaveOptions {
     }
 }
 
+/// The options of [`Client::save_with`] that [`SaveOptions`] lacks, because its fields are those of release 0.1.0.
+#[derive(Clone, Debug, Default)]
+pub struct MoreOptions {
+    /// Accept one copy on another node while a node is down, as [`Client::save_degraded`] does.
+    pub may_degrade: bool,
+    /// The entries to save if the source is a directory.
+    pub selection: Selection,
+}
+
 impl Client {
     /// Saves a file, stream or directory through the node on this machine.
     ///
@@ -138,8 +148,11 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn save(&self, options: SaveOptions) -> Result<Saved, Fault> {
-        let mut job = Job::open(options).await?;
+        let mut job = Job::open(options, Selection::default()).await?;
         let outcome = job.run(self).await;
+        for warning in job.take_warnings() {
+            tracing::warn!("{warning}");
+        }
         job.end(outcome).await
     }
 }

@@ -1,9 +1,13 @@
 //! Trees: packing a directory into a tar stream and unpacking it.
 //!
-//! - `pack`: walks a directory depth first in name order and writes the stream.
+//! - `pack`: walks a directory depth first in name order and writes the stream. `header`: writes one entry's header.
+//! - `changes`: detects changes during packing. `warnings`: the messages about a packed tree.
 //! - `unpack`: creates a directory from a stream, and never writes outside it.
 //! - `entry`: parses one entry of a stream, with validation and size limits.
-//! - `walk`: walks a directory through directory descriptors.
+//! - `walk`: walks a directory through directory descriptors. `selection`: the entries that it visits.
+//! - `attributes`: reads and restores the mode, owner and extended attributes of one file. It uses `accounts` (users
+//!   and groups), `owner` (those that the caller chooses), `extended` and `acl`.
+//! - `appendix`: the extended attributes in a stream.
 //! - `extent`: the data extents of a sparse file.
 //! - `mounts`: detects mount points in a directory. `remove`: removes a tree.
 //! - `fingerprint`: detects whether a loaded directory was modified.
@@ -11,47 +15,49 @@
 //!
 //! The stream is GNU tar, which standard tools can read. Names are raw bytes, and long names use `L` and `K` entries.
 //! Pax records hold timestamps that do not fit the GNU header and describe sparse files (GNU sparse format 1.0). A
-//! directory precedes its contents, and the root comes first as `./`.
+//! directory precedes its contents, and the root comes first as `./`. Release 0.1.0 can unpack every stream, without
+//! the owners in its headers and the extended attributes after its end marker, so the format needs no level.
 //!
-//! Packing and unpacking use directory descriptors instead of paths, so symbolic links are never followed. Memory use
-//! is one directory listing for each level, plus one path for each hard-linked inode whose other names have not been
-//! reached yet.
-//!
-//! Owners, access times and extended attributes are not preserved. Unpacked files belong to the current user, so
-//! their set-user-id and set-group-id bits are dropped.
+//! Packing and unpacking use directory descriptors instead of paths, so a symbolic link is followed only on request.
+//! Access times, set-user-id and set-group-id bits of files, and sockets are not preserved.
 
 mod accounts;
 mod acl;
+mod appendix;
 mod attributes;
+mod changes;
 mod entry;
 mod extended;
 mod extent;
 mod fingerprint;
+mod header;
 mod mounts;
 mod owner;
 mod pack;
 mod remove;
+mod selection;
 mod time;
 mod unpack;
 pub(crate) mod walk;
+mod warnings;
 
 pub use accounts::{Account, Accounts};
 pub use attributes::{Attributes, Restorer};
 pub use extended::Extended;
 pub(crate) use fingerprint::Fingerprint;
+pub use fingerprint::is_as_loaded;
 pub use mounts::check_unmounted;
 pub use owner::Owner;
 pub use pack::pack;
 #[doc(hidden)]
 pub use pack::{Snapshot, pack_with};
 pub use remove::remove;
-pub use unpack::unpack;
+pub use selection::{Pattern, Selection};
+pub use unpack::{unpack, unpack_as};
+pub use walk::{Found, Unread, walk_selected};
 
 /// Maximum nesting depth of directories. Each level needs an open descriptor.
 const DEPTH_MAX: usize = 256;
-/// Mode bits that are preserved. Files lose set-user-id and set-group-id, because their owner changes.
-const FILE_BITS: u32 = 0o1777;
-const FOLDER_BITS: u32 = 0o3777;
 /// Maximum length of a path or link target in a stream, in bytes.
 const PATH_BYTES_MAX: u64 = 1 << 16;
 /// Maximum size of an entry's pax records, in bytes.

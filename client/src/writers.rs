@@ -4,17 +4,16 @@
 //! such a lease and releases it immediately. A process that opens the file for writing in between blocks for a few
 //! microseconds, or fails with `EWOULDBLOCK` if it uses `O_NONBLOCK`.
 
-use std::ffi::{OsStr, c_int};
+use std::ffi::c_int;
 use std::fs::File;
 use std::io;
 use std::ops::ControlFlow;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::FileType;
 
-use crate::tree::walk::{open_file, walk};
+use crate::tree::{Selection, walk_selected};
 
 /// Maximum number of files tested in a directory. With more, the result is at least [`Writers::Unknown`].
 const FILES_MAX: usize = 100_000;
@@ -46,19 +45,18 @@ pub fn of(file: impl AsFd) -> Writers {
     }
 }
 
-/// Returns whether any regular file below `folder` is open for writing. Links are not followed. `skip` receives each
-/// file and its relative path in name order, and returns true to ignore the file. The walk stops once the result is
-/// known.
+/// Returns whether any selected regular file below `folder` is open for writing. `skip` receives each file and its
+/// relative path in name order, and returns true to ignore the file. The walk stops once the result is known.
 ///
 /// Opens and closes every file, which releases this process's POSIX locks on them.
-pub fn in_folder(folder: &Path, skip: &mut dyn FnMut(&Path, &File) -> bool) -> Writers {
+pub fn in_folder(folder: &Path, selection: &Selection, skip: &mut dyn FnMut(&Path, &File) -> bool) -> Writers {
     let (mut found, mut asked) = (Writers::Absent, 0);
-    let walked = walk(folder, &mut |entry| {
-        if FileType::from_raw_mode(entry.stat.st_mode) != FileType::RegularFile {
+    let walked = walk_selected(folder, selection, &mut |entry| {
+        if entry.kind() != FileType::RegularFile {
             return ControlFlow::Continue(());
         }
-        match open_file(entry.folder, entry.name) {
-            Ok(file) if skip(Path::new(OsStr::from_bytes(entry.path)), &file) => return ControlFlow::Continue(()),
+        match entry.open() {
+            Ok(file) if skip(entry.relative(), &file) => return ControlFlow::Continue(()),
             Ok(file) if asked < FILES_MAX => found = found.max(of(&file)),
             _ => found = found.max(Writers::Unknown),
         }
@@ -135,14 +133,15 @@ mod tests {
     fn writer_in_a_directory_is_found_but_links_are_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (folder, outside) = (dir.path().join("folder"), dir.path().join("outside"));
+        let all = Selection::default();
         fs::create_dir_all(folder.join("a/b")).unwrap();
         fs::write(folder.join("a/b/idle"), "").unwrap();
         let _writer = File::create(&outside).unwrap();
         symlink(&outside, folder.join("a/link")).unwrap();
-        assert_eq!(in_folder(&folder, &mut |_, _| false), Writers::Absent);
+        assert_eq!(in_folder(&folder, &all, &mut |_, _| false), Writers::Absent);
         let _writer = File::create(folder.join("a/b/busy")).unwrap();
-        assert_eq!(in_folder(&folder, &mut |_, _| false), Writers::Present);
-        assert_eq!(in_folder(&folder, &mut |path, _| path == Path::new("a/b/busy")), Writers::Absent);
-        assert_eq!(in_folder(&dir.path().join("none"), &mut |_, _| false), Writers::Unknown);
+        assert_eq!(in_folder(&folder, &all, &mut |_, _| false), Writers::Present);
+        assert_eq!(in_folder(&folder, &all, &mut |path, _| path == Path::new("a/b/busy")), Writers::Absent);
+        assert_eq!(in_folder(&dir.path().join("none"), &all, &mut |_, _| false), Writers::Unknown);
     }
 }

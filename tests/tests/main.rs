@@ -7,6 +7,7 @@
 
 mod access;
 mod addresses;
+mod attributes;
 mod bad_agents;
 mod bad_disk;
 mod bad_names;

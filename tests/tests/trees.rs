@@ -5,7 +5,6 @@ use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -230,24 +229,16 @@ fn special_file_in_a_tree_is_refused_with_its_path() {
     let root = cluster.scratch().join("odd-tree");
     fs::create_dir_all(root.join("a/b")).unwrap();
     let odd = root.join("a/b/odd");
-    let refused = |why: &str| {
-        let error = save(&cluster, "tree/odd", &root, &[]).expect(2).error();
-        let message = error["message"].as_str().unwrap();
-        assert!(message.contains("a/b/odd") && message.contains(why), "{error}");
-        assert_eq!(cluster.spooled("n1"), [""; 0]);
-        cluster.cairn("n1", ["show", "tree/odd"]).expect(3);
-        fs::remove_file(&odd).unwrap();
-    };
     mknodat(CWD, &odd, FileType::Fifo, Mode::from_raw_mode(0o600), 0).unwrap();
-    refused("a pipe");
-    let socket = UnixListener::bind(&odd).unwrap();
-    refused("a socket");
-    drop(socket);
+    let error = save(&cluster, "tree/odd", &root, &[]).expect(2).error();
+    assert!(error["message"].as_str().unwrap().contains("a/b/odd is a pipe"), "{error}");
+    assert_eq!(cluster.spooled("n1"), [""; 0]);
+    cluster.cairn("n1", ["show", "tree/odd"]).expect(3);
     let error = save(&cluster, "tree/odd", &root, &["--move"]).expect(2).error();
     assert!(error["message"].as_str().unwrap().contains("is a directory"), "{error}");
     assert!(root.join("a/b").exists());
     // The kind of a name cannot change.
-    save(&cluster, "tree/odd", &root, &[]).expect(0);
+    save(&cluster, "tree/odd", &root, &["--exclude", "odd"]).expect(0);
     let file = files::random(&cluster.scratch(), "odd-file", 10, 1);
     assert_eq!(save(&cluster, "tree/odd", &file, &[]).expect(4).error()["code"], "conflict");
 }

@@ -60,6 +60,7 @@ impl Shape {
 pub(super) fn write(
     output: &Output,
     replaced: &Replaced,
+    owner: tree::Owner,
     kind: Kind,
     shape: &Shape,
     mut blocks: mpsc::Receiver<Vec<u8>>,
@@ -70,7 +71,7 @@ pub(super) fn write(
             let part = PartFolder::create(path)?;
             let mut incoming = Incoming { blocks, block: Vec::new(), at: 0, whole: false };
             let folder = part.open()?;
-            tree::unpack(&mut incoming, &folder, path)?;
+            tree::unpack_as(&mut incoming, &folder, path, owner)?;
             // The tar stream may end with more zero padding than the unpacker read.
             io::copy(&mut incoming, &mut io::sink()).map_err(|error| FileFault::new("read", path, &error))?;
             check_cancelled(stop)?;

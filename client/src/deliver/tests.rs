@@ -50,6 +50,7 @@ fn delivery(dir: &Path, bytes: &[u8]) -> Delivery {
         stale: false,
         output: Output::stream(io::sink()),
         replaced: Replaced::default(),
+        owner: Owner::default(),
         observer: None,
     }
 }
@@ -124,6 +125,8 @@ fn remote_delivery_that_is_cancelled_after_its_last_block_publishes_nothing() {
         blocks.try_send(bytes).unwrap();
         blocks.try_send(Vec::new()).unwrap();
         let stop = AtomicBool::new(true);
-        assert_cancelled(false, |output| write(&output, &Replaced::default(), kind, &shape, waiting, &stop));
+        assert_cancelled(false, |output| {
+            write(&output, &Replaced::default(), Owner::default(), kind, &shape, waiting, &stop)
+        });
     }
 }

@@ -86,14 +86,10 @@ impl Client {
         source: impl Into<Source>,
         options: SaveOptions,
     ) -> Result<Saved, Error> {
-        let may_degrade = options.may_degrade();
+        let more = options.more()?;
         let options = options.into_inner(parse(name)?, source.into()).await?;
-        if may_degrade {
-            let done = self.0.save_degraded(options).await.map_err(Error::wrap)?;
-            Ok(Saved { inner: done.saved, is_degraded: done.under_replicated })
-        } else {
-            Ok(Saved { inner: self.0.save(options).await.map_err(Error::wrap)?, is_degraded: false })
-        }
+        let done = self.0.save_with(options, more).await.map_err(Error::wrap)?;
+        Ok(Saved { inner: done.saved, is_degraded: done.under_replicated, warnings: done.warnings })
     }
 
     /// Loads the newest version of `name` to `path`. The file or directory appears atomically, after its content has
@@ -134,7 +130,8 @@ impl Client {
     }
 
     async fn load_to(&self, name: &str, output: Output, options: LoadOptions) -> Result<Loaded, Error> {
-        self.0.load(options.into_inner(parse(name)?, output)).await.map(Loaded).map_err(Error::wrap)
+        let client = self.0.clone().loading_as(options.parse_file_owner()?);
+        client.load(options.into_inner(parse(name)?, output)).await.map(Loaded).map_err(Error::wrap)
     }
 
     /// Makes the node that replies the owner of `name`, in a new epoch, without loading anything.

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use cairn_store::name::Name;
 
+use super::error::Error;
 use super::value::{Digest, Epoch, Kind, Version, node_name};
 use crate::deliver::Output;
+use crate::tree::Owner;
 use crate::{api, load};
 
 /// Options of [`Client::load_with`](super::Client::load_with).
@@ -20,6 +22,7 @@ pub struct LoadOptions {
     lease: Option<Duration>,
     overwrite: bool,
     stale: bool,
+    file_owner: Option<String>,
 }
 
 impl LoadOptions {
@@ -52,6 +55,17 @@ impl LoadOptions {
     /// Loads without a quorum. The version may be out of date, and the name cannot be claimed.
     pub fn stale(self) -> Self {
         Self { stale: true, ..self }
+    }
+
+    /// Gives a loaded directory and its entries to `owner`: `USER`, `USER:GROUP` or `:GROUP`, with names or numbers.
+    /// By default, root restores the saved users and groups, and any other user owns the files itself.
+    pub fn file_owner(self, owner: impl Into<String>) -> Self {
+        Self { file_owner: Some(owner.into()), ..self }
+    }
+
+    pub(super) fn parse_file_owner(&self) -> Result<Owner, Error> {
+        let Some(text) = &self.file_owner else { return Ok(Owner::default()) };
+        text.parse().map_err(|why| Error::invalid(format!("invalid owner {text:?}: {why}"), "choose another owner"))
     }
 
     /// Returns the output that writes to `path`.

@@ -10,6 +10,7 @@ use cairn_store::segment;
 
 use super::error::Error;
 use super::value::{Digest, Epoch, Version, durable_nodes};
+use crate::tree::Selection;
 use crate::{api, request, save};
 
 /// The content to save. The path of a file or a directory converts into a source.
@@ -120,6 +121,8 @@ pub struct SaveOptions {
     labels: BTreeMap<String, String>,
     archive: Option<Archive>,
     request_id: Option<String>,
+    exclude: Vec<String>,
+    dereference: bool,
 }
 
 impl SaveOptions {
@@ -175,9 +178,34 @@ impl SaveOptions {
         Self { request_id: Some(id.into()), ..self }
     }
 
-    /// Returns whether the save may commit with one replica while a node is down.
-    pub(super) fn may_degrade(&self) -> bool {
-        self.replicas.is_none() && self.ack.is_none()
+    /// Leaves out the entries of a directory that match `pattern`, in addition to earlier patterns.
+    ///
+    /// The wildcards are `*`, `?`, `[…]` and `**`. A pattern matches names at any depth, such as `*.log`. With a slash
+    /// at its start or in its middle, it matches paths from the saved directory, and with one at its end only
+    /// directories.
+    pub fn exclude(mut self, pattern: impl Into<String>) -> Self {
+        self.exclude.push(pattern.into());
+        self
+    }
+
+    /// Saves the targets of symbolic links that are absolute or lead out of a directory, in place of these links.
+    pub fn dereference(self) -> Self {
+        Self { dereference: true, ..self }
+    }
+
+    /// Returns the options that [`Self::into_inner`] cannot hold.
+    pub(super) fn more(&self) -> Result<save::MoreOptions, Error> {
+        let parse = |text: &String| {
+            let invalid = |why: String| {
+                Error::invalid(format!("invalid pattern {text:?}: {why}"), "use a pattern such as *.log")
+            };
+            text.parse().map_err(invalid)
+        };
+        let exclude = self.exclude.iter().map(parse).collect::<Result<_, _>>()?;
+        Ok(save::MoreOptions {
+            may_degrade: self.replicas.is_none() && self.ack.is_none(),
+            selection: Selection { exclude, dereference: self.dereference },
+        })
     }
 
     pub(super) async fn into_inner(self, name: Name, source: Source) -> Result<save::SaveOptions, Error> {
@@ -204,6 +232,7 @@ impl SaveOptions {
 pub struct Saved {
     pub(super) inner: api::Saved,
     pub(super) is_degraded: bool,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Saved {
@@ -236,6 +265,12 @@ impl Saved {
     /// copies later.
     pub fn is_degraded(&self) -> bool {
         self.is_degraded
+    }
+
+    /// Returns messages for a person about a saved directory: links that lead out of it, and files that grew while it
+    /// was read.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Returns whether the version is in global storage.

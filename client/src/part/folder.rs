@@ -16,7 +16,7 @@ use crate::durable::sync_tree;
 use crate::fault::{Fault, FileFault};
 use crate::files::{folder_of, sync_folder_of, taken};
 use crate::temporary::{self, discard};
-use crate::tree::walk::{Found, open_file, walk};
+use crate::tree::walk::{Found, walk};
 use crate::tree::{Fingerprint, check_unmounted};
 
 /// A temporary directory next to its destination, private to this user. It is removed if dropped before it is
@@ -88,8 +88,8 @@ impl PartFolder {
         let compare = |found: &Found<'_>| -> io::Result<bool> {
             let relative = OsStr::from_bytes(found.path);
             let new = self.path().join(relative);
-            Ok(match FileType::from_raw_mode(found.stat.st_mode) {
-                FileType::RegularFile => digest(open_file(found.folder, found.name)?)? == digest(File::open(new)?)?,
+            Ok(match found.kind() {
+                FileType::RegularFile => digest(found.open()?)? == digest(File::open(new)?)?,
                 FileType::Symlink => fs::read_link(self.target.join(relative))? == fs::read_link(new)?,
                 _ => true,
             })

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use cairn_store::node::NodeName;
 
-use super::SaveOptions;
 use super::job::Job;
+use super::{MoreOptions, SaveOptions};
 use crate::api::{Code, NodeInfo, NodeState, Outcome, Saved};
 use crate::dial::Client;
 use crate::fault::Fault;
@@ -26,6 +26,8 @@ pub struct Degraded {
     pub under_replicated: bool,
     /// The nodes that were down. Empty if no copies are missing, or if the result is that of an earlier save.
     pub down: Vec<NodeName>,
+    /// Warnings about a saved directory, such as links that lead out of it.
+    pub warnings: Vec<String>,
 }
 
 impl Client {
@@ -47,10 +49,16 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn save_degraded(&self, options: SaveOptions) -> Result<Degraded, Fault> {
-        let mut job = Job::open(options).await?;
+        self.save_with(options, MoreOptions { may_degrade: true, ..MoreOptions::default() }).await
+    }
+
+    /// Works like [`Client::save`], with the options that were added later. Returns warnings instead of logging them.
+    pub async fn save_with(&self, options: SaveOptions, more: MoreOptions) -> Result<Degraded, Fault> {
+        let mut job = Job::open(options, more.selection).await?;
         let mut outcome = job.run(self).await;
         let mut degraded = None;
         if let Err(Fault::Request(refusal)) = &outcome
+            && more.may_degrade
             && refusal.outcome == Outcome::None
         {
             let need = if refusal.code == Code::Durability { job.needed() } else { 0 };
@@ -69,8 +77,9 @@ impl Client {
                 }
             }
         }
+        let warnings = job.take_warnings();
         let saved = job.end(outcome).await?;
-        Ok(Degraded { saved, under_replicated: degraded.is_some(), down: degraded.unwrap_or_default() })
+        Ok(Degraded { saved, under_replicated: degraded.is_some(), down: degraded.unwrap_or_default(), warnings })
     }
 
     /// Returns the down nodes that caused a save to be refused. `need` is the number of other nodes that had to hold

@@ -23,6 +23,7 @@ use crate::poll::{Stop, follow};
 use crate::retry::{Failure, Retry};
 use crate::source::SourceFile;
 use crate::spool::{Spool, Spooled, elsewhere};
+use crate::tree::Selection;
 
 /// A save in progress: its request and the current location of its content.
 pub(super) struct Job {
@@ -48,10 +49,12 @@ pub(super) struct Job {
     /// The error for the first spool that could not be read. It may belong to the local node.
     unreadable: Option<Fault>,
     observer: Option<Observer>,
+    /// Warnings from packing a tree.
+    warnings: Vec<String>,
 }
 
 impl Job {
-    pub(super) async fn open(options: SaveOptions) -> Result<Self, Fault> {
+    pub(super) async fn open(options: SaveOptions, selection: Selection) -> Result<Self, Fault> {
         let (mut supply, mut file, mut missing, mut take, mut given) = (None, None, None, false, None);
         match options.source {
             Source::File { path, take: wanted } => {
@@ -69,7 +72,7 @@ impl Job {
                 given = Some(spooled);
             }
             Source::Stream(stream) => supply = Some(Supply::Stream(stream)),
-            Source::Tree(path) => supply = Some(Supply::Tree(path)),
+            Source::Tree(path) => supply = Some(Supply::Tree(path, selection)),
         }
         let kind = supply.as_ref().map(Supply::kind).or_else(|| given.as_ref().map(Spooled::kind));
         let request = SaveRequest {
@@ -100,6 +103,7 @@ impl Job {
             skipped: BTreeSet::new(),
             unreadable: None,
             observer: options.observer,
+            warnings: Vec::new(),
         })
     }
 
@@ -143,6 +147,11 @@ impl Job {
     /// Returns whether an earlier save may have used the same request id.
     pub(super) fn repeats(&self) -> bool {
         self.repeats
+    }
+
+    /// Takes the warnings about the content.
+    pub(super) fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
     }
 
     /// Changes the request to wait for one copy on another node, under an id derived from the original.
@@ -262,10 +271,10 @@ impl Job {
         let stopped = StopOnDrop::default();
         let mut report = self.spooling(&stopped, 0);
         let filled = blocking(move || {
-            supply.write_to(&file, &path, &mut report)?;
-            SourceFile::open(&path)
+            let warnings = supply.write_to(&file, &path, &mut report)?;
+            SourceFile::open(&path).map(|file| (Some(Arc::new(file)), warnings))
         });
-        self.file = Some(Arc::new(filled.await??));
+        (self.file, self.warnings) = filled.await??;
         self.request.file = spooled.name().into();
         self.spooled.push(spooled);
         Ok(())
@@ -380,7 +389,7 @@ mod tests {
             [(spool.writer().unwrap().commit(), Kind::File), (spool.writer().unwrap().commit_tree(), Kind::Tree)]
         {
             let options = SaveOptions::new("jobs/one".parse().unwrap(), Source::Spooled(spooled));
-            assert_eq!(Job::open(options).await.unwrap().request.kind, kind);
+            assert_eq!(Job::open(options, Selection::default()).await.unwrap().request.kind, kind);
         }
     }
 }

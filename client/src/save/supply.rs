@@ -8,14 +8,14 @@ use cairn_store::segment::{Kind, SIZE_MAX};
 
 use crate::fault::{Fault, FileFault};
 use crate::source::{BUFFER_BYTES, Report};
-use crate::tree;
+use crate::tree::{Selection, pack_with};
 
 /// A source that the client writes into the spool.
 pub(super) enum Supply {
     /// A stream, read to its end.
     Stream(Box<dyn Read + Send>),
     /// A directory, packed as a tar stream.
-    Tree(PathBuf),
+    Tree(PathBuf, Selection),
 }
 
 impl Supply {
@@ -23,15 +23,15 @@ impl Supply {
     pub(super) fn kind(&self) -> Kind {
         match self {
             Self::Stream(_) => Kind::File,
-            Self::Tree(_) => Kind::Tree,
+            Self::Tree(..) => Kind::Tree,
         }
     }
 
-    /// Writes the whole source to `file`, a new file at `path`.
-    pub(super) fn write_to(self, file: &File, path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
+    /// Writes the whole source to `file`, a new file at `path`. Returns warnings for the user.
+    pub(super) fn write_to(self, file: &File, path: &Path, report: &mut Report<'_>) -> Result<Vec<String>, Fault> {
         match self {
-            Self::Stream(stream) => drain(stream, file, path, report),
-            Self::Tree(root) => tree::pack(&root, file, path, report),
+            Self::Stream(stream) => drain(stream, file, path, report).map(|()| Vec::new()),
+            Self::Tree(root, selection) => pack_with(&root, &selection, file, path, report, &mut |_, _| Ok(None)),
         }
     }
 }

@@ -9,6 +9,9 @@ use cairn_store::segment::SIZE_MAX;
 use rustix::fs::Timespec;
 use tar::{EntryType, Header, PaxExtensions};
 
+use super::accounts::Account;
+use super::attributes::Attributes;
+use super::extended::Extended;
 use super::{PATH_BYTES_MAX, PAX_BYTES_MAX, PAX_MTIME, PAX_SPARSE_MAJOR, PAX_SPARSE_MINOR, PAX_SPARSE_SIZE, time};
 
 /// The type of an entry.
@@ -31,7 +34,8 @@ pub(super) struct Entry {
     /// Path relative to the root. Empty for the root itself.
     pub(super) path: Vec<u8>,
     pub(super) what: What,
-    pub(super) mode: u32,
+    /// The mode and owner. Extended attributes follow in the appendix.
+    pub(super) attributes: Attributes,
     pub(super) modified: Timespec,
 }
 
@@ -116,8 +120,20 @@ impl Extras {
         let seconds =
             i64::try_from(header.mtime()?).map_err(|_| bad(format!("{shown}, whose timestamp is out of range")))?;
         let modified = self.modified.unwrap_or(Timespec { tv_sec: seconds, tv_nsec: 0 });
-        Ok(Entry { path, what, mode: header.mode()? & 0o7777, modified })
+        let attributes = Attributes { mode: header.mode()?, owner: owner(header), extended: Extended::default() };
+        Ok(Entry { path, what, attributes, modified })
     }
+}
+
+/// Returns the user and the group of an entry. Release 0.1.0 saved none, and wrote zeros without names.
+fn owner(header: &Header) -> Option<(Account, Account)> {
+    let account = |id: io::Result<u64>, name: Option<&[u8]>| {
+        let name = name.and_then(|name| std::str::from_utf8(name).ok()).filter(|name| !name.is_empty());
+        Some(Account { id: id.ok()?.try_into().ok()?, name: name.map(str::to_owned) })
+    };
+    let owner = (account(header.uid(), header.username_bytes())?, account(header.gid(), header.groupname_bytes())?);
+    let unset = Account { id: 0, name: None };
+    (owner.0 != unset || owner.1 != unset).then_some(owner)
 }
 
 impl Sparse {
@@ -131,7 +147,7 @@ impl Sparse {
 }
 
 /// Returns the path without a trailing slash, or `None` if it could leave the tree. The root is the empty path.
-fn clean(path: &[u8], folder: bool) -> Option<Vec<u8>> {
+pub(super) fn clean(path: &[u8], folder: bool) -> Option<Vec<u8>> {
     if folder && path == b"./" {
         return Some(Vec::new());
     }

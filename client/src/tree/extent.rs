@@ -1,7 +1,9 @@
 //! The data extents of a sparse file, and the map that precedes its data in the stream (GNU sparse format 1.0).
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
 
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
@@ -18,7 +20,7 @@ pub(super) struct Extent {
     pub(super) length: u64,
 }
 
-/// Returns the extents of a file of `size` bytes. The last extent ends at the end of the file, and may be empty.
+/// Returns the extents of the first `size` bytes of a file. The last extent ends at `size`, and may be empty.
 pub(super) fn find(file: &File, size: u64) -> io::Result<Vec<Extent>> {
     let (mut found, mut at) = (Vec::new(), 0);
     while at < size && found.len() + 1 < EXTENTS_MAX {
@@ -26,6 +28,10 @@ pub(super) fn find(file: &File, size: u64) -> io::Result<Vec<Extent>> {
             Err(Errno::NXIO) => break,
             offset => offset?.min(size),
         };
+        if offset == size {
+            // The data was appended after the size was taken.
+            break;
+        }
         at = seek(file, SeekFrom::Hole(offset))?.min(size);
         found.push(Extent { offset, length: at - offset });
     }
@@ -37,6 +43,40 @@ pub(super) fn find(file: &File, size: u64) -> io::Result<Vec<Extent>> {
     };
     found.push(rest);
     Ok(found)
+}
+
+/// A reader of the data in a file's extents, which also hashes it.
+pub(super) struct Data<'a> {
+    file: &'a File,
+    /// The parts of the extents that have not been read yet.
+    left: VecDeque<Extent>,
+    hasher: blake3::Hasher,
+}
+
+impl<'a> Data<'a> {
+    pub(super) fn new(file: &'a File, extents: Vec<Extent>) -> Self {
+        let left = extents.into_iter().filter(|extent| extent.length > 0).collect();
+        Self { file, left, hasher: blake3::Hasher::new() }
+    }
+
+    /// Reads the next bytes into `buffer` and returns them. Returns no bytes at the end, and `UnexpectedEof` if the
+    /// file has shrunk.
+    pub(super) fn next<'b>(&mut self, buffer: &'b mut [u8]) -> io::Result<&'b [u8]> {
+        let Some(Extent { offset, length }) = self.left.pop_front() else { return Ok(&[]) };
+        let most = buffer.len().min(usize::try_from(length).unwrap_or(usize::MAX));
+        let bytes = buffer.get_mut(..most).unwrap_or_default();
+        self.file.read_exact_at(bytes, offset)?;
+        self.hasher.update(bytes);
+        if length > most as u64 {
+            self.left.push_front(Extent { offset: offset + most as u64, length: length - most as u64 });
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the hash of the bytes that were read.
+    pub(super) fn hash(&self) -> blake3::Hash {
+        self.hasher.finalize()
+    }
 }
 
 /// Encodes the map for the stream.

@@ -6,25 +6,26 @@
 use std::fs;
 use std::io;
 use std::ops::ControlFlow;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{FileType, Stat, XattrFlags, fsetxattr, lgetxattr};
 
-use super::walk::walk;
+use super::extended::read_values;
+use super::walk::{Found, walk};
 
 /// Name of the extended attribute.
 const ATTRIBUTE: &str = "user.cairn.loaded";
 /// Maximum number of entries in a directory that can be fingerprinted.
 const ENTRIES_MAX: usize = 1_000_000;
 
-/// Hash of the paths, types, sizes and modification times of all entries in a directory.
+/// Hash of the paths, modes, owners, extended attributes, sizes and modification times of all entries in a directory.
+/// Like a saved version, it ignores sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint([u8; 32]);
 
 impl Fingerprint {
     /// Computes the fingerprint of a directory tree. Never follows links.
-    #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
     pub(crate) fn of(root: &Path) -> io::Result<Self> {
         if !fs::symlink_metadata(root)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
@@ -32,15 +33,7 @@ impl Fingerprint {
         let mut hasher = blake3::Hasher::new();
         let mut count = 0_usize;
         let walked = walk(root, &mut |found| {
-            let Stat { st_mode, st_size, st_mtime, st_mtime_nsec, .. } = *found.stat;
-            let kind = FileType::from_raw_mode(st_mode);
-            hasher.update(&found.path.len().to_le_bytes()).update(found.path);
-            hasher.update(&kind.as_raw_mode().to_le_bytes());
-            if kind != FileType::Directory {
-                for number in [st_size as i64, st_mtime as i64, st_mtime_nsec as i64] {
-                    hasher.update(&number.to_le_bytes());
-                }
-            }
+            add(&mut hasher, found);
             count += 1;
             if count > ENTRIES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
@@ -61,5 +54,35 @@ impl Fingerprint {
         let mut hash = [0; 32];
         let length = lgetxattr(folder, ATTRIBUTE, &mut hash).ok()?;
         (length == hash.len()).then_some(Self(hash))
+    }
+}
+
+/// Returns whether a directory was loaded, and has not been modified since. Returns false on a file system without
+/// extended attributes.
+pub fn is_as_loaded(folder: &Path) -> bool {
+    Fingerprint::stored(folder).is_some_and(|stored| Fingerprint::of(folder).is_ok_and(|now| now == stored))
+}
+
+#[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
+fn add(hasher: &mut blake3::Hasher, found: &Found<'_>) {
+    let Stat { st_mode, st_uid, st_gid, st_size, st_mtime, st_mtime_nsec, .. } = found.stat;
+    hasher.update(&found.path.len().to_le_bytes()).update(found.path);
+    for number in [st_mode, st_uid, st_gid] {
+        hasher.update(&number.to_le_bytes());
+    }
+    if found.kind() != FileType::Directory {
+        for number in [st_size as i64, st_mtime as i64, st_mtime_nsec as i64] {
+            hasher.update(&number.to_le_bytes());
+        }
+    }
+    // An entry that cannot be read counts as having no extended attributes.
+    let values = match found.kind() {
+        FileType::Directory | FileType::RegularFile => found.open().and_then(|file| read_values(file.as_fd())).ok(),
+        _ => None,
+    };
+    let values = values.unwrap_or_default();
+    hasher.update(&values.len().to_le_bytes());
+    for bytes in values.iter().flat_map(|(name, value)| [name, value]) {
+        hasher.update(&bytes.len().to_le_bytes()).update(bytes);
     }
 }

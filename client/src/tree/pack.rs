@@ -2,75 +2,85 @@
 //! produces the same bytes.
 
 use std::collections::HashMap;
-use std::ffi::{CString, OsStr};
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::ops::ControlFlow;
-use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat, Timespec, openat, readlinkat, statat};
-use tar::{Builder, EntryType, Header};
+use rustix::fs::{FileType, fstat};
+use tar::{Builder, EntryType};
 
-use super::extent::{self, Extent};
-use super::walk::{below, names_of, open_file, walk};
-use super::{
-    DEPTH_MAX, FILE_BITS, FOLDER_BITS, PAX_MTIME, PAX_SPARSE_MAJOR, PAX_SPARSE_MINOR, PAX_SPARSE_SIZE, padding, time,
-};
+use super::accounts::Accounts;
+use super::appendix::Appendix;
+use super::attributes::Attributes;
+use super::changes::{Change, Content, Records, Stamp, State};
+use super::entry::shown;
+use super::extent::{self, Data, Extent};
+use super::header::Head;
+use super::padding;
+use super::selection::Selection;
+use super::walk::{Found, Unread, open_root, walk_selected};
+use super::warnings::Warnings;
 use crate::database::Databases;
 use crate::fault::{Fault, FileFault};
 use crate::files::{BUFFER_BYTES, Report};
 
-/// Size of a header's name field, in bytes.
-const FIELD_BYTES: usize = 100;
 /// The unit in which a file's disk space is counted, in bytes.
 const SPACE_BYTES: u64 = 512;
 
 /// A callback that returns a snapshot of a database, open for reading, or `None` to pack the file as is.
 pub type Snapshot<'a> = dyn FnMut(&Path, &File) -> Result<Option<File>, Fault> + 'a;
 
-/// Packs the directory `root` into `target`. Fails if its contents change meanwhile.
+/// Packs the directory `root` into `target`. Fails if its contents change meanwhile, except by appending to a file.
 pub fn pack(root: &Path, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
-    pack_with(root, target, target_path, report, &mut |_, _| Ok(None))
+    pack_with(root, &Selection::default(), target, target_path, report, &mut |_, _| Ok(None)).map(drop)
 }
 
-/// Works like [`pack`], but packs snapshots in place of databases and omits their sidecars. These files may change
-/// meanwhile.
+/// Works like [`pack`] for the selected entries, and returns warnings for the user. Packs snapshots in place of
+/// databases and omits their sidecars. These files may change meanwhile.
 #[doc(hidden)]
 pub fn pack_with(
     root: &Path,
+    selection: &Selection,
     target: &File,
     target_path: &Path,
     report: &mut Report<'_>,
     snapshot: &mut Snapshot<'_>,
-) -> Result<(), Fault> {
-    let stream = Builder::new(BufWriter::with_capacity(BUFFER_BYTES, target));
+) -> Result<Vec<String>, Fault> {
     let mut packer = Packer {
-        root,
+        root: Root(root),
+        selection,
         target: target_path,
-        stream,
+        stream: Builder::new(BufWriter::with_capacity(BUFFER_BYTES, target)),
         report,
         snapshot,
         databases: Databases::default(),
         done: 0,
         links: HashMap::new(),
-        stamps: Stamps::default(),
+        accounts: Accounts::default(),
+        appendix: Appendix::default(),
+        records: Records::default(),
+        warnings: Warnings::default(),
         buffer: vec![0; BUFFER_BYTES],
     };
-    packer.walk()?;
-    // Early entries may have changed while later ones were packed. The stream would then show a state that never
-    // existed.
-    if packer.restamp()? != packer.stamps {
-        return Err(packer.changed(b"").into());
+    packer.folder(open_root(root), b"")?;
+    packer.walk(Packer::entry)?;
+    packer.walk(Packer::compare)?;
+    if let Some(path) = packer.records.finish() {
+        return Err(packer.root.changed(&path));
     }
-    let flushed = packer.stream.into_inner().and_then(|mut stream| stream.flush());
-    flushed.map_err(|error| FileFault::new("write to", target_path, &error).into())
+    let ended = packer.stream.into_inner().and_then(|mut stream| {
+        packer.appendix.write_to(&mut stream)?;
+        stream.flush()
+    });
+    ended.map_err(|error| FileFault::new("write to", target_path, &error))?;
+    Ok(packer.warnings.messages(root))
 }
 
 struct Packer<'a, 'r, 's> {
-    root: &'a Path,
+    root: Root<'a>,
+    selection: &'a Selection,
     target: &'a Path,
     stream: Builder<BufWriter<&'a File>>,
     report: &'a mut Report<'r>,
@@ -81,141 +91,87 @@ struct Packer<'a, 'r, 's> {
     done: u64,
     /// For each hard-linked inode, its first path and the number of names not yet reached.
     links: HashMap<(u64, u64), (Vec<u8>, u64)>,
-    stamps: Stamps,
+    accounts: Accounts,
+    appendix: Appendix,
+    records: Records,
+    warnings: Warnings,
     buffer: Vec<u8>,
 }
 
-/// Hash of the paths, inodes, sizes and modification times of all entries, in walk order.
-#[derive(Default)]
-struct Stamps(blake3::Hasher);
-
-impl Stamps {
-    #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
-    fn add(&mut self, path: &[u8], seen: &Stat, databases: &Databases) {
-        let Stat { st_ino, st_size, st_mtime, st_mtime_nsec, .. } = *seen;
-        let numbers = match FileType::from_raw_mode(seen.st_mode) {
-            _ if databases.contains(path) => [0; 4],
-            // Omit a directory's times: adding or removing an entry changes the hash anyway.
-            FileType::Directory => [st_ino as i64, 0, 0, 0],
-            _ => [st_ino as i64, st_size as i64, st_mtime as i64, st_mtime_nsec as i64],
-        };
-        for number in [path.len() as i64].into_iter().chain(numbers) {
-            self.0.update(&number.to_le_bytes());
-        }
-        self.0.update(path);
-    }
-}
-
-impl PartialEq for Stamps {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.finalize() == other.0.finalize()
-    }
-}
-
-/// A directory that is being walked, and its remaining names.
-struct Level {
-    folder: File,
-    was: Metadata,
-    path: Vec<u8>,
-    names: std::vec::IntoIter<CString>,
-}
-
 impl Packer<'_, '_, '_> {
-    fn walk(&mut self) -> Result<(), Fault> {
-        // The root may be a symbolic link, like a file that is saved. Links inside it are not followed.
-        let folder = openat(CWD, self.root, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
-        let mut levels = vec![self.enter(folder, Vec::new())?];
-        while let Some(level) = levels.last_mut() {
-            let Some(name) = level.names.next() else {
-                // Creating and removing sidecars changes the directory's times.
-                if !self.databases.lie_in(&level.path) {
-                    self.same(&level.folder, &level.was, &level.path)?;
-                }
-                levels.pop();
-                continue;
-            };
-            let path = below(&level.path, &name);
-            if self.databases.own(&path) {
-                continue;
+    /// Calls `visit` for each selected entry that is not the sidecar of a database.
+    fn walk(&mut self, visit: fn(&mut Self, &Found<'_>) -> Result<(), Fault>) -> Result<(), Fault> {
+        let (root, selection, mut visited) = (self.root, self.selection, Ok(()));
+        let walked = walk_selected(root.0, selection, &mut |found| {
+            if found.kind() == FileType::Directory || !self.databases.own(found.path) {
+                visited = visit(self, found);
             }
-            if let Some(folder) = self.entry(&level.folder, &name, &path)? {
-                if levels.len() == DEPTH_MAX {
-                    let message =
-                        format!("{} is nested more than {DEPTH_MAX} directories deep", self.shown(&path).display());
-                    return Err(Fault::invalid(message, "save a subdirectory, or a tar file of the directory"));
-                }
-                levels.push(self.enter(Ok(folder), path)?);
+            if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        walked.map_err(|unread| root.unread(unread))?;
+        visited
+    }
+
+    /// Packs an entry, and records its state.
+    fn entry(&mut self, found: &Found<'_>) -> Result<(), Fault> {
+        let state = match found.kind() {
+            FileType::Directory => self.folder(found.open(), found.path)?,
+            FileType::RegularFile | FileType::Symlink if self.hard_link(found)? => State::Inode(found.stat.st_ino),
+            FileType::RegularFile => self.file(found)?,
+            FileType::Symlink => self.symlink(found)?,
+            kind => {
+                let (path, what) =
+                    (self.root.join(found.path), if kind == FileType::Fifo { "pipe" } else { "device" });
+                let message =
+                    format!("{} is a {what}: only directories, files and links can be saved", path.display());
+                return Err(Fault::invalid(message, "remove it, or leave it out with --exclude"));
             }
+        };
+        self.records.add(found, state);
+        Ok(())
+    }
+
+    /// Checks that an entry is still as it was packed.
+    fn compare(&mut self, found: &Found<'_>) -> Result<(), Fault> {
+        let change = self.records.compare(found, self.databases.contains(found.path), &mut self.buffer);
+        match change.map_err(self.root.failed(found.path))? {
+            Change::None => {}
+            Change::Appended => self.warnings.appended.add(found.relative()),
+            Change::Other(path) => return Err(self.root.changed(&path)),
         }
         Ok(())
     }
 
-    /// Walks the tree again and hashes only its metadata.
-    fn restamp(&self) -> Result<Stamps, Fault> {
-        let mut stamps = Stamps::default();
-        let walked = walk(self.root, &mut |found| {
-            if !self.databases.own(found.path) {
-                stamps.add(found.path, found.stat, &self.databases);
-            }
-            ControlFlow::Continue(())
-        });
-        walked.map_err(|unread| self.failed("read", &unread.path, unread.error))?;
-        Ok(stamps)
+    fn folder(&mut self, opened: io::Result<File>, path: &[u8]) -> Result<State, Fault> {
+        let failed = self.root.failed(path);
+        let folder = opened.map_err(&failed)?;
+        let stat = fstat(&folder).map_err(|error| failed(error.into()))?;
+        let attributes = self.attributes(&folder, path)?;
+        let name = if path.is_empty() { b"./".to_vec() } else { [path, b"/"].concat() };
+        self.header(&Head::new(EntryType::Directory, &name, &stat, &attributes))?;
+        Ok(State::Inode(stat.st_ino))
     }
 
-    fn enter(&mut self, folder: rustix::io::Result<OwnedFd>, path: Vec<u8>) -> Result<Level, Fault> {
-        let folder = File::from(folder.map_err(|error| self.failed("read", &path, error))?);
-        let was = folder.metadata().map_err(|error| self.failed("read", &path, error))?;
-        let names = names_of(&folder).map_err(|error| self.failed("read", &path, error))?;
-        let mut named = if path.is_empty() { b".".to_vec() } else { path.clone() };
-        named.push(b'/');
-        self.header(EntryType::Directory, &named, &Facts::of(&was), 0, b"", &[])?;
-        Ok(Level { folder, was, path, names: names.into_iter() })
-    }
-
-    /// Packs an entry. A directory is not packed here, but opened and returned.
-    fn entry(&mut self, folder: &File, name: &CString, path: &[u8]) -> Result<Option<OwnedFd>, Fault> {
-        let stat =
-            statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|error| self.failed("read", path, error))?;
-        let kind = FileType::from_raw_mode(stat.st_mode);
-        if kind == FileType::RegularFile && !self.link(&stat, path)? {
-            self.file(folder, name, path)?;
+    fn symlink(&mut self, found: &Found<'_>) -> Result<State, Fault> {
+        let target = found.target().map_err(self.root.failed(found.path))?;
+        if found.leads_out(&target) {
+            self.warnings.outside.add(found.relative());
         }
-        self.stamps.add(path, &stat, &self.databases);
-        let what = match kind {
-            FileType::RegularFile => return Ok(None),
-            FileType::Directory => {
-                let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let opened = openat(folder, name, flags, Mode::empty());
-                return Ok(Some(opened.map_err(|error| self.failed("read", path, error))?));
-            }
-            FileType::Symlink => {
-                if !self.link(&stat, path)? {
-                    let to =
-                        readlinkat(folder, name, Vec::new()).map_err(|error| self.failed("read", path, error))?;
-                    self.header(EntryType::Symlink, path, &Facts::of_stat(&stat), 0, to.as_bytes(), &[])?;
-                }
-                return Ok(None);
-            }
-            FileType::Fifo => "a pipe",
-            FileType::Socket => "a socket",
-            _ => "a device",
-        };
-        let message =
-            format!("{} is {what}: only directories, files and links can be saved", self.shown(path).display());
-        Err(Fault::invalid(message, "remove it, or save a directory without it"))
+        self.link(EntryType::Symlink, found, &target)?;
+        Ok(State::Link(Stamp::of(&found.stat)))
     }
 
     /// Writes a hard link entry if the inode was already packed under another name. Returns whether it did.
-    fn link(&mut self, stat: &Stat, path: &[u8]) -> Result<bool, Fault> {
+    fn hard_link(&mut self, found: &Found<'_>) -> Result<bool, Fault> {
         #[allow(clippy::useless_conversion, reason = "the field type differs between architectures")]
-        let more = u64::from(stat.st_nlink).saturating_sub(1);
-        if more == 0 {
+        let more = u64::from(found.stat.st_nlink).saturating_sub(1);
+        // A followed link is not one of the inode's names.
+        if more == 0 || found.is_followed() {
             return Ok(false);
         }
-        let inode = (stat.st_dev, stat.st_ino);
+        let inode = (found.stat.st_dev, found.stat.st_ino);
         let Some((first, left)) = self.links.get_mut(&inode) else {
-            self.links.insert(inode, (path.to_vec(), more));
+            self.links.insert(inode, (found.path.to_vec(), more));
             return Ok(false);
         };
         let first = first.clone();
@@ -223,173 +179,104 @@ impl Packer<'_, '_, '_> {
         if *left == 0 {
             self.links.remove(&inode);
         }
-        self.header(EntryType::Link, path, &Facts::of_stat(stat), 0, &first, &[])?;
+        self.link(EntryType::Link, found, &first)?;
         Ok(true)
     }
 
-    fn file(&mut self, folder: &File, name: &CString, path: &[u8]) -> Result<(), Fault> {
-        let file = open_file(folder, name).map_err(|error| self.failed("read", path, error))?;
-        let was = file.metadata().map_err(|error| self.failed("read", path, error))?;
-        if !was.is_file() {
-            return Err(self.changed(path).into());
+    fn link(&mut self, kind: EntryType, found: &Found<'_>, target: &[u8]) -> Result<(), Fault> {
+        let attributes = Attributes::of(&found.stat, &mut self.accounts);
+        self.header(&Head { target, ..Head::new(kind, found.path, &found.stat, &attributes) })
+    }
+
+    fn file(&mut self, found: &Found<'_>) -> Result<State, Fault> {
+        let (path, failed) = (found.path, self.root.failed(found.path));
+        let file = found.open().map_err(&failed)?;
+        let stat = fstat(&file).map_err(|error| failed(error.into()))?;
+        if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+            return Err(self.root.changed(path));
         }
-        let facts = Facts::of(&was);
-        let shown = self.shown(path);
-        if let Some(snapshot) = (self.snapshot)(&shown, &file)? {
+        let attributes = self.attributes(&file, path)?;
+        let head = Head::new(EntryType::Regular, path, &stat, &attributes);
+        if let Some(snapshot) = (self.snapshot)(&self.root.join(path), &file)? {
             self.databases.insert(path);
-            let copied = snapshot.metadata().map_err(|error| self.failed("read", path, error))?;
-            return self.bytes(&snapshot, &copied, &facts, path);
+            self.bytes(&snapshot, snapshot.metadata().map_err(&failed)?.len(), head)?;
+            return Ok(State::Snapshot);
         }
-        self.bytes(&file, &was, &facts, path)?;
-        self.same(&file, &was, path)
+        let content = self.bytes(&file, u64::try_from(stat.st_size).unwrap_or(0), head)?;
+        Ok(State::File(Stamp::of(&stat), content))
     }
 
-    fn bytes(&mut self, file: &File, was: &Metadata, facts: &Facts, path: &[u8]) -> Result<(), Fault> {
-        let size = was.len();
-        let mut extents = vec![Extent { offset: 0, length: size }];
-        let mut map = Vec::new();
-        if was.blocks().saturating_mul(SPACE_BYTES) < size {
-            extents = extent::find(file, size).map_err(|error| self.failed("read", path, error))?;
-            // A file without holes is stored as a plain file, however few blocks it occupies.
-            if !matches!(extents.as_slice(), [all] if all.length == size) {
-                map = extent::write(&extents);
-            }
-        }
+    /// Writes the header and the first `size` bytes of a file.
+    fn bytes(&mut self, file: &File, size: u64, head: Head<'_>) -> Result<Content, Fault> {
+        let failed = self.root.failed(head.path);
+        let whole = vec![Extent { offset: 0, length: size }];
+        let is_small = file.metadata().map_err(&failed)?.blocks().saturating_mul(SPACE_BYTES) < size;
+        let extents = if is_small { extent::find(file, size).map_err(&failed)? } else { whole.clone() };
+        // A file without holes is stored as a plain file, however few blocks it occupies.
+        let sparse = (extents != whole).then_some(size);
+        let map = if sparse.is_some() { extent::write(&extents) } else { Vec::new() };
         let length = map.len() as u64 + extents.iter().map(|extent| extent.length).sum::<u64>();
-        let whole = size.to_string();
-        let sparse = [(PAX_SPARSE_MAJOR, "1"), (PAX_SPARSE_MINOR, "0"), (PAX_SPARSE_SIZE, &whole)];
-        let records = if map.is_empty() { &[][..] } else { &sparse[..] };
-        self.header(EntryType::Regular, path, facts, length, b"", records)?;
+        self.header(&Head { length, sparse, ..head })?;
         self.write(&map)?;
-        for extent in extents {
-            self.data(file, extent, path)?;
-        }
-        self.write(&vec![0; usize::try_from(padding(length)).unwrap_or(0)])
-    }
-
-    fn data(&mut self, file: &File, extent: Extent, path: &[u8]) -> Result<(), Fault> {
-        let (mut at, end) = (extent.offset, extent.offset + extent.length);
-        let mut buffer = std::mem::take(&mut self.buffer);
-        while at < end {
-            let most = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
-            let length = match file.read_at(buffer.get_mut(..most).unwrap_or_default(), at) {
-                Ok(0) => return Err(self.changed(path).into()),
-                Ok(length) => length,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(self.failed("read", path, error).into()),
-            };
-            self.write(buffer.get(..length).unwrap_or_default())?;
-            at += length as u64;
-            self.done += length as u64;
-            (self.report)(self.done).map_err(|error| self.failed("read", path, error))?;
+        let (mut data, mut buffer) = (Data::new(file, extents), std::mem::take(&mut self.buffer));
+        while let bytes @ [_, ..] = data.next(&mut buffer).map_err(&failed)? {
+            self.write(bytes)?;
+            self.done += bytes.len() as u64;
+            (self.report)(self.done).map_err(&failed)?;
         }
         self.buffer = buffer;
-        Ok(())
+        self.write(&vec![0; usize::try_from(padding(length)).unwrap_or(0)])?;
+        Ok(Content { hash: data.hash(), is_sparse: sparse.is_some() })
     }
 
-    fn header(
-        &mut self,
-        kind: EntryType,
-        path: &[u8],
-        facts: &Facts,
-        length: u64,
-        target: &[u8],
-        records: &[(&str, &str)],
-    ) -> Result<(), Fault> {
-        (self.report)(self.done).map_err(|error| self.failed("read", path, error))?;
-        // GNU tar recognises this sparse format only after a POSIX header.
-        let mut header = if records.is_empty() { Header::new_gnu() } else { Header::new_ustar() };
-        header.set_entry_type(kind);
-        // Normalise the owner so that the bytes do not depend on it, and drop the bits that run a program as another
-        // user.
-        header.set_mode(facts.mode & if kind == EntryType::Directory { FOLDER_BITS } else { FILE_BITS });
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_size(length);
-        header.set_mtime(u64::try_from(facts.modified.tv_sec).unwrap_or(0));
-        let exact = time::text(facts.modified);
-        let mut all = records.to_vec();
-        if facts.modified.tv_sec < 0 || facts.modified.tv_nsec != 0 {
-            all.push((PAX_MTIME, &exact));
-        }
-        let mut write = |stream: &mut Builder<BufWriter<&File>>| {
-            stream.append_pax_extensions(all.iter().map(|(key, value)| (*key, value.as_bytes())))?;
-            long_name(stream, EntryType::GNULongName, path)?;
-            long_name(stream, EntryType::GNULongLink, target)?;
-            let fields = header.as_old_mut();
-            fill(&mut fields.name, path);
-            fill(&mut fields.linkname, target);
-            header.set_cksum();
-            stream.append(&header, io::empty())
-        };
-        write(&mut self.stream).map_err(|error| FileFault::new("write to", self.target, &error).into())
+    /// Reads the attributes of a file or directory, and adds the extended ones to the appendix.
+    fn attributes(&mut self, file: &File, path: &[u8]) -> Result<Attributes, Fault> {
+        let attributes = Attributes::read(file, &mut self.accounts).map_err(self.root.failed(path))?;
+        self.appendix.add(path, &attributes.extended).map_err(self.root.failed(path))?;
+        Ok(attributes)
+    }
+
+    fn header(&mut self, head: &Head<'_>) -> Result<(), Fault> {
+        (self.report)(self.done).map_err(self.root.failed(head.path))?;
+        head.write_to(&mut self.stream).map_err(|error| FileFault::new("write to", self.target, &error).into())
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         let written = self.stream.get_mut().write_all(bytes);
         written.map_err(|error| FileFault::new("write to", self.target, &error).into())
     }
+}
 
-    /// Checks that an open file's size and modification time are unchanged.
-    fn same(&self, file: &File, was: &Metadata, path: &[u8]) -> Result<(), Fault> {
-        let stamp = |seen: &Metadata| (seen.len(), seen.mtime(), seen.mtime_nsec());
-        let now = file.metadata().map_err(|error| self.failed("read", path, error))?;
-        if stamp(&now) == stamp(was) { Ok(()) } else { Err(self.changed(path).into()) }
+/// The path of the directory, from which errors about its entries are made.
+#[derive(Clone, Copy)]
+struct Root<'a>(&'a Path);
+
+impl Root<'_> {
+    fn join(self, path: &[u8]) -> PathBuf {
+        if path.is_empty() { self.0.to_owned() } else { self.0.join(shown(path)) }
     }
 
-    fn changed(&self, path: &[u8]) -> FileFault {
-        let message = format!("{} changed while it was read", self.shown(path).display());
-        FileFault::other(message).hint("save it while nothing is writing to it")
+    fn changed(self, path: &[u8]) -> Fault {
+        let message = format!("{} changed while it was read", self.join(path).display());
+        FileFault::other(message)
+            .hint("save it while nothing is writing to it, or leave it out with --exclude")
+            .into()
     }
 
-    fn failed(&self, doing: &str, path: &[u8], error: impl Into<io::Error>) -> FileFault {
-        match error.into() {
-            // The entry existed when its directory was listed.
-            error if error.kind() == io::ErrorKind::NotFound && !path.is_empty() => self.changed(path),
-            error => FileFault::new(doing, &self.shown(path), &error),
+    /// Returns a function that converts an error from reading `path`.
+    fn failed(self, path: &[u8]) -> impl Fn(io::Error) -> Fault {
+        move |error| match error.kind() {
+            // The entry existed when its directory was listed, or the file was longer when it was opened.
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof if !path.is_empty() => self.changed(path),
+            _ => FileFault::new("read", &self.join(path), &error).into(),
         }
     }
 
-    /// Returns the full path for use in messages.
-    fn shown(&self, path: &[u8]) -> PathBuf {
-        if path.is_empty() { self.root.to_owned() } else { self.root.join(OsStr::from_bytes(path)) }
+    fn unread(self, unread: Unread) -> Fault {
+        let Unread { path, error, hint } = unread;
+        match hint {
+            Some(hint) => Fault::invalid(format!("{} {error}", self.join(&path).display()), hint),
+            None => self.failed(&path)(error),
+        }
     }
-}
-
-/// The inode metadata that a header stores.
-struct Facts {
-    mode: u32,
-    modified: Timespec,
-}
-
-impl Facts {
-    fn of(seen: &Metadata) -> Self {
-        let modified = Timespec { tv_sec: seen.mtime(), tv_nsec: seen.mtime_nsec() };
-        Self { mode: seen.mode(), modified }
-    }
-
-    #[allow(clippy::useless_conversion, reason = "the field types differ between architectures")]
-    fn of_stat(seen: &Stat) -> Self {
-        let nanos = i64::try_from(seen.st_mtime_nsec).unwrap_or(0);
-        let modified = Timespec { tv_sec: seen.st_mtime.into(), tv_nsec: nanos };
-        Self { mode: seen.st_mode, modified }
-    }
-}
-
-/// Writes an extension entry for a name that does not fit into the header.
-fn long_name(stream: &mut Builder<BufWriter<&File>>, kind: EntryType, name: &[u8]) -> io::Result<()> {
-    if name.len() < FIELD_BYTES {
-        return Ok(());
-    }
-    let mut header = Header::new_gnu();
-    fill(&mut header.as_old_mut().name, b"././@LongLink");
-    header.set_entry_type(kind);
-    header.set_size(name.len() as u64 + 1);
-    header.set_cksum();
-    stream.append(&header, &*[name, b"\0"].concat())
-}
-
-fn fill(field: &mut [u8; FIELD_BYTES], name: &[u8]) {
-    field.fill(0);
-    field.iter_mut().zip(name).take(FIELD_BYTES - 1).for_each(|(place, byte)| *place = *byte);
 }

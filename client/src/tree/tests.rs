@@ -1,6 +1,9 @@
 //! Tests of packing and unpacking. A malformed stream must fail without touching anything outside the target
 //! directory.
 
+mod attributes;
+mod walks;
+
 use std::fs::{self, File};
 use std::io::Cursor;
 use std::os::fd::OwnedFd;
@@ -281,18 +284,6 @@ fn set_user_id_is_dropped() {
 }
 
 #[test]
-fn owners_are_not_in_the_stream() {
-    let world = World::new();
-    let source = world.dir.path().join("outside");
-    // Only root can change the owner. For other users, the file's owner already differs from 0.
-    let _ = chown(source.join("secret"), Some(1234), Some(1234));
-    let stream = world.packed(&source).unwrap();
-    let mut archive = tar::Archive::new(Cursor::new(stream));
-    let owners = archive.entries().unwrap().map(|entry| entry.unwrap().header().uid().unwrap());
-    assert_eq!(owners.collect::<Vec<_>>(), [0, 0]);
-}
-
-#[test]
 fn the_same_tree_gives_the_same_bytes_and_links_are_not_followed() {
     let world = World::new();
     let source = world.dir.path().join("outside");
@@ -354,7 +345,8 @@ fn only_databases_and_their_sidecars_may_change_during_packing() {
         let mut snapshots =
             |path: &Path, _: &File| Ok(path.ends_with("a/db").then(|| File::open(&snapshot).unwrap()));
         let target = File::create(&path).unwrap();
-        pack_with(source.path(), &target, &path, &mut write_behind, &mut snapshots).map(|()| fs::read(path).unwrap())
+        pack_with(source.path(), &Selection::default(), &target, &path, &mut write_behind, &mut snapshots)
+            .map(|_| fs::read(path).unwrap())
     };
     for changed in ["a/db", "a/db-wal", "a/db-journal", "a/db-mj012345967"] {
         world.unpack(&packed(changed).unwrap()).unwrap();

@@ -95,11 +95,13 @@ pub(crate) fn tar(bytes: &[u8]) -> Vec<u8> {
     let mut corrected = bytes.to_vec();
     let mut rest = corrected.as_mut_slice();
     while let Some((header, after)) = rest.split_first_chunk_mut::<TAR_BLOCK>() {
-        if header.iter().any(|byte| *byte != 0) {
-            header[148..156].copy_from_slice(b"        ");
-            let sum: u32 = header.iter().copied().map(u32::from).sum();
-            header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
+        if header.iter().all(|byte| *byte == 0) {
+            // The extended attributes after the end marker have no checksums.
+            break;
         }
+        header[148..156].copy_from_slice(b"        ");
+        let sum: u32 = header.iter().copied().map(u32::from).sum();
+        header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
         let size = std::str::from_utf8(&header[124..135]).ok().and_then(|text| usize::from_str_radix(text, 8).ok());
         let blocks = size.unwrap_or(0).div_ceil(TAR_BLOCK);
         let skipped = blocks.saturating_mul(TAR_BLOCK).min(after.len());

@@ -7,12 +7,17 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use cairn_client::tree::{pack, unpack};
+use rustix::fs::{XattrFlags, setxattr};
 use tempfile::TempDir;
 
 use crate::{crc, named, one_of, scratch};
 
 /// Limit for packing a tree again, in bytes. A huge sparse file would take too long to read.
 const PACKED_BYTES_MAX: u64 = 1 << 24;
+
+/// An access control list with an entry for user 0, as Linux stores it.
+const ACL: &[u8] = b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x05\0\0\0\0\0\x04\0\0\0\xff\xff\xff\xff\
+    \x10\0\x05\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
 
 /// Unpacks `bytes`, both unchanged and with corrected header checksums.
 pub fn run(bytes: &[u8]) {
@@ -150,6 +155,15 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
             made(|tree| {
                 fs::write(tree.join("f"), "").unwrap();
                 fs::hard_link(tree.join("f"), tree.join("g")).unwrap();
+            }),
+        ),
+        (
+            "attributes",
+            made(|tree| {
+                fs::write(tree.join("f"), "").unwrap();
+                // A file system without extended attributes gives a plainer seed.
+                let _ = setxattr(tree.join("f"), "user.a", b"value", XattrFlags::empty());
+                let _ = setxattr(tree, "system.posix_acl_default", ACL, XattrFlags::empty());
             }),
         ),
         ("link", made(|tree| symlink("a/file", tree.join("l")).unwrap())),

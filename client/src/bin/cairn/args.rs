@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use cairn_client::dial::Client;
 use cairn_client::fetch::Range;
+use cairn_client::tree::Owner;
 use cairn_client::{key, request};
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
@@ -48,7 +49,7 @@ pub(crate) use member::{DrainArgs, NodeCheckArgs, NodeCommand, NodeLsArgs, NodeN
 use ownership::lease;
 pub(crate) use ownership::{ClaimArgs, ReleaseArgs, RenewArgs};
 pub(crate) use recovery::{BackupArgs, InspectArgs, MetaCommand, RecoverArgs, RecoveryArgs, RestoreArgs};
-pub(crate) use save::{CopiesArgs, SaveArgs};
+pub(crate) use save::{CopiesArgs, SaveArgs, SelectionArgs};
 
 /// Default of `--timeout`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -310,6 +311,9 @@ pub(crate) struct LoadArgs {
     /// Make PATH a read-only hard link to the node's copy. Not for directories.
     #[arg(long, requires = "out", conflicts_with = "range")]
     pub(crate) link: bool,
+    /// Give an unpacked directory and its entries to this user and group. Default: the saved ones if run as root.
+    #[arg(long, value_name = "USER[:GROUP]", requires = "out", conflicts_with = "link")]
+    pub(crate) owner: Option<Owner>,
 }
 
 #[derive(Debug, clap::Args)]

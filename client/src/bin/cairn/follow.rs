@@ -10,6 +10,7 @@ use cairn_client::backoff::Backoff;
 use cairn_client::deliver::Output as Target;
 use cairn_client::dial::Client;
 use cairn_client::standby::{Standby, may_pass};
+use cairn_client::tree::Owner;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use tokio::time::{Instant, sleep};
@@ -49,7 +50,8 @@ pub(crate) async fn run(
     let path = args.out.map(|path| absolute(destination::around_working_dir(&path).unwrap_or(path))).transpose();
     let path =
         path.map_err(|error| Report::invalid(format!("invalid path for --out: {error}"), "pass the path of a file"))?;
-    let follower = Follower { name: &args.name, path: path.as_deref(), globals, output, waiting };
+    let owner = args.owner.unwrap_or_default();
+    let follower = Follower { name: &args.name, path: path.as_deref(), owner, globals, output, waiting };
     outage::limit(client, globals, output, follower.run()).await
 }
 
@@ -63,6 +65,7 @@ struct Host {
 struct Follower<'a> {
     name: &'a Name,
     path: Option<&'a Path>,
+    owner: Owner,
     globals: &'a Globals,
     output: &'a Output,
     waiting: &'a Waiting,
@@ -140,7 +143,8 @@ impl Follower<'_> {
     /// Returns a standby that uses only `host`, so that all versions are loaded to one node.
     fn standby_on(&self, host: &Host) -> Standby {
         let target = self.path.map(|path| Target::File { path: path.into(), force: true, link: false });
-        Standby::new(Client::new(vec![host.endpoint.clone()], REQUEST_TIMEOUT), self.name.clone(), target)
+        let client = Client::new(vec![host.endpoint.clone()], REQUEST_TIMEOUT).loading_as(self.owner);
+        Standby::new(client, self.name.clone(), target)
     }
 
     /// Waits for the first node that replies.

@@ -81,7 +81,7 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
         ..LoadOptions::new(args.name)
     };
     let replaced = Replaced::default();
-    let loaded = client.load_over(options, &replaced).await;
+    let loaded = client.clone().loading_as(args.owner.unwrap_or_default()).load_over(options, &replaced).await;
     drop(progress);
     if let (Some(out), Some(kept)) = (&out, replaced.take()) {
         destination::report_kept(out, &kept);

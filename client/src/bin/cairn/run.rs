@@ -71,7 +71,7 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
     check_program(args.command.first().map(OsStr::new).unwrap_or_default())?;
     // Record the working directory now: loading a version may replace it or one of its parents.
     let folder = std::env::current_dir().unwrap_or_else(|_| "/".into());
-    let state = StatePath::open(&args.state)?;
+    let state = StatePath::open(&args.state)?.selecting(args.selection.into());
     if !args.force {
         check_name(&state, &args.name)?;
     }
@@ -90,6 +90,11 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
     tokio::select! {
         gone = home.until_unguarded(&args.name) => gone?,
         () = signals.end() => return Ok(0),
+    }
+    let owner = args.owner.unwrap_or_default();
+    if state.is_blank() && state.kind().is_some() {
+        // The command must be able to write its first state into the empty directory.
+        owner.give_folder(state.path()).map_err(Fault::from)?;
     }
     let hooks = Hooks { before_save: args.before_save, after_save: args.after_save, snapshot: args.snapshot };
     let settings = Settings {
@@ -115,7 +120,7 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         health: args.health.map(|command| (command, args.health_every)),
         timeout: globals.timeout,
     };
-    Driver::run(Agent::new(job, home, state, notes), settings, &mut signals).await
+    Driver::run(Agent::new(job, home, state, notes).loading_as(owner), settings, &mut signals).await
 }
 
 /// Rejects a state that belongs to another name.

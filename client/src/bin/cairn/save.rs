@@ -7,7 +7,7 @@ use std::time::Instant;
 use cairn_client::api::Saved;
 use cairn_client::dial::Client;
 use cairn_client::request;
-use cairn_client::save::{Degraded, SaveOptions, Source};
+use cairn_client::save::{Degraded, MoreOptions, SaveOptions, Source};
 use cairn_store::node::NodeName;
 use tokio::sync::oneshot;
 
@@ -38,13 +38,13 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         observer: progress.observer(),
         ..SaveOptions::new(args.name, source)
     };
-    let (saved, under_replicated, down) = if args.copies.is_typed {
-        (client.save(options).await?, false, Vec::new())
-    } else {
-        let Degraded { saved, under_replicated, down, .. } = client.save_degraded(options).await?;
-        (saved, under_replicated, down)
-    };
+    let more = MoreOptions { may_degrade: !args.copies.is_typed, selection: args.selection.into() };
+    let Degraded { saved, under_replicated, down, warnings, .. } = client.save_with(options, more).await?;
     drop(progress);
+    for warning in warnings {
+        // A failed write to stderr cannot be reported.
+        let _ = writeln!(io::stderr().lock(), "warning: {warning}");
+    }
     if under_replicated {
         warn(&saved, args.copies.replicas, &down);
     }

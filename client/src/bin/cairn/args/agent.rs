@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use cairn_client::tree::Owner;
 use cairn_store::name::Name;
 
-use super::CopiesArgs;
 use super::ownership::lease;
+use super::{CopiesArgs, SelectionArgs};
 
 /// Bounds of the interval between saves.
 const EVERY_MIN: Duration = Duration::from_millis(100);
@@ -36,6 +37,11 @@ pub(crate) struct RunArgs {
     pub(crate) standby: bool,
     #[command(flatten)]
     pub(crate) copies: CopiesArgs,
+    #[command(flatten)]
+    pub(crate) selection: SelectionArgs,
+    /// Give a loaded or new state directory to this user and group. Default: the saved ones if run as root.
+    #[arg(long, value_name = "USER[:GROUP]")]
+    pub(crate) owner: Option<Owner>,
     /// Time the command gets to exit before it is killed, when the agent is stopped or cannot renew its lease in
     /// time.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = grace)]
@@ -82,6 +88,9 @@ pub(crate) struct FollowArgs {
     /// Replace an existing PATH.
     #[arg(long, requires = "out")]
     pub(crate) force: bool,
+    /// Give an unpacked directory and its entries to this user and group. Default: the saved ones if run as root.
+    #[arg(long, value_name = "USER[:GROUP]", requires = "out")]
+    pub(crate) owner: Option<Owner>,
 }
 
 /// Arguments of the guard, the process that supervises the command for the agent.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_client::agent::{Action, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Topic};
 use cairn_client::dial::Client;
 use cairn_client::lease::Moment;
+use cairn_client::tree::Owner;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use futures::FutureExt;
@@ -67,6 +68,11 @@ impl Agent {
     pub(super) fn new(job: Job, home: Home, state: StatePath, notes: Notes) -> Self {
         let (client, mark) = (home.client(job.request_timeout()), Mutex::new(state.read_mark()));
         Self { job, home, client, state, notes, mark }
+    }
+
+    /// Sets the user and group that own a loaded state.
+    pub(super) fn loading_as(self, owner: Owner) -> Self {
+        Self { client: self.client.loading_as(owner), ..self }
     }
 
     /// Returns the contents of the state's marker file.

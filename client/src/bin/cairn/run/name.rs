@@ -13,6 +13,7 @@ use cairn_client::lease::{Moment, RENEWALS, Term};
 use cairn_client::load::LoadOptions;
 use cairn_client::request;
 use cairn_client::standby::{Standby, Standing};
+use cairn_client::tree;
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Epoch, Kind, Version};
 use tokio::sync::Mutex;
@@ -146,7 +147,15 @@ async fn classify(agent: &Agent, known: Option<&Standing>, seen: Option<&Seen>) 
     let can_be = agent.state.size().is_none_or(|here| Some(here) == size)
         || mark.as_ref().is_some_and(|mark| mark.held == Held::Copy);
     let digest = if newest.is_some() && can_be { agent.state.digest(print).await } else { None };
-    (Mark::judge(mark.as_ref(), Found::State { digest, print }, seen, newest), Some(print))
+    let here = Mark::judge(mark.as_ref(), Found::State { digest, print }, seen, newest);
+    // A loaded directory does not pack to the digest of its version if its owners differ from the saved ones.
+    let may_be_copy = here == Here::Outdated && mark.is_some_and(|mark| mark.held == Held::Copy);
+    (if may_be_copy && is_as_loaded(agent).await { Here::Copy } else { here }, Some(print))
+}
+
+async fn is_as_loaded(agent: &Agent) -> bool {
+    let path = agent.state.path().to_owned();
+    tokio::task::spawn_blocking(move || tree::is_as_loaded(&path)).await.unwrap_or(false)
 }
 
 fn seen(agent: &Agent, known: &Standing, pinned: BTreeSet<Version>) -> Seen {

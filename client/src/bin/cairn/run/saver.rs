@@ -4,6 +4,7 @@
 //! another version was committed in between; the state is then copied again. This ensures that an older state never
 //! supersedes a version that the application saved.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -26,6 +27,8 @@ use crate::args::CopiesArgs;
 
 /// Attempts to save while the application's own saves keep conflicting.
 const TRIES: u32 = 4;
+/// Maximum number of different warnings about the state that are logged.
+const WARNINGS_MAX: usize = 64;
 
 /// Options for the agent's saves.
 #[derive(Clone, Debug)]
@@ -60,6 +63,8 @@ struct Newest {
 #[derive(Default)]
 pub(super) struct Saver {
     newest: Mutex<Newest>,
+    /// The warnings that have been logged.
+    warned: Mutex<BTreeSet<String>>,
 }
 
 impl Saver {
@@ -95,6 +100,16 @@ impl Saver {
         saved.unwrap_or_else(Event::NotSaved)
     }
 
+    /// Logs each warning once, however often the state is saved.
+    async fn warn(&self, warnings: &[String]) {
+        let mut warned = self.warned.lock().await;
+        for warning in warnings {
+            if warned.len() < WARNINGS_MAX && warned.insert(warning.clone()) {
+                tracing::warn!("{warning}");
+            }
+        }
+    }
+
     async fn try_save(
         &self,
         agent: &Agent,
@@ -106,6 +121,7 @@ impl Saver {
         let mut newest = self.newest.lock().await;
         for _ in 0..TRIES {
             let staged = take(agent, look, live).await.map_err(Unsaved::Failed)?;
+            self.warn(&staged.warnings).await;
             if is_version(&staged, &newest).await && !newest.is_behind(agent).await? {
                 let version = newest.version.unwrap_or_default();
                 return Ok(Event::Saved { version, new: None, under_replicated: false });
@@ -200,17 +216,21 @@ async fn is_version(staged: &Staged, newest: &Newest) -> bool {
 
 /// Copies the state into the spool. Fails if it was opened or written since the inspection that produced `look`.
 async fn take(agent: &Agent, look: Look, live: bool) -> Result<Staged, Fault> {
-    let spool = &agent.home.spool;
+    let (spool, selection) = (&agent.home.spool, agent.state.selection());
     if live && let Some(snapshot) = agent.job.terms.hooks.snapshot(agent).await? {
-        return stage::stage(spool, snapshot.path()).await;
+        return stage::stage(spool, snapshot.path(), selection).await;
     }
-    let staged = stage::stage(spool, agent.state.path()).await?;
+    let staged = stage::stage(spool, agent.state.path(), selection).await?;
     let now = agent.state.look().await;
     let opened = staged.writers == Writers::Present && look.writer != Writer::Open;
     // A file that was replaced by a rename is consistent, whether the old or the new one was copied.
     let written = now.is_some_and(|now| now.file == look.print.file && now.content != look.print.content);
-    if !staged.only_databases && (opened || written) {
-        let message = format!("{} changed while it was saved", agent.state.path().display());
+    // Packing has checked that the files of a directory at most grew. That is enough if no writer had one open.
+    let is_closed = staged.kind == Kind::Tree && staged.writers == Writers::Absent && look.writer == Writer::None;
+    if !staged.only_databases && (opened || written && !is_closed) {
+        let path = agent.state.path();
+        let path = if written { stage::last_changed(path, selection).await } else { path.to_owned() };
+        let message = format!("{} changed while it was saved", path.display());
         return Err(FileFault::other(message).hint("wait: the state is saved once no process writes to it").into());
     }
     // After a power cut, the agent resumes from the local state if no other node has owned the name. That state must
@@ -232,7 +252,7 @@ pub(super) async fn inspect(agent: &Agent, live: bool) -> Event {
         return Event::Inspected(Some(Look { print, writer: Writer::None, sound: true }));
     }
     let Some(print) = print else { return Event::Inspected(None) };
-    let (writers, sound) = stage::examine(agent.state.path()).await;
+    let (writers, sound) = stage::examine(agent.state.path(), agent.state.selection()).await;
     let writer = match writers {
         Writers::Absent => Writer::None,
         Writers::Unknown => Writer::Unknown,

@@ -1,7 +1,7 @@
 //! Copies the state into the local node's spool, ready to be saved.
 //!
 //! - A file is cloned or copied.
-//! - A directory becomes a tar stream.
+//! - The selected entries of a directory become a tar stream.
 //! - An SQLite database, on its own or anywhere in the directory, becomes a snapshot with all transactions committed
 //!   before it. Its sidecar files are omitted.
 //!
@@ -9,14 +9,16 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cairn_client::database::{self, Databases, is_database};
 use cairn_client::fault::{Fault, FileFault};
 use cairn_client::source::SourceFile;
 use cairn_client::spool::{Spool, SpoolFile, Spooled};
-use cairn_client::tree::pack_with;
+use cairn_client::tree::{Selection, pack_with, walk_selected};
 use cairn_client::writers::{self, Writers};
 use cairn_store::segment::Kind;
 use tokio::runtime::Handle;
@@ -37,13 +39,16 @@ pub(super) struct Staged {
     /// Whether the copy contains only database snapshots, which are consistent even after the application has
     /// crashed.
     pub(super) only_databases: bool,
+    /// Warnings about the entries of a directory.
+    pub(super) warnings: Vec<String>,
 }
 
 /// Copies the state at `path` into the spool. Dropping the future removes the copy and kills any helper process.
-pub(super) async fn stage(spool: &Spool, path: &Path) -> Result<Staged, Fault> {
+pub(super) async fn stage(spool: &Spool, path: &Path, selection: &Selection) -> Result<Staged, Fault> {
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
-    let (stager, path) = (Stager { spool: spool.clone(), runtime: Handle::current(), stop }, path.to_owned());
+    let stager = Stager { spool: spool.clone(), selection: selection.clone(), runtime: Handle::current(), stop };
+    let path = path.to_owned();
     let staged = spawn_blocking(move || stager.stage(&path)).await;
     staged.unwrap_or_else(|error| Err(FileFault::other(format!("cannot copy the state: {error}")).into()))
 }
@@ -57,10 +62,10 @@ pub(super) fn sidecars(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns whether a process is writing the state at `path`, and whether the state contains only databases.
-pub(super) async fn examine(path: &Path) -> (Writers, bool) {
-    let path = path.to_owned();
+pub(super) async fn examine(path: &Path, selection: &Selection) -> (Writers, bool) {
+    let (path, selection) = (path.to_owned(), selection.clone());
     let examined = spawn_blocking(move || match File::open(&path) {
-        Ok(file) if file.metadata().is_ok_and(|there| there.is_dir()) => examine_dir(&path),
+        Ok(file) if file.metadata().is_ok_and(|there| there.is_dir()) => examine_dir(&path, &selection),
         Ok(file) if is_database(&path, &file) => (Writers::Absent, true),
         Ok(file) => (writers::of(file), false),
         Err(_) => (Writers::Unknown, false),
@@ -68,8 +73,27 @@ pub(super) async fn examine(path: &Path) -> (Writers, bool) {
     examined.await.unwrap_or((Writers::Unknown, false))
 }
 
+/// Returns the file in the state that changed last, or `path` itself if the state has no such file.
+pub(super) async fn last_changed(path: &Path, selection: &Selection) -> PathBuf {
+    let (root, selection) = (path.to_owned(), selection.clone());
+    let found = spawn_blocking(move || {
+        let mut last = None;
+        // The result only improves a message, so an incomplete walk is enough.
+        let _ = walk_selected(&root, &selection, &mut |found| {
+            let path = root.join(found.relative());
+            let there = if found.is_followed() { fs::metadata(&path) } else { fs::symlink_metadata(&path) };
+            let there = there.ok().filter(|there| !there.is_dir());
+            last = last.take().max(there.map(|there| (there.ctime(), there.ctime_nsec(), path)));
+            ControlFlow::Continue(())
+        });
+        last
+    });
+    found.await.ok().flatten().map_or_else(|| path.to_owned(), |(.., path)| path)
+}
+
 struct Stager {
     spool: Spool,
+    selection: Selection,
     runtime: Handle,
     /// Cancelled when the copy is no longer needed.
     stop: CancellationToken,
@@ -86,16 +110,30 @@ impl Stager {
         if let Some(snapshot) = self.snapshot(path, source.file())? {
             let (size, writers) = (size_of(&snapshot)?, Writers::Absent);
             let spooled = snapshot.commit();
-            return Ok(Staged { spooled, size, kind: Kind::File, writers, only_databases: true });
+            return Ok(Staged {
+                spooled,
+                size,
+                kind: Kind::File,
+                writers,
+                only_databases: true,
+                warnings: Vec::new(),
+            });
         }
         let before = writers::of(source.file());
         let spooled = self.spool.copy(&source, &mut |_| self.check_cancelled())?;
         let writers = before.max(writers::of(source.file()));
-        Ok(Staged { spooled, size: source.size(), kind: Kind::File, writers, only_databases: false })
+        Ok(Staged {
+            spooled,
+            size: source.size(),
+            kind: Kind::File,
+            writers,
+            only_databases: false,
+            warnings: Vec::new(),
+        })
     }
 
     fn folder(&self, path: &Path) -> Result<Staged, Fault> {
-        let (before, _) = examine_dir(path);
+        let (before, _) = examine_dir(path, &self.selection);
         let target = self.spool.writer()?;
         let (mut databases, mut others) = (0_u64, 0_u64);
         let mut snapshot = |path: &Path, file: &File| {
@@ -108,10 +146,11 @@ impl Stager {
             let opened = File::open(snapshot.path());
             Ok(Some(opened.map_err(|error| FileFault::new("read", snapshot.path(), &error))?))
         };
-        pack_with(path, target.file(), target.path(), &mut |_| self.check_cancelled(), &mut snapshot)?;
-        let (size, writers) = (size_of(&target)?, before.max(examine_dir(path).0));
+        let report = &mut |_| self.check_cancelled();
+        let warnings = pack_with(path, &self.selection, target.file(), target.path(), report, &mut snapshot)?;
+        let (size, writers) = (size_of(&target)?, before.max(examine_dir(path, &self.selection).0));
         let only_databases = databases > 0 && others == 0;
-        Ok(Staged { spooled: target.commit_tree(), size, kind: Kind::Tree, writers, only_databases })
+        Ok(Staged { spooled: target.commit_tree(), size, kind: Kind::Tree, writers, only_databases, warnings })
     }
 
     /// Takes a snapshot, if the file is a database.
@@ -140,9 +179,9 @@ impl Stager {
 
 /// Returns whether a process has a file in the directory open for writing, and whether it contains only databases.
 /// Open databases are ignored, because their snapshots are always consistent.
-fn examine_dir(folder: &Path) -> (Writers, bool) {
+fn examine_dir(folder: &Path, selection: &Selection) -> (Writers, bool) {
     let (mut databases, mut found, mut others) = (Databases::default(), false, false);
-    let writers = writers::in_folder(folder, &mut |path, file| {
+    let writers = writers::in_folder(folder, selection, &mut |path, file| {
         let name = path.as_os_str().as_bytes();
         if is_database(&folder.join(path), file) {
             databases.insert(name);

@@ -1,5 +1,7 @@
 //! The state path and the marker file next to it.
 
+mod selected;
+
 use std::ffi::OsString;
 use std::fs::{self, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -16,7 +18,7 @@ use cairn_client::database::is_database;
 use cairn_client::deliver::Output;
 use cairn_client::durable::sync_tree;
 use cairn_client::fault::{Fault, FileFault};
-use cairn_client::tree::{self, pack};
+use cairn_client::tree::{self, Selection, pack_with};
 use cairn_store::digest::Digest;
 use cairn_store::disk::read_text;
 use cairn_store::name::Name;
@@ -38,6 +40,8 @@ pub(super) struct StatePath {
     path: PathBuf,
     /// Whether the path was given with a trailing slash.
     is_folder: bool,
+    /// The entries of a directory that belong to the state.
+    selection: Selection,
     /// The digest of the content last hashed or loaded, with its fingerprint.
     known: Arc<Mutex<Option<(Print, Digest)>>>,
 }
@@ -92,7 +96,16 @@ impl StatePath {
             }
             Err(error) => return Err(failed("use", &path, &error, "choose another path")),
         }
-        Ok(Self { path, is_folder, known: Arc::default() })
+        Ok(Self { path, is_folder, selection: Selection::default(), known: Arc::default() })
+    }
+
+    /// Limits the state to the selected entries, if it is a directory.
+    pub(super) fn selecting(self, selection: Selection) -> Self {
+        Self { selection, ..self }
+    }
+
+    pub(super) fn selection(&self) -> &Selection {
+        &self.selection
     }
 
     /// Returns whether there is no state yet: the path does not exist, or is an empty directory given with a trailing
@@ -137,8 +150,8 @@ impl StatePath {
 
     /// Computes the state's fingerprint on a blocking thread. Returns `None` if the state does not exist.
     pub(super) async fn look(&self) -> Option<Print> {
-        let path = self.path.clone();
-        let looked = tokio::task::spawn_blocking(move || print(&path)).await;
+        let (path, selection) = (self.path.clone(), self.selection.clone());
+        let looked = tokio::task::spawn_blocking(move || print(&path, &selection)).await;
         match looked.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(found) => Some(found),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -196,7 +209,8 @@ impl StatePath {
                 let whole = std::thread::scope(|scope| {
                     let packer = scope.spawn(|| {
                         let target = target;
-                        pack(&self.path, &target, &self.path, &mut |_| Ok(())).is_ok()
+                        let Self { path, selection, .. } = self;
+                        pack_with(path, selection, &target, path, &mut |_| Ok(()), &mut |_, _| Ok(None)).is_ok()
                     });
                     let read = hasher.update_reader(stream).is_ok();
                     packer.join().unwrap_or(false) && read
@@ -259,10 +273,13 @@ impl StatePath {
 }
 
 /// Computes a fingerprint from the sizes, timestamps and inodes of everything under `root`.
-fn print(root: &Path) -> io::Result<Print> {
+fn print(root: &Path, selection: &Selection) -> io::Result<Print> {
     let mut hasher = blake3::Hasher::new();
     let there = fs::symlink_metadata(root)?;
     let file = number(blake3::Hasher::new().update(&there.dev().to_le_bytes()).update(&there.ino().to_le_bytes()));
+    if there.is_dir() && !selection.is_default() {
+        return selected::print(root, selection, file);
+    }
     let (mut pending, mut count, mut newest) = (sidecars(root), 0_usize, Duration::ZERO);
     pending.push(root.to_owned());
     while let Some(path) = pending.pop() {

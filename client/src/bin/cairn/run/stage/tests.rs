@@ -37,7 +37,7 @@ impl World {
     }
 
     pub(super) async fn stage(&self) -> Result<Staged, Fault> {
-        stage(&self.spool, &self.state()).await
+        stage(&self.spool, &self.state(), &Selection::default()).await
     }
 
     /// Stages the state once it has no writers. A child that another test is starting keeps this process's files open

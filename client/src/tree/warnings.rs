@@ -1,0 +1,54 @@
+//! Warnings about a tree that was packed.
+
+use std::path::{Path, PathBuf};
+
+/// Maximum number of paths that one warning names.
+const NAMED_MAX: usize = 10;
+
+/// The entries whose saved form may surprise the user.
+#[derive(Default)]
+pub(super) struct Warnings {
+    /// Links that lead out of the tree.
+    pub(super) outside: Paths,
+    /// Files that grew while the tree was packed.
+    pub(super) appended: Paths,
+}
+
+impl Warnings {
+    /// Returns the messages about the tree at `root`.
+    pub(super) fn messages(&self, root: &Path) -> Vec<String> {
+        let root = root.display();
+        let outside = self.outside.list().map(|list| {
+            format!(
+                "the targets of links that lead out of {root} are not saved: {list}; use --dereference to save them"
+            )
+        });
+        let appended = self.appended.list().map(|list| {
+            format!("files in {root} grew while they were saved, and the appended bytes are left out: {list}")
+        });
+        outside.into_iter().chain(appended).collect()
+    }
+}
+
+/// The first paths of a series, and the number of the others.
+#[derive(Default)]
+pub(super) struct Paths {
+    named: Vec<PathBuf>,
+    more: u64,
+}
+
+impl Paths {
+    pub(super) fn add(&mut self, path: &Path) {
+        if self.named.len() < NAMED_MAX {
+            self.named.push(path.to_owned());
+        } else {
+            self.more += 1;
+        }
+    }
+
+    fn list(&self) -> Option<String> {
+        let named: Vec<_> = self.named.iter().map(|path| format!("{path:?}")).collect();
+        let more = if self.more > 0 { format!(" and {} more", self.more) } else { String::new() };
+        (!named.is_empty()).then(|| named.join(", ") + &more)
+    }
+}
