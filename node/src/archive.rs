@@ -90,7 +90,8 @@ async fn publish(
     stem: &Stem,
 ) -> Result<(), TierError> {
     let policy = state.archive(segment.id).and_then(|archive| archive.policy);
-    let manifest = Manifest::of(segment, stem.version, record, stem, policy);
+    let attributes = state.attributes_of(segment.id, stem.version).cloned();
+    let manifest = Manifest { attributes, ..Manifest::of(segment, stem.version, record, stem, policy) };
     let encoded = manifest.encode().map_err(|e| TierError::Store(ObjectError::Failed(e.to_string())))?;
     let key = stem.key(Part::Manifest).to_string();
     let encoded = Bytes::from(encoded);

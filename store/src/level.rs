@@ -3,7 +3,7 @@
 //! | level | since | new |
 //! |---|---|---|
 //! | 2 | 0.1.0 | all of that release |
-//! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys |
+//! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
@@ -23,6 +23,8 @@ impl Level {
     pub const FIRST: Self = Self(2);
     /// The level from which a cluster has keys.
     pub const KEYS: Self = Self(3);
+    /// The level from which a version that is a single file has attributes.
+    pub const ATTRIBUTES: Self = Self(3);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(3);
 

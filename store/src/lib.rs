@@ -1,7 +1,7 @@
 //! Cairn's data model, state machine, planners and on-disk storage. No network, no async, no clock.
 //!
-//! - basic types, one per file: [`name`], [`id`], [`time`], [`digest`], [`segment`], [`lease`], [`archive`] (global
-//!   storage), [`node`], [`access`] (keys and rights);
+//! - basic types, one per file: [`name`], [`id`], [`time`], [`digest`], [`segment`], [`attributes`], [`lease`],
+//!   [`archive`] (global storage), [`node`], [`access`] (keys and rights);
 //! - [`level`]: the commands, rules and formats that a cluster may use during an upgrade;
 //! - [`meta`]: the replicated state machine. Only its commands change the state;
 //! - [`plan`]: every decision (where to place copies, whether enough are durable, which holder to try first) as a
@@ -18,6 +18,7 @@
 
 pub mod access;
 pub mod archive;
+pub mod attributes;
 pub mod crash;
 pub mod digest;
 pub mod disk;

@@ -17,6 +17,8 @@ pub const SIZE_MAX: u64 = 1 << 40;
 pub const REPLICAS_MAX: u8 = 16;
 /// Maximum number of versions that a segment can be set to keep.
 pub const KEEP_MAX: u32 = 1024;
+/// Number of versions that a new segment keeps, unless its first save sets another.
+pub const KEEP_DEFAULT: u32 = 2;
 /// Maximum number of pinned versions per segment.
 pub const PINS_MAX: usize = 64;
 /// Maximum number of labels per segment.

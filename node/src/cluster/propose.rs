@@ -74,7 +74,10 @@ impl Cluster {
     /// Finds the leader and retries the command until it gets a reply.
     async fn decide(&self, command: Command, deadline: Duration) -> Result<Decided, Error> {
         let size = bincode_options().serialized_size(&command).unwrap_or(u64::MAX);
-        let most = if matches!(command.unwrapped().1, Command::Readmit { .. } | Command::Refile { .. }) {
+        let most = if matches!(
+            command.unwrapped().1,
+            Command::Readmit { .. } | Command::Refile { .. } | Command::Reattach { .. }
+        ) {
             READMIT_BYTES_MAX
         } else {
             COMMAND_BYTES_MAX
@@ -420,6 +423,8 @@ fn takes_space(command: &Command) -> bool {
         Command::Commit { commit, .. } => !commit.receipts.is_empty(),
         Command::Register { .. }
         | Command::Save { .. }
+        | Command::SaveFile { .. }
+        | Command::Reattach { .. }
         | Command::Deposited { .. }
         | Command::Refile { .. }
         | Command::Confirm { .. }

@@ -56,8 +56,8 @@ async fn find_for(transfers: &Transfers, ask: AskBackup, caller: &Caller) -> Res
     let found = find(transfers, ask).await?;
     // The read has brought this node up to date, and may have shown that the key was revoked.
     check()?;
-    // A client without a key may be a program of 0.1.0, which cannot read keys.
-    Ok(if caller.is_keyless() { found.without_keys() } else { found })
+    // A client without a key may be a program of 0.1.0, which can read neither keys nor attributes.
+    Ok(if caller.is_keyless() { found.at_first_level() } else { found })
 }
 
 async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {

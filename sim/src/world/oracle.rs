@@ -347,7 +347,7 @@ fn difference(one: &State, other: &State) -> String {
             })*
         };
     }
-    first!(members down removed segments leases archives tiers names epochs gone answers usage open);
+    first!(members down removed segments leases archives attributes tiers names epochs gone answers usage open);
     if one.access != other.access {
         return format!("access: {:?} and {:?}", one.access, other.access);
     }

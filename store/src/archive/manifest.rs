@@ -9,17 +9,20 @@ use serde::{Deserialize, Serialize};
 
 use super::Policy;
 use super::key::Stem;
+use crate::attributes::Attributes;
 use crate::digest::Digest;
 use crate::id::{ClusterId, CopyId, NodeId, RequestId, SegmentId};
 use crate::name::Name;
 use crate::segment::{Epoch, Kind, Segment, Version, VersionRecord};
 use crate::time::WallTime;
 
-/// Maximum size of a manifest, in bytes. A manifest with the maximum number of labels needs a third of it.
+/// Maximum size of a manifest, in bytes. The largest labels and attributes need two thirds of it.
 pub const MANIFEST_BYTES_MAX: usize = 64 << 10;
 
-/// The format that this build writes, and the newest that it reads.
-pub const FORMAT: u16 = 1;
+/// The newest format that this build reads. It adds `attributes`, and is written only for a version that has them.
+pub const FORMAT: u16 = 2;
+/// The format that every release reads.
+const FIRST_FORMAT: u16 = 1;
 
 /// A version as it was committed, without anything that can change later (pins, holders, the current owner).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +64,9 @@ pub struct Manifest {
     pub archive: Option<Policy>,
     /// User-defined labels.
     pub labels: BTreeMap<String, String>,
+    /// The attributes of the file from which the version was saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attributes: Option<Attributes>,
 }
 
 /// Reason why a manifest cannot be encoded or decoded.
@@ -94,7 +100,7 @@ struct Check {
 }
 
 impl Manifest {
-    /// Builds the manifest of a version whose bytes are stored under `stem`.
+    /// Builds the manifest of a version whose bytes are stored under `stem`, without attributes.
     pub fn of(
         segment: &Segment,
         version: Version,
@@ -120,6 +126,7 @@ impl Manifest {
             keep: segment.keep,
             archive,
             labels: segment.labels.clone(),
+            attributes: None,
         }
     }
 
@@ -150,7 +157,8 @@ impl Manifest {
     /// # Errors
     /// The result would exceed [`MANIFEST_BYTES_MAX`].
     pub fn encode(&self) -> Result<Vec<u8>, ManifestError> {
-        let body = serde_json::to_string(&Said { format: FORMAT, manifest: self }).map_err(damaged)?;
+        let format = if self.attributes.is_some() { FORMAT } else { FIRST_FORMAT };
+        let body = serde_json::to_string(&Said { format, manifest: self }).map_err(damaged)?;
         let check = serde_json::to_string(&Check { blake3: Digest::of(body.as_bytes()) }).map_err(damaged)?;
         let text = format!("{body}\n{check}\n");
         if text.len() > MANIFEST_BYTES_MAX { Err(damaged("it is too long")) } else { Ok(text.into_bytes()) }
@@ -230,6 +238,7 @@ mod tests {
             keep: 300,
             archive: Some(Policy::Every(5)),
             labels: [("app".to_owned(), "postgres".to_owned())].into(),
+            attributes: None,
         }
     }
 
@@ -247,6 +256,14 @@ mod tests {
     }
 
     #[test]
+    fn manifest_with_attributes_has_format_2() {
+        let manifest = Manifest { attributes: "mode".to_owned().try_into().ok(), ..manifest() };
+        let text = String::from_utf8(manifest.encode().unwrap()).unwrap();
+        assert!(text.starts_with(r#"{"format":2,"#) && text.contains(r#","attributes":"mode"}"#), "{text}");
+        assert_eq!(Manifest::decode(text.as_bytes()).unwrap(), manifest);
+    }
+
+    #[test]
     fn damaged_or_newer_manifest_is_rejected() {
         let good = manifest().encode().unwrap();
         for place in 0..good.len() {
@@ -257,9 +274,9 @@ mod tests {
         }
         assert!(Manifest::decode(&[&good[..], b" "].concat()).is_err());
         assert!(Manifest::decode(&vec![b'{'; MANIFEST_BYTES_MAX + 1]).is_err());
-        let body = r#"{"format":2,"what":"ever"}"#;
+        let body = r#"{"format":3,"what":"ever"}"#;
         let newer = format!("{body}\n{{\"blake3\":\"{}\"}}\n", Digest::of(body.as_bytes()));
-        assert!(matches!(Manifest::decode(newer.as_bytes()), Err(ManifestError::Newer(2))));
+        assert!(matches!(Manifest::decode(newer.as_bytes()), Err(ManifestError::Newer(3))));
     }
 
     #[test]
@@ -267,7 +284,8 @@ mod tests {
         let long = |nth: usize| format!("{nth:0255}");
         let labels = (0..crate::segment::LABELS_MAX).map(|nth| (long(nth), "\"".repeat(255))).collect();
         let name = "a".repeat(Name::MAX_BYTES).parse().unwrap();
-        let manifest = Manifest { labels, name, size: u64::MAX, ..manifest() };
+        let attributes = "\"".repeat(crate::attributes::ATTRIBUTES_BYTES_MAX).try_into().ok();
+        let manifest = Manifest { labels, name, attributes, size: u64::MAX, ..manifest() };
         assert_eq!(Manifest::decode(&manifest.encode().unwrap()).unwrap(), manifest);
     }
 }

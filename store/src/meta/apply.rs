@@ -2,6 +2,7 @@
 
 mod access;
 mod archive;
+mod attributes;
 mod copy;
 mod member;
 mod owner;
@@ -83,9 +84,12 @@ impl State {
             Command::Register { request, name, segment, owner, kind } => {
                 self.register(request, name, *segment, *owner, *kind, now)
             }
-            Command::Commit { request, commit } => self.commit(request, commit, Filing::default(), now),
+            Command::Commit { request, commit } => self.commit(request, commit, Filing::default(), None, now),
             Command::Save { request, commit, policy, object } => {
-                self.commit(request, commit, Filing { policy: *policy, object: *object }, now)
+                self.commit(request, commit, Filing { policy: *policy, object: *object }, None, now)
+            }
+            Command::SaveFile { request, commit, policy, object, attributes } => {
+                self.commit(request, commit, Filing { policy: *policy, object: *object }, Some(attributes), now)
             }
             Command::Confirm { segment, version, digest, receipt } => {
                 self.confirm(*segment, *version, *digest, receipt)
@@ -120,6 +124,7 @@ impl State {
                 self.lose_object(*segment, *version, *object, *finding)
             }
             Command::Refile { source, archives } => self.refile(*source, archives),
+            Command::Reattach { source, versions } => self.reattach(*source, versions),
             Command::Raise { level, members } => self.raise(*level, members),
             Command::As { .. } => Err(Rejection::OutOfBounds("the number of a command's callers".into())),
             Command::Access(command) => self.change_access(command),

@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{Grant, KeyKind, PublicKey, Rights};
 use crate::archive::Archive;
+use crate::attributes::Attributes;
 use crate::id::{ClusterId, SegmentId};
 use crate::level::Level;
 use crate::meta::command::{Command, Rejection, Source};
 use crate::meta::snapshot::SnapshotError;
 use crate::meta::state::{Access, Forgettable, State};
 use crate::record::{self, RecordError};
-use crate::segment::{Epoch, Segment};
+use crate::segment::{Epoch, Segment, Version};
 use crate::time::WallTime;
 
 /// The kind of a backup's first record.
@@ -128,15 +129,21 @@ impl Backup {
     /// Returns the backup as encoded records.
     pub fn records(&self) -> impl Iterator<Item = Result<Vec<u8>, RecordError>> + Send + use<> {
         let head = record::encode(BACKUP_KIND, &Head { taken: self.taken });
-        let Access { is_closed, grants, .. } = &self.state.access;
-        let state = if *is_closed || !grants.is_empty() { self.state.clone() } else { self.without_keys().state };
+        let state = if self.fits_first_level() { self.at_first_level().state } else { self.state.clone() };
         std::iter::once(head).chain(state.records())
     }
 
-    /// Returns the backup in a form that every release can read.
+    /// Returns whether [`Backup::at_first_level`] keeps everything that a restore uses.
+    pub fn fits_first_level(&self) -> bool {
+        let Access { is_closed, grants, .. } = &self.state.access;
+        !is_closed && grants.is_empty() && self.state.attributes.is_empty()
+    }
+
+    /// Returns the backup in a form that every release can read: without keys and attributes.
     #[must_use]
-    pub fn without_keys(&self) -> Self {
+    pub fn at_first_level(&self) -> Self {
         let mut state = State { level: Level::FIRST, access: Access::default(), ..self.state.clone() };
+        state.attributes.clear();
         for (id, answer) in &self.state.answers {
             // Release 0.1.0 cannot decode this reply.
             if let Err(Rejection::Key(_)) = answer.reply {
@@ -160,6 +167,12 @@ impl Backup {
         });
         let all: Vec<_> = regular.map(|(key, grant)| (*key, Grant::clone(grant))).chain(invitations).collect();
         batches(all.into_iter())
+    }
+
+    /// Returns the attributes to restore, in batches.
+    pub fn attribute_batches(&self) -> impl Iterator<Item = Vec<(SegmentId, Version, Attributes)>> + Send + use<> {
+        let all = self.state.attributes.clone().into_iter();
+        batches(all.map(|((id, version), attributes)| (id, version, Arc::unwrap_or_clone(attributes))))
     }
 
     /// Reads a whole backup, to the end of `source`.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use self::access::{AccessCommand, NewKey};
 use crate::access::{NodeKeys, Who};
 use crate::archive::{Archive, ObjectReceipt, Policy, Reach};
+use crate::attributes::Attributes;
 use crate::digest::Digest;
 use crate::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::level::Level;
@@ -356,6 +357,26 @@ pub enum Command {
     },
     /// Changes keys. Since level 3.
     Access(AccessCommand),
+    /// Commits a version like [`Command::Save`], and records the attributes of its file. Since level 3.
+    SaveFile {
+        /// The client's request.
+        request: Request,
+        /// The new version.
+        commit: Commit,
+        /// The new archive policy. `None` keeps the current one.
+        policy: Option<Policy>,
+        /// The receipt for the version's object, if it has already been uploaded.
+        object: Option<ObjectReceipt>,
+        /// The file's attributes.
+        attributes: Attributes,
+    },
+    /// Restores the attributes of versions that [`Command::Readmit`] restored. Since level 3.
+    Reattach {
+        /// The state that is being restored.
+        source: Source,
+        /// A batch of its versions.
+        versions: Vec<(SegmentId, Version, Attributes)>,
+    },
 }
 
 impl Command {
@@ -364,6 +385,7 @@ impl Command {
         match self {
             Self::As { command, .. } => command.level().max(Level::KEYS),
             Self::Access(_) => Level::KEYS,
+            Self::SaveFile { .. } | Self::Reattach { .. } => Level::ATTRIBUTES,
             Self::Admit { .. } => Level(3),
             // The proposer of `Raise` has confirmed that all members support it.
             Self::Raise { .. }

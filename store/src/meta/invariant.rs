@@ -40,6 +40,11 @@ pub fn violations(state: &State) -> Vec<String> {
     if state.access.is_closed && state.can_close().is_err() {
         wrong.push("the cluster is closed, but it or one of its members has no key".into());
     }
+    for (id, version) in state.attributes.keys() {
+        if state.segments.get(id).is_none_or(|segment| !segment.versions.contains_key(version)) {
+            wrong.push(format!("version {version} of segment {id} has attributes but does not exist"));
+        }
+    }
     check_archives(state, &mut wrong);
     check_derived(state, &mut wrong);
     wrong

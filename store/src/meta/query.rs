@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::archive::{Archive, Object};
+use crate::attributes::Attributes;
 use crate::id::{CopyId, NodeId, SegmentId, TierId};
 use crate::lease::Lease;
 use crate::meta::state::{State, Usage};
@@ -116,6 +117,11 @@ impl State {
     /// Returns a segment's archive policy and objects.
     pub fn archive(&self, segment: SegmentId) -> Option<&Archive> {
         self.archives.get(&segment).map(Arc::as_ref)
+    }
+
+    /// Returns the attributes of the file from which a version was saved.
+    pub fn attributes_of(&self, segment: SegmentId, version: Version) -> Option<&Attributes> {
+        self.attributes.get(&(segment, version)).map(Arc::as_ref)
     }
 
     /// Returns a version's object in global storage, in any state.

@@ -114,7 +114,9 @@ fn need(command: &Command) -> Need<'_> {
         Command::Unregister { scope: Scope::IfEmpty, .. } => Need::Nothing,
 
         Command::Register { name, .. } => Need::Register(name),
-        Command::Commit { commit, .. } | Command::Save { commit, .. } => Need::Segment(Right::Save, commit.segment),
+        Command::Commit { commit, .. } | Command::Save { commit, .. } | Command::SaveFile { commit, .. } => {
+            Need::Segment(Right::Save, commit.segment)
+        }
         Command::Pin { segment, .. } | Command::Unpin { segment, .. } => Need::Segment(Right::Save, *segment),
         Command::Claim { segment, .. }
         | Command::Lease { segment, .. }
@@ -129,6 +131,7 @@ fn need(command: &Command) -> Need<'_> {
         | Command::Restore { .. }
         | Command::Readmit { .. }
         | Command::Refile { .. }
+        | Command::Reattach { .. }
         | Command::Restored { .. }
         | Command::Resume
         | Command::As { .. }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::archive::manifest::Manifest;
 use crate::archive::{Archive, Object};
 use crate::id::{ClusterId, CopyId, SegmentId, TierId};
+use crate::level::Level;
 use crate::meta::backup::Backup;
 use crate::meta::state::{State, VERSIONS_MAX};
 use crate::name::Name;
@@ -53,13 +54,20 @@ pub fn salvage(
             Entry::Occupied(mut taken) => {
                 let (_, older) = taken.insert(key);
                 state.archives.remove(&older);
+                state.forget_attributes(older, |_| false);
                 let older = state.take(older);
                 left.extend(older.iter().flat_map(|old| old.versions.keys().map(|v| (old.name.clone(), *v))));
             }
         }
         state.put(segment);
         state.archives.insert(id, Arc::new(archive));
+        for (version, attributes) in
+            versions.iter().filter_map(|(version, of)| Some((*version, of.attributes.as_ref()?)))
+        {
+            state.attach(id, version, attributes);
+        }
     }
+    state.raise_for_attributes();
     Salvage { backup: Backup { taken, state }, left, there: BTreeSet::new() }
 }
 
@@ -84,6 +92,7 @@ impl Salvage {
                 }
                 state.take(older);
                 state.archives.remove(&older);
+                state.forget_attributes(older, |_| false);
             }
             let mut merged = match state.segments.get(&segment.id) {
                 Some(known) => Segment::clone(known),
@@ -117,6 +126,10 @@ impl Salvage {
             state.archives.insert(segment.id, Arc::new(archive));
             state.put(merged);
         }
+        for ((id, version), attributes) in &newer.attributes {
+            state.attach(*id, *version, attributes);
+        }
+        state.raise_for_attributes();
         // For segments without a manifest, keep only the objects that exist.
         let without_manifest = state.archives.keys().copied().filter(|id| !newer.segments.contains_key(id));
         for id in without_manifest.collect::<Vec<SegmentId>>() {
@@ -125,6 +138,15 @@ impl Salvage {
             state.archives.insert(id, Arc::new(archive));
         }
         Backup { taken: stored.taken, state }
+    }
+}
+
+impl State {
+    /// Raises the level of a rebuilt state if it has attributes, because the level selects the format of a backup.
+    fn raise_for_attributes(&mut self) {
+        if !self.attributes.is_empty() {
+            self.level = self.level.max(Level::ATTRIBUTES);
+        }
     }
 }
 
@@ -208,6 +230,7 @@ mod tests {
             keep: u32::try_from(version).unwrap(),
             archive: Some(Policy::Always),
             labels: BTreeMap::from([("v".into(), version.to_string())]),
+            attributes: None,
         }
     }
 
@@ -275,6 +298,25 @@ mod tests {
         // The object of "d" exists, although it has no manifest.
         assert_eq!((objects(&merged, 5), objects(&merged, 4)), (vec![9], vec![1]));
         assert_eq!(merged.by_name(&"b".parse().unwrap()).unwrap().id.0.as_u128(), 5);
+    }
+
+    #[test]
+    fn attributes_of_manifests_reach_the_written_backup() {
+        let file = |segment, version| Manifest {
+            attributes: format!("{segment}.{version}").try_into().ok(),
+            ..manifest(segment, "a", version)
+        };
+        let of = |all: Vec<Manifest>| salvage(CLUSTER, TIER, WallTime(5), all);
+        let attributes = |backup: Backup| {
+            let bytes: Vec<u8> = backup.records().flat_map(Result::unwrap).collect();
+            let state = Backup::read(&mut &bytes[..]).unwrap().state;
+            assert_eq!((violations(&state), state.level), (Vec::new(), Level::ATTRIBUTES));
+            state.attributes.values().map(|file| file.as_str().to_owned()).collect::<Vec<_>>()
+        };
+        // Segment 2 is a later registration of the same name.
+        assert_eq!(attributes(of(vec![file(1, 1), file(2, 1), manifest(2, "a", 2)]).backup), ["2.1"]);
+        assert_eq!(attributes(of(vec![file(2, 1)]).over(of(vec![file(1, 1)]).backup)), ["2.1"]);
+        assert_eq!(attributes(of(vec![file(1, 2)]).over(of(vec![manifest(1, "a", 1)]).backup)), ["1.2"]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{Grant, NodeKeys, PublicKey};
 use crate::archive::{Archive, Reach};
+use crate::attributes::Attributes;
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
 use crate::level::Level;
@@ -17,7 +18,7 @@ use crate::meta::state::{Access, Answer, Origin, State};
 use crate::name::Name;
 use crate::node::Member;
 use crate::record::{self, RecordError};
-use crate::segment::{Epoch, Segment};
+use crate::segment::{Epoch, Segment, Version};
 use crate::time::LogTime;
 
 /// The kind of a snapshot's records.
@@ -28,7 +29,7 @@ const FIRST_KIND: record::Kind = record::Kind { version: 7, ..SNAPSHOT_KIND };
 
 /// Older versions that can be read. Version 1 has no [`Item::Down`], version 2 no [`Item::Removed`], version 3 no
 /// [`Item::Origin`], version 4 no [`Item::Lease`], version 5 neither [`Item::Archive`] nor [`Item::Tier`], version 6
-/// no [`Item::Floor`], and version 7 neither [`Item::Level`] nor keys.
+/// no [`Item::Floor`], and version 7 no [`Item::Level`], keys or attributes.
 const OLDER: std::ops::RangeInclusive<u16> = 1..=7;
 
 /// One record. New variants must be added at the end.
@@ -75,6 +76,8 @@ enum Item {
     Grant(PublicKey, Arc<Grant>),
     /// Since version 8.
     KeyExposed,
+    /// Since version 8.
+    Attributes(SegmentId, Version, Arc<Attributes>),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -103,9 +106,10 @@ impl State {
         let Self { cluster, time, revision, next_node, floor, level, .. } = *self;
         let Self { members, down, removed, origin, segments, leases, archives, tiers, epochs, gone, answers, .. } =
             self.clone();
+        let attributes = self.attributes.clone();
         let head = Item::Head { cluster, time, revision, next_node };
         let nodes = members.len() + down.len() + removed.len() + tiers.len();
-        let names = segments.len() + leases.len() + archives.len() + epochs.len() + gone.len();
+        let names = segments.len() + leases.len() + archives.len() + attributes.len() + epochs.len() + gone.len();
         let floor = (floor != Epoch::default()).then_some(floor);
         let (kind, level) = if level > Level::FIRST { (SNAPSHOT_KIND, Some(level)) } else { (FIRST_KIND, None) };
         let Access { is_closed, cluster_key, is_key_exposed, nodes: node_keys, grants } = self.access.clone();
@@ -127,6 +131,7 @@ impl State {
             .chain(segments.into_iter().map(|(_, segment)| Item::Segment(segment)))
             .chain(leases.into_iter().map(|(id, lease)| Item::Lease(id, lease)))
             .chain(archives.into_iter().map(|(id, archive)| Item::Archive(id, archive)))
+            .chain(attributes.into_iter().map(|((id, version), file)| Item::Attributes(id, version, file)))
             .chain(tiers.into_iter().map(|(id, reach)| Item::Tier(id, reach)))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
@@ -224,6 +229,7 @@ impl Loader {
             Item::Segment(segment) => self.state.put(Arc::unwrap_or_clone(segment)),
             Item::Lease(id, lease) => drop(self.state.leases.insert(id, lease)),
             Item::Archive(id, archive) => drop(self.state.archives.insert(id, archive)),
+            Item::Attributes(id, version, file) => drop(self.state.attributes.insert((id, version), file)),
             Item::Tier(id, reach) => drop(self.state.tiers.insert(id, reach)),
             Item::Epoch(name, epoch) => drop(self.state.epochs.insert(name, epoch)),
             Item::Gone(id, until) => self.state.remember_gone(id, until),
@@ -258,6 +264,7 @@ impl Loader {
             Item::Epoch(name, _) => epochs.contains_key(name),
             Item::Gone(id, _) => gone.contains_key(id),
             Item::Archive(id, _) => archives.contains_key(id),
+            Item::Attributes(id, version, _) => self.state.attributes_of(*id, *version).is_some(),
             Item::Tier(id, _) => tiers.contains_key(id),
             Item::Answer(id, _) => self.state.answers.contains_key(id),
             Item::Head { .. } | Item::End { .. } => false,

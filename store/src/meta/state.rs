@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{Grant, NodeKeys, PublicKey};
 use crate::archive::{Archive, Reach};
+use crate::attributes::Attributes;
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
 use crate::level::Level;
@@ -79,6 +80,8 @@ pub struct State {
     pub leases: OrdMap<SegmentId, Lease>,
     /// The archive of each segment. A segment that never had a policy or an object has no entry.
     pub archives: OrdMap<SegmentId, Arc<Archive>>,
+    /// The attributes of each version that was saved from a single file.
+    pub attributes: OrdMap<(SegmentId, Version), Arc<Attributes>>,
     /// The reported access of each member that has global storage configured.
     pub tiers: OrdMap<NodeId, Reach>,
     /// The registered segments by name. Derived from `segments`.
@@ -181,6 +184,7 @@ impl State {
             self.take(segment.id);
             self.derive(&segment);
             self.forget_objects(&segment);
+            self.forget_attributes(segment.id, |version| segment.versions.contains_key(&version));
         }
         self.segments.insert(segment.id, Arc::new(segment));
     }
@@ -193,6 +197,15 @@ impl State {
             let mut archive = Archive::clone(archive);
             archive.retain(is_kept);
             self.archives.insert(segment.id, Arc::new(archive));
+        }
+    }
+
+    /// Drops the attributes of a segment's versions, except of those that `is_kept` accepts.
+    pub(super) fn forget_attributes(&mut self, id: SegmentId, is_kept: impl Fn(Version) -> bool) {
+        let known = self.attributes.range((id, Version::NONE)..=(id, Version(u64::MAX)));
+        let dropped: Vec<_> = known.map(|(key, _)| *key).filter(|(_, version)| !is_kept(*version)).collect();
+        for key in dropped {
+            self.attributes.remove(&key);
         }
     }
 

@@ -17,11 +17,10 @@ pub fn run(bytes: &[u8]) {
 fn read(bytes: &[u8]) {
     let Ok(backup) = Backup::read(&mut &bytes[..]) else { return };
     let written: Vec<u8> = backup.records().flat_map(|record| record.expect("a decoded backup encodes")).collect();
-    let access = &backup.state.access;
-    // An open cluster whose clients have no keys writes the format of 0.1.0.
-    let expected = if access.is_closed || !access.grants.is_empty() { backup.clone() } else { backup.without_keys() };
+    let expected = if backup.fits_first_level() { backup.at_first_level() } else { backup.clone() };
     assert_eq!(Backup::read(&mut &written[..]).expect("an encoded backup decodes"), expected);
     assert!(backup.key_batches().all(|batch| !batch.is_empty()));
+    assert_eq!(backup.attribute_batches().flatten().count(), backup.state.attributes.len());
     // Restoring any backup yields a `Begin` step, the segments, and an `End` step.
     let steps: Vec<RestoreStep> = backup.steps().expect("a decoded backup has a cluster id").collect();
     assert!(matches!(steps.first(), Some(RestoreStep::Begin { .. })));

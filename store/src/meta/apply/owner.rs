@@ -227,6 +227,7 @@ impl State {
             self.remember_gone(id, self.time.after(COMMIT_WINDOW));
             self.leases.remove(&id);
             self.archives.remove(&id);
+            self.forget_attributes(id, |_| false);
         }
     }
 

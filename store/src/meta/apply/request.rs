@@ -11,6 +11,7 @@ pub(super) fn of(command: &Command) -> Option<Request> {
         Command::Register { request, .. }
         | Command::Commit { request, .. }
         | Command::Save { request, .. }
+        | Command::SaveFile { request, .. }
         | Command::Claim { request, .. }
         | Command::Lease { request, .. }
         | Command::Renew { request, .. }
@@ -46,6 +47,7 @@ pub(super) fn of(command: &Command) -> Option<Request> {
         | Command::Deposited { .. }
         | Command::LoseObject { .. }
         | Command::Refile { .. }
+        | Command::Reattach { .. }
         | Command::Admit { .. }
         | Command::Raise { .. }
         | Command::As { .. }
@@ -69,8 +71,9 @@ pub(super) fn room_for(command: &Command) -> usize {
 pub(super) fn fingerprint(command: &Command) -> u64 {
     let text = match command {
         Command::Register { name, owner, kind, .. } => format!("register {name} {owner} {kind:?}"),
-        // `Commit` and `Save` hash alike: a save may be retried after its node has gained access to global storage.
-        Command::Commit { commit, .. } | Command::Save { commit, .. } => {
+        // These hash alike: a save may be retried after its node has gained access to global storage, or after an
+        // upgrade.
+        Command::Commit { commit, .. } | Command::Save { commit, .. } | Command::SaveFile { commit, .. } => {
             commit_text(commit.segment, commit.owner, commit.digest, commit.size)
         }
         // The head and the epoch are left out, because a retry uses the values that it sees then.

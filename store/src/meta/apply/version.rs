@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::attributes::Attributes;
 use crate::id::{NodeId, SegmentId};
 use crate::meta::apply::archive::Filing;
 use crate::meta::command::{Commit, Outcome, Rejection, Reply, Request};
@@ -13,7 +14,14 @@ use crate::segment::{
 use crate::time::WallTime;
 
 impl State {
-    pub(super) fn commit(&mut self, request: &Request, commit: &Commit, filing: Filing, now: WallTime) -> Reply {
+    pub(super) fn commit(
+        &mut self,
+        request: &Request,
+        commit: &Commit,
+        filing: Filing,
+        attributes: Option<&Attributes>,
+        now: WallTime,
+    ) -> Reply {
         let segment = self.segment(commit.segment)?;
         if let Some((version, record)) = segment.versions.iter().find(|(_, v)| v.request == request.id) {
             let (segment, version) = (commit.segment, *version);
@@ -59,6 +67,9 @@ impl State {
         self.retain(&mut segment);
         self.put(segment);
         self.file(commit.segment, version, filing);
+        if let Some(attributes) = attributes {
+            self.attach(commit.segment, version, attributes);
+        }
         let Commit { segment, epoch, digest, size, .. } = *commit;
         Ok(Outcome::Committed { segment, version, epoch, digest, size })
     }

@@ -32,7 +32,7 @@ fn the_snapshot_of_version_7_is_written_and_read() {
 /// Written since 0.2.0, once the cluster's level has been raised.
 #[test]
 fn the_snapshot_of_version_8_is_written_and_read() {
-    assert_written_as("snapshot-v8.bin", &with_keys());
+    assert_written_as("snapshot-v8.bin", &newest());
 }
 
 #[test]
@@ -102,13 +102,22 @@ fn the_snapshot_of_version_1_is_read() {
 
 #[test]
 fn snapshot_with_a_duplicate_record_is_rejected() {
-    let records: Vec<_> = with_keys().records().map(Result::unwrap).collect();
+    let records: Vec<_> = newest().records().map(Result::unwrap).collect();
     let (end, items) = records.split_last().unwrap();
     assert!(State::read(&mut &records.concat()[..]).is_ok());
     for again in &items[1..] {
         let twice = [&items.concat(), again, end].map(|bytes| bytes.as_slice()).concat();
         assert!(matches!(State::read(&mut &twice[..]), Err(SnapshotError::Twice)));
     }
+}
+
+/// Returns a state with every kind of record.
+fn newest() -> State {
+    let mut state = with_keys();
+    let segment = state.segments.values().find(|segment| !segment.versions.is_empty()).unwrap().clone();
+    state.attach(segment.id, segment.head, &r#"{"mode":384}"#.to_owned().try_into().unwrap());
+    assert_eq!(state.attributes.len(), 1);
+    state
 }
 
 /// Returns the sample state as a closed cluster, with every kind of key and every right.

@@ -77,7 +77,7 @@ fn backup_of_an_open_cluster_without_keys_of_clients_is_written_as_version_7() {
     let mut backup = Backup { taken: WallTime(1_700_000_000_000), state: State { access, ..closed } };
     let reply = Err(KeyRejection::NoSuchKey("web".parse().unwrap()).into());
     backup.state.remember_answer(ids::request(99), Answer { until: LogTime(60_000), fingerprint: 0, reply });
-    assert_eq!(backup.without_keys().state, fixture::state());
+    assert_eq!(backup.at_first_level().state, fixture::state());
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1-of-7.bin");
     assert!(bytes(&backup) == std::fs::read(path).unwrap(), "release 0.1.0 cannot read the backup");
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_store::access::{Grant, KeyKind, NodeKeys, PublicKey, Right, Rights, Who};
 use cairn_store::archive::{Archive, Object, ObjectReceipt, Policy, Reach};
+use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId, TierId};
 use cairn_store::level::Level;
@@ -39,7 +40,20 @@ fn commands_since_0_2_0_match_their_fixture() {
     );
     all.extend(access_commands().into_iter().map(Command::Access));
     all.push(Command::Access(AccessCommand::Close).by(Who::Operator(NodeId(1))));
+    all.extend(attribute_commands());
     assert_written_as("log-commands-0.2.0.bin", all);
+}
+
+fn attribute_commands() -> [Command; 2] {
+    let attributes: Attributes = r#"{"mode":384}"#.to_owned().try_into().unwrap();
+    let Some(Command::Save { request, commit, policy, object }) =
+        commands().into_iter().find(|command| matches!(command, Command::Save { .. }))
+    else {
+        panic!("no save")
+    };
+    let source = Source { cluster: ClusterId(Uuid::from_u128(1)), revision: 70 };
+    let versions = vec![(commit.segment, Version(7), attributes.clone())];
+    [Command::SaveFile { request, commit, policy, object, attributes }, Command::Reattach { source, versions }]
 }
 
 const NODE_KEYS: NodeKeys =
@@ -296,5 +310,7 @@ fn number(command: &Command) -> usize {
         Command::Raise { .. } => 33,
         Command::As { .. } => 34,
         Command::Access(_) => 35,
+        Command::SaveFile { .. } => 36,
+        Command::Reattach { .. } => 37,
     }
 }

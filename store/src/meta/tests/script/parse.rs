@@ -131,9 +131,10 @@ pub(super) fn command(
                 policy => policy.parse().unwrap(),
             });
             let object = words.named.remove("object").map(|text| object(text, now));
-            match (policy, object) {
-                (None, None) => Command::Commit { request, commit },
-                (policy, object) => Command::Save { request, commit, policy, object },
+            match words.named.remove("attributes").map(|text| text.to_owned().try_into().unwrap()) {
+                Some(attributes) => Command::SaveFile { request, commit, policy, object, attributes },
+                None if policy.is_none() && object.is_none() => Command::Commit { request, commit },
+                None => Command::Save { request, commit, policy, object },
             }
         }
         "reach" => {
@@ -239,6 +240,13 @@ pub(super) fn command(
             incarnation: ids::incarnation(words.id("incarnation", 'i')),
         },
         verb @ ("restore" | "readmit" | "refile" | "restored") => restore(verb, words, backup.unwrap()),
+        "reattach" => {
+            let backup = backup.unwrap();
+            Command::Reattach {
+                source: backup.source().unwrap(),
+                versions: backup.attribute_batches().flatten().collect(),
+            }
+        }
         "resume" => Command::Resume,
         "admit" => {
             let supports = Level(u16::try_from(words.number("supports", "3")).unwrap());

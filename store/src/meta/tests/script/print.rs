@@ -87,6 +87,10 @@ impl Printer {
             "time" => vec![clock(state.time)],
             "level" => vec![state.level.to_string()],
             "access" => keys::show_access(state),
+            "attributes" => {
+                let all = state.attributes.iter();
+                all.map(|((id, version), file)| format!("{} v{version} {}", short(id.0), file.as_str())).collect()
+            }
             "keys" => keys::show_grants(state),
             "origin" => match &state.origin {
                 Some(origin) => {
