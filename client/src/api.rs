@@ -7,11 +7,12 @@
 //! call starts the work or joins the work in progress, and replies within [`POLL`] with either its progress or its
 //! result. The work survives a lost connection.
 //!
-//! [`Cairn`] is frozen as of release 0.1.0. All newer requests are in [`json`] and [`access`].
+//! [`Cairn`] is frozen as of release 0.1.0. All newer requests are in [`json`], [`access`] and [`file`](mod@file).
 
 pub mod access;
 mod cluster;
 mod error;
+pub mod file;
 mod global;
 pub mod json;
 mod member;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_store::meta::{Backup, BackupError, RestoreStep};
 use tokio::time::timeout;
 
+use crate::api::file::RestoreAttributes;
 use crate::api::{Code, Error};
 use crate::blocking::blocking;
 use crate::dial::{Client, Stream, dial, unreached};
@@ -112,11 +113,20 @@ impl Client {
             let segments = if let RestoreStep::Segments { segments, .. } = &step { segments.len() } else { 0 };
             if matches!(step, RestoreStep::End { .. }) {
                 self.restore_keys(backup).await.map_err(Error::unknown)?;
+                self.restore_attributes(backup).await.map_err(Error::unknown)?;
             }
             self.restore_step(step).await.map_err(|error| if begun { error.unknown() } else { error })?;
             begun = true;
             done += u64::try_from(segments).unwrap_or(u64::MAX);
             on_progress(done);
+        }
+        Ok(())
+    }
+
+    async fn restore_attributes(&self, backup: &Backup) -> Result<(), Error> {
+        let Some(source) = backup.source() else { return Ok(()) };
+        for versions in backup.attribute_batches() {
+            self.call_new(true, &RestoreAttributes { source, versions, wait: self.wait_in_all() }).await?;
         }
         Ok(())
     }

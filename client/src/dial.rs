@@ -6,6 +6,7 @@
 
 mod connect;
 mod error;
+mod json;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,6 +26,7 @@ use crate::retry::{Failure, Retry};
 use crate::tree::Owner;
 use crate::wire::{self, Greeting, Pull, PullAnswer, Welcome};
 use error::format_millis;
+use json::JsonConnection;
 
 pub use connect::{Connect, KeyConnect, SocketConnect, Stream, connect_any, encrypt};
 pub use error::DialError;
@@ -100,6 +102,7 @@ pub type OnContact = Arc<dyn Fn(Contact<'_>) + Send + Sync>;
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
     rpc: CairnClient,
+    json: JsonConnection,
     pub(crate) endpoint: Arc<str>,
     serial: u64,
 }
@@ -267,8 +270,12 @@ impl Client {
                 Ok(stream) => {
                     let mut state = self.state();
                     state.serial += 1;
-                    let session =
-                        Session { rpc: channel(stream), endpoint: endpoint.as_str().into(), serial: state.serial };
+                    let session = Session {
+                        rpc: channel(stream),
+                        json: JsonConnection::default(),
+                        endpoint: endpoint.as_str().into(),
+                        serial: state.serial,
+                    };
                     state.first = index;
                     state.session = Some(session.clone());
                     return Ok(session);

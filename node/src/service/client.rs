@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_client::api::file::SaveDetails;
 use cairn_client::api::json::Join;
 use cairn_client::api::{
     Cairn, ClaimRequest, Claimed, ClusterStatus, Drain, Error, GlobalStatus, HEALTH_DENIED, Health, Hello,
@@ -24,7 +25,13 @@ const SEE_MEMBERS: &[Right] = &[Right::Monitor, Right::Save, Right::Load, Right:
 
 impl Service {
     /// Describes a change of a segment, and replaces its id by the one under which the cluster knows it.
-    fn change_of(&self, what: &'static str, right: &'static [Right], name: &Name, id: &mut RequestId) -> Asked {
+    pub(super) fn change_of(
+        &self,
+        what: &'static str,
+        right: &'static [Right],
+        name: &Name,
+        id: &mut RequestId,
+    ) -> Asked {
         *id = self.caller.scoped(*id);
         Asked::new(what, right).on(name).changing(Some(*id))
     }
@@ -49,7 +56,7 @@ impl Cairn for Service {
 
     async fn save(self, _: Context, mut request: SaveRequest) -> Result<Progress<Saved>, Error> {
         let asked = self.change_of("save", &[Right::Save], &request.name, &mut request.request).polled();
-        self.guard(asked, self.save_here(request)).await
+        self.guard(asked, self.save_here(request, SaveDetails::default())).await
     }
 
     async fn load(self, _: Context, mut request: LoadRequest) -> Result<Progress<Loaded>, Error> {
@@ -161,7 +168,8 @@ impl Cairn for Service {
     }
 
     async fn restore(self, _: Context, request: RestoreRequest) -> Result<(), Error> {
-        self.guard(Asked::operate("restore", "").changing(None), self.restore_step(request)).await
+        self.guard(Asked::operate("restore", "").changing(None), self.restore_by(request.step.into(), request.wait))
+            .await
     }
 
     async fn recovery(self, _: Context, wait: Duration) -> Result<Option<Recovery>, Error> {

@@ -1,9 +1,11 @@
 //! The requests added since 0.2.0, encoded as JSON documents.
 
 use cairn_client::api::access::{AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess};
+use cairn_client::api::file::{RestoreAttributes, Save, ShowAttributes};
 use cairn_client::api::json::{CairnJson, Call, FinishUpgrade, Join, ShowUpgrade};
 use cairn_client::api::{Code, Error};
 use cairn_store::access::Right;
+use cairn_store::meta::Command;
 use serde_json::Value;
 use tarpc::context::Context;
 
@@ -18,6 +20,22 @@ impl CairnJson for JsonServer {
     async fn call(self, _: Context, name: String, request: Value) -> Result<Value, Error> {
         let Self(service) = self;
         match name.as_str() {
+            Save::NAME => {
+                let Save { mut save, process, details, .. } = parse(request)?;
+                let asked = service.change_of("save", &[Right::Save], &save.name, &mut save.request).polled();
+                reply::<Save>(&service.guard(asked, service.save_in(process, save, details)).await?)
+            }
+            ShowAttributes::NAME => {
+                let request: ShowAttributes = parse(request)?;
+                let asked = Asked::new("show attributes", &[Right::Load]).on(&request.name);
+                reply::<ShowAttributes>(&service.guard(asked, service.show_attributes(request)).await?)
+            }
+            RestoreAttributes::NAME => {
+                let RestoreAttributes { source, versions, wait, .. } = parse(request)?;
+                let asked = Asked::operate("restore attributes", "").changing(None);
+                let restored = service.restore_by(Command::Reattach { source, versions }, wait);
+                reply::<RestoreAttributes>(&service.guard(asked, restored).await?)
+            }
             ShowUpgrade::NAME => {
                 let ShowUpgrade { wait, .. } = parse(request)?;
                 let asked = Asked::new("show upgrade", &[Right::Monitor]);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::api::{Adopted, Adoption, Code, Error, LEFTOVERS_MAX, Loss, Recovery, RestoreRequest};
+use cairn_client::api::{Adopted, Adoption, Code, Error, LEFTOVERS_MAX, Loss, Recovery};
 use cairn_store::id::NodeId;
 use cairn_store::meta::{Command, Rejection, State};
 use futures::StreamExt;
@@ -16,9 +16,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const CONCURRENT_REQUESTS: usize = 32;
 
 impl Service {
-    pub(super) async fn restore_step(&self, request: RestoreRequest) -> Result<(), Error> {
-        let command = Command::from(request.step).by(self.caller.who());
-        let reply = self.core.cluster.propose_and_see(command, self.deadline(request.wait)).await?;
+    /// Applies one step of a restore.
+    pub(super) async fn restore_by(&self, step: Command, wait: Duration) -> Result<(), Error> {
+        let reply = self.core.cluster.propose_and_see(step.by(self.caller.who()), self.deadline(wait)).await?;
         reply.map(drop).map_err(|rejection| refused(&rejection))
     }
 

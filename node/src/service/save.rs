@@ -20,6 +20,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::api::file::SaveDetails;
 use cairn_client::api::{self, Code, Error, Progress, SaveRequest, Saved};
 use cairn_store::crash_point;
 use cairn_store::id::{RequestId, SegmentId};
@@ -30,6 +31,7 @@ use cairn_store::plan::lag::runs_ahead;
 use cairn_store::plan::place::{Unable, Wish, place, unable};
 use cairn_store::segment::{Epoch, SIZE_MAX, Version};
 use tokio::sync::OwnedSemaphorePermit;
+use uuid::Uuid;
 
 use super::errors::{self, unexpected};
 use super::step::{Answered, in_time, propose_step, until};
@@ -43,16 +45,34 @@ use checks::{check, check_new, check_segment, check_tier};
 use transfer::{Order, Source, Transfer};
 
 impl Service {
-    pub(super) async fn save_here(&self, request: SaveRequest) -> Result<Progress<Saved>, Error> {
+    /// Saves only if this is the process for which the client spooled the file.
+    pub(super) async fn save_in(
+        &self,
+        process: Uuid,
+        request: SaveRequest,
+        details: SaveDetails,
+    ) -> Result<Progress<Saved>, Error> {
+        if process != self.core.process {
+            // The other process may have committed the save.
+            return Err(Error::unavailable("the node at this endpoint has restarted, or is another one").unknown());
+        }
+        self.save_here(request, details).await
+    }
+
+    pub(super) async fn save_here(
+        &self,
+        request: SaveRequest,
+        details: SaveDetails,
+    ) -> Result<Progress<Saved>, Error> {
         check(&request)?;
         let request = SaveRequest { wait: request.wait.min(WAIT_MAX), ..request };
-        // A retry may differ in the name of the spool file and in its time-out.
+        // A retry may differ in the name of the spool file, in its time-out and in its details.
         let asked = SaveRequest { file: String::new(), wait: Duration::ZERO, ..request.clone() };
         let (service, id) = (self.clone(), asked.request);
         let begin = |meter: Arc<Meter>| async move {
             let (Service { core, caller }, begun) = (&service, service.core.env.clock.now());
             let _job = caller.job_share()?;
-            let save = Save { core: core.clone(), caller: caller.clone(), request: request.into(), meter };
+            let save = Save { core: core.clone(), caller: caller.clone(), request: request.into(), details, meter };
             let saved = save.run().await;
             caller.audit("save", save.request.name.as_str(), Some(id), saved.as_ref().err());
             if saved.is_ok() {
@@ -73,6 +93,8 @@ struct Target {
     epoch: Epoch,
     head: Version,
     new: bool,
+    /// Number of versions to keep from this save on.
+    keep: u32,
 }
 
 /// Minimum time for which a failed save tries to free the name that it registered.
@@ -94,6 +116,7 @@ struct Save {
     core: Arc<Core>,
     caller: Arc<Caller>,
     request: Arc<SaveRequest>,
+    details: SaveDetails,
     meter: Arc<Meter>,
 }
 
@@ -145,7 +168,10 @@ impl Save {
             Some(segment) => {
                 let new = segment.head == Version::NONE && self.is_own(segment);
                 let (id, registered) = (segment.id, segment.registered.request);
-                Target { segment: id, registered, epoch: segment.epoch, head: segment.head, new }
+                // Only a commit changes the number, and this save fails if the head has moved.
+                let inherits = self.details.keep_as_before && segment.head != Version::NONE;
+                let keep = if inherits { segment.keep } else { request.keep };
+                Target { segment: id, registered, epoch: segment.epoch, head: segment.head, new, keep }
             }
             None => self.register(self.next_register(state), deadline).await?,
         };
@@ -257,7 +283,7 @@ impl Save {
         let reply = propose_step(core, self.caller.who(), &request.name, step, deadline, register).await?;
         match errors::answer(core, &request.name, reply)? {
             Outcome::Registered { segment, epoch } => {
-                Ok(Target { segment, registered: step, epoch, head: Version::NONE, new: true })
+                Ok(Target { segment, registered: step, epoch, head: Version::NONE, new: true, keep: request.keep })
             }
             other => Err(unexpected(&other)),
         }
@@ -305,7 +331,7 @@ impl Save {
             receipts: transfer.receipts(),
             wanted: request.replicas,
             ack: request.ack,
-            keep: request.keep,
+            keep: target.keep,
             labels: request.labels.clone(),
         };
         let propose = || {
@@ -363,7 +389,7 @@ impl Save {
             let is_pushed = |version| core.transfers.pushed.is_held(target.segment, version);
             // If the name was taken over, the commit reports that.
             let ours = state.segments.get(&target.segment).filter(|known| known.epoch == target.epoch);
-            if !ours.is_some_and(|known| runs_ahead(known, self.request.keep, stays, is_pushed)) {
+            if !ours.is_some_and(|known| runs_ahead(known, target.keep, stays, is_pushed)) {
                 return;
             }
             // Poll as well, because a failed push does not change the state.

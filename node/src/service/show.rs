@@ -1,8 +1,10 @@
 //! Lists and describes segments.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::api::file::{Recorded, ShowAttributes};
 use cairn_client::api::{
     Error, ListRequest, ObjectDetail, PAGE_MAX, Replica, SegmentDetail, SegmentSummary, VersionDetail,
 };
@@ -60,6 +62,24 @@ impl Service {
             revision: segment.revision,
         })
     }
+
+    /// Needs no quorum if this node knows the version, because its attributes never change.
+    pub(super) async fn show_attributes(&self, request: ShowAttributes) -> Result<Recorded, Error> {
+        match recorded(&self.core.now().state, &request) {
+            Recorded::Removed if !request.stale => {
+                Ok(recorded(&self.core.cluster.read(self.deadline(request.wait)).await?.state, &request))
+            }
+            known => Ok(known),
+        }
+    }
+}
+
+fn recorded(state: &State, request: &ShowAttributes) -> Recorded {
+    let is_meant = |segment: &&Arc<Segment>| {
+        segment.versions.get(&request.version).is_some_and(|record| record.digest == request.digest)
+    };
+    let Some(segment) = state.by_name(&request.name).filter(is_meant) else { return Recorded::Removed };
+    state.attributes_of(segment.id, request.version).cloned().map_or(Recorded::Nothing, Recorded::Attributes)
 }
 
 /// Returns the ranges of names that start with `prefix` and that a key with these `scopes` may see. Each is a prefix,

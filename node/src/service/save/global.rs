@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_client::api::{Code, Error, Saved};
 use cairn_store::archive::{Object, ObjectReceipt, Policy};
 use cairn_store::id::{NodeId, SegmentId};
+use cairn_store::level::Level;
 use cairn_store::meta::{Command, Commit, Request, State};
 use cairn_store::plan::place::{Wish, place};
 use cairn_store::segment::{Ack, Version};
@@ -73,7 +74,7 @@ impl Save {
         }
     }
 
-    /// Builds the commit command, including the object's receipt and a changed archive policy.
+    /// Builds the commit command, including the object's receipt, a changed archive policy and the file's attributes.
     pub(super) fn command(
         &self,
         request: Request,
@@ -83,9 +84,10 @@ impl Save {
     ) -> Command {
         let known: Option<Policy> = state.archive(commit.segment).and_then(|archive| archive.policy);
         let policy = self.request.archive.filter(|wanted| Some(*wanted) != known);
-        match (policy, object) {
-            (None, None) => Command::Commit { request, commit },
-            (policy, object) => Command::Save { request, commit, policy, object },
+        match self.details.attributes.clone().filter(|_| state.level >= Level::ATTRIBUTES) {
+            Some(attributes) => Command::SaveFile { request, commit, policy, object, attributes },
+            None if policy.is_none() && object.is_none() => Command::Commit { request, commit },
+            None => Command::Save { request, commit, policy, object },
         }
     }
 
