@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_store::id::{ClusterId, Incarnation, NodeId};
+use cairn_store::level::Level;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use serde::{Deserialize, Serialize};
@@ -174,4 +175,11 @@ pub struct Hello {
     pub data: String,
     /// The version of the node's program.
     pub version: String,
+}
+
+impl Hello {
+    /// Returns whether the node serves the requests in [`json`].
+    pub(crate) fn has_json_service(&self) -> bool {
+        Level::of_program(&self.version) > Level::FIRST
+    }
 }

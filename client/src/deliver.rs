@@ -5,6 +5,7 @@
 //! atomically.
 
 mod blocks;
+mod permissions;
 #[cfg(test)]
 mod tests;
 
@@ -34,8 +35,9 @@ use crate::observe::{Observer, Phase, Step};
 use crate::part::Part;
 use crate::retry::{Failure, Retry};
 use crate::spool::Spool;
-use crate::tree::{Owner, check_unmounted};
+use crate::tree::check_unmounted;
 use blocks::{Blocks, Shape, check_cancelled, write};
+pub(crate) use permissions::Permissions;
 
 /// Maximum number of blocks buffered between the network and the disk.
 const BLOCKS_WAITING_MAX: usize = 4;
@@ -187,7 +189,7 @@ pub(crate) struct Delivery {
     stale: bool,
     output: Output,
     replaced: Replaced,
-    owner: Owner,
+    permissions: Permissions,
     observer: Option<Observer>,
 }
 
@@ -234,14 +236,14 @@ impl Delivery {
             stale: loaded.stale,
             output,
             replaced,
-            owner: Owner::default(),
+            permissions: Permissions::default(),
             observer,
         })
     }
 
     /// Delivers the copy from local storage if possible, and otherwise over the data plane.
-    pub(crate) async fn run(mut self, client: &Client) -> Result<(), Undelivered> {
-        self.owner = client.file_owner();
+    pub(crate) async fn run(mut self, client: &Client, permissions: Permissions) -> Result<(), Undelivered> {
+        self.permissions = permissions;
         let stopped = StopOnDrop::default();
         let (here, stop) = (self.clone(), Arc::clone(&stopped.0));
         if blocking(move || here.deliver_local(&stop)).await?? {
@@ -274,8 +276,9 @@ impl Delivery {
                 self.unpack(&source, stop)?;
             }
             (Output::File { path, force, .. }, Some(source)) => {
-                let part = Part::create(path)?;
+                let part = self.permissions.create(path)?;
                 self.copy_to_file(source, &part, stop)?;
+                self.permissions.apply(&part, path)?;
                 part.sync()?;
                 check_cancelled(stop)?;
                 part.publish_version(*force, &self.replaced)?;
@@ -307,8 +310,9 @@ impl Delivery {
     fn unpack(&self, source: &File, stop: &AtomicBool) -> Result<(), Undelivered> {
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         std::thread::scope(|scope| {
-            let Self { output, replaced, owner, kind, range, .. } = self;
-            let writer = scope.spawn(|| write(output, replaced, *owner, *kind, &Shape::new(*range), waiting, stop));
+            let Self { output, replaced, permissions, kind, range, .. } = self;
+            let writer =
+                scope.spawn(|| write(output, replaced, permissions, *kind, &Shape::new(*range), waiting, stop));
             self.copy(source, &mut Blocks(&blocks), Path::new("-"), stop, self.observer.as_ref())?;
             // Send the end marker only after verification. If the send fails, the writer reports the cause.
             let _ = blocks.blocking_send(Vec::new());
@@ -397,8 +401,8 @@ impl Delivery {
         let (output, replaced, kind) = (self.output.clone(), self.replaced.clone(), self.kind);
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         let shape = Shape::new(self.range);
-        let (owner, shared) = (self.owner, shape.clone());
-        let writer = blocking(move || write(&output, &replaced, owner, kind, &shared, waiting, &stop));
+        let (permissions, shared) = (self.permissions.clone(), shape.clone());
+        let writer = blocking(move || write(&output, &replaced, &permissions, kind, &shared, waiting, &stop));
         let reader = async {
             let mut next = self.range.first_block();
             let mut retry = Retry::new(client.timeout(), false);

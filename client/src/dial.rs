@@ -171,7 +171,7 @@ impl Client {
         Self { contact: Some(contact), ..self }
     }
 
-    /// Sets the user and group that own the directories that this client loads.
+    /// Sets the user and group that own the files and directories that this client loads.
     #[must_use]
     pub fn loading_as(self, file_owner: Owner) -> Self {
         Self { file_owner, ..self }

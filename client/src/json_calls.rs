@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use cairn_store::level::Level;
 use tarpc::client::{Config, RpcError};
 use tokio::time::timeout;
 
@@ -100,7 +99,7 @@ async fn attempt<C: Call>(
         // A 0.1.0 node closes the connection, but so does a node that is shutting down.
         Err(error @ DialError::Greeting(WireError::Io(_))) => {
             return match hello(connect, endpoint, limit).await {
-                Some(hello) if Level::of_program(&hello.version) == Level::FIRST => Ok(Answer::Old(hello)),
+                Some(hello) if !hello.has_json_service() => Ok(Answer::Old(hello)),
                 _ => Err(failed(error)),
             };
         }

@@ -4,6 +4,7 @@
 //! [`deliver`](crate::deliver) then copies from the node's local storage if that is on this machine, and otherwise
 //! fetches over the node's data plane. If the copy fails verification during delivery, the load is repeated.
 
+mod attributes;
 mod link;
 
 use std::time::Duration;
@@ -11,12 +12,12 @@ use std::time::Duration;
 use cairn_store::id::{Incarnation, RequestId};
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
-use cairn_store::segment::Version;
+use cairn_store::segment::{Kind, Version};
 
 use crate::api::{Code, Error, LoadRequest, Loaded};
 use crate::aside::Replaced;
 use crate::blocking::blocking;
-use crate::deliver::{Delivery, Output, Undelivered, check_range};
+use crate::deliver::{Delivery, Output, Permissions, Undelivered, check_range};
 use crate::dial::{Client, shortened};
 use crate::fault::Fault;
 use crate::fetch::Range;
@@ -161,7 +162,10 @@ impl Client {
         observer: Option<&Observer>,
     ) -> Result<(), Undelivered> {
         let (request, output, replaced) = (id_at(asked, loaded.incarnation), output.clone(), replaced.clone());
-        Delivery::new(request, loaded, output, replaced, range, observer.cloned())?.run(self).await
+        let is_new_file = loaded.kind == Kind::File && matches!(output, Output::File { link: false, .. });
+        let delivery = Delivery::new(request, loaded, output, replaced, range, observer.cloned())?;
+        let file = if is_new_file { self.attributes_of(loaded).await? } else { None };
+        delivery.run(self, Permissions { owner: self.file_owner(), file }).await
     }
 
     /// Polls until the copy is in the node's local storage. With `anywhere`, any node may load it.

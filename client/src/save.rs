@@ -18,9 +18,10 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use cairn_store::archive::Policy;
+use cairn_store::attributes::Attributes;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
-use cairn_store::segment::{Ack, Epoch, Version};
+use cairn_store::segment::{Ack, Epoch, KEEP_DEFAULT, Version};
 
 use crate::api::Saved;
 use crate::dial::Client;
@@ -105,7 +106,7 @@ impl SaveOptions {
             source,
             replicas: 2,
             ack: Ack::All,
-            keep: 2,
+            keep: KEEP_DEFAULT,
             if_version: None,
             epoch: None,
             labels: BTreeMap::new(),
@@ -124,6 +125,11 @@ pub struct MoreOptions {
     pub may_degrade: bool,
     /// The entries to save if the source is a directory.
     pub selection: Selection,
+    /// Keep as many versions as before. [`SaveOptions::keep`] then applies only to a new name, or if the node runs
+    /// release 0.1.0.
+    pub keep_as_before: bool,
+    /// The attributes to save with a single file. By default, a [`Source::File`] has its own, and other sources none.
+    pub attributes: Option<Attributes>,
 }
 
 impl Client {
@@ -148,7 +154,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn save(&self, options: SaveOptions) -> Result<Saved, Fault> {
-        let mut job = Job::open(options, Selection::default()).await?;
+        let mut job = Job::open(options, MoreOptions::default()).await?;
         let outcome = job.run(self).await;
         for warning in job.take_warnings() {
             tracing::warn!("{warning}");

@@ -7,7 +7,7 @@
 //! - `walk`: walks a directory through directory descriptors. `selection`: the entries that it visits.
 //! - `attributes`: reads and restores the mode, owner and extended attributes of one file. It uses `accounts` (users
 //!   and groups), `owner` (those that the caller chooses), `extended` and `acl`.
-//! - `appendix`: the extended attributes in a stream.
+//! - `appendix`: the extended attributes in a stream. `document`: the attributes of a version that is a single file.
 //! - `extent`: the data extents of a sparse file.
 //! - `mounts`: detects mount points in a directory. `remove`: removes a tree.
 //! - `fingerprint`: detects whether a loaded directory was modified.
@@ -26,6 +26,7 @@ mod acl;
 mod appendix;
 mod attributes;
 mod changes;
+mod document;
 mod entry;
 mod extended;
 mod extent;
@@ -43,6 +44,7 @@ mod warnings;
 
 pub use accounts::{Account, Accounts};
 pub use attributes::{Attributes, Restorer};
+pub use document::describe_file;
 pub use extended::Extended;
 pub(crate) use fingerprint::Fingerprint;
 pub use fingerprint::is_as_loaded;

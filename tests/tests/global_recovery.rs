@@ -2,6 +2,7 @@
 //! metadata backup. Also runs the runbook in `docs/global-storage.md` verbatim.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use cairn_tests::store::{self, Tiered};
@@ -62,6 +63,7 @@ fn lose_a_cluster() -> LostCluster {
 
     let file = |name: &str, size: u64, seed: u64| files::random(&kept, name, size, seed);
     let (first, second) = (file("state-1", 300_000, 1), file("state-2", 3 * files::BLOCK + 7, 2));
+    fs::set_permissions(&first, fs::Permissions::from_mode(0o600)).unwrap();
     let always = ["--archive", "always", "--keep", "3", "--label", "app=pg"];
     save(&cluster, "n1", "app/state", &first, &always);
     cluster.cairn("n1", ["pin", "app/state", "--version", "1"]).expect(0);
@@ -97,6 +99,7 @@ fn assert_restored(cluster: &Cluster, lost: &LostCluster) {
         let mut command = cluster.command("n3", ["load", *name, "--version", &version, "--force", "--out"]);
         let report = Run::of(command.arg(&out)).expect(0).json();
         files::same(&out, expected);
+        assert_eq!(out.metadata().unwrap().permissions(), expected.metadata().unwrap().permissions(), "{name}");
         assert_eq!((&report["epoch"], &report["owner"]), (&json!(SECOND_GENERATION), &Value::Null), "{report}");
     }
     let folder = cluster.scratch().join("tree-out");

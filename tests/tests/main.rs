@@ -67,6 +67,7 @@ mod rolling;
 mod s3;
 mod s3_deviations;
 mod seaweed;
+mod single_files;
 mod soak;
 mod spool;
 mod sqlite;

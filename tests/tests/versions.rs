@@ -292,3 +292,18 @@ fn pinned_version_is_kept_until_it_is_unpinned() {
     saved(&files[0]);
     assert_eq!(versions(&cluster, "n2", "pinned"), [5]);
 }
+
+#[test]
+fn keep_stays_with_the_name_until_a_save_sets_it_again() {
+    let cluster = CLUSTER.get();
+    let file = small(&cluster, "history");
+    let save_times = |times, more: &[&str]| {
+        (0..times).for_each(|_| drop(save(&cluster, "n1", "history", &file, more).expect(0)));
+        versions(&cluster, "n1", "history")
+    };
+    assert_eq!(save_times(3, &[]), [2, 3]);
+    assert_eq!(save_times(1, &["--keep", "4"]), [2, 3, 4]);
+    assert_eq!(save_times(2, &[]), [3, 4, 5, 6]);
+    assert_eq!(save_times(1, &["--keep", "2"]), [6, 7]);
+    assert_eq!(save_times(1, &[]), [7, 8]);
+}

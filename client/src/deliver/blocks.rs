@@ -10,7 +10,7 @@ use cairn_store::disk::{Allocation, Holes, SequentialFile};
 use cairn_store::segment::Kind;
 use tokio::sync::mpsc;
 
-use super::Output;
+use super::{Output, Permissions};
 use crate::aside::Replaced;
 use crate::fault::{Fault, FileFault};
 use crate::fetch::Range;
@@ -60,7 +60,7 @@ impl Shape {
 pub(super) fn write(
     output: &Output,
     replaced: &Replaced,
-    owner: tree::Owner,
+    permissions: &Permissions,
     kind: Kind,
     shape: &Shape,
     mut blocks: mpsc::Receiver<Vec<u8>>,
@@ -71,18 +71,19 @@ pub(super) fn write(
             let part = PartFolder::create(path)?;
             let mut incoming = Incoming { blocks, block: Vec::new(), at: 0, whole: false };
             let folder = part.open()?;
-            tree::unpack_as(&mut incoming, &folder, path, owner)?;
+            tree::unpack_as(&mut incoming, &folder, path, permissions.owner)?;
             // The tar stream may end with more zero padding than the unpacker read.
             io::copy(&mut incoming, &mut io::sink()).map_err(|error| FileFault::new("read", path, &error))?;
             check_cancelled(stop)?;
             part.publish(&folder, *force, replaced)?;
         }
         Output::File { path, force, .. } => {
-            let part = Part::create(path)?;
+            let part = permissions.create(path)?;
             let Some(first) = blocks.blocking_recv() else { return Ok(()) };
             let mut file = shape.open(&part)?;
             if drain(std::iter::once(first).chain(received(blocks)), &mut file, part.path())? {
                 file.finish().map_err(|error| part.failed(&error))?;
+                permissions.apply(&part, path)?;
                 part.sync()?;
                 check_cancelled(stop)?;
                 part.publish_version(*force, replaced)?;

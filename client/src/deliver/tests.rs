@@ -50,7 +50,7 @@ fn delivery(dir: &Path, bytes: &[u8]) -> Delivery {
         stale: false,
         output: Output::stream(io::sink()),
         replaced: Replaced::default(),
-        owner: Owner::default(),
+        permissions: Permissions::default(),
         observer: None,
     }
 }
@@ -126,7 +126,7 @@ fn remote_delivery_that_is_cancelled_after_its_last_block_publishes_nothing() {
         blocks.try_send(Vec::new()).unwrap();
         let stop = AtomicBool::new(true);
         assert_cancelled(false, |output| {
-            write(&output, &Replaced::default(), Owner::default(), kind, &shape, waiting, &stop)
+            write(&output, &Replaced::default(), &Permissions::default(), kind, &shape, waiting, &stop)
         });
     }
 }

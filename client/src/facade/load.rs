@@ -57,7 +57,7 @@ impl LoadOptions {
         Self { stale: true, ..self }
     }
 
-    /// Gives a loaded directory and its entries to `owner`: `USER`, `USER:GROUP` or `:GROUP`, with names or numbers.
+    /// Gives a loaded file, or a directory and its entries, to `owner`: `USER`, `USER:GROUP` or `:GROUP`, with names or numbers.
     /// By default, root restores the saved users and groups, and any other user owns the files itself.
     pub fn file_owner(self, owner: impl Into<String>) -> Self {
         Self { file_owner: Some(owner.into()), ..self }

@@ -141,7 +141,8 @@ impl SaveOptions {
         Self { ack: Some(ack), ..self }
     }
 
-    /// Sets the number of versions to keep, from 1 to 1024.
+    /// Sets the number of versions to keep from now on, from 1 to 1024. The default is as many as before, and 2 for a
+    /// new name.
     pub fn keep(self, versions: u32) -> Self {
         Self { keep: Some(versions), ..self }
     }
@@ -205,6 +206,8 @@ impl SaveOptions {
         Ok(save::MoreOptions {
             may_degrade: self.replicas.is_none() && self.ack.is_none(),
             selection: Selection { exclude, dereference: self.dereference },
+            keep_as_before: self.keep.is_none(),
+            attributes: None,
         })
     }
 

@@ -26,7 +26,7 @@ pub struct Degraded {
     pub under_replicated: bool,
     /// The nodes that were down. Empty if no copies are missing, or if the result is that of an earlier save.
     pub down: Vec<NodeName>,
-    /// Warnings about a saved directory, such as links that lead out of it.
+    /// Warnings about the content, such as links that lead out of a directory.
     pub warnings: Vec<String>,
 }
 
@@ -54,11 +54,12 @@ impl Client {
 
     /// Works like [`Client::save`], with the options that were added later. Returns warnings instead of logging them.
     pub async fn save_with(&self, options: SaveOptions, more: MoreOptions) -> Result<Degraded, Fault> {
-        let mut job = Job::open(options, more.selection).await?;
+        let may_degrade = more.may_degrade;
+        let mut job = Job::open(options, more).await?;
         let mut outcome = job.run(self).await;
         let mut degraded = None;
         if let Err(Fault::Request(refusal)) = &outcome
-            && more.may_degrade
+            && may_degrade
             && refusal.outcome == Outcome::None
         {
             let need = if refusal.code == Code::Durability { job.needed() } else { 0 };

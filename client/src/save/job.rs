@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_store::attributes::Attributes;
 use cairn_store::id::Incarnation;
 use cairn_store::segment::{Ack, Kind};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::supply::Supply;
-use super::{SaveOptions, Source};
+use super::{MoreOptions, SaveOptions, Source};
+use crate::api::file::{Save, SaveDetails};
 use crate::api::{Code, Error, Hello, Outcome, SaveRequest, Saved};
 use crate::blocking::{StopOnDrop, blocking};
 use crate::dial::{Client, Session};
@@ -23,11 +25,12 @@ use crate::poll::{Stop, follow};
 use crate::retry::{Failure, Retry};
 use crate::source::SourceFile;
 use crate::spool::{Spool, Spooled, elsewhere};
-use crate::tree::Selection;
+use crate::tree::describe_file;
 
 /// A save in progress: its request and the current location of its content.
 pub(super) struct Job {
     request: SaveRequest,
+    details: SaveDetails,
     /// A read-once source that has not been spooled yet.
     supply: Option<Supply>,
     file: Option<Arc<SourceFile>>,
@@ -49,19 +52,25 @@ pub(super) struct Job {
     /// The error for the first spool that could not be read. It may belong to the local node.
     unreadable: Option<Fault>,
     observer: Option<Observer>,
-    /// Warnings from packing a tree.
+    /// Warnings about the content.
     warnings: Vec<String>,
 }
 
 impl Job {
-    pub(super) async fn open(options: SaveOptions, selection: Selection) -> Result<Self, Fault> {
+    pub(super) async fn open(options: SaveOptions, more: MoreOptions) -> Result<Self, Fault> {
+        let MoreOptions { selection, keep_as_before, mut attributes, .. } = more;
+        let mut warnings = Vec::new();
         let (mut supply, mut file, mut missing, mut take, mut given) = (None, None, None, false, None);
         match options.source {
             Source::File { path, take: wanted } => {
                 take = wanted;
-                let (opened, there) = blocking(move || (SourceFile::open(&path), is_there(&path))).await?;
+                let (opened, there) = blocking(move || (open_file(&path), is_there(&path))).await?;
                 match opened {
-                    Ok(opened) => file = Some(Arc::new(opened)),
+                    Ok((opened, own, lost)) => {
+                        file = Some(Arc::new(opened));
+                        attributes.get_or_insert(own);
+                        warnings = lost;
+                    }
                     Err(fault) if options.repeats && !there => missing = Some(fault),
                     Err(fault) => return Err(fault),
                 }
@@ -91,6 +100,7 @@ impl Job {
         };
         Ok(Self {
             request,
+            details: SaveDetails { keep_as_before, attributes },
             supply,
             file,
             missing,
@@ -103,7 +113,7 @@ impl Job {
             skipped: BTreeSet::new(),
             unreadable: None,
             observer: options.observer,
-            warnings: Vec::new(),
+            warnings,
         })
     }
 
@@ -197,6 +207,11 @@ impl Job {
                 observer(Step { phase: Phase::Sending, done, total });
             }
         };
+        if self.details != SaveDetails::default() && hello.has_json_service() {
+            let save = Save { save: request, process: hello.process, details: self.details.clone() };
+            let ask = |_, context| client.send_json(&session, context, &save);
+            return follow(client, &session, retry, observe, ask).await;
+        }
         follow(client, &session, retry, observe, |rpc, context| {
             let request = request.clone();
             async move { rpc.save(context, request).await }
@@ -367,6 +382,14 @@ impl Job {
     }
 }
 
+/// Opens a file to save. Also returns its attributes, and a warning about those that are left out.
+fn open_file(path: &Path) -> Result<(SourceFile, Attributes, Vec<String>), Fault> {
+    let file = SourceFile::open(path)?;
+    let mut warnings = Vec::new();
+    let attributes = describe_file(file.file(), path, &mut warnings)?;
+    Ok((file, attributes, warnings))
+}
+
 /// Returns whether `path` exists, even if it cannot be opened.
 fn is_there(path: &Path) -> bool {
     !std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -389,7 +412,7 @@ mod tests {
             [(spool.writer().unwrap().commit(), Kind::File), (spool.writer().unwrap().commit_tree(), Kind::Tree)]
         {
             let options = SaveOptions::new("jobs/one".parse().unwrap(), Source::Spooled(spooled));
-            assert_eq!(Job::open(options, Selection::default()).await.unwrap().request.kind, kind);
+            assert_eq!(Job::open(options, MoreOptions::default()).await.unwrap().request.kind, kind);
         }
     }
 }

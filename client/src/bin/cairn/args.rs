@@ -308,10 +308,10 @@ pub(crate) struct LoadArgs {
     /// there and has not changed since.
     #[arg(long, requires = "out")]
     pub(crate) force: bool,
-    /// Make PATH a read-only hard link to the node's copy. Not for directories.
+    /// Make PATH a read-only hard link to the node's copy, with that copy's mode and owner. Not for directories.
     #[arg(long, requires = "out", conflicts_with = "range")]
     pub(crate) link: bool,
-    /// Give an unpacked directory and its entries to this user and group. Default: the saved ones if run as root.
+    /// Give the loaded files to this user and group. Default: the saved ones if run as root.
     #[arg(long, value_name = "USER[:GROUP]", requires = "out", conflicts_with = "link")]
     pub(crate) owner: Option<Owner>,
 }

@@ -38,7 +38,12 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         observer: progress.observer(),
         ..SaveOptions::new(args.name, source)
     };
-    let more = MoreOptions { may_degrade: !args.copies.is_typed, selection: args.selection.into() };
+    let more = MoreOptions {
+        may_degrade: !args.copies.is_typed,
+        selection: args.selection.into(),
+        keep_as_before: args.copies.keep_as_before,
+        attributes: None,
+    };
     let Degraded { saved, under_replicated, down, warnings, .. } = client.save_with(options, more).await?;
     drop(progress);
     for warning in warnings {

@@ -39,7 +39,7 @@ pub(crate) struct RunArgs {
     pub(crate) copies: CopiesArgs,
     #[command(flatten)]
     pub(crate) selection: SelectionArgs,
-    /// Give a loaded or new state directory to this user and group. Default: the saved ones if run as root.
+    /// Give a loaded state, or a new state directory, to this user and group. Default: the saved ones if run as root.
     #[arg(long, value_name = "USER[:GROUP]")]
     pub(crate) owner: Option<Owner>,
     /// Time the command gets to exit before it is killed, when the agent is stopped or cannot renew its lease in
@@ -88,7 +88,7 @@ pub(crate) struct FollowArgs {
     /// Replace an existing PATH.
     #[arg(long, requires = "out")]
     pub(crate) force: bool,
-    /// Give an unpacked directory and its entries to this user and group. Default: the saved ones if run as root.
+    /// Give the loaded files to this user and group. Default: the saved ones if run as root.
     #[arg(long, value_name = "USER[:GROUP]", requires = "out")]
     pub(crate) owner: Option<Owner>,
 }

@@ -13,9 +13,10 @@ use std::time::Duration;
 use cairn_client::agent::{Event, Look, Print, Unsaved, Writer};
 use cairn_client::api::{Code, Error, SegmentDetail};
 use cairn_client::fault::{Fault, FileFault};
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::save::{Degraded, MoreOptions, SaveOptions, Source};
 use cairn_client::writers::Writers;
 use cairn_store::archive::Policy;
+use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Ack, Epoch, Kind, Version};
 use tokio::sync::Mutex;
@@ -39,6 +40,8 @@ pub(super) struct Terms {
     /// Whether fewer copies are enough while a node is down. True unless `--ack` or `--replicas` was given.
     pub(super) degradable: bool,
     pub(super) keep: u32,
+    /// Whether `keep` applies only to a new name.
+    pub(super) keep_as_before: bool,
     /// Policy for uploads to global storage.
     pub(super) archive: Option<Policy>,
     pub(super) hooks: Hooks,
@@ -46,17 +49,19 @@ pub(super) struct Terms {
 
 impl Terms {
     pub(super) fn new(every: Option<Duration>, copies: &CopiesArgs, hooks: Hooks) -> Self {
-        let CopiesArgs { replicas, ack, keep, archive, .. } = *copies;
-        Self { every, replicas, ack: ack.into(), degradable: !copies.is_typed, keep, archive, hooks }
+        let CopiesArgs { replicas, ack, keep, keep_as_before, archive, .. } = *copies;
+        Self { every, replicas, ack: ack.into(), degradable: !copies.is_typed, keep, keep_as_before, archive, hooks }
     }
 }
 
 /// The newest version, as far as the agent knows.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Newest {
     version: Option<Version>,
     digest: Option<Digest>,
     size: Option<u64>,
+    /// The attributes of a single file, if this agent saved the version.
+    attributes: Option<Attributes>,
 }
 
 /// Performs the agent's saves and tracks the newest version.
@@ -70,7 +75,7 @@ pub(super) struct Saver {
 impl Saver {
     /// Records the newest version, and its digest if known.
     pub(super) async fn begin(&self, version: Option<Version>, digest: Option<Digest>) {
-        *self.newest.lock().await = Newest { version, digest, size: None };
+        *self.newest.lock().await = Newest { version, digest, ..Newest::default() };
     }
 
     /// Records the version that the command starts from, unless it or a newer one is already known.
@@ -126,7 +131,7 @@ impl Saver {
                 let version = newest.version.unwrap_or_default();
                 return Ok(Event::Saved { version, new: None, under_replicated: false });
             }
-            let Staged { spooled, size, kind, .. } = staged;
+            let Staged { spooled, size, kind, attributes, .. } = staged;
             let terms = &agent.job.terms;
             let options = SaveOptions {
                 replicas: terms.replicas,
@@ -137,17 +142,19 @@ impl Saver {
                 if_version: Some(newest.version.unwrap_or(Version::NONE)),
                 ..SaveOptions::new(agent.job.name.clone(), Source::Spooled(spooled))
             };
+            let more = MoreOptions {
+                may_degrade: terms.degradable && ack.is_none(),
+                keep_as_before: terms.keep_as_before,
+                attributes: attributes.clone(),
+                ..MoreOptions::default()
+            };
             // The save may commit even if its reply is lost, so the cached digest is no longer reliable.
             newest.digest = None;
-            let saved = if terms.degradable && ack.is_none() {
-                agent.client.save_degraded(options).await.map(|done| (done.saved, done.under_replicated))
-            } else {
-                agent.client.save(options).await.map(|saved| (saved, false))
-            };
-            match saved {
-                Ok((saved, under_replicated)) => {
+            match agent.client.save_with(options, more).await {
+                Ok(Degraded { saved, under_replicated, .. }) => {
                     let version = saved.version;
-                    *newest = Newest { version: Some(version), digest: Some(saved.digest), size: Some(size) };
+                    *newest =
+                        Newest { version: Some(version), digest: Some(saved.digest), size: Some(size), attributes };
                     return Ok(Event::Saved { version, new: Some(size), under_replicated });
                 }
                 Err(Fault::Request(error)) if matches!(error.code, Code::Conflict | Code::NotFound) => {
@@ -195,13 +202,16 @@ impl Newest {
             return Err(Unsaved::Failed(Error::new(Code::Conflict, message).hint(hint).into()));
         }
         let changed = summary.head != self.version;
-        *self = Self { version: summary.head, digest: summary.digest, size: summary.size };
+        *self = Self { version: summary.head, digest: summary.digest, size: summary.size, attributes: None };
         Ok(changed)
     }
 }
 
 /// Returns whether `staged` is identical to the newest version, so that no save is needed.
 async fn is_version(staged: &Staged, newest: &Newest) -> bool {
+    if newest.attributes.is_some() && newest.attributes != staged.attributes {
+        return false;
+    }
     let Some(digest) = newest.digest.filter(|_| newest.size.is_none_or(|size| size == staged.size)) else {
         return false;
     };
@@ -218,7 +228,7 @@ async fn is_version(staged: &Staged, newest: &Newest) -> bool {
 async fn take(agent: &Agent, look: Look, live: bool) -> Result<Staged, Fault> {
     let (spool, selection) = (&agent.home.spool, agent.state.selection());
     if live && let Some(snapshot) = agent.job.terms.hooks.snapshot(agent).await? {
-        return stage::stage(spool, snapshot.path(), selection).await;
+        return stage::stage(spool, snapshot.path(), selection).await?.with_attributes_of(agent.state.path()).await;
     }
     let staged = stage::stage(spool, agent.state.path(), selection).await?;
     let now = agent.state.look().await;

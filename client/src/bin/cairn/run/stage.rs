@@ -18,8 +18,9 @@ use cairn_client::database::{self, Databases, is_database};
 use cairn_client::fault::{Fault, FileFault};
 use cairn_client::source::SourceFile;
 use cairn_client::spool::{Spool, SpoolFile, Spooled};
-use cairn_client::tree::{Selection, pack_with, walk_selected};
+use cairn_client::tree::{Selection, describe_file, pack_with, walk_selected};
 use cairn_client::writers::{self, Writers};
+use cairn_store::attributes::Attributes;
 use cairn_store::segment::Kind;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -39,8 +40,25 @@ pub(super) struct Staged {
     /// Whether the copy contains only database snapshots, which are consistent even after the application has
     /// crashed.
     pub(super) only_databases: bool,
-    /// Warnings about the entries of a directory.
+    /// The attributes of a single file.
+    pub(super) attributes: Option<Attributes>,
+    /// Warnings about what is not saved.
     pub(super) warnings: Vec<String>,
+}
+
+impl Staged {
+    /// Gives the copy of a single file the attributes of the file at `path`, if there is one. A snapshot command
+    /// creates its output with another mode and owner than the application needs.
+    pub(super) async fn with_attributes_of(mut self, path: &Path) -> Result<Self, Fault> {
+        let path = path.to_owned();
+        let replaced = spawn_blocking(move || {
+            if let (Kind::File, Ok(original)) = (self.kind, SourceFile::open(&path)) {
+                self.attributes = Some(describe_file(original.file(), &path, &mut self.warnings)?);
+            }
+            Ok(self)
+        });
+        replaced.await.unwrap_or_else(|error| Err(FileFault::other(format!("cannot read the state: {error}")).into()))
+    }
 }
 
 /// Copies the state at `path` into the spool. Dropping the future removes the copy and kills any helper process.
@@ -107,29 +125,17 @@ impl Stager {
 
     fn file(&self, path: &Path) -> Result<Staged, Fault> {
         let source = SourceFile::open(path)?;
-        if let Some(snapshot) = self.snapshot(path, source.file())? {
-            let (size, writers) = (size_of(&snapshot)?, Writers::Absent);
-            let spooled = snapshot.commit();
-            return Ok(Staged {
-                spooled,
-                size,
-                kind: Kind::File,
-                writers,
-                only_databases: true,
-                warnings: Vec::new(),
-            });
-        }
-        let before = writers::of(source.file());
-        let spooled = self.spool.copy(&source, &mut |_| self.check_cancelled())?;
-        let writers = before.max(writers::of(source.file()));
-        Ok(Staged {
-            spooled,
-            size: source.size(),
-            kind: Kind::File,
-            writers,
-            only_databases: false,
-            warnings: Vec::new(),
-        })
+        let mut warnings = Vec::new();
+        let attributes = Some(describe_file(source.file(), path, &mut warnings)?);
+        let (size, spooled, writers, only_databases) = match self.snapshot(path, source.file())? {
+            Some(snapshot) => (size_of(&snapshot)?, snapshot.commit(), Writers::Absent, true),
+            None => {
+                let before = writers::of(source.file());
+                let spooled = self.spool.copy(&source, &mut |_| self.check_cancelled())?;
+                (source.size(), spooled, before.max(writers::of(source.file())), false)
+            }
+        };
+        Ok(Staged { spooled, size, kind: Kind::File, writers, only_databases, attributes, warnings })
     }
 
     fn folder(&self, path: &Path) -> Result<Staged, Fault> {
@@ -150,7 +156,15 @@ impl Stager {
         let warnings = pack_with(path, &self.selection, target.file(), target.path(), report, &mut snapshot)?;
         let (size, writers) = (size_of(&target)?, before.max(examine_dir(path, &self.selection).0));
         let only_databases = databases > 0 && others == 0;
-        Ok(Staged { spooled: target.commit_tree(), size, kind: Kind::Tree, writers, only_databases, warnings })
+        Ok(Staged {
+            spooled: target.commit_tree(),
+            size,
+            kind: Kind::Tree,
+            writers,
+            only_databases,
+            attributes: None,
+            warnings,
+        })
     }
 
     /// Takes a snapshot, if the file is a database.

@@ -1,0 +1,39 @@
+//! The mode, owner and extended attributes that a load gives to its output.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use crate::fault::FileFault;
+use crate::part::Part;
+use crate::tree::{Attributes, Owner, Restorer};
+
+/// The attributes of an output.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Permissions {
+    /// The user and group that the caller chose.
+    pub(crate) owner: Owner,
+    /// The saved attributes of a single file. Without them, the file gets this process's defaults.
+    pub(crate) file: Option<Attributes>,
+}
+
+impl Permissions {
+    /// Creates the part for a single file. Other users cannot open it before it has its saved mode.
+    pub(super) fn create(&self, path: &Path) -> Result<Part, FileFault> {
+        if self.file.is_some() { Part::private(path) } else { Part::create(path) }
+    }
+
+    /// Applies the attributes to the complete part of the file at `path`.
+    pub(super) fn apply(&self, part: &Part, path: &Path) -> Result<(), FileFault> {
+        let file = part.file()?;
+        let failed = |error| FileFault::new("set the attributes of", path, &error);
+        let attributes = match &self.file {
+            Some(saved) => saved.clone(),
+            None if self.owner == Owner::default() => return Ok(()),
+            None => Attributes { mode: file.metadata().map_err(failed)?.mode(), ..Attributes::private() },
+        };
+        let mut restorer = Restorer::new(self.owner);
+        restorer.apply(file, path, &attributes).map_err(failed)?;
+        restorer.warnings().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(())
+    }
+}
