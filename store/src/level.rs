@@ -3,7 +3,7 @@
 //! | level | since | new |
 //! |---|---|---|
 //! | 2 | 0.1.0 | all of that release |
-//! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files |
+//! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers without holes |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
