@@ -37,7 +37,7 @@ fn fill_image(home: &Path) -> PathBuf {
     fs::create_dir_all(state.join("inner")).unwrap();
     fs::write(state.join("inner/notes"), "mine").unwrap();
     symlink("inner/notes", state.join("link")).unwrap();
-    fs::set_permissions(state.join("inner"), fs::Permissions::from_mode(0o550)).unwrap();
+    fs::set_permissions(state.join("inner"), fs::Permissions::from_mode(0o750)).unwrap();
     state
 }
 
@@ -61,7 +61,7 @@ fn assert_replaced(namespace: &Namespace, state: &Path) {
     assert_eq!(files::names(&namespace.path(state)), ["new"]);
     assert_eq!(fs::read_to_string(kept.join("link")).unwrap(), "mine");
     assert!(kept.join("link").is_symlink());
-    assert_eq!(fs::metadata(kept.join("inner")).unwrap().mode() & 0o777, 0o550);
+    assert_eq!(fs::metadata(kept.join("inner")).unwrap().mode() & 0o777, 0o750);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn version_that_was_loaded_into_the_image_is_not_kept() {
 }
 
 #[test]
-fn files_of_another_user_are_copied_and_a_foreign_directory_stays_untouched() {
+fn files_of_another_user_are_copied_and_an_unwritable_directory_stays_untouched() {
     let cluster = CLUSTER.get();
     let home = prepare(&cluster, "foreign");
     let image = fill_image(&home);
@@ -114,12 +114,15 @@ fn files_of_another_user_are_copied_and_a_foreign_directory_stays_untouched() {
     Run::of(&mut namespace.enter(&unprivileged(&state))).expect(0);
     assert_replaced(&namespace, &state);
 
-    chown(image.join("inner"), Some(4711), None).unwrap();
-    let (namespace, state) = container(&home).unwrap();
-    let error = Run::of(&mut namespace.enter(&unprivileged(&state))).expect(1).error();
-    assert!(error["message"].as_str().unwrap().contains("Permission denied"), "{error}");
-    assert_eq!(fs::read_to_string(namespace.path(&state.join("link"))).unwrap(), "mine");
-    assert_eq!(files::names(&namespace.path(&home.join("root"))), ["state"]);
+    for (owner, mode) in [(0, 0o550), (4711, 0o755)] {
+        chown(image.join("inner"), Some(owner), None).unwrap();
+        fs::set_permissions(image.join("inner"), fs::Permissions::from_mode(mode)).unwrap();
+        let (namespace, state) = container(&home).unwrap();
+        let error = Run::of(&mut namespace.enter(&unprivileged(&state))).expect(1).error();
+        assert!(error["message"].as_str().unwrap().contains("Permission denied"), "{error}");
+        assert_eq!(fs::read_to_string(namespace.path(&state.join("link"))).unwrap(), "mine");
+        assert_eq!(files::names(&namespace.path(&home.join("root"))), ["state"]);
+    }
 }
 
 #[test]

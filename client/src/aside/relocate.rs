@@ -44,8 +44,9 @@ pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
 fn rebuild(from: &Path, to: &Path, depth: u32) -> io::Result<()> {
     let about = fs::symlink_metadata(from)?;
     for entry in fs::read_dir(from)? {
-        // Fail now, while the original is complete, if it cannot be removed later.
-        if about.uid() != geteuid().as_raw() {
+        // Fail now, while the original is complete, if it cannot be removed later. The removal makes a user's own
+        // directories writable, but not those of root, who may lack capabilities in a container.
+        if about.uid() != geteuid().as_raw() || geteuid().is_root() {
             accessat(CWD, from, Access::WRITE_OK, AtFlags::EACCESS)?;
         }
         let entry = entry?;
