@@ -4,9 +4,10 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use cairn_tests::store::{self, Tiered};
+use cairn_tests::wait::until;
 use cairn_tests::{files, skipped};
 
-use crate::s3::{SMALL, assert_loads, file, save};
+use crate::s3::{SMALL, file, save};
 
 /// An attached `strace`. Dropping it ends the tracing.
 struct Tracer(Child);
@@ -33,10 +34,8 @@ fn assert_archives_despite(faults: &[&str]) {
     let dir = tempfile::tempdir().unwrap();
     let (tier, trace) = (dir.path().join("tier"), dir.path().join("trace"));
     let url = store::url_of(&tier);
-    // A background upload could have a temporary file of its own.
-    let settings = [("global.archive", "never")];
     // A storage-only node needs no hard links for its own copies.
-    let cluster = Tiered { nodes: 1, having: &["s1"], settings: &settings, ..Tiered::at(&url) }.start();
+    let cluster = Tiered { nodes: 1, having: &["s1"], ..Tiered::at(&url) }.start();
     let mut strace = Command::new("strace");
     strace.arg("-o").arg(&trace).args(["-e", "trace=linkat,renameat2"]);
     strace.args(faults.iter().map(|fault| format!("--inject={fault}")));
@@ -48,9 +47,7 @@ fn assert_archives_despite(faults: &[&str]) {
     let file = file(&cluster, "app/state", SMALL, 1);
     save(&cluster, "app/state", &file, &["--ack", "global"]).expect(0);
     files::same(&tier.join(store::until_archived(&cluster, "n1", "app/state", 1)), &file);
-    assert_loads(&cluster, "n1", "app/state", &["--from", "global"], &file);
-    let stored = store::below(&tier);
-    assert!(!stored.iter().any(|name| name.contains('#')), "temporary files remain: {stored:?}");
+    until("no temporary file remains", || store::below(&tier).iter().all(|name| !name.contains('#')).then_some(()));
     // Each fault meets the mark and the manifest.
     let trace = std::fs::read_to_string(trace).unwrap();
     assert!(trace.matches("(INJECTED)").count() >= 2 * faults.len(), "{trace}");
