@@ -6,14 +6,14 @@ use std::os::unix::net::UnixListener;
 
 use super::*;
 
-/// A directory `root` to pack, next to a directory `other`.
+/// A directory `tree` to pack, next to a directory `other`.
 struct Source(tempfile::TempDir);
 
 impl Source {
     /// Creates the entries: `a/` is a directory, `a -> b` a link, and any other a file of ten bytes.
     fn new(entries: &[&str]) -> Self {
         let source = Self(tempfile::tempdir().unwrap());
-        for name in ["root", "other"] {
+        for name in ["tree", "other"] {
             fs::create_dir(source.0.path().join(name)).unwrap();
         }
         for entry in entries {
@@ -27,7 +27,7 @@ impl Source {
     }
 
     fn at(&self, path: &str) -> PathBuf {
-        self.0.path().join("root").join(path)
+        self.0.path().join("tree").join(path)
     }
 
     fn append(&self, path: &str) {
@@ -85,7 +85,7 @@ fn entry_that_changes_is_named() {
     let assert_named = |named: &str, change: &dyn Fn(&Source)| {
         let source = Source::new(&["a/", "a/file", "a.b", "z"]);
         let message = source.copy(&Selection::default(), || change(&source)).err().unwrap();
-        assert!(message.ends_with(&format!("root/{named} changed while it was read")), "{message}");
+        assert!(message.ends_with(&format!("tree/{named} changed while it was read")), "{message}");
     };
     assert_named("a/file", &overwrite);
     assert_named("a/file", &|source| {
@@ -117,7 +117,7 @@ fn appended_bytes_are_left_out_with_a_warning() {
 #[test]
 fn links_that_lead_out_are_named() {
     let inside = ["a/", "a/in -> ../a/../file", "file", "self -> .", "unknown -> a/missing"];
-    let outside = ["a/up -> ../../other", "absolute -> /", "back -> ../root/file", "through -> self/../other"];
+    let outside = ["a/up -> ../../other", "absolute -> /", "back -> ../tree/file", "through -> self/../other"];
     let (_, warnings) = Source::new(&[&inside[..], &outside].concat()).copy(&Selection::default(), || ()).unwrap();
     assert!(warnings.contains(r#": "a/up", "absolute", "back", "through"; use --dereference"#), "{warnings}");
     assert_eq!(Source::new(&inside).copy(&Selection::default(), || ()).unwrap().1, "");
@@ -152,12 +152,12 @@ fn only_links_that_lead_out_are_followed() {
 #[test]
 fn link_that_cannot_be_followed_is_named_and_can_be_excluded() {
     let cases: [(&[&str], &str); 4] = [
-        (&["link -> ../missing"], "root/link is a link that cannot be followed"),
-        (&["link -> ../root/link"], "root/link is a link that cannot be followed"),
-        (&["link -> .."], "root/link is a link to a directory that contains it"),
+        (&["link -> ../missing"], "tree/link is a link that cannot be followed"),
+        (&["link -> ../tree/link"], "tree/link is a link that cannot be followed"),
+        (&["link -> .."], "tree/link is a link to a directory that contains it"),
         (
             &["link -> ../other", "../other/again -> ../other"],
-            "root/link/again is a link to a directory that contains it",
+            "tree/link/again is a link to a directory that contains it",
         ),
     ];
     for (entries, expected) in cases {
