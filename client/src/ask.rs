@@ -188,7 +188,7 @@ impl Client {
         let request = JoinRequest { incarnation, profile, wait };
         let joined =
             self.send(true, request, |rpc, context, request| async move { rpc.join(context, request).await });
-        Ok(Admitted::new(joined.await?, None))
+        Ok(Admitted::open(joined.await?))
     }
 
     /// Starts or stops draining a node.

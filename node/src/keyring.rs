@@ -32,6 +32,8 @@ pub struct Keyring {
     pub is_closed: bool,
     /// The newest cluster key that this node can use. A node that has just joined does not have its secret yet.
     pub pin: Option<PublicKey>,
+    /// A revision of the replicated state at which `pin` was the cluster's key. An earlier state may have an older key.
+    pub pin_revision: u64,
     /// The secrets of the cluster's keys, oldest first.
     pub cluster: Vec<Secret>,
     /// The key with which nodes may join the cluster that this node is about to create.
@@ -52,7 +54,7 @@ pub enum Purpose {
 impl Keyring {
     /// Creates the keyring of a node in an open cluster.
     pub fn new(seed: Secret) -> Self {
-        Self { seed, is_closed: false, pin: None, cluster: Vec::new(), invitation: None }
+        Self { seed, is_closed: false, pin: None, pin_revision: 0, cluster: Vec::new(), invitation: None }
     }
 
     /// Reads the keyring. Returns `None` if the node has none.

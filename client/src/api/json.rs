@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairn_store::access::{NodeKeys, PublicKey};
 use cairn_store::id::Incarnation;
 use cairn_store::level::Level;
+use cairn_store::meta::State;
 use cairn_store::node::{NodeName, Profile};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -114,12 +115,21 @@ pub struct Admitted {
     /// open.
     #[serde(default)]
     pub cluster_key: Option<PublicKey>,
+    /// A revision of the replicated state at which that key was the newest.
+    #[serde(default)]
+    pub revision: u64,
 }
 
 impl Admitted {
-    /// Creates the reply. `cluster_key` is `None` if the cluster is open.
-    pub fn new(joined: Joined, cluster_key: Option<PublicKey>) -> Self {
-        Self { joined, cluster_key }
+    /// Creates the reply of an open cluster.
+    pub fn open(joined: Joined) -> Self {
+        Self { joined, cluster_key: None, revision: 0 }
+    }
+
+    /// Creates the reply of a cluster with this state.
+    pub fn new(joined: Joined, state: &State) -> Self {
+        let cluster_key = state.access.cluster_key.filter(|_| state.access.is_closed);
+        Self { joined, cluster_key, revision: state.revision }
     }
 }
 

@@ -40,8 +40,8 @@ pub enum Pass {
     Member(NodeId),
     /// A member of an open cluster that has proved nothing.
     Unproven,
-    /// An unknown member that proved the cluster's key at this time.
-    Provisional(NodeId, Duration),
+    /// An unknown member that proved this key of the cluster at this time.
+    Provisional(NodeId, PublicKey, Duration),
 }
 
 /// The result of [`Door::judge`].
@@ -122,8 +122,8 @@ impl<'a> Door<'a> {
             |code| Refusal { code, message: "this node cannot check the key until it reaches a quorum".into() };
         match (speaker, proof) {
             (Speaker::Node(node), _) if is_current => Err(stranger(format!("node {node} is not a member"))),
-            (Speaker::Node(node), Proof::Key(key)) if self.is_cluster_key(key) => {
-                Ok(Pass::Provisional(node, self.now))
+            (Speaker::Node(node), Proof::Key(key)) if self.is_newest_key(key) => {
+                Ok(Pass::Provisional(node, key, self.now))
             }
             (Speaker::Node(_), _) => Err(behind(RefusalCode::Other)),
             (_, Proof::Key(key)) if !self.state.access.is_closed => Ok(Pass::Client(Who::Key(key))),
@@ -142,10 +142,19 @@ impl<'a> Door<'a> {
                 !self.state.removed.contains_key(&node)
                     || self.view.membership.membership().get_node(&node.0).is_some()
             }
-            Pass::Provisional(node, since) => {
-                !self.state.removed.contains_key(&node) && self.now.saturating_sub(since) < PROVISIONAL_MAX
+            Pass::Provisional(node, key, since) => {
+                !self.state.removed.contains_key(&node)
+                    && self.is_newest_key(key)
+                    && self.now.saturating_sub(since) < PROVISIONAL_MAX
             }
         }
+    }
+
+    /// Whether no later key of the cluster is known. A node that replays the log passes through all former keys, and a
+    /// node that has applied a new key may not have fetched its secret yet.
+    fn is_newest_key(&self, key: PublicKey) -> bool {
+        let is_replaying = self.state.revision < self.keys.ring.pin_revision;
+        self.state.access.cluster_key.filter(|_| !is_replaying).or(self.keys.ring.pin) == Some(key)
     }
 
     fn is_cluster_key(&self, key: PublicKey) -> bool {
@@ -187,12 +196,14 @@ mod tests {
     const ME: NodeId = NodeId(1);
     const PEER: NodeId = NodeId(2);
     const CLUSTER_KEY: PublicKey = PublicKey([7; 32]);
+    const PIN_REVISION: u64 = 50;
     const PEER_KEYS: NodeKeys =
         NodeKeys { member: PublicKey([2; 32]), operator: PublicKey([3; 32]), application: PublicKey([4; 32]) };
 
     fn keys(is_closed: bool) -> Keys {
         let mut ring = Keyring::new(Secret([1; 32]));
         (ring.is_closed, ring.pin) = (is_closed, Some(CLUSTER_KEY));
+        ring.pin_revision = PIN_REVISION;
         Keys::new(ring, Incarnation(Uuid::nil())).unwrap()
     }
 
@@ -237,6 +248,24 @@ mod tests {
         let pass = judge(Speaker::Node(PEER), CLUSTER_KEY, false).unwrap();
         assert!(door(&empty, 59).is_valid(pass));
         assert!(!door(&empty, 60).is_valid(pass) && !door(&removed, 1).is_valid(pass));
+    }
+
+    #[test]
+    fn replaced_cluster_key_admits_no_member() {
+        let (keys, former, next) = (keys(true), PublicKey([6; 32]), PublicKey([8; 32]));
+        let at = |revision, key| {
+            let mut view = View::default();
+            (view.state.revision, view.state.access.cluster_key) = (revision, Some(key));
+            view
+        };
+        let (replaying, rotated) = (at(PIN_REVISION - 1, former), at(PIN_REVISION + 1, next));
+        let door = |view| Door::new(ME, &keys, view, Duration::ZERO);
+        let judge = |view, key| door(view).judge_unknown(Speaker::Node(PEER), Proof::Key(key), false);
+        let admitted = |view| [former, CLUSTER_KEY, next].map(|key| judge(view, key).is_ok());
+        assert_eq!(admitted(&replaying), [false, true, false]);
+        assert_eq!(admitted(&rotated), [false, false, true]);
+        let pass = judge(&replaying, CLUSTER_KEY).unwrap();
+        assert!(door(&replaying).is_valid(pass) && !door(&rotated).is_valid(pass));
     }
 
     #[test]

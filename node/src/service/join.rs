@@ -38,9 +38,7 @@ impl Service {
         };
         match reply {
             Ok(Outcome::Joined { node, cluster }) => {
-                let links = &self.core.cluster.links;
-                let cluster_key = links.keys.now().ring.pin.or(self.core.now().state.access.cluster_key);
-                Ok(Admitted::new(Joined { id: node, cluster }, cluster_key.filter(|_| links.is_closed())))
+                Ok(Admitted::new(Joined { id: node, cluster }, &self.core.now().state))
             }
             Ok(other) => Err(unexpected(&other)),
             // The first node is still creating the cluster.

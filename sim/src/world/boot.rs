@@ -116,7 +116,7 @@ async fn join(client: &Client, machine: &Machine, keys: NodeKeys) -> Result<Admi
             async move { rpc.join(context, request).await }
         })
         .await
-        .map(|joined| Admitted::new(joined, None))
+        .map(Admitted::open)
 }
 
 /// Creates or joins a cluster, and returns the node's identity and keyring.
@@ -131,8 +131,8 @@ async fn first_identity(machine: &Machine, spec: &Spec, seeds: &[String]) -> any
     let mut ring = machine.first_keyring(false);
     for _ in 0..JOINS_MAX {
         match join(&client, machine, ring.node_keys(incarnation)).await {
-            Ok(Admitted { joined, cluster_key, .. }) => {
-                (ring.is_closed, ring.pin) = (cluster_key.is_some(), cluster_key);
+            Ok(Admitted { joined, cluster_key, revision, .. }) => {
+                (ring.is_closed, ring.pin, ring.pin_revision) = (cluster_key.is_some(), cluster_key, revision);
                 let identity = Identity { cluster: joined.cluster, node: joined.id, incarnation, founder: false };
                 return Ok((identity, ring));
             }

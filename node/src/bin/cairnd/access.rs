@@ -1,5 +1,6 @@
 //! The keys with which a node creates or joins a cluster.
 
+use cairn_client::api::json::Admitted;
 use cairn_client::backup::read_backup;
 use cairn_client::dial::KeyConnect;
 use cairn_client::key::local::OPERATOR_FILE;
@@ -7,7 +8,6 @@ use cairn_client::key::{self, Key, KeyError, Secret};
 use cairn_client::tls::KeyPair;
 use cairn_node::config::Config;
 use cairn_node::keyring::Keyring;
-use cairn_store::access::PublicKey;
 use cairn_store::disk::Disk;
 use cairn_store::id::Incarnation;
 
@@ -66,7 +66,7 @@ pub(crate) fn found(
     let mut ring = Keyring::new(Secret::generate()?);
     if disk.has_former()? {
         ring = Keyring::read(disk)?.unwrap_or(ring);
-        ring.invitation = None;
+        (ring.invitation, ring.pin_revision) = (None, 0);
         // The keyring may have been lost, or the node stopped before it had recorded the close.
         let metadata = || left_behind(&config.dir).and_then(|path| read_backup(&path).ok());
         ring.is_closed = ring.is_closed || metadata().is_some_and(|backup| backup.state.access.is_closed);
@@ -96,15 +96,16 @@ pub(crate) fn prepare_join(disk: &Disk) -> Result<Keyring, Failure> {
     Ok(ring)
 }
 
-/// Stores the result of a join. `cluster_key` is `None` if the cluster is open.
+/// Stores the result of a join.
 pub(crate) fn finish_join(
     config: &Config,
     disk: &Disk,
     mut ring: Keyring,
     incarnation: Incarnation,
-    cluster_key: Option<PublicKey>,
+    admitted: &Admitted,
 ) -> Result<(), Failure> {
-    (ring.is_closed, ring.pin) = (cluster_key.is_some(), cluster_key);
+    ring.is_closed = admitted.cluster_key.is_some();
+    (ring.pin, ring.pin_revision) = (admitted.cluster_key, admitted.revision);
     (ring.cluster, ring.invitation) = (Vec::new(), None);
     store(config, disk, &ring, incarnation)
 }

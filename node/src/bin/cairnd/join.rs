@@ -229,7 +229,7 @@ pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) ->
             return Err(error.into());
         }
     };
-    access::finish_join(config, &prepared.folder.disk, ring, incarnation, admitted.cluster_key)?;
+    access::finish_join(config, &prepared.folder.disk, ring, incarnation, &admitted)?;
     let joined = admitted.joined;
     let identity = Identity { cluster: joined.cluster, node: joined.id, incarnation, founder: false };
     // An earlier attempt may have joined with another role.
