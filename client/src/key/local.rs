@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -35,6 +35,8 @@ pub const APPLICATION_FILE: &str = "application.key";
 const FILES: [&str; 2] = [OPERATOR_FILE, APPLICATION_FILE];
 /// The runtime directory of a system service. Only root can create it.
 const SYSTEM_DIR: &str = "/run/cairn";
+/// The file in a runtime directory that a node locks while it changes the links.
+const LOCK_FILE: &str = "lock";
 /// Mode of a runtime directory: anyone can follow a link, but only the owner can list or change them.
 const DIR_MODE: u32 = 0o711;
 
@@ -129,9 +131,10 @@ impl RuntimeDir {
 
     /// Keeps the other nodes of this user out of the directory until the file is dropped.
     fn lock(&self) -> io::Result<File> {
-        let dir = File::open(&self.path)?;
-        dir.lock()?;
-        Ok(dir)
+        // Any user who may read the directory could lock that, and block the node.
+        let file = File::options().append(true).create(true).mode(0o600).open(self.path.join(LOCK_FILE))?;
+        file.lock()?;
+        Ok(file)
     }
 
     fn link(&self, address: &str, file: &str) -> Option<PathBuf> {
@@ -245,7 +248,8 @@ mod tests {
         drop(data);
         assert_eq!((read("h1:7420"), read("h2:7420")), (Some(operator), None), "only a key that was read is kept");
         dir.prune(SystemTime::now() + ABANDONED_AFTER).unwrap();
-        assert_eq!((read("h1:7420"), fs::read_dir(run.path()).unwrap().count()), (None, 0));
+        let left: Vec<_> = fs::read_dir(run.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!((read("h1:7420"), left), (None, vec![LOCK_FILE.into()]));
     }
 
     #[test]
