@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, OFlags, flock};
+use rustix::fs::{Dir, DirEntry, FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use uuid::Uuid;
@@ -54,6 +54,7 @@ impl Folder {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 opened => opened?,
             };
+            check_is_new(&opened, &_lock.file)?;
             let folder = Self { path, opened, _lock };
             if hold_as(&folder.opened, FlockOperation::NonBlockingLockShared)? {
                 return Ok(folder);
@@ -69,6 +70,17 @@ impl Folder {
     pub(crate) fn opened(&self) -> &File {
         &self.opened
     }
+}
+
+/// Fails unless the directory is empty and has the owner of the file that was `created` beside it. A user who may write
+/// to the parent can put another directory in its place before it is opened, which root would then give away.
+fn check_is_new(folder: &File, created: &File) -> io::Result<()> {
+    let is_dot = |entry: &DirEntry| [c".", c".."].contains(&entry.file_name());
+    let is_empty = Dir::read_from(folder)?.all(|entry| entry.as_ref().is_ok_and(is_dot));
+    if is_empty && folder.metadata()?.uid() == created.metadata()?.uid() {
+        return Ok(());
+    }
+    Err(io::Error::other("another process has replaced the temporary directory"))
 }
 
 impl Drop for Folder {
@@ -171,7 +183,8 @@ fn is_part(name: &OsStr) -> bool {
     id.is_some_and(|id| id.len() == ID_CHARS && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-fn open(path: &Path) -> io::Result<File> {
+/// Opens for reading, without following a link or waiting for the writer of a pipe.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY).bits()).unwrap_or(0);
     File::options().read(true).custom_flags(flags).open(path)
 }
@@ -196,4 +209,17 @@ fn remove_left(path: &Path) -> io::Result<()> {
         }
     }
     remove(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_with_content_is_not_taken_for_the_new_one() {
+        let (dir, created) = (tempfile::tempdir().unwrap(), tempfile::tempfile().unwrap());
+        assert!(check_is_new(&open(dir.path()).unwrap(), &created).is_ok());
+        fs::write(dir.path().join("secret"), "").unwrap();
+        assert!(check_is_new(&open(dir.path()).unwrap(), &created).is_err());
+    }
 }

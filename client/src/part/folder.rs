@@ -89,7 +89,7 @@ impl PartFolder {
             let relative = OsStr::from_bytes(found.path);
             let new = self.path().join(relative);
             Ok(match found.kind() {
-                FileType::RegularFile => digest(found.open()?)? == digest(File::open(new)?)?,
+                FileType::RegularFile => digest(found.open()?)? == digest(temporary::open(&new)?)?,
                 FileType::Symlink => fs::read_link(self.target.join(relative))? == fs::read_link(new)?,
                 _ => true,
             })
