@@ -8,6 +8,7 @@ use cairn_tests::agent::{Agent, words};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, Shared, skipped};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
+use rustix::io::Errno;
 use rustix::process::{Signal, geteuid};
 
 static CLUSTER: Shared = Shared::new(3, 0);
@@ -107,6 +108,14 @@ fn extended_attributes_and_the_acl_are_restored() {
         let length = getxattr(&out, *name, &mut found).unwrap();
         assert_eq!(&found[..length], value, "{name}");
     }
+
+    // A file without a list does not get the default list of its directory.
+    let shared = cluster.scratch().join("marked-shared");
+    fs::create_dir(&shared).unwrap();
+    setxattr(&shared, "system.posix_acl_default", &attributes[1].1, XattrFlags::empty()).unwrap();
+    save(&cluster, "marked", &file(&cluster, "marked", 0o640), &[]);
+    Run::of(cluster.command("n2", ["load", "marked", "--out"]).arg(shared.join("file"))).expect(0);
+    assert_eq!(getxattr(shared.join("file"), attributes[1].0, &mut [0; 256]), Err(Errno::NODATA));
 }
 
 #[test]

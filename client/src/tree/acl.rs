@@ -52,9 +52,17 @@ impl Acl {
         self.0.iter().filter_map(|entry| Some((entry.class()?, entry.id)))
     }
 
-    /// Returns the permissions of the file's group, as three bits.
-    pub(super) fn group_permissions(&self) -> u32 {
-        self.0.iter().find(|entry| entry.tag == OWNING_GROUP).map_or(0, |entry| u32::from(entry.permissions) & 0o7)
+    /// Returns the mode bits that would give somebody more than the list does, if the list were not set.
+    pub(super) fn denied_bits(&self) -> u32 {
+        let denied = |entry: &Entry| 0o7 & !u32::from(entry.permissions);
+        let bits = self.0.iter().map(|entry| match entry.tag {
+            // With a list, the mode's group bits are the limit for all entries, not the group's permissions.
+            OWNING_GROUP => denied(entry) << 3,
+            NAMED_USER => denied(entry) << 3 | denied(entry),
+            NAMED_GROUP => denied(entry),
+            _ => 0,
+        });
+        bits.fold(0, |all, bits| all | bits)
     }
 
     /// Returns the value of the attribute, with other numbers for the named users and groups. Entries that get the
@@ -80,5 +88,20 @@ impl Acl {
             value.extend(entry.id.to_le_bytes());
         }
         value
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mode_without_its_list_gives_nobody_more() {
+        let denied = |entries: &[(u16, u16)]| {
+            Acl(entries.iter().map(|&(tag, permissions)| Entry { tag, id: 7, permissions }).collect()).denied_bits()
+        };
+        assert_eq!(denied(&[(OWNING_GROUP, 4), (NAMED_USER, 7)]), 0o030);
+        assert_eq!(denied(&[(OWNING_GROUP, 7), (NAMED_USER, 0)]), 0o077);
+        assert_eq!(denied(&[(OWNING_GROUP, 7), (NAMED_GROUP, 4)]), 0o003);
     }
 }

@@ -10,7 +10,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, Stat, Uid, XattrFlags, chownat, fchmod, fchown, fsetxattr, fstat, statat,
+    AtFlags, FileType, Gid, Mode, Stat, Uid, XattrFlags, chownat, fchmod, fchown, fremovexattr, fsetxattr, fstat,
+    statat,
 };
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -66,6 +67,7 @@ pub struct Restorer {
     accounts: Accounts,
     lost_owners: Loss,
     lost_extended: Loss,
+    lost_group_bits: Loss,
 }
 
 impl Restorer {
@@ -77,6 +79,7 @@ impl Restorer {
             accounts: Accounts::default(),
             lost_owners: Loss::default(),
             lost_extended: Loss::default(),
+            lost_group_bits: Loss::default(),
         }
     }
 
@@ -85,6 +88,10 @@ impl Restorer {
     pub fn apply(&mut self, file: impl AsFd, path: &Path, saved: &Attributes) -> io::Result<()> {
         let file = file.as_fd();
         let stat = fstat(file)?;
+        for inherited in [acl::ACCESS, acl::DEFAULT] {
+            // The mode would give the users in an inherited list access. Usually there is no list to remove.
+            let _ = fremovexattr(file, inherited);
+        }
         self.set_permissions(file, path, saved.mode & preserved_bits(&stat), &saved.extended)?;
         self.set_owner(&stat, path, saved, |user, group| fchown(file, user, group))
     }
@@ -126,7 +133,8 @@ impl Restorer {
     /// Returns a message for each kind of attribute that could not be restored.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let owners = self.lost_owners.describe("the owner");
-        owners.into_iter().chain(self.lost_extended.describe("the extended attributes or ACLs"))
+        let extended = self.lost_extended.describe("the extended attributes or ACLs");
+        [owners, extended, self.lost_group_bits.describe("the set-group-id bit")].into_iter().flatten()
     }
 
     fn set_permissions(
@@ -150,10 +158,16 @@ impl Restorer {
             fchmod(file, Mode::RWXU)?;
             extended.of_users().try_for_each(|(name, value)| set(name, value))?;
         }
-        // With a list, the mode's group bits are the limit for all its entries. Until the list is set, and if that
-        // fails, they must not give the file's group more than it had.
-        let denied = extended.acl(acl::ACCESS).map_or(0, |list| (0o7 & !list.group_permissions()) << 3);
-        fchmod(file, Mode::from_raw_mode(mode & !denied))?;
+        // Until the list is set, and if that fails, the mode must give nobody more than the list did.
+        let mode = Mode::from_raw_mode(mode & !extended.acl(acl::ACCESS).map_or(0, |list| list.denied_bits()));
+        match fchmod(file, mode) {
+            // systemd's `RestrictSUIDSGID=` forbids this bit.
+            Err(Errno::PERM) if mode.contains(Mode::SGID) => {
+                fchmod(file, mode - Mode::SGID)?;
+                self.lost_group_bits.add(path, Errno::PERM.into());
+            }
+            changed => changed?,
+        }
         for name in [acl::DEFAULT, acl::ACCESS] {
             if let Some(value) = extended.local_acl(name, &mut self.accounts) {
                 set(name, &value)?;
