@@ -15,7 +15,7 @@ use crate::durable::sync_tree;
 use crate::fault::Cause;
 use crate::files::{rename_new, sync_folder_of};
 use crate::temporary::Folder;
-use crate::tree::remove;
+use crate::tree::{Fingerprint, remove};
 
 /// Maximum nesting depth of directories.
 const DEPTH_MAX: u32 = 256;
@@ -30,9 +30,13 @@ pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::CrossesDevices && fs::symlink_metadata(from)?.is_dir() => {}
         renamed => return renamed,
     }
+    let before = Fingerprint::of(from)?;
     let copy = Folder::create(to)?;
     rebuild(from, copy.path(), DEPTH_MAX)?;
     sync_tree(copy.path(), copy.opened())?;
+    if Fingerprint::of(from)? != before {
+        return Err(io::Error::other("it cannot be renamed, and changed while it was copied"));
+    }
     rename_new(copy.path(), to)?;
     sync_folder_of(to).map_err(|fault| io::Error::other(fault.message))?;
     remove(from).map_err(|error| {
