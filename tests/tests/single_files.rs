@@ -119,16 +119,21 @@ fn extended_attributes_and_the_acl_are_restored() {
 }
 
 #[test]
-fn agent_saves_a_change_of_the_mode_alone() {
+fn change_of_the_mode_alone_reaches_the_standby() {
     let cluster = CLUSTER.get();
     let state = file(&cluster, "tightened", 0o664);
     let script = "trap 'exit 0' TERM; while sleep 0.05; do :; done";
     let flags = ["--every", "200ms", "--lease", "1m"];
     let mut agent = Agent::start(cluster.command("n1", words("tightened", &state, &flags, script)));
     agent.until("saved");
-    assert_eq!(mode_of(&load(&cluster, "tightened", &[])), 0o664);
+    let copy = cluster.scratch().join("tightened-standby");
+    let mut standby = Agent::start(cluster.command("n2", words("tightened", &copy, &["--standby"], script)));
+    standby.until("applied");
+    assert_eq!(mode_of(&copy), 0o664);
     fs::set_permissions(&state, Permissions::from_mode(0o600)).unwrap();
-    until("the new mode is saved", || (mode_of(&load(&cluster, "tightened", &[])) == 0o600).then_some(()));
-    agent.signal(Signal::TERM);
-    agent.end().expect(0);
+    until("the standby has the new mode", || (mode_of(&copy) == 0o600).then_some(()));
+    for agent in [standby, agent] {
+        agent.signal(Signal::TERM);
+        agent.end().expect(0);
+    }
 }

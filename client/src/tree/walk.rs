@@ -46,7 +46,8 @@ impl Found<'_> {
         self.is_followed
     }
 
-    pub(crate) fn kind(&self) -> FileType {
+    /// Returns the entry's type. For a followed link, that is the type of its target.
+    pub fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.stat.st_mode)
     }
 

@@ -92,6 +92,9 @@ async fn receive(agent: &Agent, standby: &mut Standby, to_path: bool) -> Result<
     let mut applied = known.applied;
     if known.head.is_some() {
         let (here, print) = classify(agent, Some(&known), Some(&seen)).await;
+        // A new version of a file may differ only in its attributes, which the digest does not cover.
+        let is_older_file = known.kind == Kind::File && applied.is_some() && applied != known.head;
+        let here = if here == Here::Newest && is_older_file { Here::Copy } else { here };
         applied = if here == Here::Newest { known.head } else { None };
         if applied != known.applied {
             standby.set_applied(applied);

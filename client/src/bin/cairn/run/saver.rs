@@ -235,9 +235,8 @@ async fn take(agent: &Agent, look: Look, live: bool) -> Result<Staged, Fault> {
     let opened = staged.writers == Writers::Present && look.writer != Writer::Open;
     // A file that was replaced by a rename is consistent, whether the old or the new one was copied.
     let written = now.is_some_and(|now| now.file == look.print.file && now.content != look.print.content);
-    // Packing has checked that the files of a directory at most grew. That is enough if no writer had one open.
-    let is_closed = staged.kind == Kind::Tree && staged.writers == Writers::Absent && look.writer == Writer::None;
-    if !staged.only_databases && (opened || written && !is_closed) {
+    // Packing accepts a file that grew, but the files after it may then refer to bytes that were left out.
+    if !staged.only_databases && (opened || written) {
         let path = agent.state.path();
         let path = if written { stage::last_changed(path, selection).await } else { path.to_owned() };
         let message = format!("{} changed while it was saved", path.display());

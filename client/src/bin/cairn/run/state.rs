@@ -162,15 +162,10 @@ impl StatePath {
 
     /// Makes the state durable at the path.
     pub(super) async fn sync(&self) -> Result<(), FileFault> {
-        let path = self.path.clone();
+        let (path, selection) = (self.path.clone(), self.selection.clone());
         let content = move || {
-            let file = fs::File::open(&path)?;
-            if file.metadata()?.is_dir() {
-                return sync_tree(&path, &file);
-            }
-            file.sync_all()?;
-            // A log that no longer exists has been merged into the database.
-            sidecars(&path).iter().filter_map(|path| fs::File::open(path).ok()).try_for_each(|file| file.sync_all())
+            let followed = if path.is_dir() { selected::followed(&path, &selection)? } else { Vec::new() };
+            followed.iter().chain([&path]).try_for_each(|path| sync_content(path))
         };
         let path = self.path.clone();
         let synced = tokio::task::spawn_blocking(move || {
@@ -270,6 +265,17 @@ impl StatePath {
         })?;
         sync_folder_of(&path)
     }
+}
+
+/// Makes a file or a directory tree durable.
+fn sync_content(path: &Path) -> io::Result<()> {
+    let file = fs::File::open(path)?;
+    if file.metadata()?.is_dir() {
+        return sync_tree(path, &file);
+    }
+    file.sync_all()?;
+    // A log that no longer exists has been merged into the database.
+    sidecars(path).iter().filter_map(|path| fs::File::open(path).ok()).try_for_each(|file| file.sync_all())
 }
 
 /// Computes a fingerprint from the sizes, timestamps and inodes of everything under `root`.

@@ -5,11 +5,13 @@ use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use cairn_client::agent::Print;
+use cairn_client::database;
 use cairn_client::tree::{Selection, walk_selected};
+use rustix::fs::FileType;
 
 use super::{ENTRIES_MAX, TICK, add, is_index, number, sidecars};
 
@@ -21,6 +23,11 @@ pub(super) fn print(root: &Path, selection: &Selection, file: u64) -> io::Result
         let path = root.join(found.relative());
         if !is_index(&path) {
             scan.add(&path);
+        }
+        if found.kind() == FileType::RegularFile {
+            // A database's commits are saved even if its log is excluded.
+            let [journal, log, _index] = database::sidecars(&path);
+            [journal, log].iter().for_each(|sidecar| scan.add(sidecar));
         }
         if let Some(Ok(target)) = found.is_followed().then(|| fs::canonicalize(&path)) {
             scan.add(&target);
@@ -34,6 +41,20 @@ pub(super) fn print(root: &Path, selection: &Selection, file: u64) -> io::Result
     }
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Ok(Print { file, content: number(&scan.hasher), sure: scan.newest.saturating_add(TICK) < now })
+}
+
+/// Returns the targets of the links that are followed.
+pub(super) fn followed(root: &Path, selection: &Selection) -> io::Result<Vec<PathBuf>> {
+    let mut targets = Vec::new();
+    if selection.dereference {
+        walk_selected(root, selection, &mut |found| {
+            if found.is_followed() {
+                targets.push(fs::canonicalize(root.join(found.relative())));
+            }
+            ControlFlow::Continue(())
+        })?;
+    }
+    targets.into_iter().collect()
 }
 
 #[derive(Default)]
@@ -75,10 +96,11 @@ mod tests {
         fs::create_dir_all(root.join("logs")).unwrap();
         fs::write(&outside, "one").unwrap();
         symlink(&outside, root.join("link")).unwrap();
-        let exclude = ["*.pid", "logs/"].map(|text| text.parse().unwrap()).into();
+        let exclude = ["*.pid", "logs/", "*-wal"].map(|text| text.parse().unwrap()).into();
         let selection = Selection { exclude, dereference: true };
         let content = || print(&root, &selection, 0).unwrap().content;
         let first = content();
+        assert_eq!(followed(&root, &selection).unwrap(), [outside.canonicalize().unwrap()]);
         fs::write(root.join("app.pid"), "7").unwrap();
         fs::write(root.join("logs/today"), "started").unwrap();
         assert_eq!(content(), first);
@@ -87,5 +109,9 @@ mod tests {
         assert_ne!(second, first);
         fs::create_dir(root.join("empty")).unwrap();
         assert_ne!(content(), second);
+        fs::write(root.join("db"), "").unwrap();
+        let third = content();
+        fs::write(root.join("db-wal"), "commit").unwrap();
+        assert_ne!(content(), third);
     }
 }
