@@ -62,7 +62,8 @@ where
             // The deadline cut the last poll short. The real cause is that the work has stalled.
             return Err(Failure::unanswered(no_progress()).into());
         }
-        match answer? {
+        // An earlier poll has started the work, even if this one was not sent.
+        match answer.map_err(|failure| Failure { sent: failure.sent || joined && !failure.answered, ..failure })? {
             Progress::Done(result) => return Ok(result),
             Progress::Running { done, total, steps } => {
                 observe(done, total);

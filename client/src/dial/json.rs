@@ -40,6 +40,10 @@ impl Client {
                 again.await.map_err(|_| RpcError::Shutdown)?
             }
         };
+        if reply.as_ref().is_err_and(|error| error.retryable) {
+            // The endpoint may have several addresses, and this connection may lead to another node than the first.
+            *session.json.0.lock().await = None;
+        }
         Ok(reply.and_then(|reply| decode::<C>(&session.endpoint, reply)))
     }
 
