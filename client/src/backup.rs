@@ -17,7 +17,7 @@ use crate::files::taken;
 use crate::part::Part;
 use crate::poll::Stop;
 use crate::retry::{Failure, Retry};
-use crate::wire::{self, AskBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
+use crate::wire::{self, AskBackup, AskWholeBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
 
 /// Time that a node is given to scan global storage. It reads a few hundred manifests per second.
 const SALVAGE_MAX: Duration = Duration::from_secs(1800);
@@ -76,7 +76,12 @@ impl Client {
         })?;
         let wait = self.wait();
         let asked = async {
-            wire::send(&mut stream, &AskBackup { wait, of }).await?;
+            let ask = AskBackup { wait, of };
+            if hello.has_json_service() {
+                wire::send(&mut stream, &AskWholeBackup(ask)).await?;
+            } else {
+                wire::send(&mut stream, &ask).await?;
+            }
             wire::receive::<BackupAnswer>(&mut stream).await
         };
         // For a backup of global storage, the node scans it before it replies.

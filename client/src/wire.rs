@@ -84,6 +84,15 @@ impl<B: Body> Frame for B {
     const NUMBER: u16 = B::KIND as u16;
 }
 
+/// An [`AskBackup`] from a client that can read the formats of all levels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AskWholeBackup(pub AskBackup);
+
+impl Frame for AskWholeBackup {
+    // The numbers 16 to 20 are in `sparse`.
+    const NUMBER: u16 = 21;
+}
+
 macro_rules! bodies {
     ($($body:ident),*) => { $(impl Body for $body { const KIND: Kind = Kind::$body; })* };
 }

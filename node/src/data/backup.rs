@@ -3,6 +3,7 @@
 use cairn_client::api::{Code, Error, WAIT_MAX};
 use cairn_client::wire::{AskBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
 use cairn_store::access::{Names, Right};
+use cairn_store::level::Level;
 use cairn_store::meta::{Backup, Phase};
 
 use super::Transfers;
@@ -14,11 +15,12 @@ use crate::storage::refusal;
 use crate::tier::salvage;
 
 /// Serves one backup request. A backup of this cluster includes everything committed before the request. It is sent
-/// from a clone of the state, so it does not block commits.
+/// from a clone of the state, so it does not block commits. `reads` is the highest level that the client can read.
 pub async fn serve(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     ask: AskBackup,
+    reads: Level,
     caller: &Caller,
 ) -> Result<Box<dyn Stream>, WireError> {
     let Some(_permit) = transfers.acquire_serve_permit_for(caller).await else {
@@ -29,6 +31,7 @@ pub async fn serve(
     let found = find_for(transfers, ask, caller).await;
     caller.audit("backup", "", None, found.as_ref().err());
     let found = match found {
+        Ok(found) if reads == Level::FIRST => found.at_first_level(),
         Ok(found) => found,
         Err(error) => {
             let code = match error.code {
@@ -56,8 +59,7 @@ async fn find_for(transfers: &Transfers, ask: AskBackup, caller: &Caller) -> Res
     let found = find(transfers, ask).await?;
     // The read has brought this node up to date, and may have shown that the key was revoked.
     check()?;
-    // A client without a key may be a program of 0.1.0, which can read neither keys nor attributes.
-    Ok(if caller.is_keyless() { found.at_first_level() } else { found })
+    Ok(found)
 }
 
 async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {

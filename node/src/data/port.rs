@@ -3,8 +3,9 @@
 use std::io::ErrorKind;
 
 use cairn_client::wire::sparse::{PROBE, SparsePull, SparsePush, SparseSupported};
-use cairn_client::wire::{self, Frame, Kind, Pull, Refusal, RefusalCode, WireError};
+use cairn_client::wire::{self, AskWholeBackup, Frame, Kind, Pull, Refusal, RefusalCode, WireError};
 use cairn_store::disk::Allocation;
+use cairn_store::level::Level;
 
 use super::serve::Form;
 use super::{Transfers, backup, receive, serve};
@@ -43,7 +44,10 @@ pub async fn serve_connection(
             let SparsePull(pull) = wire::decode(&body)?;
             serve::serve(transfers, stream, pull, Form::Sparse, caller).await?
         } else if kind == Kind::AskBackup as u16 {
-            backup::serve(transfers, stream, wire::decode(&body)?, caller).await?
+            backup::serve(transfers, stream, wire::decode(&body)?, Level::FIRST, caller).await?
+        } else if kind == AskWholeBackup::NUMBER {
+            let AskWholeBackup(ask) = wire::decode(&body)?;
+            backup::serve(transfers, stream, ask, Level::NEWEST, caller).await?
         } else if kind == Kind::Push as u16 && member(caller.speaker) {
             // From the level of sparse pushes on, a plain push shows that the file has no holes.
             let allocation = if transfers.members_know_holes() { Allocation::full() } else { Allocation::Guessed };

@@ -61,6 +61,7 @@ fn stream(bytes: &[u8]) {
                     divided(list, push.size.min(SIZE_MAX));
                 }
             }
+            wire::AskWholeBackup::NUMBER => decoded::<wire::AskWholeBackup>(&body),
             SparsePull::NUMBER => decoded::<SparsePull>(&body),
             HoleList::NUMBER => decoded::<HoleList>(&body),
             SpanDone::NUMBER => decoded::<SpanDone>(&body),
