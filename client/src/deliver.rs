@@ -163,6 +163,7 @@ impl Delivery {
         match (&self.output, source) {
             (Output::File { path, force, link: true }, Some(_)) => {
                 let part = Part::link(&self.path, path)?;
+                self.permissions.warn_if_wider(&part, path);
                 check_cancelled(stop)?;
                 part.publish_version(*force, &self.replaced)?;
             }

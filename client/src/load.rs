@@ -162,9 +162,9 @@ impl Client {
         observer: Option<&Observer>,
     ) -> Result<(), Undelivered> {
         let (request, output, replaced) = (id_at(asked, loaded.incarnation), output.clone(), replaced.clone());
-        let is_new_file = loaded.kind == Kind::File && matches!(output, Output::File { link: false, .. });
+        let is_file = loaded.kind == Kind::File && matches!(output, Output::File { .. });
         let delivery = Delivery::new(request, loaded, output, replaced, range, observer.cloned())?;
-        let file = if is_new_file { self.attributes_of(loaded).await? } else { None };
+        let file = if is_file { self.attributes_of(loaded).await? } else { None };
         delivery.run(self, Permissions { owner: self.file_owner(), file }).await
     }
 

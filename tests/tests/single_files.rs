@@ -57,6 +57,9 @@ fn each_version_keeps_its_own_mode_without_set_id_bits() {
     for more in [["--range", "0:4"].as_slice(), &["--stale"], &["--on", "n3"]] {
         assert_eq!(mode_of(&load(&cluster, "modes", &[&["--version", "1"], more].concat())), 0o600, "{more:?}");
     }
+    let mut link = cluster.command("n2", ["load", "modes", "--version", "1", "--link", "--out"]);
+    let linked = Run::of(link.arg(cluster.scratch().join("modes-link"))).expect(0);
+    assert!(linked.stderr.contains("like the node's copy, not 600"), "{linked:?}");
 }
 
 #[test]

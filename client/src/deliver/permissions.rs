@@ -22,6 +22,19 @@ impl Permissions {
         if self.file.is_some() { Part::private(path) } else { Part::create(path) }
     }
 
+    /// Warns if more users can read a link to the node's copy than could read the saved file. The mode belongs to the
+    /// node, and cannot be changed.
+    pub(super) fn warn_if_wider(&self, link: &Part, path: &Path) {
+        let (Some(saved), Ok(there)) = (&self.file, link.path().metadata()) else { return };
+        let (mode, saved) = (there.mode() & 0o777, saved.mode & 0o777);
+        if mode & !saved & 0o044 != 0 {
+            let path = path.display();
+            tracing::warn!(
+                "{path} has mode {mode:o} like the node's copy, not {saved:o}; omit --link to keep it private"
+            );
+        }
+    }
+
     /// Applies the attributes to the complete part of the file at `path`.
     pub(super) fn apply(&self, part: &Part, path: &Path) -> Result<(), FileFault> {
         let file = part.file()?;
