@@ -1,4 +1,4 @@
-//! A scripted fake node: the tarpc service, and a data plane that serves one copy.
+//! A scripted fake node: the two tarpc services, and a data plane that serves one copy.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,13 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cairn_client::api::file::{Recorded, Save, ShowAttributes};
+use cairn_client::api::json::{CairnJson, Call};
 use cairn_client::api::{
     Cairn, ClaimRequest, Claimed, ClusterStatus, Drain, Error, GlobalStatus, Health, Hello, JoinRequest, Joined,
     ListRequest, LoadRequest, Loaded, NodeInfo, NodeState, POLL, PeerInfo, PinRequest, Progress, Recovery,
     ReleaseRequest, Removal, RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs, RestoreRequest, SaveRequest,
     Saved, SegmentDetail, SegmentSummary, UnpinRequest, WatchRequest, Watched,
 };
-use cairn_client::codec::answering;
+use cairn_client::codec::{answering, json};
+use cairn_client::introduction::First;
 use cairn_client::wire::{self, Greeting, Offer, Pull, PullAnswer, Refusal, RefusalCode, Welcome};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder};
 use cairn_store::disk::SPOOL_MARK;
@@ -21,7 +24,8 @@ use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::{Ack, Epoch, Kind, Version};
 use cairn_store::time::WallTime;
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
+use serde_json::Value;
 use tarpc::context::Context;
 use tarpc::server::{BaseChannel, Channel};
 use tokio::io::AsyncWriteExt;
@@ -234,13 +238,18 @@ impl Fake {
             if *self.gone.borrow() {
                 continue;
             }
-            greet(&mut stream).await;
+            let first = First::receive(&mut stream).await.unwrap();
+            wire::send(&mut stream, &Welcome(Ok(()))).await.unwrap();
             let mut gone = self.gone.subscribe();
             let most = if self.state.lock().unwrap().script.busy { 0 } else { usize::MAX };
-            let calls = BaseChannel::with_defaults(answering(stream)).max_concurrent_requests(most);
-            let calls = calls.execute(self.clone().serve());
+            let calls = if matches!(first, First::Greeting(Greeting::Client)) {
+                let calls = BaseChannel::with_defaults(answering(stream)).max_concurrent_requests(most);
+                calls.execute(self.clone().serve()).for_each_concurrent(None, |call| call).boxed()
+            } else {
+                let calls = BaseChannel::with_defaults(json(stream)).execute(FakeJson(self.clone()).serve());
+                calls.for_each_concurrent(None, |call| call).boxed()
+            };
             tokio::spawn(async move {
-                let calls = calls.for_each_concurrent(None, |call| call);
                 tokio::select! { () = calls => {}, _ = gone.wait_for(|gone| *gone) => {} }
             });
         }
@@ -294,6 +303,20 @@ async fn greet(stream: &mut TcpStream) {
     let greeting: Greeting = wire::receive(stream).await.unwrap();
     assert_eq!(greeting, Greeting::Client);
     wire::send(stream, &Welcome(Ok(()))).await.unwrap();
+}
+
+#[derive(Clone)]
+struct FakeJson(Fake);
+
+impl CairnJson for FakeJson {
+    async fn call(self, context: Context, name: String, request: Value) -> Result<Value, Error> {
+        if name == ShowAttributes::NAME {
+            return Ok(serde_json::to_value(Recorded::Nothing).unwrap());
+        }
+        assert_eq!(name, Save::NAME);
+        let request: Save = serde_json::from_value(request).unwrap();
+        Ok(serde_json::to_value(self.0.save(context, request.save).await?).unwrap())
+    }
 }
 
 impl Cairn for Fake {
