@@ -20,8 +20,21 @@ const EDGES: [(&str, &[&str]); 7] = [
 const SIM_MODULES: [&str; 4] = ["expect", "history", "invariants", "linear"];
 
 /// The modules of `store` that `store::meta` and `store::plan` may import: the basic types, and themselves.
-const BASIC_MODULES: [&str; 12] =
-    ["access", "name", "id", "lease", "level", "time", "digest", "segment", "archive", "node", "record", "meta"];
+const BASIC_MODULES: [&str; 13] = [
+    "access",
+    "attributes",
+    "name",
+    "id",
+    "lease",
+    "level",
+    "time",
+    "digest",
+    "segment",
+    "archive",
+    "node",
+    "record",
+    "meta",
+];
 
 /// Items that pure code must not use.
 const IMPURE: [&str; 12] = [
