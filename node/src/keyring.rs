@@ -10,6 +10,7 @@ use cairn_client::key::Secret;
 use cairn_client::tls::{Acceptor, KeyPair};
 use cairn_store::access::{NodeKeys, PublicKey};
 use cairn_store::id::Incarnation;
+use cairn_store::meta::State;
 use cairn_store::record;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -94,6 +95,11 @@ impl Keyring {
             operator: public(Purpose::Operator),
             application: public(Purpose::Application),
         }
+    }
+
+    /// Whether the pinned key was learnt from a later state than this one, whose members may have been removed since.
+    pub fn is_ahead_of(&self, state: &State) -> bool {
+        state.revision < self.pin_revision
     }
 
     /// Whether the keyring has the secret of a cluster key.

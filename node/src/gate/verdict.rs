@@ -79,7 +79,9 @@ impl<'a> Door<'a> {
     /// Judges a peer whose first frame has been accepted.
     pub fn judge(&self, speaker: Speaker, proof: Proof) -> Verdict {
         let Speaker::Node(node) = speaker else { return self.judge_client(proof) };
-        match (proof, self.state.access.nodes.get(&node)) {
+        // A new node replays states whose members may have been removed long ago.
+        let is_new = self.keys.ring.is_closed && self.keys.ring.cluster.is_empty() && self.is_replaying();
+        match (proof, self.state.access.nodes.get(&node).filter(|_| !is_new)) {
             (Proof::Key(key), Some(known)) if key == known.member => Verdict::Admit(Pass::Member(node)),
             _ if !self.state.access.is_closed => Verdict::Admit(Pass::Unproven),
             (Proof::Key(_), None) => Verdict::Unknown,
@@ -153,8 +155,11 @@ impl<'a> Door<'a> {
     /// Whether no later key of the cluster is known. A node that replays the log passes through all former keys, and a
     /// node that has applied a new key may not have fetched its secret yet.
     fn is_newest_key(&self, key: PublicKey) -> bool {
-        let is_replaying = self.state.revision < self.keys.ring.pin_revision;
-        self.state.access.cluster_key.filter(|_| !is_replaying).or(self.keys.ring.pin) == Some(key)
+        self.state.access.cluster_key.filter(|_| !self.is_replaying()).or(self.keys.ring.pin) == Some(key)
+    }
+
+    fn is_replaying(&self) -> bool {
+        self.keys.ring.is_ahead_of(&self.state)
     }
 
     fn is_cluster_key(&self, key: PublicKey) -> bool {
@@ -209,6 +214,7 @@ mod tests {
 
     fn knowing_the_peer() -> View {
         let mut view = View::default();
+        view.state.revision = PIN_REVISION;
         view.state.access.nodes.insert(PEER, PEER_KEYS);
         view
     }
@@ -248,6 +254,17 @@ mod tests {
         let pass = judge(Speaker::Node(PEER), CLUSTER_KEY, false).unwrap();
         assert!(door(&empty, 59).is_valid(pass));
         assert!(!door(&empty, 60).is_valid(pass) && !door(&removed, 1).is_valid(pass));
+    }
+
+    #[test]
+    fn new_node_trusts_no_member_of_a_state_from_before_it_joined() {
+        let (keys, mut view) = (keys(true), knowing_the_peer());
+        view.state.revision = PIN_REVISION - 1;
+        let door = Door::new(ME, &keys, &view, Duration::ZERO);
+        for key in [PEER_KEYS.member, CLUSTER_KEY] {
+            assert_eq!(door.judge(Speaker::Node(PEER), Proof::Key(key)), Verdict::Unknown);
+            assert_eq!(door.judge_unknown(Speaker::Node(PEER), Proof::Key(key), false).is_ok(), key == CLUSTER_KEY);
+        }
     }
 
     #[test]

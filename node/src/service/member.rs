@@ -124,7 +124,11 @@ impl Peer for PeerServer {
         let Service { core, caller } = &self.0;
         let (keys, state) = (core.cluster.links.keys.now(), core.now().state);
         let is_member = caller.proven_member().is_some_and(|node| state.members.contains_key(&node));
-        if is_member { keys.secrets_up_to(state.access.cluster_key) } else { Vec::new() }
+        if is_member && !keys.ring.is_ahead_of(&state) {
+            keys.secrets_up_to(state.access.cluster_key)
+        } else {
+            Vec::new()
+        }
     }
 
     async fn access_report(self, _: Context) -> AccessReport {

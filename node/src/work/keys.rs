@@ -1,8 +1,8 @@
 //! Keeps this node's keyring in step with the replicated state.
 //!
 //! After an upgrade from 0.1.0, each node registers its keys, and the leader creates the cluster's key. It replaces
-//! that key after each removal of a node. A node that lacks the secret of that key fetches it from another member, over
-//! a connection on which both have proved their own.
+//! that key after each removal of a node and each recovery. A node that lacks its secret fetches it from another member,
+//! over a connection on which both have proved their own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,11 +93,13 @@ async fn bring_in_step(core: &Core) -> Result<(), Error> {
     }
     // A restore may still add the clients that trust an older key.
     let awaits_keys = state.is_recovering() || core.storage.check_restored().await.is_err();
+    // A member that is down may accept only an older key when it returns.
+    let keeps_all = awaits_keys || state.members.values().any(|member| !member.up);
     let pin_newest = |ring: &mut Keyring| {
         if ring.holds(newest) && ring.pin != Some(newest) {
             (ring.pin, ring.pin_revision) = (Some(newest), state.revision);
         }
-        ring.forget_unless(|key| awaits_keys || state.access.grants.values().any(|grant| grant.pin == key));
+        ring.forget_unless(|key| keeps_all || state.access.grants.values().any(|grant| grant.pin == key));
     };
     change(core, pin_newest).await
 }

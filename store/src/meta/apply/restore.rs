@@ -82,7 +82,9 @@ impl State {
         match self.phase() {
             None => Err(Rejection::NotRecovering),
             Some(Phase::Loading) => Err(Rejection::Restoring),
-            Some(Phase::Adopting | Phase::Over) => {
+            Some(phase @ (Phase::Adopting | Phase::Over)) => {
+                // The nodes of the former cluster that have not rejoined still hold its key.
+                self.access.is_key_exposed |= phase == Phase::Adopting && self.access.is_closed;
                 self.end_former_invitations();
                 self.advance(Phase::Over)
             }

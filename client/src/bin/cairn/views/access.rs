@@ -183,7 +183,10 @@ impl Access {
             return Some(format!("{host} made a request without a key {} ago", roughly(*last_seen_ms)));
         }
         let silent = self.nodes.iter().find(|node| node.has_cluster_key.is_none() && !self.closed)?;
-        Some(format!("node {} does not reply, so its callers are unknown", silent.node))
+        Some(format!(
+            "node {} does not reply, so its callers are unknown, and it stays open until it has caught up",
+            silent.node
+        ))
     }
 }
 
