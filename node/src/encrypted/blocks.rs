@@ -1,4 +1,4 @@
-//! Encrypts a large payload in blocks, which costs much less processor time than TLS records of 16 KiB.
+//! Encrypts a large payload in blocks, so that it can travel like a plain one.
 //!
 //! Each block on the wire is its AES-128-GCM ciphertext followed by the tag, and has [`BLOCK_BYTES`] unless it is the
 //! last. The nonce is the block's number, and the associated data is the payload's length. Each payload has a key of
