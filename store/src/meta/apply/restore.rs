@@ -84,7 +84,7 @@ impl State {
             Some(Phase::Loading) => Err(Rejection::Restoring),
             Some(phase @ (Phase::Adopting | Phase::Over)) => {
                 // The nodes of the former cluster that have not rejoined still hold its key.
-                self.access.is_key_exposed |= phase == Phase::Adopting && self.access.is_closed;
+                self.access.is_key_exposed |= phase == Phase::Adopting && self.access.cluster_key.is_some();
                 self.end_former_invitations();
                 self.advance(Phase::Over)
             }
