@@ -125,6 +125,10 @@ impl Encrypted {
 
 #[async_trait]
 impl Stream for Encrypted {
+    fn is_encrypted(&self) -> bool {
+        true
+    }
+
     async fn send_payload(
         mut self: Box<Self>,
         env: &Env,

@@ -206,6 +206,11 @@ pub struct PayloadLimits {
 /// One connection.
 #[async_trait]
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
+    /// Returns whether the connection is inside TLS.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
+
     /// Sends `file` from `offset` to its end as raw bytes and returns the connection. An error closes the connection.
     async fn send_payload(
         self: Box<Self>,

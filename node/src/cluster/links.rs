@@ -161,12 +161,19 @@ impl Links {
         Ok(self.client_over(self.greet_encrypted(&address, Port::Rpc, (to, incarnation)).await?))
     }
 
+    /// Returns a client for a connection. A plain connection ends when the cluster is closed: the other end would hang
+    /// up too, unless it is an impostor.
     fn client_over(&self, stream: Box<dyn Stream>) -> PeerClient {
+        let (is_plain, mut keys) = (!stream.is_encrypted(), self.keys.watch());
         let new = PeerClient::new(tarpc::client::Config::default(), codec::transport(stream));
         let dispatch = new.dispatch;
         self.env.spawn(async move {
             // A caller that waits for a reply notices when the connection closes.
-            let _ = dispatch.await;
+            tokio::select! {
+                biased;
+                true = async { keys.wait_for(|keys| keys.ring.is_closed).await.is_ok() }, if is_plain => {}
+                _ = dispatch => {}
+            }
         });
         new.client
     }
@@ -248,7 +255,7 @@ impl Links {
             first.send(&mut stream).await.map_err(|e| LinkError::Wire(id, e))?;
             let Welcome(welcome) = wire::receive(&mut stream).await.map_err(|e| LinkError::Wire(id, e))?;
             welcome.map_err(|e| {
-                if e.code == RefusalCode::Removed {
+                if e.code == RefusalCode::Removed && !self.may_be_former_member(id) {
                     self.removed.store(true, Ordering::Relaxed);
                 }
                 LinkError::Refused(id, e)
@@ -256,6 +263,12 @@ impl Links {
             Ok(stream)
         };
         self.env.timeout(self.handshake, greeted).await.unwrap_or(Err(LinkError::Timeout(id)))
+    }
+
+    /// Whether this node knows the key of `node` only from a state before its own join.
+    fn may_be_former_member(&self, node: NodeId) -> bool {
+        let (keys, view) = (self.keys.now(), self.view.borrow());
+        keys.ring.is_ahead_of(&view.state) && view.state.access.nodes.contains_key(&node)
     }
 
     async fn connect(&self, address: &str, tls: Option<Tls<'_>>) -> io::Result<Box<dyn Stream>> {

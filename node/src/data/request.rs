@@ -24,14 +24,18 @@ impl Transfers {
                 wire::receive(&mut stream).await.map(|answer| (stream, answer))
             })
         };
-        if let Some(kept) = self.cluster.links.idle.take(to, self.env.clock.now()) {
+        let links = &self.cluster.links;
+        // A plain connection may date from before the cluster was closed.
+        if let Some(kept) = links.idle.take(to, self.env.clock.now())
+            && (kept.is_encrypted() || !links.is_closed())
+        {
             match exchange(kept).await {
                 // The member has closed the connection, or has restarted.
                 Some(Err(WireError::Io(_))) => {}
                 ended => return Ok(ended.transpose()?),
             }
         }
-        let stream = self.cluster.links.dial(to, Port::Data, None).await?;
+        let stream = links.dial(to, Port::Data, None).await?;
         Ok(exchange(stream).await.transpose()?)
     }
 
