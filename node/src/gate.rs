@@ -91,18 +91,23 @@ impl Gate {
                 }
             }
         };
-        Ok(Caller::new(self.clone(), speaker, pass, address))
+        Ok(Caller::new(self.clone(), speaker, pass, proof, address))
     }
 
     /// Returns a caller for the node's own HTTP port, which makes no request that needs a right.
     pub fn internal(self: &Arc<Self>) -> Caller {
-        Caller::new(self.clone(), Speaker::Client, Pass::Client(Who::Anonymous), "this node")
+        Caller::new(self.clone(), Speaker::Client, Pass::Client(Who::Anonymous), Proof::None, "this node")
     }
 
     /// Returns this node's report for `cairn access status`.
-    pub fn report(&self) -> AccessReport {
-        let cluster_key = self.cluster.links.keys.now().served();
-        AccessReport { cluster_key, keyless: self.keyless.recent(self.env.clock.now()) }
+    pub async fn report(&self) -> AccessReport {
+        let keys = &self.cluster.links.keys;
+        let is_closed = keys.is_durably_closed().await;
+        AccessReport {
+            is_closed,
+            cluster_key: keys.now().served(),
+            keyless: self.keyless.recent(self.env.clock.now()),
+        }
     }
 
     fn at_door<T>(&self, decide: impl FnOnce(&Door<'_>) -> T) -> T {

@@ -203,6 +203,11 @@ impl KeyStore {
         self.keys.subscribe()
     }
 
+    /// Returns whether the keyring on disk is closed, so that the node also refuses strangers after a restart.
+    pub async fn is_durably_closed(&self) -> bool {
+        self.stored.lock().await.as_ref().is_some_and(|ring| ring.is_closed)
+    }
+
     /// Changes the keyring and makes it durable.
     ///
     /// # Errors

@@ -166,6 +166,8 @@ pub struct NodeAccess {
 /// A member's report on its keys and callers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessReport {
+    /// Whether the member has stored that the cluster is closed.
+    pub is_closed: bool,
     /// The newest cluster key whose secret the member has stored.
     pub cluster_key: Option<PublicKey>,
     /// The hosts that have recently made a request without a key, each with the time since its last one.

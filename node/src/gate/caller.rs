@@ -10,7 +10,7 @@ use cairn_store::id::{Incarnation, NodeId, RequestId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Gate;
-use super::verdict::Pass;
+use super::verdict::{Pass, Proof};
 use crate::admit::Speaker;
 use crate::shares::Shares;
 
@@ -26,6 +26,7 @@ pub struct Caller {
     /// The service that the peer uses.
     pub speaker: Speaker,
     pass: Pass,
+    proof: Proof,
     /// The peer's address, or its user and process if it uses the Unix socket.
     address: String,
     /// The name of a client's key, which never changes.
@@ -33,20 +34,20 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub(super) fn new(gate: Arc<Gate>, speaker: Speaker, pass: Pass, address: &str) -> Self {
+    pub(super) fn new(gate: Arc<Gate>, speaker: Speaker, pass: Pass, proof: Proof, address: &str) -> Self {
         let key = match pass {
             Pass::Client(Who::Key(key)) => {
                 gate.cluster.view.borrow().state.access.grants.get(&key).map(|grant| grant.name.clone())
             }
             _ => None,
         };
-        Self { gate, speaker, pass, address: address.to_owned(), key }
+        Self { gate, speaker, pass, proof, address: address.to_owned(), key }
     }
 
     /// Returns the client `who`, whose request this member has checked and forwarded.
     #[must_use]
     pub fn forwarding(&self, who: Who) -> Self {
-        Self::new(self.gate.clone(), Speaker::Client, Pass::Client(who), &self.address)
+        Self::new(self.gate.clone(), Speaker::Client, Pass::Client(who), Proof::None, &self.address)
     }
 
     /// Returns the client's identity. A member is anonymous, because it proposes only its own commands.
@@ -62,7 +63,7 @@ impl Caller {
     /// Whether the connection may still be used. If not, it is closed, and the peer connects again with its current
     /// key.
     pub fn is_admitted(&self) -> bool {
-        self.gate.at_door(|door| door.is_valid(self.pass))
+        self.gate.at_door(|door| door.is_valid(self.pass) && door.is_listed(self.pass, self.proof))
     }
 
     /// Checks a right against this node's applied state. A member has all rights.

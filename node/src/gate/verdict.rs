@@ -152,6 +152,21 @@ impl<'a> Door<'a> {
         }
     }
 
+    /// Whether the state still lists the key that earned a node's pass. While a cluster is open, any host can register
+    /// keys for a node, until that node registers its own again.
+    pub fn is_listed(&self, pass: Pass, proof: Proof) -> bool {
+        let Proof::Key(key) = proof else { return true };
+        let listed = |node| self.state.access.nodes.get(&node);
+        match pass {
+            // A removed node has no keys. `is_valid` decides about it.
+            Pass::Member(node) => listed(node).is_none_or(|keys| keys.member == key),
+            Pass::Client(who @ (Who::Operator(node) | Who::Application(node))) if node != self.me => {
+                self.state.identify(key) == who
+            }
+            Pass::Client(_) | Pass::Unproven | Pass::Provisional(..) => true,
+        }
+    }
+
     /// Whether no later key of the cluster is known. A node that replays the log passes through all former keys, and a
     /// node that has applied a new key may not have fetched its secret yet.
     fn is_newest_key(&self, key: PublicKey) -> bool {
@@ -283,6 +298,22 @@ mod tests {
         assert_eq!(admitted(&rotated), [false, false, true]);
         let pass = judge(&replaying, CLUSTER_KEY).unwrap();
         assert!(door(&replaying).is_valid(pass) && !door(&rotated).is_valid(pass));
+    }
+
+    #[test]
+    fn pass_ends_when_its_node_registers_other_keys() {
+        let (keys, mut view) = (keys(false), knowing_the_peer());
+        let passes = [
+            (Pass::Member(PEER), PEER_KEYS.member),
+            (Pass::Client(Who::Operator(PEER)), PEER_KEYS.operator),
+            (Pass::Client(Who::Application(PEER)), PEER_KEYS.application),
+        ];
+        let listed = |view: &View| {
+            passes.map(|(pass, key)| Door::new(ME, &keys, view, Duration::ZERO).is_listed(pass, Proof::Key(key)))
+        };
+        assert_eq!(listed(&view), [true; 3]);
+        view.state.access.nodes.insert(PEER, keys.public);
+        assert_eq!(listed(&view), [false; 3]);
     }
 
     #[test]

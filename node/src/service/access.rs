@@ -12,7 +12,7 @@ use cairn_store::access::{Grant, KeyKind, PublicKey};
 use cairn_store::id::{NodeId, RequestId};
 use cairn_store::level::Level;
 use cairn_store::meta::{AccessCommand, Command, KeyRejection, NewKey, Rejection, Request, State};
-use cairn_store::node::Role;
+use cairn_store::node::{NodeName, Role};
 use futures::StreamExt;
 
 use super::Service;
@@ -24,7 +24,7 @@ use crate::raft::rpc;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of members that are queried concurrently.
 const CONCURRENT_REQUESTS: usize = 64;
-/// Time that a rotation waits for the other members to fetch the new key.
+/// Time that a close or a rotation waits for the reports of the other members.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(5);
 const SPREAD_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_millis(500));
 /// Time before a key's expiry from which health checks warn.
@@ -58,10 +58,28 @@ impl Service {
         Ok(self.describe_access(&self.read_keys(self.deadline(wait)).await?).await)
     }
 
+    /// Closes the cluster, and succeeds only when every member has stored that. A member that misses the entry admits
+    /// any host, which could then keep it from ever catching up.
     pub(super) async fn close(&self, wait: Duration) -> Result<Access, Error> {
         let deadline = self.deadline(wait);
-        self.read_keys(deadline).await?;
-        Ok(self.describe_access(&self.change_keys(AccessCommand::Close, deadline).await?).await)
+        let state = self.read_keys(deadline).await?;
+        let advice = |node| format!("start it and try again, or remove it: `cairn node remove {node}`");
+        if !state.access.is_closed
+            && let (_, Some(node)) = self.until_all(&state, deadline, |node| node.report.is_some()).await
+        {
+            let message = format!("the cluster was not closed: node {node} does not reply, and would stay open");
+            return Err(Error::new(Code::Conflict, message).hint(advice(node)));
+        }
+        let state = self.change_keys(AccessCommand::Close, deadline).await?;
+        let is_closed = |node: &NodeAccess| node.report.as_ref().is_some_and(|report| report.is_closed);
+        match self.until_all(&state, deadline, is_closed).await {
+            (access, None) => Ok(access),
+            (_, Some(node)) => {
+                let message =
+                    format!("node {node} has not confirmed that the cluster is closed, and may still be open");
+                Err(Error::unavailable(message).hint(advice(node)).unknown())
+            }
+        }
     }
 
     /// Stores a new secret, announces its public key, and waits for the other members to fetch the secret.
@@ -74,14 +92,26 @@ impl Service {
             state =
                 self.change_once(request.request, deadline, |request| AccessCommand::Rotate { request, key }).await?;
         }
+        let newest = state.access.cluster_key;
+        let has_key = |node: &NodeAccess| node.report.as_ref().is_none_or(|report| report.cluster_key == newest);
+        Ok(self.until_all(&state, deadline, has_key).await.0)
+    }
+
+    /// Polls the members until all are ready, for at most [`SPREAD_TIMEOUT`]. Also returns a member that is not.
+    async fn until_all(
+        &self,
+        state: &State,
+        deadline: Duration,
+        is_ready: impl Fn(&NodeAccess) -> bool,
+    ) -> (Access, Option<NodeName>) {
         let (until, mut backoff) = (deadline.min(self.deadline(SPREAD_TIMEOUT)), SPREAD_BACKOFF);
         loop {
-            let access = self.describe_access(&state).await;
-            let mut reports = access.nodes.iter().filter_map(|node| node.report.as_ref());
-            if reports.all(|report| report.cluster_key == access.cluster_key) || core.env.clock.now() >= until {
-                return Ok(access);
+            let access = self.describe_access(state).await;
+            let late = access.nodes.iter().find(|node| !is_ready(node)).map(|node| node.node.clone());
+            if late.is_none() || self.core.env.clock.now() >= until {
+                return (access, late);
             }
-            core.env.clock.sleep(backoff.next_delay()).await;
+            self.core.env.clock.sleep(backoff.next_delay()).await;
         }
     }
 
@@ -177,7 +207,7 @@ impl Service {
 
     async fn access_report(&self, node: NodeId) -> Option<AccessReport> {
         if node == self.core.me() {
-            return Some(self.core.gate.report());
+            return Some(self.core.gate.report().await);
         }
         let ask = |peer: rpc::PeerClient| async move { peer.access_report(rpc::context()).await };
         self.core.cluster.links.ask(node, REPLY_TIMEOUT, ask).await.ok()

@@ -132,6 +132,6 @@ impl Peer for PeerServer {
     }
 
     async fn access_report(self, _: Context) -> AccessReport {
-        self.0.core.gate.report()
+        self.0.core.gate.report().await
     }
 }

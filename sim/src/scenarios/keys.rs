@@ -36,6 +36,10 @@ const FAULT_MS_MAX: u64 = 2_500;
 const SLOW_DISK: u32 = 300;
 /// Time that a transfer of the leadership gets before it is requested again.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
+/// Latest crash after the start of a close, in milliseconds.
+const CRASH_WITHIN_MS: u64 = 100;
+/// Time for which that node is down. A close waits for less.
+const AWAY_FOR: Duration = Duration::from_secs(10);
 /// Maximum number of requested transfers.
 const TRANSFERS_MAX: usize = 20;
 
@@ -83,15 +87,25 @@ async fn check_all(holders: &[&Holder]) -> anyhow::Result<()> {
     try_join_all(holders.iter().map(|holder| holder.check_reads(&KEPT))).await.map(drop)
 }
 
-/// Closes the cluster. In half of the runs, one node is down and does not know that when it returns.
+/// Closes the cluster. In half of the runs, one node crashes meanwhile, and may not know that when it returns.
 async fn close(cluster: &Cluster) -> anyhow::Result<()> {
     until_keys_spread(cluster).await?;
     let away = [cluster.rng.one_of(FIRST)];
     if cluster.rng.below(2) == 0 {
-        cluster.crash(&away).await;
+        let interrupt = async {
+            sleep(Duration::from_millis(cluster.rng.below(CRASH_WITHIN_MS))).await;
+            cluster.crash(&away).await;
+            sleep(AWAY_FOR).await;
+            cluster.start(&away).await;
+        };
+        let is_closed = |machine: &Machine| machine.keys().is_some_and(|keys| keys.ring.is_closed);
+        let (closed, ()) = futures::join!(cluster.close(), interrupt);
+        let is_confirmed =
+            FIRST.into_iter().all(|node| cluster.machine(node).is_ok_and(|machine| is_closed(machine)));
+        ensure!(closed.is_err() || is_confirmed, "the close succeeded, but a node is still open");
+        cluster.ready().await?;
     }
     cluster.close().await?;
-    cluster.start(&away).await;
     until_keys_spread(cluster).await
 }
 

@@ -241,7 +241,11 @@ fn key_seeds() -> Vec<(String, Vec<u8>)> {
 }
 
 fn access_report() -> AccessReport {
-    AccessReport { cluster_key: Some(PublicKey([5; 32])), keyless: vec![("10.0.0.9".into(), Duration::from_secs(3))] }
+    AccessReport {
+        is_closed: true,
+        cluster_key: Some(PublicKey([5; 32])),
+        keyless: vec![("10.0.0.9".into(), Duration::from_secs(3))],
+    }
 }
 
 /// Returns Raft messages and other requests and replies between members.

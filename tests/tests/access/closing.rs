@@ -14,6 +14,7 @@ use super::user::{User, assert_key_refused};
 use super::{DENIED, NO_KEY, assert_denied, operate};
 use crate::rolling::{Ending, Saver, until_all_saved};
 
+const CONFLICT: i32 = 4;
 const NODES: [&str; 4] = ["n1", "n2", "n3", "s1"];
 
 fn stop(cluster: &Cluster, node: &str) {
@@ -36,7 +37,7 @@ fn upgrade(cluster: &mut Cluster) {
     });
 }
 
-/// Closes an upgraded cluster under load, while the node `down` is stopped.
+/// Closes an upgraded cluster under load, after a first attempt while the node `down` is stopped.
 fn close_under_load(down: Option<&str>) {
     let (Some(old_cairnd), Some(old_cairn)) = (released::program("cairnd"), released::program("cairn")) else {
         return;
@@ -92,14 +93,14 @@ fn close_under_load(down: Option<&str>) {
         until_both_saved();
         if let Some(node) = down {
             stop(&cluster, node);
+            let refused = operate(&cluster, "access close --yes").expect(CONFLICT);
+            assert!(refused.stderr.contains(&format!("node {node} does not reply")), "{refused:?}");
+            assert_eq!(operate(&cluster, "access status").expect(0).json()["closed"], false);
+            cluster.revive(node);
+            cluster.until_state("n1", node, "up");
         }
         assert_eq!(operate(&cluster, "access close --yes").expect(0).json()["closed"], true);
         until_both_saved();
-        if let Some(node) = down {
-            cluster.revive(node);
-            cluster.until_state("n1", node, "up");
-            until_both_saved();
-        }
     });
     assert!(pids(&cluster) == before && !before.into_iter().any(gone), "a node has restarted or exited");
 
@@ -107,8 +108,6 @@ fn close_under_load(down: Option<&str>) {
     web.assert_loads(&cluster.node("n3").endpoint, "app/old", &keyless.path("state"));
     web.assert_loads(&cluster.node("n3").endpoint, "app/local", &local[0].file);
     for node in cluster.nodes() {
-        // This read makes the node apply all earlier entries.
-        web.run(&node.endpoint, "ls").expect(0);
         let refused = old_client(&node.endpoint, "ls").expect(DENIED);
         assert!(refused.stderr.contains("use cairn 0.2.0 or newer with CAIRN_KEY"), "{refused:?}");
         assert_denied(&keyless.run(&node.endpoint, "ls"), NO_KEY);
@@ -124,6 +123,6 @@ fn upgraded_cluster_is_closed_without_a_restart_or_a_failed_save() {
 }
 
 #[test]
-fn member_that_is_down_during_the_close_returns_closed() {
+fn close_is_refused_while_a_member_is_down() {
     close_under_load(Some("n3"));
 }

@@ -179,14 +179,8 @@ impl Access {
 
     /// Describes whom closing the cluster may lock out. `None` if nobody is known.
     pub(crate) fn risk_of_closing(&self) -> Option<String> {
-        if let Some(Keyless { host, last_seen_ms, .. }) = self.keyless.iter().min_by_key(|host| host.last_seen_ms) {
-            return Some(format!("{host} made a request without a key {} ago", roughly(*last_seen_ms)));
-        }
-        let silent = self.nodes.iter().find(|node| node.has_cluster_key.is_none() && !self.closed)?;
-        Some(format!(
-            "node {} does not reply, so its callers are unknown, and it stays open until it has caught up",
-            silent.node
-        ))
+        let Keyless { host, last_seen_ms, .. } = self.keyless.iter().min_by_key(|host| host.last_seen_ms)?;
+        Some(format!("{host} made a request without a key {} ago", roughly(*last_seen_ms)))
     }
 }
 
