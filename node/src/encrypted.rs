@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, E
 use tokio_util::either::Either;
 
 use crate::env::{Env, PayloadLimits, Progress, ReadAt, Sink, Stream};
-use blocks::{Cipher, Decrypting, Encrypting, KEY_BYTES};
+use blocks::{Cipher, Decrypting, Encrypting, KEY_BYTES, WIRE_BLOCK_BYTES};
 
 /// Smallest payload that travels in blocks, in bytes. Blocks cost one more round trip. Part of the protocol.
 const BLOCKS_FROM_BYTES: u64 = 1 << 20;
@@ -149,6 +149,7 @@ impl Stream for Encrypted {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the receiver does not expect a payload"));
         }
         let blocks = Arc::new(Encrypting::new(self.next_cipher(true, length)?, file, offset));
+        let limits = PayloadLimits { block_bytes: WIRE_BLOCK_BYTES, ..limits };
         let socket = self.take_socket()?.send_payload(env, blocks, 0, limits, capped(progress, length)).await?;
         Ok(self.with_socket(socket))
     }
@@ -170,6 +171,7 @@ impl Stream for Encrypted {
         env.timeout(limits.idle, ready).await.ok_or(io::ErrorKind::TimedOut)??;
         let cipher = self.next_cipher(false, length)?;
         let (wire_bytes, sink) = (cipher.wire_bytes(), Box::new(Decrypting::new(cipher, sink)));
+        let limits = PayloadLimits { block_bytes: WIRE_BLOCK_BYTES, ..limits };
         let socket = self.take_socket()?.receive_payload(env, wire_bytes, sink, limits).await?;
         Ok(self.with_socket(socket))
     }

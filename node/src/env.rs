@@ -184,15 +184,15 @@ pub trait Listener: Send + Sync {
 
 /// A consumer of payload blocks, in order. It runs on the blocking pool.
 pub trait Sink: Send {
-    /// Consumes the next block, which has [`cairn_store::digest::BLOCK_BYTES`] bytes unless it is the last. An error
-    /// aborts the transfer.
-    fn block(&mut self, bytes: &[u8]) -> io::Result<()>;
+    /// Consumes the next block, which has [`PayloadLimits::block_bytes`] unless it is the last, and may overwrite it.
+    /// An error aborts the transfer.
+    fn block(&mut self, bytes: &mut [u8]) -> io::Result<()>;
 }
 
 /// Callback that receives the number of newly transferred bytes. An error aborts the transfer.
 pub type Progress = Arc<dyn Fn(u64) -> io::Result<()> + Send + Sync>;
 
-/// Time and rate limits of one transfer.
+/// The limits of one transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct PayloadLimits {
     /// Time without progress after which the transfer is aborted.
@@ -201,6 +201,15 @@ pub struct PayloadLimits {
     pub rate_min: u64,
     /// Maximum average rate at the receiver, in bytes per second. 0 means unlimited.
     pub rate_max: u64,
+    /// Number of bytes that are read from the source, or passed to the sink, at a time.
+    pub block_bytes: usize,
+}
+
+impl PayloadLimits {
+    /// Returns the length of the next block if `left` bytes remain.
+    pub fn next_block(&self, left: u64) -> usize {
+        usize::try_from(left).unwrap_or(usize::MAX).min(self.block_bytes)
+    }
 }
 
 /// One connection.

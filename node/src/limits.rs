@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_store::archive::Policy;
+use cairn_store::digest::BLOCK_BYTES;
 
 use crate::env::PayloadLimits;
 
@@ -59,7 +60,7 @@ pub struct Limits {
 impl Limits {
     /// Returns the limits of one transfer.
     pub fn payload(&self) -> PayloadLimits {
-        PayloadLimits { idle: self.idle, rate_min: self.rate_min, rate_max: 0 }
+        PayloadLimits { idle: self.idle, rate_min: self.rate_min, rate_max: 0, block_bytes: BLOCK_BYTES }
     }
 
     /// Returns the limits of one repair transfer, which gets an equal share of the repair rate.

@@ -25,6 +25,7 @@
 //! `ResourceBusy` or `OutOfMemory` and does not indicate a faulty disk. Any other error from a write or an fsync is a
 //! local fault: the caller stops the node and never retries.
 
+mod aligned;
 mod direct;
 mod holes;
 mod keyring;
@@ -46,6 +47,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 
+pub use aligned::AlignedBuffer;
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN};
 pub use layout::{Disk, FORMER, SPOOL_MARK};

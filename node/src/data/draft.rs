@@ -87,7 +87,7 @@ struct DraftSink<C> {
 }
 
 impl<C: Check> Sink for DraftSink<C> {
-    fn block(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn block(&mut self, bytes: &mut [u8]) -> io::Result<()> {
         lock(&self.inner).received.inc_by(bytes.len() as u64);
         let append = |block: &[u8]| lock(&self.inner).append(block);
         match &mut self.unpacker {

@@ -198,8 +198,9 @@ impl Incoming {
             let bytes = bytes?;
             let received = bytes.len() as u64;
             let mut sink = self.draft.sink();
-            let written =
-                transfers.env.blocking(move || bytes.chunks(BLOCK_BYTES).try_for_each(|block| sink.block(block)));
+            let written = transfers
+                .env
+                .blocking(move || Vec::from(bytes).chunks_mut(BLOCK_BYTES).try_for_each(|block| sink.block(block)));
             written.await.and_then(|written| written).map_err(WireError::Io)?;
             transfers.metrics.recalled.inc_by(received);
             let _ = pace.moved(received, transfers.env.clock.now());

@@ -95,7 +95,7 @@ pub(super) async fn receive<C: Check>(
     for span in spans(holes, part.clone()) {
         let mut sink = draft.unpacking_sink(Unpacker::new(holes.clone(), span.clone()));
         match holes.data_bytes(span.clone()) {
-            0 => env.blocking(move || sink.block(&[])).await??,
+            0 => env.blocking(move || sink.block(&mut [])).await??,
             length => stream = stream.receive_payload(env, length, sink, limits).await?,
         }
         if span.end < part.end {

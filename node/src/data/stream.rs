@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_store::digest::BLOCK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::env::{Env, Pace, PayloadLimits, Progress, ReadAt, Sink};
@@ -20,7 +19,7 @@ pub async fn send(
     let mut at = offset;
     let mut pace = Pace::new(limits, env.clock.now());
     while at < source.size() {
-        let count = usize::try_from(source.size() - at).unwrap_or(usize::MAX).min(BLOCK_BYTES);
+        let count = limits.next_block(source.size() - at);
         let from = source.clone();
         let block = env
             .blocking(move || {
@@ -47,13 +46,13 @@ pub async fn receive(
     let mut left = length;
     let mut pace = Pace::new(limits, env.clock.now());
     while left > 0 {
-        let count = usize::try_from(left).unwrap_or(usize::MAX).min(BLOCK_BYTES);
+        let count = limits.next_block(left);
         let mut block = vec![0; count];
         env.timeout(limits.idle, stream.read_exact(&mut block)).await.ok_or(io::ErrorKind::TimedOut)??;
         let written;
         (sink, written) = env
             .blocking(move || {
-                let written = sink.block(&block);
+                let written = sink.block(&mut block);
                 (sink, written)
             })
             .await?;

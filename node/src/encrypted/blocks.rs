@@ -1,8 +1,8 @@
 //! Encrypts a large payload in blocks, so that it can travel like a plain one.
 //!
-//! Each block on the wire is its AES-128-GCM ciphertext followed by the tag, and has [`BLOCK_BYTES`] unless it is the
-//! last. The nonce is the block's number, and the associated data is the payload's length. Each payload has a key of
-//! its own, so a block is valid only at its place in its payload.
+//! Each block travels as its AES-128-GCM ciphertext followed by the tag, so both ends work in one buffer. The nonce is
+//! the block's number, and the associated data is the payload's length. Each payload has a key of its own, so a block
+//! is valid only at its place in its payload.
 
 use std::fs::File;
 use std::io;
@@ -18,8 +18,8 @@ use crate::env::{ReadAt, Sink};
 pub(super) const KEY_BYTES: usize = 16;
 /// Size of a block's tag, in bytes.
 const TAG_BYTES: usize = 16;
-/// Bytes of the payload in a full block.
-const PLAIN_BYTES: u64 = (BLOCK_BYTES - TAG_BYTES) as u64;
+/// Size of a full block on the wire, in bytes.
+pub(super) const WIRE_BLOCK_BYTES: usize = BLOCK_BYTES + TAG_BYTES;
 
 /// The key and the length of one payload.
 pub(super) struct Cipher {
@@ -36,7 +36,7 @@ impl Cipher {
 
     /// Returns the number of bytes on the wire.
     pub(super) fn wire_bytes(&self) -> u64 {
-        self.length.saturating_add(self.length.div_ceil(PLAIN_BYTES) * TAG_BYTES as u64)
+        self.length.saturating_add(self.length.div_ceil(BLOCK_BYTES as u64) * TAG_BYTES as u64)
     }
 
     fn context(&self, block: u64) -> (Nonce, Aad<[u8; 8]>) {
@@ -68,12 +68,12 @@ impl ReadAt for Encrypting {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         // A second read of a block would reuse its nonce, and the source may have changed.
         let block = self.next.fetch_add(1, Ordering::Relaxed);
-        let length = self.size().saturating_sub(offset).min(BLOCK_BYTES as u64);
-        let is_next = offset == block * BLOCK_BYTES as u64 && buffer.len() as u64 == length;
+        let length = self.size().saturating_sub(offset).min(WIRE_BLOCK_BYTES as u64);
+        let is_next = offset == block * WIRE_BLOCK_BYTES as u64 && buffer.len() as u64 == length;
         let Some((plain, tag)) = buffer.split_last_chunk_mut::<TAG_BYTES>().filter(|_| is_next) else {
             return Err(io::Error::other("an encrypted payload must be read in whole blocks, in order"));
         };
-        self.source.read_exact_at(plain, self.start + block * PLAIN_BYTES)?;
+        self.source.read_exact_at(plain, self.start + block * BLOCK_BYTES as u64)?;
         let (nonce, aad) = self.cipher.context(block);
         let made = self.cipher.key.seal_in_place_separate_tag(nonce, aad, plain);
         tag.copy_from_slice(made.map_err(|_| io::Error::other("cannot encrypt a block"))?.as_ref());
@@ -89,39 +89,27 @@ impl ReadAt for Encrypting {
     }
 }
 
-/// A sink for encrypted blocks. It passes on only authenticated bytes, in blocks of the usual size.
+/// A sink for encrypted blocks. It passes on only authenticated bytes.
 pub(super) struct Decrypting {
     cipher: Cipher,
     sink: Box<dyn Sink>,
     next: u64,
-    /// Decrypted bytes that do not fill a block yet.
-    pending: Vec<u8>,
 }
 
 impl Decrypting {
     pub(super) fn new(cipher: Cipher, sink: Box<dyn Sink>) -> Self {
-        Self { cipher, sink, next: 0, pending: Vec::with_capacity(2 * BLOCK_BYTES) }
+        Self { cipher, sink, next: 0 }
     }
 }
 
 impl Sink for Decrypting {
-    fn block(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let start = self.pending.len();
-        self.pending.extend_from_slice(bytes);
+    fn block(&mut self, bytes: &mut [u8]) -> io::Result<()> {
         let (nonce, aad) = self.cipher.context(self.next);
-        let opened = self.cipher.key.open_in_place(nonce, aad, self.pending.get_mut(start..).unwrap_or_default());
-        let length = opened.map(|plain| plain.len());
-        self.pending.truncate(start + length.unwrap_or(0));
-        length.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "a block was changed in transit"))?;
+        let plain = self.cipher.key.open_in_place(nonce, aad, bytes);
+        let plain =
+            plain.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "a block was changed in transit"))?;
         self.next += 1;
-
-        let is_last = self.next * PLAIN_BYTES >= self.cipher.length;
-        let ready = if is_last { self.pending.len() } else { self.pending.len() / BLOCK_BYTES * BLOCK_BYTES };
-        for block in self.pending.get(..ready).unwrap_or_default().chunks(BLOCK_BYTES) {
-            self.sink.block(block)?;
-        }
-        self.pending.drain(..ready);
-        Ok(())
+        self.sink.block(plain)
     }
 }
 
@@ -155,7 +143,7 @@ mod tests {
     }
 
     impl Sink for Arc<Mutex<Vec<Vec<u8>>>> {
-        fn block(&mut self, bytes: &[u8]) -> io::Result<()> {
+        fn block(&mut self, bytes: &mut [u8]) -> io::Result<()> {
             self.lock().unwrap().push(bytes.to_vec());
             Ok(())
         }
@@ -169,17 +157,17 @@ mod tests {
     fn encrypt(plain: &[u8], start: usize) -> Vec<Vec<u8>> {
         let source = encrypting(plain, start);
         let mut wire = vec![0; usize::try_from(source.size()).unwrap()];
-        for (offset, block) in (0..).step_by(BLOCK_BYTES).zip(wire.chunks_mut(BLOCK_BYTES)) {
+        for (offset, block) in (0..).step_by(WIRE_BLOCK_BYTES).zip(wire.chunks_mut(WIRE_BLOCK_BYTES)) {
             source.read_exact_at(block, offset).unwrap();
         }
-        wire.chunks(BLOCK_BYTES).map(<[u8]>::to_vec).collect()
+        wire.chunks(WIRE_BLOCK_BYTES).map(<[u8]>::to_vec).collect()
     }
 
     /// Returns the blocks that reached the sink, and whether all of `wire` was accepted.
     fn decrypt(key: &[u8; KEY_BYTES], length: usize, wire: &[Vec<u8>]) -> (Vec<Vec<u8>>, bool) {
         let got = Arc::new(Mutex::new(Vec::new()));
         let mut sink = Decrypting::new(Cipher::new(key, length as u64).unwrap(), Box::new(got.clone()));
-        let is_accepted = wire.iter().all(|block| sink.block(block).is_ok());
+        let is_accepted = wire.iter().all(|block| sink.block(&mut block.clone()).is_ok());
         let blocks = got.lock().unwrap().clone();
         (blocks, is_accepted)
     }
@@ -187,8 +175,8 @@ mod tests {
     #[test]
     fn payload_of_any_length_arrives_in_whole_blocks() {
         let plain: Vec<u8> = (0..=250).cycle().take(2 * BLOCK_BYTES + 100).collect();
-        let (block, tag) = (BLOCK_BYTES, TAG_BYTES);
-        for length in [1, block - tag, block - tag + 1, block, 2 * (block - tag), 2 * block - tag, 2 * block + 1] {
+        let block = BLOCK_BYTES;
+        for length in [1, block - 1, block, block + 1, block + TAG_BYTES, 2 * block, 2 * block + 1] {
             let start = plain.len() - length;
             let (blocks, is_accepted) = decrypt(&KEY, length, &encrypt(&plain, start));
             assert!(is_accepted && blocks.iter().eq(plain[start..].chunks(block)), "{length} bytes");
@@ -211,10 +199,10 @@ mod tests {
             decrypt(&KEY, length, &wire)
         };
         let refused = (Vec::new(), false);
-        assert!(changed(|wire| wire[1][5] ^= 1) == refused, "a changed byte");
-        assert!(changed(|wire| wire[1][BLOCK_BYTES - 1] ^= 1) == refused, "a changed tag");
+        assert!(changed(|wire| wire[0][5] ^= 1) == refused, "a changed byte");
+        assert!(changed(|wire| wire[0][BLOCK_BYTES] ^= 1) == refused, "a changed tag");
         assert!(changed(|wire| wire.swap(0, 1)) == refused, "another order");
-        assert!(changed(|wire| wire[1] = wire[0].clone()) == refused, "a repeated block");
+        assert!(changed(|wire| wire[1] = wire[0].clone()) == (vec![vec![1; BLOCK_BYTES]], false), "a repeated block");
         assert!(changed(|wire| wire[0].truncate(3)) == refused, "a truncated block");
         assert!(decrypt(&[8; KEY_BYTES], length, &wire) == refused, "another key");
         assert!(decrypt(&KEY, length - 1, &wire) == refused, "another length");
@@ -223,7 +211,7 @@ mod tests {
     #[test]
     fn block_cannot_be_encrypted_twice() {
         let source = encrypting(&vec![0; 2 * BLOCK_BYTES], 0);
-        let mut block = vec![0; BLOCK_BYTES];
+        let mut block = vec![0; WIRE_BLOCK_BYTES];
         source.read_exact_at(&mut block, 0).unwrap();
         assert!(source.read_exact_at(&mut block, 0).is_err());
     }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_store::digest::BLOCK_BYTES;
 use futures::future::{AbortHandle, abortable};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -28,8 +27,8 @@ pub(super) async fn send(
     progress: Progress,
 ) -> io::Result<Box<dyn Stream>> {
     let (mut watchdog, mut block) = (Watchdog::new(env, limits, progress), Vec::new());
-    for at in (offset..file.size()).step_by(BLOCK_BYTES) {
-        block.resize(block_bytes(file.size() - at), 0);
+    for at in (offset..file.size()).step_by(limits.block_bytes) {
+        block.resize(limits.next_block(file.size() - at), 0);
         let (file, activity) = (file.clone(), watchdog.activity.clone());
         let send = async move {
             activity.on_disk(|| file.read_exact_at(&mut block, at))?;
@@ -54,15 +53,15 @@ pub(super) async fn receive(
     limits: PayloadLimits,
 ) -> io::Result<Box<dyn Stream>> {
     let (mut watchdog, mut block) = (Watchdog::new(env, limits, Arc::new(|_| Ok(()))), Vec::new());
-    for at in (0..length).step_by(BLOCK_BYTES) {
-        block.resize(block_bytes(length - at), 0);
+    for at in (0..length).step_by(limits.block_bytes) {
+        block.resize(limits.next_block(length - at), 0);
         let activity = watchdog.activity.clone();
         let receive = async move {
             let mut rest = block.as_mut_slice();
             while !rest.is_empty() {
                 activity.count(stream.read_buf(&mut rest).await?)?;
             }
-            activity.on_disk(|| sink.block(&block))?;
+            activity.on_disk(|| sink.block(&mut block))?;
             Ok((stream, block, sink))
         };
         (stream, block, sink) = watchdog.run(receive).await?;
@@ -72,10 +71,6 @@ pub(super) async fn receive(
         }
     }
     Ok(stream)
-}
-
-fn block_bytes(left: u64) -> usize {
-    usize::try_from(left).unwrap_or(usize::MAX).min(BLOCK_BYTES)
 }
 
 /// The progress of a block's thread.

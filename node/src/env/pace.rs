@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn trickle_times_out_but_a_slow_steady_transfer_does_not() {
         let secs = Duration::from_secs;
-        let limits = PayloadLimits { idle: secs(15), rate_min: 1000, rate_max: 0 };
+        let limits = PayloadLimits { idle: secs(15), rate_min: 1000, rate_max: 0, block_bytes: 1 };
         let mut trickle = Pace::new(limits, secs(100));
         trickle.moved(1, secs(110)).unwrap();
         assert_eq!(trickle.moved(1, secs(116)).unwrap_err().kind(), io::ErrorKind::TimedOut);
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn transfer_above_the_maximum_rate_is_delayed() {
         let secs = Duration::from_secs;
-        let limits = PayloadLimits { idle: secs(15), rate_min: 1, rate_max: 1000 };
+        let limits = PayloadLimits { idle: secs(15), rate_min: 1, rate_max: 1000, block_bytes: 1 };
         let mut pace = Pace::new(limits, secs(100));
         assert_eq!(pace.early(secs(100)), Duration::ZERO);
         pace.moved(5000, secs(102)).unwrap();

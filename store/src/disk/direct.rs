@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
+use super::aligned::{ALIGN_BYTES, AlignedBuffer};
 use super::holes::{Allocation, Run};
 
 /// Minimum size for direct IO, in bytes. Smaller files use the page cache: their fsync is cheap and they are soon
@@ -21,8 +22,6 @@ pub const DIRECT_BYTES_MIN: u64 = 4 << 20;
 
 /// Size of one direct write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
-/// Alignment of the buffer, offset and length of a direct write, in bytes.
-const ALIGN_BYTES: usize = 4096;
 
 /// Bytes that this process has written with direct IO. Tests have no other way to see that it was used.
 static WRITTEN_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -47,9 +46,8 @@ pub struct SequentialFile {
 #[derive(Debug)]
 struct Direct {
     file: File,
-    /// Space for one write, plus padding for alignment.
-    buffer: Vec<u8>,
-    start: usize,
+    /// Collects bytes that do not arrive as whole, aligned writes.
+    buffer: AlignedBuffer,
     filled: usize,
 }
 
@@ -111,6 +109,14 @@ impl SequentialFile {
                 break;
             };
             let (now, later) = bytes.split_at(bytes.len().min(WRITE_BYTES - direct.filled));
+            if now.len() == WRITE_BYTES && now.as_ptr().addr().is_multiple_of(ALIGN_BYTES) {
+                if !direct.write(now, self.length, &self.file)? {
+                    self.direct = None;
+                }
+                self.length += now.len() as u64;
+                bytes = later;
+                continue;
+            }
             direct.push(now);
             self.length += now.len() as u64;
             bytes = later;
@@ -130,17 +136,10 @@ impl SequentialFile {
             direct.filled = 0;
             return Ok(());
         }
-        match direct.file.write_all_at(direct.pending(), at) {
-            Ok(()) => {
-                WRITTEN_BYTES.fetch_add(WRITE_BYTES as u64, Ordering::Relaxed);
-                direct.filled = 0;
-            }
-            // EINVAL refuses the alignment or direct IO itself, and is no fault of the disk.
-            Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                self.file.write_all_at(direct.pending(), at)?;
-                self.direct = None;
-            }
-            Err(error) => return Err(error),
+        if direct.write(direct.pending(), at, &self.file)? {
+            direct.filled = 0;
+        } else {
+            self.direct = None;
         }
         Ok(())
     }
@@ -172,19 +171,33 @@ impl Direct {
         let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let file = OpenOptions::new().write(true).custom_flags(flags).open(path).ok()?;
-        let buffer = vec![0; WRITE_BYTES + ALIGN_BYTES];
-        let start = buffer.as_ptr().align_offset(ALIGN_BYTES);
-        (start <= ALIGN_BYTES).then_some(Self { file, buffer, start, filled: 0 })
+        Some(Self::over(file))
+    }
+
+    fn over(file: File) -> Self {
+        Self { file, buffer: AlignedBuffer::new(WRITE_BYTES), filled: 0 }
+    }
+
+    /// Writes aligned bytes. If the file system refuses that, writes them to `cached` and returns `false`.
+    fn write(&self, bytes: &[u8], at: u64, cached: &File) -> io::Result<bool> {
+        match self.file.write_all_at(bytes, at) {
+            Ok(()) => {
+                WRITTEN_BYTES.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+                Ok(true)
+            }
+            // EINVAL refuses the alignment or direct IO itself, and is no fault of the disk.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => cached.write_all_at(bytes, at).map(|()| false),
+            Err(error) => Err(error),
+        }
     }
 
     fn pending(&self) -> &[u8] {
-        self.buffer.get(self.start..self.start + self.filled).unwrap_or_default()
+        self.buffer.get(..self.filled).unwrap_or_default()
     }
 
     /// Buffers `bytes`, which must fit.
     fn push(&mut self, bytes: &[u8]) {
-        let start = self.start + self.filled;
-        if let Some(room) = self.buffer.get_mut(start..start + bytes.len()) {
+        if let Some(room) = self.buffer.get_mut(self.filled..self.filled + bytes.len()) {
             room.copy_from_slice(bytes);
         }
         self.filled += bytes.len();

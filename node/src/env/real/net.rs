@@ -153,7 +153,7 @@ impl Stream for Socket {
             .blocking(move || {
                 let mut pace = Pace::new(limits, clock.now());
                 let mut moved = |bytes| pace.moved(bytes, clock.now()).and_then(|()| progress(bytes));
-                let sent = payload::send(&socket, file.as_ref(), offset, limits.idle, &mut moved);
+                let sent = payload::send(&socket, file.as_ref(), offset, limits, &mut moved);
                 (socket, sent)
             })
             .await?;
@@ -183,7 +183,7 @@ impl Stream for Socket {
                     }
                     Ok(())
                 };
-                let received = payload::receive(&socket, length, sink.as_mut(), &mut moved);
+                let received = payload::receive(&socket, length, sink.as_mut(), limits, &mut moved);
                 (socket, received)
             })
             .await?;

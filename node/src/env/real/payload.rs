@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_store::digest::BLOCK_BYTES;
+use cairn_store::disk::AlignedBuffer;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-use crate::env::{ReadAt, Sink};
+use crate::env::{PayloadLimits, ReadAt, Sink};
 
 /// Process-wide counter, with which tests check that `sendfile` was used.
 static SENDFILE_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -78,24 +79,24 @@ impl Blocking {
 }
 
 /// Sends `source` from `offset` up to the size it had when it was opened. Times out if the receiver accepts nothing
-/// for `idle`. The socket's own time-out is not enough, because `sendfile` restarts it every few pages.
+/// for `limits.idle`. The socket's own time-out is not enough, because `sendfile` restarts it every few pages.
 pub(super) fn send(
     socket: &Blocking,
     source: &dyn ReadAt,
     offset: u64,
-    idle: Duration,
+    limits: PayloadLimits,
     moved: &mut Moved<'_>,
 ) -> io::Result<()> {
     socket.set_nonblocking(true)?;
     let mut at = match source.file() {
-        Some(file) => send_file(socket, source, file, offset, idle, moved)?,
+        Some(file) => send_file(socket, source, file, offset, limits.idle, moved)?,
         None => offset,
     };
     let mut buffer = Vec::new();
     while at < source.size() {
-        buffer.resize(usize::try_from(source.size() - at).unwrap_or(usize::MAX).min(BLOCK_BYTES), 0);
+        buffer.resize(limits.next_block(source.size() - at), 0);
         source.read_exact_at(&mut buffer, at)?;
-        write_all(socket, &buffer, idle, moved)?;
+        write_all(socket, &buffer, limits.idle, moved)?;
         at += buffer.len() as u64;
     }
     Ok(())
@@ -164,12 +165,18 @@ fn read_all(socket: &Blocking, block: &mut [u8], moved: &mut Moved<'_>) -> io::R
 }
 
 /// Receives `length` bytes, a block at a time.
-pub(super) fn receive(socket: &Blocking, length: u64, sink: &mut dyn Sink, moved: &mut Moved<'_>) -> io::Result<()> {
+pub(super) fn receive(
+    socket: &Blocking,
+    length: u64,
+    sink: &mut dyn Sink,
+    limits: PayloadLimits,
+    moved: &mut Moved<'_>,
+) -> io::Result<()> {
     socket.set_nonblocking(false)?;
-    let mut buffer = vec![0; BLOCK_BYTES.min(usize::try_from(length).unwrap_or(BLOCK_BYTES))];
+    let mut buffer = AlignedBuffer::new(limits.next_block(length));
     let mut left = length;
     while left > 0 {
-        let count = usize::try_from(left).unwrap_or(usize::MAX).min(BLOCK_BYTES);
+        let count = limits.next_block(left);
         let block = buffer.get_mut(..count).unwrap_or_default();
         read_all(socket, block, moved)?;
         sink.block(block)?;
@@ -203,7 +210,8 @@ mod tests {
             counted += more;
             Ok(())
         };
-        send(&Blocking::Unix(near), source.as_ref(), 7, Duration::from_secs(60), &mut moved).unwrap();
+        let limits = PayloadLimits { idle: Duration::from_secs(60), rate_min: 1, rate_max: 0, block_bytes: 1000 };
+        send(&Blocking::Unix(near), source.as_ref(), 7, limits, &mut moved).unwrap();
         let mut received = Vec::new();
         far.read_to_end(&mut received).unwrap();
         assert_eq!((received.as_slice(), counted), (&bytes[7..], 4993));
