@@ -1,8 +1,9 @@
 //! Planners: every decision as a pure function from a view to a plan. Workers execute the plans.
 //!
 //! - [`place`]: which nodes get the copies of a save or a repair;
+//! - [`route`]: which of those nodes pass the bytes on to the next;
 //! - [`enough`]: whether a save has enough receipts, or can still get them;
-//! - [`source`]: the order in which to try the holders of a version;
+//! - [`source`]: the order in which to try the holders of a version, and which of them share a load;
 //! - [`collect`]: whether a copy on disk may be deleted;
 //! - [`adopt`]: whether a copy from a former cluster belongs to a restored version;
 //! - [`archive`]: which versions await upload to global storage, and which member uploads each;
@@ -23,5 +24,6 @@ pub mod lag;
 pub mod liveness;
 pub mod place;
 pub mod repair;
+pub mod route;
 pub mod source;
 pub mod voters;

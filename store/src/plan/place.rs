@@ -45,6 +45,12 @@ pub struct Wish {
 /// with `tie` and takes the one that would be less full. Always taking the least full node would send all concurrent
 /// saves to it, and a new node would get every copy until it had caught up.
 pub fn place(candidates: &[Candidate], wish: &Wish) -> Vec<NodeId> {
+    place_again(candidates, wish, &BTreeSet::new())
+}
+
+/// Works like [`place`], but prefers the `holders` of the previous version within those zones. They need only the
+/// blocks that have changed.
+pub fn place_again(candidates: &[Candidate], wish: &Wish, holders: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let zone_of = |node: &NodeId| candidates.iter().find(|c| c.node == *node).map(|c| c.zone.as_str());
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in wish.owner.iter().chain(&wish.beside).filter_map(zone_of) {
@@ -56,8 +62,9 @@ pub fn place(candidates: &[Candidate], wish: &Wish) -> Vec<NodeId> {
     while chosen.len() < wish.count {
         let in_zone = |c: &Candidate| zones.get(c.zone.as_str()).copied().unwrap_or(0);
         let fewest = left.iter().map(|c| in_zone(c)).min();
-        let two = left.iter().copied().filter(|c| Some(in_zone(c)) == fewest).take(2);
-        let Some(best) = two.min_by(|a, b| fuller(a, b, wish.size)) else { break };
+        let eligible = || left.iter().copied().filter(|c| Some(in_zone(c)) == fewest);
+        let emptier = || eligible().take(2).min_by(|a, b| fuller(a, b, wish.size));
+        let Some(best) = eligible().find(|c| holders.contains(&c.node)).or_else(emptier) else { break };
         left.retain(|c| c.node != best.node);
         *zones.entry(&best.zone).or_default() += 1;
         chosen.push(best.node);

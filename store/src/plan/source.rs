@@ -1,6 +1,12 @@
 //! Ranks the holders from which a copy can be fetched.
 
+use std::ops::Range;
+
+use crate::digest::BLOCK_BYTES;
 use crate::id::{CopyId, NodeId};
+
+/// Maximum number of holders that send parts of one version concurrently.
+const SHARES_MAX: u64 = 3;
 
 /// A holder, as a loader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,22 +35,52 @@ pub fn rank(holders: &[Holder], tie: u64) -> Vec<Holder> {
     ranked
 }
 
+/// Divides a version among the best of the `ranked` holders, in whole blocks and parts of at least `part_bytes_min`.
+/// Returns nothing if one holder should send it all.
+pub fn share(ranked: &[Holder], size: u64, part_bytes_min: u64) -> Vec<(Holder, Range<u64>)> {
+    let is_as_good =
+        |holder: &&Holder| holder.durable && holder.up && ranked.first().is_some_and(|best| best.near == holder.near);
+    let blocks = size / BLOCK_BYTES as u64;
+    let most = (blocks / part_bytes_min.div_ceil(BLOCK_BYTES as u64).max(1)).min(SHARES_MAX);
+    let count = (ranked.iter().take_while(is_as_good).count() as u64).min(most);
+    if count < 2 {
+        return Vec::new();
+    }
+    let start = |part: u64| if part < count { blocks * part / count * BLOCK_BYTES as u64 } else { size };
+    ranked.iter().zip(0..count).map(|(holder, part)| (*holder, start(part)..start(part + 1))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
 
     use super::*;
 
+    fn holder(node: u64) -> Holder {
+        let copy = CopyId(Uuid::from_u128(node.into()));
+        Holder { node: NodeId(node), copy, durable: true, up: true, executor: false, near: true }
+    }
+
+    #[test]
+    fn large_version_is_shared_among_equally_good_holders() {
+        const MIB: u64 = 1 << 20;
+        let parts = |holders: &[Holder], size| -> Vec<_> {
+            share(holders, size, 4 * MIB).into_iter().map(|(holder, part)| (holder.node.0, part)).collect()
+        };
+        let all = [1, 2, 3, 4].map(holder);
+        assert_eq!(parts(&all, 8 * MIB - 1), []);
+        assert_eq!(parts(&all, 9 * MIB + 7), [(1, 0..4 * MIB), (2, 4 * MIB..9 * MIB + 7)]);
+        assert_eq!(parts(&all, 90 * MIB), [(1, 0..30 * MIB), (2, 30 * MIB..60 * MIB), (3, 60 * MIB..90 * MIB)]);
+        let second = holder(2);
+        for worse in
+            [Holder { near: false, ..second }, Holder { up: false, ..second }, Holder { durable: false, ..second }]
+        {
+            assert_eq!(parts(&[holder(1), worse], 90 * MIB), []);
+        }
+    }
+
     #[test]
     fn holders_are_ranked_by_durability_liveness_zone_and_role() {
-        let holder = |node: u64| Holder {
-            node: NodeId(node),
-            copy: CopyId(Uuid::from_u128(node.into())),
-            durable: true,
-            up: true,
-            executor: false,
-            near: true,
-        };
         let holders = [
             Holder { durable: false, ..holder(1) },
             Holder { up: false, ..holder(2) },
