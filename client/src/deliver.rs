@@ -31,7 +31,7 @@ use crate::aside::Replaced;
 use crate::blocking::{StopOnDrop, blocking};
 use crate::dial::Client;
 use crate::fault::{Fault, FileFault};
-use crate::fetch::{Fetch, FetchError, Range, Wanted};
+use crate::fetch::{Earlier, Fetch, FetchError, Range, Wanted};
 use crate::observe::{Observer, Phase, Step};
 use crate::part::Part;
 use crate::retry::{Failure, Retry};
@@ -298,6 +298,12 @@ impl Delivery {
     /// Delivers over the data plane. After a broken connection, resumes at the same block.
     async fn deliver_remote(&self, client: &Client, stop: Arc<AtomicBool>) -> Result<(), Undelivered> {
         let (output, replaced, kind) = (self.output.clone(), self.replaced.clone(), self.kind);
+        let earlier = match output.clone() {
+            Output::File { path, .. } if kind == Kind::File && !self.ranged => {
+                blocking(move || Earlier::open(&path)).await?
+            }
+            _ => None,
+        };
         let (blocks, waiting) = mpsc::channel::<Vec<u8>>(BLOCKS_WAITING_MAX);
         let shape = Shape::new(self.range);
         let (permissions, shared) = (self.permissions.clone(), shape.clone());
@@ -306,7 +312,7 @@ impl Delivery {
             let mut next = self.range.first_block();
             let mut retry = Retry::new(client.timeout(), false);
             loop {
-                match self.fetch(client, &blocks, &shape, &mut next, &mut retry).await {
+                match self.fetch(client, &blocks, &shape, earlier.clone(), &mut next, &mut retry).await {
                     Ok(()) => break,
                     Err(error) if error.bad_copy() => {
                         let bad = Undelivered::BadCopy(self.bad_copy_fault(&error));
@@ -339,11 +345,13 @@ impl Delivery {
         client: &Client,
         blocks: &mpsc::Sender<Vec<u8>>,
         shape: &Shape,
+        earlier: Option<Earlier>,
         next: &mut u64,
         retry: &mut Retry,
     ) -> Result<(), FetchError> {
         let start = |block: u64| block.saturating_mul(BLOCK_BYTES as u64);
-        let mut fetch = Fetch::open(client.connector(), &self.data, self.wanted, *next, client.timeout()).await?;
+        let fetch = Fetch::open(client.connector(), &self.data, self.wanted, *next, client.timeout()).await?;
+        let mut fetch = fetch.reusing(earlier);
         shape.set_holes(fetch.holes());
         while start(*next) < self.range.end() {
             let Some(block) = fetch.next().await? else { break };

@@ -1,6 +1,10 @@
 //! Fetching a copy over a node's data plane. Each block is verified before it is returned.
+//!
+//! - `earlier`: a local file whose unchanged blocks need not be fetched.
 
-use std::collections::BTreeSet;
+mod earlier;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, Mismatch, block_count, block_len, table_len};
@@ -12,8 +16,9 @@ use tokio::time::timeout;
 
 use crate::api::Code;
 use crate::dial::{Connect, DialError, Stream, dial};
-use crate::wire::sparse::{HoleList, PROBE, SpanDone, SparsePull, SparseSupported, spans};
+use crate::wire::ranges::{Ask, HoleList, PROBE, RangePull, RangesSupported, Span};
 use crate::wire::{self, Frame, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+pub(crate) use earlier::Earlier;
 
 /// The reason why a fetch failed.
 #[derive(Debug, thiserror::Error)]
@@ -91,11 +96,12 @@ pub struct Wanted {
 /// A copy that is being fetched.
 pub struct Fetch {
     stream: Box<dyn Stream>,
-    table: BlockTable,
+    table: Arc<BlockTable>,
     /// The holes that the node leaves out. `None` if it runs 0.1.0.
     holes: Option<Holes>,
-    /// The offsets at which the node waits for a confirmation.
-    span_starts: BTreeSet<u64>,
+    /// The blocks whose data the node is sending.
+    span: Span,
+    earlier: Option<Earlier>,
     next: u64,
     idle: Duration,
 }
@@ -112,17 +118,17 @@ impl Fetch {
     ) -> Result<Self, FetchError> {
         let mut stream = dial(connect, address, idle).await?;
         let may_have_holes = wanted.size >= SPARSE_BYTES_MIN;
-        let is_sparse =
+        let knows_ranges =
             may_have_holes && timeout(idle, probe(&mut stream)).await.map_err(|_| FetchError::Idle(idle))??;
-        if may_have_holes && !is_sparse {
+        if may_have_holes && !knows_ranges {
             stream = dial(connect, address, idle).await?;
         }
         let opened = async {
-            let pull = Pull { request: wanted.request, copy: wanted.copy, from_block };
-            if is_sparse {
-                wire::send(&mut stream, &SparsePull(pull)).await?;
+            let Wanted { request, copy, .. } = wanted;
+            if knows_ranges {
+                wire::send(&mut stream, &RangePull { request, copy }).await?;
             } else {
-                wire::send(&mut stream, &pull).await?;
+                wire::send(&mut stream, &Pull { request, copy, from_block }).await?;
             }
             let PullAnswer(answer) = wire::receive(&mut stream).await?;
             let offer = answer?;
@@ -131,7 +137,7 @@ impl Fetch {
             let mut table = vec![0; usize::try_from(offer.table).unwrap_or(usize::MAX)];
             stream.read_exact(&mut table).await.map_err(WireError::Io)?;
             let table = BlockTable::checked(wanted.size, &table, wanted.digest)?;
-            let holes = if is_sparse {
+            let holes = if knows_ranges {
                 Some(wire::receive::<HoleList>(&mut stream).await?.checked(wanted.size)?)
             } else {
                 (!may_have_holes).then(Holes::default)
@@ -139,10 +145,14 @@ impl Fetch {
             Ok::<_, FetchError>((table, holes))
         };
         let (table, holes) = timeout(idle, opened).await.unwrap_or(Err(FetchError::Idle(idle)))?;
-        let rest = from_block.saturating_mul(BLOCK_BYTES as u64)..wanted.size;
-        let spans = holes.as_ref().map(|holes| spans(holes, rest)).unwrap_or_default();
-        let span_starts = spans.iter().skip(1).map(|span| span.start).collect();
-        Ok(Self { stream, table, holes, span_starts, next: from_block, idle })
+        // After a plain pull, the node sends all remaining bytes without a further request.
+        let span = Span { bytes: 0..if knows_ranges { 0 } else { u64::MAX }, data: Vec::new(), reused: Vec::new() };
+        Ok(Self { stream, table: Arc::new(table), holes, span, earlier: None, next: from_block, idle })
+    }
+
+    /// Takes unchanged blocks from `earlier`.
+    pub(crate) fn reusing(self, earlier: Option<Earlier>) -> Self {
+        Self { earlier, ..self }
     }
 
     /// Returns the holes of the copy. `None` if the node does not report them.
@@ -155,20 +165,48 @@ impl Fetch {
         if self.next >= block_count(self.table.size()) {
             return Ok(None);
         }
-        let mut block = vec![0; block_len(self.table.size(), self.next)];
-        let read = timeout(self.idle, self.read_data(&mut block)).await;
-        read.map_err(|_| FetchError::Idle(self.idle))??;
-        self.table.verify(self.next, &block)?;
+        let rest = self.next.saturating_mul(BLOCK_BYTES as u64)..self.table.size();
+        if rest.start >= self.span.bytes.end {
+            self.request_span(rest).await?;
+        }
+        let block = match &self.earlier {
+            Some(earlier) if self.span.reused.contains(&self.next) => {
+                earlier.block(self.table.clone(), self.next).await.map_err(WireError::Io)?
+            }
+            _ => {
+                let mut block = vec![0; block_len(self.table.size(), self.next)];
+                let read = timeout(self.idle, self.read_data(&mut block)).await;
+                read.map_err(|_| FetchError::Idle(self.idle))??;
+                self.table.verify(self.next, &block)?;
+                block
+            }
+        };
         self.next += 1;
+        if self.next == block_count(self.table.size()) && self.span.bytes.end == self.table.size() {
+            // All bytes are here, even if the node does not get this.
+            let _ = timeout(self.idle, wire::send(&mut self.stream, &Ask::End)).await;
+        }
         Ok(Some(block))
+    }
+
+    async fn request_span(&mut self, rest: std::ops::Range<u64>) -> Result<(), FetchError> {
+        let holes = self.holes.clone().unwrap_or_default();
+        self.span = match &self.earlier {
+            Some(earlier) => earlier.first_span(self.table.clone(), holes, rest).await.map_err(WireError::Io)?,
+            None => Span::first(&holes, rest, |_| false),
+        };
+        let ask = match self.span.data.as_slice() {
+            [] => Ask::Progress(self.span.bytes.start),
+            data => Ask::Bytes(data.to_vec()),
+        };
+        Ok(timeout(self.idle, wire::send(&mut self.stream, &ask))
+            .await
+            .map_err(|_| FetchError::Idle(self.idle))??)
     }
 
     /// Reads the data of the next block, and leaves its holes as they are.
     async fn read_data(&mut self, mut block: &mut [u8]) -> Result<(), WireError> {
         let mut at = self.next.saturating_mul(BLOCK_BYTES as u64);
-        if self.span_starts.remove(&at) {
-            wire::send(&mut self.stream, &SpanDone(at)).await?;
-        }
         let holes = self.holes.clone().unwrap_or_default();
         while !block.is_empty() {
             let run = holes.run_at(at, block.len());
@@ -183,11 +221,11 @@ impl Fetch {
     }
 }
 
-/// Returns whether the node understands sparse transfers.
+/// Returns whether the node understands transfers in ranges.
 async fn probe(stream: &mut Box<dyn Stream>) -> Result<bool, WireError> {
     wire::send(stream, &PROBE).await?;
     let (kind, _) = wire::receive_bytes(stream).await?;
-    Ok(kind == SparseSupported::NUMBER)
+    Ok(kind == RangesSupported::NUMBER)
 }
 
 fn check(offer: &Offer, wanted: &Wanted) -> Result<(), FetchError> {

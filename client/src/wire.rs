@@ -9,9 +9,9 @@
 //! is at most [`BODY_BYTES_MAX`]. The checksum covers the preceding header fields and the body. The body is
 //! size-limited bincode.
 //!
-//! - [`sparse`]: the frames of transfers that leave out holes.
+//! - [`ranges`]: the frames of transfers in which the receiver requests only the bytes that it lacks.
 
-pub mod sparse;
+pub mod ranges;
 
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ impl<B: Body> Frame for B {
 pub struct AskWholeBackup(pub AskBackup);
 
 impl Frame for AskWholeBackup {
-    // The numbers 16 to 20 are in `sparse`.
+    // The other numbers from 16 on are in `ranges`.
     const NUMBER: u16 = 21;
 }
 

@@ -64,6 +64,8 @@ pub trait Catalogue: Send + Sync {
     fn remove(&self, held: &Held) -> io::Result<()>;
     /// Returns the copies of one version.
     fn find(&self, segment: SegmentId, version: Version) -> io::Result<Vec<Held>>;
+    /// Returns a copy of the newest version of a segment that is not newer than `version`.
+    fn newest(&self, segment: SegmentId, version: Version) -> io::Result<Option<Held>>;
     /// Returns at most `limit` copies that sort after `after`.
     fn page(&self, after: Option<&Held>, limit: usize) -> io::Result<Vec<Held>>;
     /// Returns the last copy that was scrubbed in this round, or `None` at the start of a round.

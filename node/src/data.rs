@@ -1,39 +1,42 @@
 //! The data plane: payloads travel directly between nodes, never through Raft.
 //!
-//! ```text
-//! push   owner ──Push──► holder          pull   loader ──Pull──► holder
-//!        owner ◄─PushAnswer─ holder             loader ◄─PullAnswer, table, payload─ holder
-//!        owner ──payload, Sealed, table──► holder
-//!        owner ◄─PushDone (receipt)─ holder
-//! ```
+//! The owner of a new version *pushes* it to each holder, and gets a receipt. A loader *pulls* a version from holders.
+//! Either way, the receiver requests only the bytes that it lacks ([`cairn_client::wire::ranges`]). A cluster that may
+//! still contain nodes of 0.1.0 sends whole files instead.
 //!
 //! - [`port`]: serves the requests of a connection in sequence, after the handshake;
-//! - [`push`] and [`receive`]: the two sides of sending a new version to a holder;
-//! - `request`: starts a push or a pull, on a kept connection if there is one;
-//! - `draft`: a copy that a push or a pull is writing;
-//! - [`pull`] and [`serve`]: the two sides of a load's transfer, which can resume at any block;
-//! - `sparse`: transfers a payload without its holes, which `packed` removes and restores;
+//! - `request`: starts a transfer, on a kept connection if there is one;
+//! - [`push`] and [`receive`]: the two sides of a push; `gather`: collects its bytes from the cheapest sources;
+//! - `relay`: the two sides of a link in a chain, on which a holder passes on what it has received;
+//! - [`pull`] and [`serve`]: the two sides of a pull, which can resume at any block;
+//! - `supply`: the sender's side of requests for ranges; `packed`: their payloads;
+//! - `draft`: a copy that is being written; `base`: the earlier version whose unchanged blocks it takes;
 //! - [`digest`]: computes the block table and digest of a source in one pass;
 //! - [`stream`]: transfers payloads over any async stream, for connections without a faster method;
 //! - [`backup`]: sends the replicated state to a client.
 
 pub mod backup;
+mod base;
 pub mod digest;
 mod draft;
+mod gather;
 mod packed;
 pub mod port;
 pub mod pull;
 pub mod push;
 pub mod receive;
+mod relay;
 mod request;
 pub mod serve;
-mod sparse;
 pub mod stream;
+mod supply;
 
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::time::Duration;
 
-use cairn_client::wire::{self, Frame, WireError};
+use cairn_client::wire::{self, Frame, Refusal, RefusalCode, WireError};
+use cairn_store::level::Level;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::cluster::Cluster;
@@ -41,7 +44,7 @@ use crate::env::{Env, Stream};
 use crate::gate::caller::{Caller, Share};
 use crate::limits::Limits;
 use crate::metrics::Metrics;
-use crate::storage::Storage;
+use crate::storage::{Storage, refusal};
 use crate::tier::Tier;
 use crate::versions::Versions;
 
@@ -69,6 +72,8 @@ pub struct Transfers {
     pub fetched: Versions,
     /// Acknowledged versions whose remaining copies are still being pushed.
     pub pushed: Versions,
+    /// The copies that this node is receiving and passing on.
+    relays: relay::Relays,
 }
 
 impl Transfers {
@@ -94,6 +99,7 @@ impl Transfers {
             loading: Semaphore::new(limits.transfers),
             fetched: Versions::default(),
             pushed: Versions::default(),
+            relays: relay::Relays::default(),
         }
     }
 
@@ -101,6 +107,17 @@ impl Transfers {
     async fn send_reply<B: Frame>(&self, stream: &mut Box<dyn Stream>, answer: &B) -> Result<(), WireError> {
         let late = || Err(WireError::Io(ErrorKind::TimedOut.into()));
         self.env.timeout(self.limits.idle, wire::send(stream, answer)).await.unwrap_or_else(late)
+    }
+
+    /// Receives a frame within `limit`.
+    async fn receive_frame<B: Frame>(&self, stream: &mut Box<dyn Stream>, limit: Duration) -> Result<B, WireError> {
+        let late = || Err(WireError::Io(ErrorKind::TimedOut.into()));
+        self.env.timeout(limit, wire::receive(stream)).await.unwrap_or_else(late)
+    }
+
+    /// Returns whether all members understand the transfers of 0.2.0 (R18).
+    pub fn members_know_ranges(&self) -> bool {
+        self.cluster.links.level() >= Level::RANGES
     }
 
     /// Acquires a permit to serve a transfer, within the fair share of `caller`.
@@ -115,4 +132,9 @@ impl Transfers {
         let permit = self.serving.clone().acquire_owned();
         self.env.timeout(self.limits.idle / 2, permit).await?.ok()
     }
+}
+
+/// Returns the refusal of a transfer that got no permit.
+fn too_busy() -> Refusal {
+    refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers")
 }

@@ -7,23 +7,27 @@
 mod recall;
 pub mod register;
 
+use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::{Code, Error};
 use cairn_client::backoff::Backoff;
 use cairn_store::crash_point;
+use cairn_store::digest::BlockTable;
 use cairn_store::disk::Toc;
 use cairn_store::id::{CopyId, NodeId, RequestId};
 use cairn_store::meta::{Rejection, State};
 use cairn_store::node::Role;
-use cairn_store::plan::source::{Holder, rank};
+use cairn_store::plan::source::{Holder, rank, share};
 use cairn_store::segment::{CopyState, Receipt, Segment, Standing, Version, VersionRecord};
 use cairn_store::time::LogTime;
+use futures::future::join_all;
 
 use crate::catalogue::Held;
-use crate::data::pull::{Incoming, PullError};
+use crate::data::pull::{Incoming, PullError, Wanted};
 use crate::data::{QUARANTINED, Transfers};
 use crate::env::PayloadLimits;
 use crate::jobs::Meter;
@@ -126,14 +130,18 @@ impl Fetch<'_> {
             let sources = vec![(Some(self.transfers.cluster.me()), record.size)];
             return Ok(Obtained { copy, receipt, sources, replaces });
         }
-        let incoming = Incoming::new(self.transfers, self.request, record.size, record.digest, meter.clone());
-        let obtained = match self.take_from_any(&incoming, replaces, deadline).await {
+        let (sharers, parts): (Vec<_>, Vec<_>) = self.shares().into_iter().unzip();
+        let Self { request, version, limits, .. } = *self;
+        let wanted =
+            Wanted { request, segment: self.segment.id, version, size: record.size, digest: record.digest, limits };
+        let incoming = Incoming::new(self.transfers, wanted, &parts, self.from != Sources::Tier, meter.clone()).await;
+        let obtained = match self.take_from_any(&incoming, &sharers, replaces, deadline).await {
             Ok(sources) => meter.while_ticking(&self.transfers.env, self.publish(&incoming, sources)).await,
             Err(e) => Err(e),
         };
         let obtained = obtained.map(|obtained| Obtained { replaces, ..obtained });
         if obtained.is_err() {
-            incoming.discard(self.transfers).await;
+            incoming.discard().await;
         }
         obtained
     }
@@ -214,11 +222,37 @@ impl Fetch<'_> {
         (None, bad)
     }
 
-    /// Tries the sources in order of rank, each from the block where the previous one stopped. Repeats the round for
-    /// as long as a retry may help.
+    /// Returns the holders that send parts of the version concurrently. A limited rate leaves nothing to gain.
+    fn shares(&self) -> Vec<(Holder, Range<u64>)> {
+        if self.from == Sources::Tier || self.limits.rate_max > 0 || !self.transfers.members_know_ranges() {
+            return Vec::new();
+        }
+        share(&self.holders(), self.record.size, self.transfers.limits.large_bytes)
+    }
+
+    /// Pulls each part from its own holder, and returns the results of those that failed.
+    async fn take_shares(
+        &self,
+        incoming: &Incoming<'_>,
+        sharers: &[Holder],
+        delivered: &mut Vec<Delivered>,
+    ) -> Result<BTreeMap<NodeId, Taken>, Error> {
+        let pulls = sharers.iter().enumerate().map(|(part, holder)| incoming.pull(holder, Some(part)));
+        let mut failed = BTreeMap::new();
+        for (holder, pulled) in sharers.iter().zip(join_all(pulls).await) {
+            if let less @ Taken::Less { .. } = self.judge(holder, pulled, delivered)? {
+                failed.insert(holder.node, less);
+            }
+        }
+        Ok(failed)
+    }
+
+    /// Lets the `sharers` send their parts. Then tries the sources in order of rank, each from the block where the
+    /// previous one stopped. Repeats the round for as long as a retry may help.
     async fn take_from_any(
         &self,
-        incoming: &Incoming,
+        incoming: &Incoming<'_>,
+        sharers: &[Holder],
         bad_here: bool,
         deadline: Duration,
     ) -> Result<Vec<Delivered>, Error> {
@@ -226,13 +260,20 @@ impl Fetch<'_> {
         let mut delivered = Vec::new();
         let (mut fruitless, mut give_up) = (0, deadline);
         let mut backoff = ROUND_BACKOFF;
+        let mut failed = self.take_shares(incoming, sharers, &mut delivered).await?;
+        if !sharers.is_empty() && failed.is_empty() {
+            return Ok(delivered);
+        }
+        let mut before = 0;
         loop {
-            let before = total(&delivered);
             let mut reasons = Vec::from_iter(self.own_reason(bad_here));
             let mut any_transient = false;
             for source in self.sources() {
                 let taken = match source {
-                    Source::Holder(holder) => self.pull(&holder, incoming, &mut delivered).await?,
+                    Source::Holder(holder) => match failed.remove(&holder.node) {
+                        Some(taken) => taken,
+                        None => self.pull(&holder, incoming, &mut delivered).await?,
+                    },
                     Source::Tier => self.recall(incoming, &mut delivered).await?,
                 };
                 match taken {
@@ -250,9 +291,9 @@ impl Fetch<'_> {
             } else {
                 fruitless += 1;
             }
-            let begun = total(&delivered) > 0;
+            before = total(&delivered);
             let is_over = now >= give_up || transfers.cluster.stop.is_set() || self.is_gone();
-            if !any_transient || is_over || (fruitless >= ROUNDS_MAX && !begun) {
+            if !any_transient || is_over || (fruitless >= ROUNDS_MAX && before == 0) {
                 return Err(no_source(self, any_transient, &reasons));
             }
             if fruitless <= 1 {
@@ -269,11 +310,20 @@ impl Fetch<'_> {
     async fn pull(
         &self,
         source: &Holder,
-        incoming: &Incoming,
+        incoming: &Incoming<'_>,
+        delivered: &mut Vec<Delivered>,
+    ) -> Result<Taken, Error> {
+        self.judge(source, incoming.pull(source, None).await, delivered)
+    }
+
+    /// Records the result of a pull, and has a suspect copy verified.
+    fn judge(
+        &self,
+        source: &Holder,
+        (bytes, result): (u64, Result<(), PullError>),
         delivered: &mut Vec<Delivered>,
     ) -> Result<Taken, Error> {
         let transfers = self.transfers;
-        let (bytes, result) = incoming.pull(transfers, source, self.limits).await;
         if bytes > 0 || (result.is_ok() && delivered.is_empty()) {
             add_delivered(delivered, Some(source.node), bytes);
         }
@@ -331,26 +381,27 @@ impl Fetch<'_> {
         rank(&holders, self.transfers.env.rng.next())
     }
 
-    async fn publish(&self, incoming: &Incoming, sources: Vec<Delivered>) -> Result<Obtained, Error> {
-        let transfers = self.transfers;
+    async fn publish(&self, incoming: &Incoming<'_>, mut sources: Vec<Delivered>) -> Result<Obtained, Error> {
+        let cluster = &self.transfers.cluster;
         crash_point!("load.pulled");
-        let table = incoming.sync(transfers).await.map_err(|e| disk_failed(transfers, &e))?;
-        crash_point!("load.synced");
-        let toc = Toc {
-            cluster: transfers.cluster.id(),
-            node: transfers.cluster.me(),
-            copy: incoming.copy(),
+        let describe = |table: BlockTable| Toc {
+            cluster: cluster.id(),
+            node: cluster.me(),
+            copy: incoming.copy,
             segment: self.segment.id,
             name: self.segment.name.clone(),
             version: self.version,
             epoch: self.segment.epoch,
             digest: table.digest(),
-            table: cairn_store::digest::BlockTable::clone(&table),
-            until: transfers.cluster.commit_window(),
+            table,
+            until: cluster.commit_window(),
         };
-        let receipt = transfers.storage.publish(toc).await.map_err(|e| disk_failed(transfers, &e))?;
+        let receipt = incoming.publish(describe).await.map_err(|e| disk_failed(self.transfers, &e))?;
         crash_point!("load.published");
-        Ok(Obtained { copy: incoming.copy(), receipt: Some(receipt), sources, replaces: false })
+        if incoming.reused() > 0 {
+            add_delivered(&mut sources, Some(cluster.me()), incoming.reused());
+        }
+        Ok(Obtained { copy: incoming.copy, receipt: Some(receipt), sources, replaces: false })
     }
 }
 

@@ -21,6 +21,8 @@ const ENDED_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub struct Meter {
     done: AtomicU64,
+    /// The part of `done` that this node did not have to transfer.
+    skipped: AtomicU64,
     ticks: AtomicU64,
     total: AtomicU64,
     /// The parent meter, which also counts all progress of this one.
@@ -42,6 +44,17 @@ impl Meter {
     pub fn add(&self, bytes: u64) {
         self.done.fetch_add(bytes, Ordering::Relaxed);
         self.parent.iter().for_each(|parent| parent.add(bytes));
+    }
+
+    /// Records that the first `bytes` are done, including any that this node did not transfer.
+    pub fn reach(&self, bytes: u64) {
+        self.skip(bytes.saturating_sub(self.done()));
+    }
+
+    fn skip(&self, bytes: u64) {
+        self.done.fetch_add(bytes, Ordering::Relaxed);
+        self.skipped.fetch_add(bytes, Ordering::Relaxed);
+        self.parent.iter().for_each(|parent| parent.skip(bytes));
     }
 
     /// Records progress other than transferred bytes, so that callers keep waiting.
@@ -83,7 +96,13 @@ impl Meter {
         Progress::Running { done, total: self.total.load(Ordering::Relaxed), steps: done.saturating_add(ticks) }
     }
 
-    /// Returns the number of bytes transferred.
+    /// Returns the number of bytes that this node has transferred.
+    pub fn transferred(&self) -> u64 {
+        let skipped = self.skipped.load(Ordering::Relaxed);
+        self.done().saturating_sub(skipped)
+    }
+
+    /// Returns the number of bytes that are done.
     pub fn done(&self) -> u64 {
         self.done.load(Ordering::Relaxed)
     }

@@ -23,6 +23,9 @@ pub struct Limits {
     pub idle: Duration,
     /// Minimum average rate of a transfer, in bytes per second. Slower transfers are aborted.
     pub rate_min: u64,
+    /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
+    /// Only the simulation changes it.
+    pub large_bytes: u64,
     /// Disk space that saves leave free, in bytes (R17).
     pub reserve: u64,
     /// Time without a heartbeat reply after which the leader marks a node down.
@@ -85,6 +88,7 @@ impl Default for Limits {
             handshake: Duration::from_secs(5),
             idle: Duration::from_secs(15),
             rate_min: 64 << 10,
+            large_bytes: 8 << 20,
             reserve: 64 << 20,
             down_after: Duration::from_secs(3),
             repair_after: Duration::from_secs(600),

@@ -21,6 +21,8 @@ pub struct Metrics {
     pub sent: Counter,
     /// Payload bytes received.
     pub received: Counter,
+    /// Bytes of new copies that were taken from an earlier version on this node.
+    pub reused: Counter,
     /// Number of copies and transfers that failed verification.
     pub checksum_failures: Counter,
     /// Bytes read by scrubbing.
@@ -51,6 +53,7 @@ impl Default for Metrics {
         Self {
             sent,
             received,
+            reused: Counter::default(),
             checksum_failures,
             scrubbed,
             archived,
@@ -87,6 +90,8 @@ impl Metrics {
         registry.register("cairn_checksum_failures", help, failures);
         let help = "Failed attempts to upload a version to global storage";
         registry.register("cairn_global_failures", help, self.archive_failures.clone());
+        let help = "Bytes of new copies that were taken from an earlier version instead of being transferred";
+        registry.register("cairn_reused_bytes", help, self.reused.clone());
         let help = "Bytes of copies read by scrubbing";
         registry.register("cairn_scrub_bytes", help, self.scrubbed.clone());
         let help = "Duration of committed saves through this node";

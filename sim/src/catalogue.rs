@@ -40,6 +40,10 @@ impl Catalogue for MemCatalogue {
         Ok(all.values().filter(|held| (held.segment, held.version) == (segment, version)).copied().collect())
     }
 
+    fn newest(&self, segment: SegmentId, version: Version) -> io::Result<Option<Held>> {
+        Ok(self.lock().values().rfind(|held| held.segment == segment && held.version <= version).copied())
+    }
+
     fn page(&self, after: Option<&Held>, limit: usize) -> io::Result<Vec<Held>> {
         let from = after.map_or(Bound::Unbounded, |held| Bound::Excluded(held.key()));
         Ok(self.lock().range((from, Bound::Unbounded)).take(limit).map(|(_, held)| *held).collect())

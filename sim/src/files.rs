@@ -139,6 +139,15 @@ impl Files {
         Ok(())
     }
 
+    /// Writes to a file. Away from its end, the space must have been reserved.
+    pub fn write_at(&mut self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if offset == file.len() {
+            return self.append(file, bytes);
+        }
+        file.write_at(usize::try_from(offset).map_err(|_| ErrorKind::StorageFull)?, bytes);
+        Ok(())
+    }
+
     /// Appends to a file, ignoring the capacity.
     pub fn force(&mut self, file: &File, bytes: &[u8]) {
         if file.is_named() {

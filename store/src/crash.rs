@@ -63,6 +63,7 @@ pub const POINTS: &[(&str, Way)] = &[
     ("receive.synced", Way::Load),
     ("receive.published", Way::Load),
     ("receive.told", Way::Load),
+    ("relay.begin", Way::Load),
     // The files of a copy.
     ("seg.create", Way::Load),
     ("seg.append", Way::Load),

@@ -30,6 +30,10 @@ pub fn block_len(size: u64, index: u64) -> usize {
     usize::try_from(size.saturating_sub(start)).unwrap_or(usize::MAX).min(BLOCK_BYTES)
 }
 
+/// The checksum of one block. Blocks with the same index and checksum have the same bytes, even in versions of
+/// different sizes.
+pub type Checksum = [u8; 32];
+
 /// A BLAKE3 hash, displayed in lower-case hex.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(pub [u8; 32]);
@@ -88,6 +92,21 @@ impl BlockTable {
         }
         let table = Self { size, blocks: blocks.to_vec() };
         if table.digest() == digest { Ok(table) } else { Err(Mismatch::Table) }
+    }
+
+    /// Computes the table of bytes in memory.
+    pub fn of(bytes: &[u8]) -> Self {
+        let mut builder = TableBuilder::new(bytes.len() as u64);
+        bytes.chunks(BLOCK_BYTES).for_each(|block| builder.push(block));
+        if bytes.is_empty() {
+            builder.push(bytes);
+        }
+        Self { size: builder.size, blocks: builder.blocks }
+    }
+
+    /// Returns the checksum of each block.
+    pub fn checksums(&self) -> &[Checksum] {
+        &self.blocks
     }
 
     /// Returns the size of the version, in bytes.
@@ -163,6 +182,11 @@ impl TableBuilder {
     /// Returns the number of blocks added so far.
     pub fn blocks(&self) -> u64 {
         self.blocks.len() as u64
+    }
+
+    /// Returns the checksums of the blocks that were added.
+    pub fn checksums(&self) -> &[Checksum] {
+        &self.blocks
     }
 
     /// Adds the next block. Every block but the last has [`BLOCK_BYTES`] bytes.

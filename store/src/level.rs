@@ -3,7 +3,7 @@
 //! | level | since | new |
 //! |---|---|---|
 //! | 2 | 0.1.0 | all of that release |
-//! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers without holes |
+//! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers in ranges; the journal of small copies |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
@@ -25,6 +25,8 @@ impl Level {
     pub const KEYS: Self = Self(3);
     /// The level from which a version that is a single file has attributes.
     pub const ATTRIBUTES: Self = Self(3);
+    /// The level from which members transfer ranges of bytes, and keep small copies in a journal.
+    pub const RANGES: Self = Self(3);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(3);
 

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use cairn_client::introduction::{First, Introduction};
-use cairn_client::wire::sparse::{HoleList, SPAN_HOLE_BYTES, SpanDone, SparsePull, SparsePush};
+use cairn_client::wire::ranges::{Ask, Follow, HoleList, RangePull, RangePush, Shortcuts};
 use cairn_client::wire::{
     self, BODY_BYTES_MAX, Frame, Greeting, HEADER_BYTES, Header, Kind, Pull, PullAnswer, Push, PushAnswer, PushDone,
     RefusalCode, Sealed, Welcome,
@@ -307,6 +307,15 @@ fn push_request(copy: CopyId, size: u64) -> Push {
     }
 }
 
+fn push_with_holes(copy: CopyId, holes: Vec<std::ops::Range<u64>>) -> RangePush {
+    RangePush {
+        push: push_request(copy, 10),
+        holes: HoleList(holes),
+        shortcuts: Shortcuts::default(),
+        is_followed: false,
+    }
+}
+
 /// Returns whether n1 has any file of this copy.
 fn has_files_of(cluster: &Cluster, copy: CopyId) -> bool {
     let [.., last] = *copy.0.as_bytes();
@@ -321,7 +330,8 @@ fn client_cannot_write_through_the_data_port() {
     let copy = CopyId(Uuid::now_v7());
     for bytes in [
         frame(&push_request(copy, 10)),
-        frame(&SparsePush(push_request(copy, 10), HoleList(vec![0..1, 2..3]))),
+        frame(&push_with_holes(copy, vec![0..1, 2..3])),
+        frame(&Follow(copy)),
         wire::encode(Kind::Snapshot, &[0; 100]).unwrap(),
         wire::encode(Kind::PushDone, &[0; 100]).unwrap(),
         frame(&Greeting::Client),
@@ -424,7 +434,7 @@ fn push_with_invalid_or_false_holes_leaves_no_files() {
     let copy = CopyId(Uuid::now_v7());
     let begin = |holes| {
         let mut socket = handshake(&cluster, Port::Data, &introduction(member(&cluster)));
-        send(socket.as_mut(), &frame(&SparsePush(push_request(copy, 10), HoleList(holes))));
+        send(socket.as_mut(), &frame(&push_with_holes(copy, holes)));
         socket
     };
     for holes in [vec![0..1, 5..11], vec![0..5, 4..6], vec![5..6, 0..1], vec![0..1, 2..u64::MAX]] {
@@ -433,7 +443,9 @@ fn push_with_invalid_or_false_holes_leaves_no_files() {
     let mut socket = begin(vec![0..2, 8..10]);
     assert_eq!(receive::<PushAnswer>(socket.as_mut()), Some(PushAnswer(Ok(()))));
     let table = table_of(&[1; 10]);
+    assert!(matches!(receive(socket.as_mut()), Some(Ask::Bytes(ranges)) if ranges.len() == 1 && ranges[0] == (2..8)));
     send(socket.as_mut(), &[1; 6]);
+    assert_eq!(receive(socket.as_mut()), Some(Ask::End));
     send(socket.as_mut(), &frame(&Sealed { digest: table.digest(), table: 32, time: LogTime(0) }));
     send(socket.as_mut(), table.as_bytes());
     assert_eq!(receive::<PushDone>(socket.as_mut()).unwrap().0.unwrap_err().code, RefusalCode::Corrupt);
@@ -441,25 +453,27 @@ fn push_with_invalid_or_false_holes_leaves_no_files() {
 }
 
 #[test]
-fn wrong_confirmation_of_a_span_ends_a_pull() {
+fn request_outside_the_rest_of_a_copy_ends_a_pull() {
     let cluster = CLUSTER.get();
-    let file = cluster.scratch().join("hole");
-    fs::File::create(&file).unwrap().set_len(SPAN_HOLE_BYTES + 1).unwrap();
-    cluster.cairn("n1", ["save".as_ref(), "hole".as_ref(), file.as_os_str()]).expect(0);
+    let file = cluster.scratch().join("ranges");
+    fs::write(&file, b"0123456789").unwrap();
+    cluster.cairn("n1", ["save".as_ref(), "ranges".as_ref(), file.as_os_str()]).expect(0);
     let held = cluster.copy_on("n1", &files::digest(&file)).unwrap();
     let copy: CopyId = held.file_stem().unwrap().to_str().unwrap().parse().unwrap();
-    let mut socket = handshake(&cluster, Port::Data, &client());
-    // The connection serves a second pull after the right confirmation.
-    for end in [SPAN_HOLE_BYTES, SPAN_HOLE_BYTES - 1] {
-        send(socket.as_mut(), &frame(&SparsePull(Pull { request: RequestId(Uuid::nil()), copy, from_block: 0 })));
+    let wrong = [vec![4..6, 8..9], vec![5..6, 9..11], vec![8..9, 6..7], vec![]].map(Ask::Bytes);
+    for ask in wrong.into_iter().chain([Ask::Checksums(0), Ask::Written(0)]) {
+        let mut socket = handshake(&cluster, Port::Data, &client());
+        send(socket.as_mut(), &frame(&RangePull { request: RequestId(Uuid::nil()), copy }));
         let offer = receive::<PullAnswer>(socket.as_mut()).unwrap().0.unwrap();
         socket.read_exact(&mut vec![0; offer.table as usize]).unwrap();
-        let holes = receive::<HoleList>(socket.as_mut()).unwrap().checked(offer.size).unwrap();
-        assert_eq!(holes.data_bytes(0..offer.size), 0);
-        send(socket.as_mut(), &frame(&SpanDone(end)));
+        assert_eq!(receive(socket.as_mut()), Some(HoleList(vec![])));
+        send(socket.as_mut(), &frame(&Ask::Bytes(vec![0..1, 3..5])));
+        let mut payload = [0; 3];
+        socket.read_exact(&mut payload).unwrap();
+        assert_eq!(&payload, b"034");
+        send(socket.as_mut(), &frame(&ask));
+        assert_closed(socket.as_mut(), &format!("{ask:?}"));
     }
-    send(socket.as_mut(), &frame(&Pull { request: RequestId(Uuid::nil()), copy, from_block: 0 }));
-    assert_closed(socket.as_mut(), "a wrong confirmation");
 }
 
 #[test]

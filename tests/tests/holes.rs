@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_client::dial::SocketConnect;
 use cairn_client::fetch::{Fetch, Wanted};
-use cairn_client::wire::sparse::SPAN_HOLE_BYTES;
+use cairn_client::wire::ranges::SPAN_SKIPPED_BYTES;
 use cairn_store::disk::Holes;
 use cairn_store::id::RequestId;
 use cairn_tests::files::BLOCK;
@@ -17,7 +17,7 @@ use cairn_tests::{Cluster, Run, bins, files, prepared, released, run, store};
 use serde_json::{Value, json};
 
 /// Size of a file of three spans.
-const SIZE: u64 = 2 * SPAN_HOLE_BYTES + 12 * BLOCK + 5;
+const SIZE: u64 = 2 * SPAN_SKIPPED_BYTES + 12 * BLOCK + 5;
 /// Offset and length of the data in such a file. The second range crosses a block boundary, and the third is long enough
 /// for direct IO. The file ends in a hole.
 const DATA: [(u64, u64); 3] = [(0, 4), (BLOCK - 10, 20), (70 * BLOCK + 8192, 5 * BLOCK)];
@@ -90,7 +90,7 @@ fn other_than_replica(saved: &Value) -> &'static str {
 fn check_round_trips(cluster: &Cluster) {
     let cases: [(_, _, &[_]); 4] = [
         ("mixed", SIZE, &DATA),
-        ("one-hole", SPAN_HOLE_BYTES + 1, &[]),
+        ("one-hole", SPAN_SKIPPED_BYTES + 1, &[]),
         ("ends-in-data", 3 * BLOCK + 5, &[(3 * BLOCK, 5)]),
         ("one-block", BLOCK / 2, &[(70_000, 1)]),
     ];

@@ -1,57 +1,110 @@
-//! The frames of transfers that leave out the holes of a file. They were added in 0.2.0.
+//! The frames of transfers in which the receiver requests only the bytes that it lacks. They were added in 0.2.0.
 //!
 //! ```text
-//! push   owner ──SparsePush──► holder       pull   loader ──SparsePull──► holder
-//!        owner ◄─PushAnswer─ holder                loader ◄─PullAnswer, table, HoleList─ holder
-//!        the spans, then as in a plain push        the spans
+//! push   owner ──RangePush──► holder       pull   loader ──RangePull──► holder
+//!        owner ◄─PushAnswer─ holder               loader ◄─PullAnswer, table, HoleList─ holder
+//!        owner ◄─Ask…─ holder                     loader ──Ask…──► holder
+//!        owner ──Sealed, table──► holder
+//!        owner ◄─PushDone─ holder          relay  holder ──Follow, Ask…──► the holder before it in the chain
 //! ```
 //!
-//! The payload consists of the bytes outside the holes. The receiver fills in the zeros and verifies whole blocks, as
-//! in a plain transfer. Hashing a large hole takes minutes, during which a sender would see no progress. Both sides
-//! therefore divide the file into [`spans`], and the sender waits for a [`SpanDone`] before each further span.
+//! The receiver works through the file [`Span`] by span, and sends an [`Ask`] for the data of each. It fills in the
+//! holes, and the blocks that it has in an earlier version. It verifies whole blocks, wherever their bytes came from.
 //!
 //! A member knows from the cluster's level that its peers understand these frames. A client sends [`PROBE`] first.
 
 use std::ops::Range;
 
-use cairn_store::digest::BLOCK_BYTES;
-use cairn_store::disk::Holes;
-use cairn_store::id::{CopyId, RequestId};
+use cairn_store::digest::{BLOCK_BYTES, Checksum};
+use cairn_store::disk::{HOLES_MAX, Holes};
+use cairn_store::id::{CopyId, NodeId, RequestId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Frame, Pull, Push, WireError};
 
-/// Bytes of holes after which a span ends at the next block boundary.
-pub const SPAN_HOLE_BYTES: u64 = 64 << 20;
+/// Number of bytes that a span leaves out before it ends. The receiver has to hash them, during which the sender
+/// sees no progress.
+pub const SPAN_SKIPPED_BYTES: u64 = 64 << 20;
+/// Maximum number of checksums in one frame.
+pub const CHECKSUMS_MAX: usize = 16 << 10;
+/// Maximum number of ranges in one request: between all holes and all reused blocks of a span.
+const RANGES_MAX: usize = HOLES_MAX + (SPAN_SKIPPED_BYTES / BLOCK_BYTES as u64) as usize + 2;
 
-/// A pull of a copy that never exists. A node of 0.1.0 refuses it, and a newer one replies with [`SparseSupported`].
+/// A pull of a copy that never exists. A node of 0.1.0 refuses it, and a newer one replies with [`RangesSupported`].
 pub const PROBE: Pull = Pull { request: RequestId(Uuid::nil()), copy: CopyId(Uuid::max()), from_block: 0 };
 
 /// The reply to [`PROBE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SparseSupported;
+pub struct RangesSupported;
 
-/// A [`Push`] of a file with holes.
+/// A [`Push`] whose holder requests the bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SparsePush(pub Push, pub HoleList);
+pub struct RangePush {
+    /// The copy to make.
+    pub push: Push,
+    /// The holes of the file.
+    pub holes: HoleList,
+    /// The sources that the holder may use instead of the owner.
+    pub shortcuts: Shortcuts,
+    /// Whether another holder will [`Follow`] this copy.
+    pub is_followed: bool,
+}
 
-/// A [`Pull`] whose reply has a [`HoleList`] after the block table.
+/// Sources that spare the owner's link. The default is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shortcuts {
+    /// Take unchanged blocks from an earlier version.
+    pub reuse: bool,
+    /// Take the other bytes from this copy, which is being written on this node.
+    pub upstream: Option<(NodeId, CopyId)>,
+}
+
+/// A [`Pull`] whose loader requests the bytes. The reply has a [`HoleList`] after the block table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SparsePull(pub Pull);
+pub struct RangePull {
+    /// The id of the client's request.
+    pub request: RequestId,
+    /// The copy's id.
+    pub copy: CopyId,
+}
+
+/// A request to read a copy while it is being pushed. The reply is a [`PushAnswer`](super::PushAnswer).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Follow(pub CopyId);
 
 /// The holes of a whole file, not yet validated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoleList(pub Vec<Range<u64>>);
 
-/// The receiver's confirmation that it has handled all bytes before this offset.
+/// A receiver's message to a sender.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ask {
+    /// Requests these ranges as one payload. They ascend, and follow those of earlier requests.
+    Bytes(Vec<Range<u64>>),
+    /// Requests [`Checksums`] from this block on. Only an owner replies, as soon as it has computed one.
+    Checksums(u64),
+    /// Requests [`Written`] as soon as a followed copy is longer than this number of bytes.
+    Written(u64),
+    /// Reports that the receiver is working, and has the bytes before this offset. There is no reply.
+    Progress(u64),
+    /// Ends the requests.
+    End,
+}
+
+/// The checksums of consecutive blocks, at most [`CHECKSUMS_MAX`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checksums(pub Vec<Checksum>);
+
+/// The number of bytes that a followed copy has. If that is no more than before, its transfer has stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SpanDone(pub u64);
+pub struct Written(pub u64);
 
 macro_rules! frames {
     ($($frame:ident = $number:literal),*) => { $(impl Frame for $frame { const NUMBER: u16 = $number; })* };
 }
-frames!(SparseSupported = 16, SparsePush = 17, SparsePull = 18, HoleList = 19, SpanDone = 20);
+frames!(RangesSupported = 16, RangePush = 17, RangePull = 18, HoleList = 19, Ask = 20);
+frames!(Checksums = 22, Follow = 23, Written = 24);
 
 impl HoleList {
     /// Returns the list of these holes.
@@ -65,34 +118,62 @@ impl HoleList {
     }
 }
 
-/// Divides `part`, which starts at a block boundary, into spans. Without holes, it is a single span.
-pub fn spans(holes: &Holes, part: Range<u64>) -> Vec<Range<u64>> {
-    let (mut spans, mut start) = (Vec::new(), part.start);
-    while start < part.end {
-        let end = span_end(holes, start..part.end);
-        spans.push(start..end);
-        start = end;
-    }
-    spans
+/// Checks that untrusted ranges are not empty, ascend and are all within `rest`. Returns the end of the last one.
+pub fn check_ranges(ranges: &[Range<u64>], rest: Range<u64>) -> Result<u64, WireError> {
+    let follow = |at, range: &Range<u64>| (at <= range.start && !range.is_empty()).then_some(range.end);
+    let end = ranges.iter().try_fold(rest.start, follow).filter(|end| *end <= rest.end);
+    end.filter(|_| (1..=RANGES_MAX).contains(&ranges.len())).ok_or_else(|| {
+        WireError::Body(format!("a request needs 1 to {RANGES_MAX} ascending ranges within the bytes {rest:?}"))
+    })
 }
 
-fn span_end(holes: &Holes, rest: Range<u64>) -> u64 {
-    let mut left = SPAN_HOLE_BYTES;
-    for hole in holes.within(rest.clone()) {
-        if hole.end - hole.start >= left {
-            let boundary = (hole.start + left).checked_next_multiple_of(BLOCK_BYTES as u64);
-            return boundary.map_or(rest.end, |boundary| boundary.min(rest.end));
+/// Consecutive blocks whose data a receiver requests together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// The bytes that the span covers.
+    pub bytes: Range<u64>,
+    /// The ranges to request. The other bytes are in holes or in reused blocks.
+    pub data: Vec<Range<u64>>,
+    /// The indices of the blocks that the receiver already has, in ascending order.
+    pub reused: Vec<u64>,
+}
+
+impl Span {
+    /// Returns the first span of `rest`, which starts at a block boundary. `has` says whether the receiver already
+    /// has the block with an index.
+    pub fn first(holes: &Holes, rest: Range<u64>, mut has: impl FnMut(u64) -> bool) -> Self {
+        let mut span = Self { bytes: rest.start..rest.start, data: Vec::new(), reused: Vec::new() };
+        let mut skipped = 0;
+        while span.bytes.end < rest.end && skipped < SPAN_SKIPPED_BYTES {
+            let block = span.bytes.end..rest.end.min(span.bytes.end + BLOCK_BYTES as u64);
+            let (index, data_bytes) = (block.start / BLOCK_BYTES as u64, holes.data_bytes(block.clone()));
+            span.bytes.end = block.end;
+            skipped += block.end - block.start;
+            if data_bytes > 0 && has(index) {
+                span.reused.push(index);
+                continue;
+            }
+            skipped -= data_bytes;
+            for data in holes.data(block) {
+                match span.data.last_mut() {
+                    Some(last) if last.end == data.start => last.end = data.end,
+                    _ => span.data.push(data),
+                }
+            }
         }
-        left -= hole.end - hole.start;
+        span
     }
-    rest.end
+
+    /// Returns the length of the payload, in bytes.
+    pub fn data_bytes(&self) -> u64 {
+        self.data.iter().map(|data| data.end - data.start).sum()
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::single_range_in_vec_init, reason = "these are lists of spans")]
+    #![allow(clippy::single_range_in_vec_init, reason = "these are lists of ranges")]
 
-    use cairn_store::disk::HOLES_MAX;
     use cairn_store::id::SegmentId;
     use cairn_store::segment::{Epoch, SIZE_MAX, Version};
     use futures::executor::block_on;
@@ -112,16 +193,33 @@ mod tests {
     fn span_ends_at_the_block_in_which_its_holes_reach_the_limit() {
         let size = 200 * MIB + 5;
         let holes = Holes::checked(size, vec![4096..40 * MIB, 50 * MIB..size]).unwrap();
-        assert_eq!(spans(&holes, 0..size), [0..75 * MIB, 75 * MIB..139 * MIB, 139 * MIB..size]);
-        assert_eq!(spans(&holes, 136 * MIB..size), [136 * MIB..200 * MIB, 200 * MIB..size]);
-        assert_eq!(spans(&Holes::default(), MIB..size), [MIB..size]);
-        assert!(spans(&holes, size..size).is_empty());
+        let first = Span::first(&holes, 0..size, |_| false);
+        assert_eq!((first.bytes, first.data), (0..75 * MIB, vec![0..4096, 40 * MIB..50 * MIB]));
+        let empty = Span { bytes: 200 * MIB..size, data: vec![], reused: vec![] };
+        assert_eq!(Span::first(&holes, 200 * MIB..size, |_| true), empty);
+        assert_eq!(Span::first(&Holes::default(), MIB..size, |_| false).data, [MIB..size]);
     }
 
     #[test]
-    fn longest_list_fits_into_a_push() {
-        let first = SIZE_MAX - 2 * HOLES_MAX as u64;
-        let holes = HoleList((first..SIZE_MAX).step_by(2).map(|at| at..at + 1).collect());
+    fn span_requests_only_the_blocks_that_the_receiver_lacks() {
+        let size = 100 * MIB;
+        let holes = Holes::checked(size, vec![5..MIB + 9]).unwrap();
+        let span = Span::first(&holes, 0..size, |block| ![1, 2, 7].contains(&block));
+        assert_eq!(span.data, [MIB + 9..3 * MIB, 7 * MIB..8 * MIB]);
+        assert_eq!((span.bytes, span.reused.len()), (0..67 * MIB, 64));
+    }
+
+    #[test]
+    fn ranges_must_ascend_within_the_rest_of_the_file() {
+        assert_eq!(check_ranges(&[10..11, 11..12, 50..100], 10..100).unwrap(), 100);
+        for ranges in [&[][..], &[9..11], &[10..10], &[10..101], &[20..30, 25..40], &[10..u64::MAX, 20..30]] {
+            assert!(check_ranges(ranges, 10..100).is_err(), "{ranges:?}");
+        }
+    }
+
+    #[test]
+    fn longest_lists_fit_into_frames() {
+        let list = |count: usize| (SIZE_MAX - 2 * count as u64..SIZE_MAX).step_by(2).map(|at| at..at + 1).collect();
         let push = Push {
             request: PROBE.request,
             segment: SegmentId(Uuid::max()),
@@ -132,15 +230,21 @@ mod tests {
             copy: PROBE.copy,
             size: SIZE_MAX,
         };
-        assert!(sent(&SparsePush(push, holes)).len() > 18 * HOLES_MAX);
+        let shortcuts = Shortcuts { reuse: true, upstream: Some((NodeId(u64::MAX), PROBE.copy)) };
+        let push = RangePush { push, holes: HoleList(list(HOLES_MAX)), shortcuts, is_followed: true };
+        assert!(sent(&push).len() > 18 * HOLES_MAX);
+        assert!(sent(&Ask::Bytes(list(RANGES_MAX))).len() > 18 * RANGES_MAX);
+        assert!(sent(&Checksums(vec![[255; 32]; CHECKSUMS_MAX])).len() > 32 * CHECKSUMS_MAX);
     }
 
     #[test]
     fn frames_are_frozen() {
         let parts = |bytes: Vec<u8>| (bytes[6], bytes[HEADER_BYTES..].to_vec());
-        assert_eq!(parts(sent(&SparseSupported)), (16, vec![]));
-        assert_eq!(parts(sent(&SparsePull(PROBE))), (18, parts(sent(&PROBE)).1));
+        assert_eq!(parts(sent(&RangesSupported)), (16, vec![]));
         assert_eq!(parts(sent(&HoleList(vec![1..2, 3..4096]))), (19, vec![2, 1, 2, 3, 251, 0, 16]));
-        assert_eq!(parts(sent(&SpanDone(7))), (20, vec![7]));
+        let asks = [Ask::Bytes(vec![1..2]), Ask::Checksums(7), Ask::Written(7), Ask::Progress(7), Ask::End];
+        let bodies = [vec![0, 1, 1, 2], vec![1, 7], vec![2, 7], vec![3, 7], vec![4]];
+        assert_eq!(asks.map(|ask| parts(sent(&ask))), bodies.map(|body| (20, body)));
+        assert_eq!(parts(sent(&Written(7))), (24, vec![7]));
     }
 }

@@ -82,6 +82,12 @@ impl Catalogue for SledCatalogue {
         copies.map(|value| decode(&value.map_err(local)?)).collect()
     }
 
+    fn newest(&self, segment: SegmentId, version: Version) -> io::Result<Option<Held>> {
+        let after = Version(version.0.saturating_add(1));
+        let last = self.db.range(prefix(segment, Version::NONE)..prefix(segment, after)).values().next_back();
+        last.map(|value| decode(&value.map_err(local)?)).transpose()
+    }
+
     fn page(&self, after: Option<&Held>, limit: usize) -> io::Result<Vec<Held>> {
         let from = after.map_or(Bound::Unbounded, |after| Bound::Excluded(key(after)));
         let page = self.db.range((from, Bound::Unbounded)).values().take(limit);

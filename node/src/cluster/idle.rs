@@ -1,5 +1,5 @@
-//! Connections to the data ports of other members that are kept between transfers. A TLS handshake would cost more
-//! than a small save.
+//! Connections to the data ports of other members that are kept between transfers. A new connection would cost
+//! more than a small save.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,30 +1,31 @@
-//! The data of a span without its holes: a view of it for the sender, and the way back to blocks for the receiver.
+//! The payload of a span: a view of it for the sender, and the way back to blocks for the receiver.
 
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use cairn_client::wire::ranges::Span;
 use cairn_store::digest::{BLOCK_BYTES, block_len};
-use cairn_store::disk::Holes;
+use cairn_store::disk::{AlignedBuffer, Holes};
 
 use crate::env::ReadAt;
 
-/// The data of one span, without the holes in between.
+/// Ranges of a source, without the bytes in between.
 pub(super) struct Packed {
     source: Arc<dyn ReadAt>,
-    /// Each range of data in the source, with the packed offset at which it ends.
+    /// Each range of the source, with the packed offset at which it ends.
     extents: Vec<(u64, Range<u64>)>,
 }
 
 impl Packed {
-    pub(super) fn new(source: Arc<dyn ReadAt>, holes: &Holes, span: Range<u64>) -> Self {
+    pub(super) fn new(source: Arc<dyn ReadAt>, ranges: Vec<Range<u64>>) -> Self {
         let mut end = 0;
         let place = |data: Range<u64>| {
             end += data.end - data.start;
             (end, data)
         };
-        Self { source, extents: holes.data(span).map(place).collect() }
+        Self { source, extents: ranges.into_iter().map(place).collect() }
     }
 }
 
@@ -66,49 +67,66 @@ impl ReadAt for Packed {
     }
 }
 
-/// Rebuilds the blocks of one span from its data.
+/// The next block of a span.
+pub(super) enum Block<'a> {
+    /// A block that has arrived, with zeros in its holes.
+    Arrived(&'a [u8]),
+    /// The index of a block that the receiver already has, and room for its bytes.
+    Reused(u64, &'a mut [u8]),
+}
+
+/// Rebuilds the blocks of one span from its payload.
 pub(super) struct Unpacker {
     holes: Holes,
+    reused: Vec<u64>,
     /// The part of the span that is still missing.
     rest: Range<u64>,
-    /// The current block. It is zero wherever no data has been placed.
-    block: Vec<u8>,
-    has_data: bool,
+    /// Room for a block that does not arrive in one piece.
+    buffer: Option<AlignedBuffer>,
 }
 
 impl Unpacker {
-    pub(super) fn new(holes: Holes, span: Range<u64>) -> Self {
-        Self { holes, rest: span, block: vec![0; BLOCK_BYTES], has_data: false }
+    pub(super) fn new(holes: Holes, span: Span) -> Self {
+        Self { holes, reused: span.reused, rest: span.bytes, buffer: None }
     }
 
     /// Adds the next data, and passes each block that needs no further data to `take`.
-    pub(super) fn push(&mut self, mut data: &[u8], mut take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn push(
+        &mut self,
+        mut data: &[u8],
+        mut take: impl FnMut(Block<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
         while !self.rest.is_empty() {
             let at = self.rest.start;
-            let length = block_len(self.rest.end, at / BLOCK_BYTES as u64);
-            let filled = usize::try_from(at % BLOCK_BYTES as u64).unwrap_or(0);
-            let mut run = self.holes.run_at(at, length - filled);
-            if !run.is_hole {
-                if data.is_empty() {
-                    break;
+            let (index, filled) = (at / BLOCK_BYTES as u64, usize::try_from(at % BLOCK_BYTES as u64).unwrap_or(0));
+            let length = block_len(self.rest.end, index);
+            let run = self.holes.run_at(at, length - filled);
+            let count = if run.is_hole { run.length } else { run.length.min(data.len()) };
+            let mut done = count;
+            if self.reused.binary_search(&index).is_ok() {
+                take(Block::Reused(index, self.room(0..length)))?;
+                done = length;
+            } else if count == 0 {
+                break;
+            } else if count == length && !run.is_hole {
+                take(Block::Arrived(data.split_off(..count).unwrap_or_default()))?;
+            } else {
+                let place = self.room(filled..filled + count);
+                match run.is_hole {
+                    true => place.fill(0),
+                    false => place.copy_from_slice(data.split_off(..count).unwrap_or_default()),
                 }
-                run.length = run.length.min(data.len());
-                let (now, later) = data.split_at(run.length);
-                if let Some(place) = self.block.get_mut(filled..filled + run.length) {
-                    place.copy_from_slice(now);
+                if filled + count == length {
+                    take(Block::Arrived(self.room(0..length)))?;
                 }
-                data = later;
-                self.has_data = true;
             }
-            self.rest.start += run.length as u64;
-            if filled + run.length == length {
-                take(self.block.get(..length).unwrap_or_default())?;
-                if std::mem::take(&mut self.has_data) {
-                    self.block = vec![0; BLOCK_BYTES];
-                }
-            }
+            self.rest.start += done as u64;
         }
         Ok(())
+    }
+
+    fn room(&mut self, part: Range<usize>) -> &mut [u8] {
+        self.buffer.get_or_insert_with(|| AlignedBuffer::new(BLOCK_BYTES)).get_mut(part).unwrap_or_default()
     }
 }
 
@@ -152,16 +170,24 @@ mod tests {
             let mut bytes: Vec<u8> = (0..size).map(|at| 1 + (at % 251) as u8).collect();
             list.iter().for_each(|(start, end)| bytes[*start as usize..*end as usize].fill(0));
             let source = Arc::new(Memory(bytes));
-            for (start, piece) in [(0, BLOCK_BYTES), (block, 70_001), (4 * block, 1)] {
-                let packed = Packed::new(source.clone(), &holes, start..size);
-                assert_eq!(packed.size(), holes.data_bytes(start..size));
-                let mut unpacker = Unpacker::new(holes.clone(), start..size);
+            for (start, piece, had) in
+                [(0, BLOCK_BYTES, 9), (0, BLOCK_BYTES, 0), (block, 70_001, 3), (4 * block, 1, 9)]
+            {
+                let span = Span::first(&holes, start..size, |index| index == had);
+                let packed = Packed::new(source.clone(), span.data.clone());
+                assert_eq!(packed.size(), span.data_bytes());
+                let mut unpacker = Unpacker::new(holes.clone(), span);
                 let mut blocks = Vec::new();
                 for at in (0..packed.size().max(1)).step_by(piece) {
                     let mut data = vec![0; piece.min((packed.size() - at) as usize)];
                     packed.read_exact_at(&mut data, at).unwrap();
-                    let take = |block: &[u8]| {
-                        blocks.push(block.to_vec());
+                    let take = |next: Block<'_>| {
+                        blocks.push(match next {
+                            Block::Arrived(bytes) => bytes.to_vec(),
+                            Block::Reused(index, room) => {
+                                source.read_exact_at(room, index * block).map(|()| room.to_vec())?
+                            }
+                        });
                         Ok(())
                     };
                     unpacker.push(&data, take).unwrap();

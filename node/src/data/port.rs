@@ -2,13 +2,11 @@
 
 use std::io::ErrorKind;
 
-use cairn_client::wire::sparse::{PROBE, SparsePull, SparsePush, SparseSupported};
-use cairn_client::wire::{self, AskWholeBackup, Frame, Kind, Pull, Refusal, RefusalCode, WireError};
-use cairn_store::disk::Allocation;
+use cairn_client::wire::ranges::{Follow, PROBE, RangePull, RangePush, RangesSupported};
+use cairn_client::wire::{self, AskBackup, AskWholeBackup, Frame, Kind, Pull, Push, Refusal, RefusalCode, WireError};
 use cairn_store::level::Level;
 
-use super::serve::Form;
-use super::{Transfers, backup, receive, serve};
+use super::{Transfers, backup, receive, relay, serve};
 use crate::admit::Speaker;
 use crate::cluster::snapshot;
 use crate::env::Stream;
@@ -33,40 +31,36 @@ pub async fn serve_connection(
             return Ok(());
         }
         caller.note_request();
-        stream = if kind == Kind::Pull as u16 {
-            let pull: Pull = wire::decode(&body)?;
-            if pull == PROBE {
-                transfers.send_reply(&mut stream, &SparseSupported).await?;
-                continue;
-            }
-            serve::serve(transfers, stream, pull, Form::Plain, caller).await?
-        } else if kind == SparsePull::NUMBER {
-            let SparsePull(pull) = wire::decode(&body)?;
-            serve::serve(transfers, stream, pull, Form::Sparse, caller).await?
-        } else if kind == Kind::AskBackup as u16 {
-            backup::serve(transfers, stream, wire::decode(&body)?, Level::FIRST, caller).await?
-        } else if kind == AskWholeBackup::NUMBER {
-            let AskWholeBackup(ask) = wire::decode(&body)?;
-            backup::serve(transfers, stream, ask, Level::NEWEST, caller).await?
-        } else if kind == Kind::Push as u16 && member(caller.speaker) {
-            // From the level of sparse pushes on, a plain push shows that the file has no holes.
-            let allocation = if transfers.members_know_holes() { Allocation::full() } else { Allocation::Guessed };
-            receive::receive(transfers, stream, wire::decode(&body)?, allocation).await?
-        } else if kind == SparsePush::NUMBER && member(caller.speaker) {
-            let SparsePush(push, holes) = wire::decode(&body)?;
-            let allocation = Allocation::Known(holes.checked(push.size)?);
-            receive::receive(transfers, stream, push, allocation).await?
-        } else if kind == Kind::Snapshot as u16 && member(caller.speaker) {
-            snapshot::receive(&transfers.cluster, stream, &body).await?
-        } else {
-            return Err(WireError::Kind { found: kind, wanted: Kind::Pull as u16 });
-        };
+        stream = serve_request(transfers, stream, kind, &body, caller).await?;
     }
 }
 
-/// Whether the peer is a member. Only members may write; clients may only read.
-fn member(speaker: Speaker) -> bool {
-    matches!(speaker, Speaker::Node(_))
+async fn serve_request(
+    transfers: &Transfers,
+    mut stream: Box<dyn Stream>,
+    kind: u16,
+    body: &[u8],
+    caller: &Caller,
+) -> Result<Box<dyn Stream>, WireError> {
+    // Only members may write, or read an unfinished copy.
+    let is_member = matches!(caller.speaker, Speaker::Node(_));
+    match kind {
+        Pull::NUMBER => match wire::decode(body)? {
+            PROBE => transfers.send_reply(&mut stream, &RangesSupported).await.map(|()| stream),
+            pull => serve::serve_whole(transfers, stream, pull, caller).await,
+        },
+        RangePull::NUMBER => serve::serve_ranges(transfers, stream, wire::decode(body)?, caller).await,
+        AskBackup::NUMBER => backup::serve(transfers, stream, wire::decode(body)?, Level::FIRST, caller).await,
+        AskWholeBackup::NUMBER => {
+            let AskWholeBackup(ask) = wire::decode(body)?;
+            backup::serve(transfers, stream, ask, Level::NEWEST, caller).await
+        }
+        Push::NUMBER if is_member => receive::receive_whole(transfers, stream, wire::decode(body)?).await,
+        RangePush::NUMBER if is_member => receive::receive_ranges(transfers, stream, wire::decode(body)?).await,
+        Follow::NUMBER if is_member => relay::serve(transfers, stream, wire::decode(body)?).await,
+        _ if kind == Kind::Snapshot as u16 && is_member => snapshot::receive(&transfers.cluster, stream, body).await,
+        _ => Err(WireError::Kind { found: kind, wanted: Pull::NUMBER }),
+    }
 }
 
 /// Returns the refusal for a connection that exceeds the connection limit.

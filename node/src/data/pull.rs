@@ -1,27 +1,35 @@
 //! The loader's side of a pull. Each source continues at the block where the previous one stopped.
+//!
+//! A large copy consists of several *parts*, so that several holders can send concurrently.
+//!
+//! - `recall`: takes the blocks from global storage instead.
+
+mod recall;
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_client::wire::sparse::{HoleList, SparsePull};
-use cairn_client::wire::{self, Pull, PullAnswer, Refusal, RefusalCode, WireError};
-use cairn_store::archive::key::{Part, Stem};
+use cairn_client::wire::ranges::{Ask, HoleList, RangePull, Span};
+use cairn_client::wire::{Frame, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, Mismatch, table_len};
-use cairn_store::disk::Allocation;
-use cairn_store::id::{CopyId, RequestId};
+use cairn_store::disk::{Allocation, Holes, Toc};
+use cairn_store::id::{CopyId, RequestId, SegmentId};
 use cairn_store::plan::source::Holder;
-use futures::StreamExt;
+use cairn_store::segment::{Receipt, Version};
 use tokio::io::AsyncReadExt;
+use tokio::sync::OnceCell;
 
+use super::Transfers;
+use super::base::Base;
 use super::draft::{Check, Draft};
-use super::{Transfers, sparse};
 use crate::cluster::links::LinkError;
-use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits};
+use crate::env::{ObjectError, PayloadLimits, Stream};
 use crate::jobs::Meter;
-use crate::tier::{TierError, call};
-
-/// Number of parts of an object that are requested concurrently.
-const CONCURRENT_PARTS: usize = 2;
+use crate::storage::Room;
+use crate::tier::TierError;
 
 /// Reason why a source did not deliver a version.
 #[derive(Debug, thiserror::Error)]
@@ -61,197 +69,225 @@ impl PullError {
     }
 }
 
-/// A copy that is being loaded. It contains only verified blocks.
-pub struct Incoming {
-    /// The client request that this copy is loaded for.
-    request: RequestId,
-    size: u64,
-    digest: Digest,
-    draft: Draft<Comparing>,
+/// The version to load.
+#[derive(Clone, Copy, Debug)]
+pub struct Wanted {
+    /// The client request that the copy is loaded for.
+    pub request: RequestId,
+    /// The segment.
+    pub segment: SegmentId,
+    /// The version.
+    pub version: Version,
+    /// Its size, in bytes.
+    pub size: u64,
+    /// The digest that the cluster agreed on.
+    pub digest: Digest,
+    /// Limits for each transfer.
+    pub limits: PayloadLimits,
 }
 
-impl Incoming {
-    /// Starts a copy of a version with the given size and digest. Its file is created when the first source has
-    /// replied, because the space that it needs depends on its holes.
-    pub fn new(transfers: &Transfers, request: RequestId, size: u64, digest: Digest, meter: Arc<Meter>) -> Self {
-        let check = Comparing { table: None, verified: 0, mismatch: None, meter };
-        Self { request, size, digest, draft: Draft::new(transfers, transfers.env.copy_id(), size, check) }
+/// A copy that is being loaded. It contains only verified blocks.
+pub struct Incoming<'a> {
+    transfers: &'a Transfers,
+    wanted: Wanted,
+    /// The id of the future copy.
+    pub copy: CopyId,
+    /// The progress of the copy.
+    pub meter: Arc<Meter>,
+    parts: Vec<Draft<Comparing>>,
+    /// Set when the first source has replied and the file exists. Its space depends on its holes.
+    created: OnceCell<(Arc<BlockTable>, Room)>,
+    base: Option<Arc<Base>>,
+    is_base_damaged: AtomicBool,
+}
+
+impl<'a> Incoming<'a> {
+    /// Starts a copy that consists of `parts`, or of one part if there are none. With `reuse`, it takes unchanged
+    /// blocks from an earlier version on this node.
+    pub async fn new(
+        transfers: &'a Transfers,
+        wanted: Wanted,
+        parts: &[Range<u64>],
+        reuse: bool,
+        meter: Arc<Meter>,
+    ) -> Self {
+        let Wanted { segment, version, size, .. } = wanted;
+        let draft =
+            |bytes| Draft::new(transfers, bytes, Comparing { table: None, mismatch: None, meter: meter.clone() });
+        let parts = if parts.is_empty() { vec![draft(0..size)] } else { parts.iter().cloned().map(draft).collect() };
+        let reuse = reuse && transfers.members_know_ranges();
+        let base = if reuse { Base::find(&transfers.env, segment, version, size).await } else { None };
+        let (copy, created, is_base_damaged) = (transfers.env.copy_id(), OnceCell::new(), AtomicBool::new(false));
+        Self { transfers, wanted, copy, meter, parts, created, base, is_base_damaged }
     }
 
-    /// Returns the id of the future copy.
-    pub fn copy(&self) -> CopyId {
-        self.draft.copy
+    /// Returns the number of bytes that were taken from an earlier version.
+    pub fn reused(&self) -> u64 {
+        self.parts.iter().map(Draft::reused).sum()
     }
 
-    /// Pulls the remaining blocks from one source. Verified blocks are kept even if the pull fails.
+    /// Pulls the missing blocks of one part, or of all parts, from a source. Verified blocks are kept even if the pull
+    /// fails.
     ///
     /// Returns the number of bytes that the source delivered, and the result.
-    pub async fn pull(
-        &self,
-        transfers: &Transfers,
-        source: &Holder,
-        limits: PayloadLimits,
-    ) -> (u64, Result<(), PullError>) {
-        let before = self.bytes();
-        let result = self.pull_inner(transfers, source, limits).await;
-        (self.bytes() - before, self.attempt_result(transfers, result))
-    }
-
-    async fn pull_inner(
-        &self,
-        transfers: &Transfers,
-        source: &Holder,
-        limits: PayloadLimits,
-    ) -> Result<(), PullError> {
-        let idle = limits.idle;
-        let from_block = self.draft.with(|check| check.verified);
-        let pull = Pull { request: self.request, copy: source.copy, from_block };
-        let is_sparse = transfers.members_know_holes();
-        let answered = if is_sparse {
-            transfers.request::<_, PullError>(source.node, &SparsePull(pull), idle).await?
-        } else {
-            transfers.request::<_, PullError>(source.node, &pull, idle).await?
+    pub async fn pull(&self, source: &Holder, part: Option<usize>) -> (u64, Result<(), PullError>) {
+        let parts = part.and_then(|part| self.parts.get(part..=part)).unwrap_or(&self.parts);
+        let pulled = async {
+            if !self.transfers.members_know_ranges() {
+                return self.pull_whole(source).await;
+            }
+            let base = self.base.as_ref().filter(|_| !self.is_base_damaged.load(Ordering::Relaxed));
+            let pulled = self.pull_ranges(source, parts, base).await;
+            match base {
+                Some(base) if self.has_failed(base, parts) => {
+                    self.is_base_damaged.store(true, Ordering::Relaxed);
+                    self.transfers.storage.suspect(base.copy);
+                    self.pull_ranges(source, parts, None).await
+                }
+                _ => pulled,
+            }
         };
-        let (mut stream, PullAnswer(answer)) = answered.ok_or(PullError::Silent)?;
-        let offer = answer.map_err(PullError::Refused)?;
-        if (offer.size, offer.digest, offer.table) != (self.size, self.digest, table_len(self.size)) {
-            return Err(PullError::Mismatch(Mismatch::Table));
-        }
-        let mut table = vec![0; usize::try_from(offer.table).unwrap_or(0)];
-        let read = transfers.env.timeout(idle, stream.read_exact(&mut table)).await;
-        read.ok_or(PullError::Silent)?.map_err(WireError::Io)?;
-        // Verify against the digest that the cluster agreed on, not the one that the source offered.
-        let table = BlockTable::checked(self.size, &table, self.digest)?;
-        self.draft.with(|check| check.table = Some(Arc::new(table)));
-        let allocation = if is_sparse {
-            let list = transfers.env.timeout(idle, wire::receive::<HoleList>(&mut stream)).await;
-            Allocation::Known(list.ok_or(PullError::Silent)??.checked(self.size)?)
-        } else {
-            Allocation::Guessed
-        };
-        let holes = allocation.holes();
-        self.draft.create(transfers, allocation).await.map_err(PullError::Disk)?;
-        let rest = self.bytes()..self.size;
-        let received = sparse::receive(&transfers.env, stream, &self.draft, &holes, rest, limits).await;
-        transfers.keep(source.node, received.map_err(WireError::Io)?);
-        Ok(())
+        self.attempt(parts, pulled).await
     }
 
-    /// Downloads the remaining blocks from global storage. Parts are requested concurrently and written in order.
-    ///
-    /// Returns the number of bytes downloaded, and the result.
-    pub async fn recall(
+    /// Returns whether a block from `base` has failed verification, and clears that failure.
+    fn has_failed(&self, base: &Base, parts: &[Draft<Comparing>]) -> bool {
+        let Some((table, _)) = self.created.get() else { return false };
+        let is_reused =
+            |bad: &mut Mismatch| matches!(*bad, Mismatch::Block(index) if base.has(index, table.checksums()));
+        parts.iter().any(|part| part.with(|check| check.mismatch.take_if(is_reused)).is_some())
+    }
+
+    /// Awaits a transfer into `parts`, and counts the bytes that it delivers. A local disk error or a mismatch takes
+    /// precedence over the transfer's own error.
+    async fn attempt(
         &self,
-        transfers: &Transfers,
-        objects: &dyn Objects,
-        stem: &Stem,
-        limits: PayloadLimits,
+        parts: &[Draft<Comparing>],
+        transfer: impl Future<Output = Result<(), PullError>>,
     ) -> (u64, Result<(), PullError>) {
-        let before = self.bytes();
-        let result = self.recall_inner(transfers, objects, stem, limits).await;
-        (self.bytes() - before, self.attempt_result(transfers, result))
-    }
-
-    /// Returns the result of an attempt. A local disk error or a mismatch takes precedence over the transfer's own
-    /// error.
-    fn attempt_result(&self, transfers: &Transfers, transferred: Result<(), PullError>) -> Result<(), PullError> {
-        let result = match (self.draft.with(|check| check.mismatch.take()), self.draft.take_fault()) {
+        let position = || parts.iter().map(|part| part.rest().start - part.reused()).sum::<u64>();
+        let before = position();
+        let transferred = transfer.await;
+        let mismatch = parts.iter().find_map(|part| part.with(|check| check.mismatch.take()));
+        let result = match (mismatch, parts.iter().find_map(Draft::take_fault)) {
             (_, Some(fault)) => Err(PullError::Disk(fault)),
             (Some(mismatch), None) => Err(PullError::Mismatch(mismatch)),
             (None, None) => transferred,
         };
         if matches!(result, Err(PullError::Mismatch(_))) {
-            transfers.metrics.checksum_failures.inc();
+            self.transfers.metrics.checksum_failures.inc();
         }
-        result
+        (position() - before, result)
     }
 
-    async fn recall_inner(
-        &self,
-        transfers: &Transfers,
-        objects: &dyn Objects,
-        stem: &Stem,
-        limits: PayloadLimits,
-    ) -> Result<(), PullError> {
-        let key = stem.key(Part::Bytes).to_string();
-        let size = call(&transfers.env, objects.size(&key)).await?;
-        let table = stem.key(Part::Table).to_string();
-        let table_size = call(&transfers.env, objects.size(&table)).await?;
-        if (size, table_size) != (self.size, table_len(self.size)) {
-            return Err(PullError::Mismatch(Mismatch::Table));
-        }
-        let table = call(&transfers.env, objects.read(&table, 0..table_size)).await?;
-        let table = BlockTable::checked(self.size, &table, self.digest)?;
-        self.draft.with(|check| check.table = Some(Arc::new(table)));
-        self.draft.create(transfers, Allocation::Guessed).await.map_err(PullError::Disk)?;
-        let (first, part) = (self.bytes(), PART_BYTES as u64);
-        let ranges = (0..).map_while(|nth: u64| {
-            let start = first.saturating_add(nth.saturating_mul(part));
-            (start < self.size).then(|| start..start.saturating_add(part).min(self.size))
-        });
-        let read = |range| call(&transfers.env, objects.read(&key, range));
-        let mut parts = futures::stream::iter(ranges).map(read).buffered(CONCURRENT_PARTS);
-        let mut pace = Pace::new(limits, transfers.env.clock.now());
-        let meter = self.meter();
-        // Each request has its own time-out. Report progress until then.
-        while let Some(bytes) = meter.while_ticking(&transfers.env, parts.next()).await {
-            let bytes = bytes?;
-            let received = bytes.len() as u64;
-            let mut sink = self.draft.sink();
-            let written = transfers
-                .env
-                .blocking(move || Vec::from(bytes).chunks_mut(BLOCK_BYTES).try_for_each(|block| sink.block(block)));
-            written.await.and_then(|written| written).map_err(WireError::Io)?;
-            transfers.metrics.recalled.inc_by(received);
-            let _ = pace.moved(received, transfers.env.clock.now());
-            let early = pace.early(transfers.env.clock.now());
-            if !early.is_zero() {
-                meter.while_ticking(&transfers.env, transfers.env.clock.sleep(early)).await;
-            }
+    /// Pulls all remaining blocks, as nodes of 0.1.0 send them. Such a copy has a single part.
+    async fn pull_whole(&self, source: &Holder) -> Result<(), PullError> {
+        for part in &self.parts {
+            let from_block = part.rest().start.div_ceil(BLOCK_BYTES as u64);
+            let (stream, table) =
+                self.begin(source, &Pull { request: self.wanted.request, copy: source.copy, from_block }).await?;
+            self.create(table, Allocation::Guessed).await?;
+            part.receive_rest(self.transfers, stream, self.wanted.limits).await.map_err(WireError::Io)?;
         }
         Ok(())
     }
 
-    /// Returns the meter that tracks the progress of this copy.
-    pub fn meter(&self) -> Arc<Meter> {
-        self.draft.with(|check| check.meter.clone())
+    async fn pull_ranges(
+        &self,
+        source: &Holder,
+        parts: &[Draft<Comparing>],
+        base: Option<&Arc<Base>>,
+    ) -> Result<(), PullError> {
+        let (transfers, Wanted { request, limits, .. }) = (self.transfers, self.wanted);
+        let (mut stream, table) = self.begin(source, &RangePull { request, copy: source.copy }).await?;
+        let holes = self.receive_holes(&mut stream).await?;
+        let table = self.create(table, Allocation::Known(holes.clone())).await?;
+        let has = |index| base.is_some_and(|base| base.has(index, table.checksums()));
+        for part in parts {
+            while !part.rest().is_empty() {
+                let span = Span::first(&holes, part.rest(), has);
+                stream = part.receive_span(transfers, stream, (span, &holes, base.cloned()), limits).await?;
+            }
+        }
+        if transfers.send_reply(&mut stream, &Ask::End).await.is_ok() {
+            transfers.keep(source.node, stream);
+        }
+        Ok(())
     }
 
-    /// Makes the bytes durable and returns their block table.
-    pub async fn sync(&self, transfers: &Transfers) -> io::Result<Arc<BlockTable>> {
-        self.draft.sync(transfers).await?;
-        self.draft.with(|check| check.table.clone()).ok_or_else(|| io::Error::other("the copy has no block table"))
+    /// Requests the copy, and returns the connection and the verified block table.
+    async fn begin(&self, source: &Holder, request: &impl Frame) -> Result<(Box<dyn Stream>, BlockTable), PullError> {
+        let Wanted { size, digest, limits, .. } = self.wanted;
+        let answered = self.transfers.request::<_, PullError>(source.node, request, limits.idle).await?;
+        let (mut stream, PullAnswer(answer)) = answered.ok_or(PullError::Silent)?;
+        let offer = answer.map_err(PullError::Refused)?;
+        if (offer.size, offer.digest, offer.table) != (size, digest, table_len(size)) {
+            return Err(PullError::Mismatch(Mismatch::Table));
+        }
+        let table = self.receive_bytes(&mut stream, offer.table).await?;
+        // Verify against the digest that the cluster agreed on, not the one that the source offered.
+        Ok((stream, BlockTable::checked(size, &table, digest)?))
+    }
+
+    async fn receive_bytes(&self, stream: &mut Box<dyn Stream>, length: u64) -> Result<Vec<u8>, PullError> {
+        let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
+        let read = self.transfers.env.timeout(self.wanted.limits.idle, stream.read_exact(&mut bytes)).await;
+        read.ok_or(PullError::Silent)?.map_err(WireError::Io)?;
+        Ok(bytes)
+    }
+
+    async fn receive_holes(&self, stream: &mut Box<dyn Stream>) -> Result<Holes, WireError> {
+        self.transfers.receive_frame::<HoleList>(stream, self.wanted.limits.idle).await?.checked(self.wanted.size)
+    }
+
+    /// Creates the file unless it exists, and returns the block table.
+    async fn create(&self, table: BlockTable, allocation: Allocation) -> Result<&BlockTable, PullError> {
+        let create = || async {
+            let table = Arc::new(table);
+            let (mut writer, room) = self.transfers.storage.create(self.copy, self.wanted.size, allocation).await?;
+            let later = self.parts.iter().skip(1).rev().map(|part| writer.split_off(part.rest().start));
+            let later = later.collect::<io::Result<Vec<_>>>()?;
+            for (part, writer) in self.parts.iter().rev().zip(later.into_iter().chain([writer])) {
+                part.with(|check| check.table = Some(table.clone()));
+                part.attach(writer);
+            }
+            Ok((table, room))
+        };
+        Ok(&self.created.get_or_try_init(create).await.map_err(PullError::Disk)?.0)
+    }
+
+    /// Makes the complete copy durable, and returns its receipt. `describe` makes its `.toc` from its block table.
+    pub async fn publish(&self, describe: impl FnOnce(BlockTable) -> Toc) -> io::Result<Receipt> {
+        let (table, _) = self.created.get().ok_or_else(|| io::Error::other("the copy has no block table"))?;
+        for part in &self.parts {
+            part.sync(self.transfers).await?;
+        }
+        crash_point!("load.synced");
+        self.transfers.storage.publish(describe(BlockTable::clone(table))).await
     }
 
     /// Deletes the unfinished copy.
-    pub async fn discard(self, transfers: &Transfers) {
-        let copy = self.copy();
+    pub async fn discard(self) {
+        let (transfers, copy) = (self.transfers, self.copy);
         drop(self);
         transfers.storage.discard(copy).await;
-    }
-
-    fn bytes(&self) -> u64 {
-        self.draft.with(|check| check.verified).saturating_mul(BLOCK_BYTES as u64).min(self.size)
     }
 }
 
 /// Verifies incoming blocks against the version's block table.
 struct Comparing {
     table: Option<Arc<BlockTable>>,
-    /// Number of leading blocks that have been verified.
-    verified: u64,
     mismatch: Option<Mismatch>,
     meter: Arc<Meter>,
 }
 
 impl Check for Comparing {
-    fn check(&mut self, block: &[u8]) -> io::Result<()> {
+    fn check(&mut self, at: u64, block: &[u8]) -> io::Result<()> {
         let table = self.table.as_ref().ok_or_else(|| io::Error::other("the copy has no block table"))?;
-        if let Err(mismatch) = table.verify(self.verified, block) {
+        if let Err(mismatch) = table.verify(at / BLOCK_BYTES as u64, block) {
             self.mismatch = Some(mismatch);
             return Err(io::Error::new(io::ErrorKind::InvalidData, mismatch));
         }
-        self.verified += 1;
         self.meter.add(block.len() as u64);
         Ok(())
     }

@@ -3,69 +3,177 @@
 use std::io;
 use std::time::Duration;
 
-use cairn_client::wire::{self, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
+use cairn_client::wire::ranges::{RangePush, Shortcuts};
+use cairn_client::wire::{Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::{BlockTable, TableBuilder, table_len};
-use cairn_store::disk::{Allocation, Holes, Toc};
+use cairn_store::disk::{Allocation, Toc};
 use cairn_store::meta::state::COMMIT_WINDOW;
 use cairn_store::segment::{Receipt, SIZE_MAX};
 use cairn_store::time::LogTime;
 use tokio::io::AsyncReadExt;
 
+use super::base::Base;
 use super::draft::{Check, Draft};
-use super::{Transfers, sparse};
+use super::gather::Gather;
+use super::relay::{Growing, Offered};
+use super::{Transfers, too_busy};
 use crate::env::Stream;
-use crate::storage::refusal;
+use crate::storage::{Room, refusal};
 
-/// Receives one copy, whose payload lacks the known holes of `allocation`. An error closes the connection and discards the partial copy.
-pub async fn receive(
+/// Lowest hashing rate expected of a sender, in bytes per second.
+const HASH_RATE_MIN: u64 = 64 << 20;
+
+/// Receives a copy that the owner sends whole, as nodes of 0.1.0 do.
+pub async fn receive_whole(
     transfers: &Transfers,
-    mut stream: Box<dyn Stream>,
+    stream: Box<dyn Stream>,
+    push: Push,
+) -> Result<Box<dyn Stream>, WireError> {
+    Receiving::new(transfers, push, Allocation::Guessed, None, false).run(stream).await
+}
+
+/// Receives a copy, and requests only the bytes that this node lacks.
+pub async fn receive_ranges(
+    transfers: &Transfers,
+    stream: Box<dyn Stream>,
+    RangePush { push, holes, shortcuts, is_followed }: RangePush,
+) -> Result<Box<dyn Stream>, WireError> {
+    let allocation = Allocation::Known(holes.checked(push.size)?);
+    Receiving::new(transfers, push, allocation, Some(shortcuts), is_followed).run(stream).await
+}
+
+/// One push.
+struct Receiving<'a> {
+    transfers: &'a Transfers,
     push: Push,
     allocation: Allocation,
-) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_permit) = transfers.acquire_serve_permit().await else {
-        let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
-        transfers.send_reply(&mut stream, &PushAnswer(Err(busy))).await?;
-        return Ok(stream);
-    };
-    let holes = allocation.holes();
-    let draft = match begin(transfers, &push, allocation).await {
-        Ok(draft) => draft,
-        Err(refused) => {
-            transfers.send_reply(&mut stream, &PushAnswer(Err(refused))).await?;
-            return Ok(stream);
-        }
-    };
-    crash_point!("receive.begin");
-    let received = take_bytes(transfers, stream, &push, &holes, &draft).await;
-    match received {
-        Ok((mut stream, arrived)) => {
-            crash_point!("receive.arrived");
-            let done = publish(transfers, &push, draft, arrived).await;
-            crash_point!("receive.published");
-            let Push { name, request, copy, size, .. } = &push;
-            match &done {
-                Ok(_) => tracing::info!(%name, %request, %copy, size, "received a copy and made it durable"),
-                Err(refused) => {
-                    tracing::warn!(%name, %request, %copy, %refused, "received a copy but refused it");
-                    transfers.storage.discard(push.copy).await;
-                }
+    /// `None` if the owner sends the whole payload without a request.
+    shortcuts: Option<Shortcuts>,
+    is_followed: bool,
+    draft: Draft<Hashing>,
+}
+
+impl<'a> Receiving<'a> {
+    fn new(
+        transfers: &'a Transfers,
+        push: Push,
+        allocation: Allocation,
+        shortcuts: Option<Shortcuts>,
+        is_followed: bool,
+    ) -> Self {
+        let draft = Draft::new(transfers, 0..push.size, Hashing(Some(TableBuilder::new(push.size))));
+        Self { transfers, push, allocation, shortcuts, is_followed, draft }
+    }
+
+    /// Receives the copy. An error closes the connection and discards the partial copy.
+    async fn run(&self, mut stream: Box<dyn Stream>) -> Result<Box<dyn Stream>, WireError> {
+        let (transfers, Push { name, request, copy, .. }) = (self.transfers, &self.push);
+        let begun = async { Ok((transfers.acquire_serve_permit().await.ok_or_else(too_busy)?, self.begin().await?)) };
+        let _held = match begun.await {
+            Ok(held) => held,
+            Err(refused) => {
+                return transfers.send_reply(&mut stream, &PushAnswer(Err(refused))).await.map(|()| stream);
             }
-            transfers.send_reply(&mut stream, &PushDone(done)).await?;
-            crash_point!("receive.told");
-            Ok(stream)
+        };
+        crash_point!("receive.begin");
+        let (mut stream, toc) = match self.take_bytes(stream).await {
+            Ok(arrived) => arrived,
+            Err(error) => {
+                // A disk error, unlike a connection error, may have to stop the node.
+                if let Some(fault) = self.draft.take_fault() {
+                    tracing::warn!(%copy, error = %fault, "failed to write a copy");
+                    transfers.storage.refuse_io(&fault);
+                }
+                tracing::warn!(%name, %request, %copy, %error, "failed to receive a copy");
+                transfers.storage.discard(*copy).await;
+                return Err(error);
+            }
+        };
+        crash_point!("receive.arrived");
+        let done = self.publish(toc).await;
+        crash_point!("receive.published");
+        if done.is_err() {
+            transfers.storage.discard(*copy).await;
         }
-        Err(e) => {
-            tracing::warn!(name = %push.name, request = %push.request, copy = %push.copy, error = %e, "failed to receive a copy");
-            transfers.storage.discard(push.copy).await;
-            Err(e)
+        reply(transfers, &mut stream, &self.push, done).await?;
+        Ok(stream)
+    }
+
+    /// Validates the push, creates the file, and offers it to a follower.
+    async fn begin(&self) -> Result<(Room, Option<Offered<'a>>), Refusal> {
+        let (transfers, Push { copy, size, .. }) = (self.transfers, self.push.clone());
+        check(transfers, &self.push)?;
+        let created = transfers.storage.create(copy, size, self.allocation.clone()).await;
+        let (mut writer, room) = created.map_err(|e| transfers.storage.refuse_io(&e))?;
+        let mut offered = None;
+        // Without an offer, the follower turns to the owner.
+        if self.is_followed
+            && let Ok(file) = transfers.env.on_disk(move |disk| disk.open_copy(copy)).await
+        {
+            writer.allow_readers();
+            offered = Some(
+                transfers.relays.offer(copy, Growing { file: file.into(), size, written: self.draft.written() }),
+            );
         }
+        self.draft.attach(writer);
+        Ok((room, offered))
+    }
+
+    /// Receives the bytes. Returns the copy's `.toc`, or `None` if they are not the owner's.
+    async fn take_bytes(&self, mut stream: Box<dyn Stream>) -> Result<(Box<dyn Stream>, Option<Toc>), WireError> {
+        let Self { transfers, push, draft, .. } = self;
+        transfers.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
+        let base = match self.shortcuts {
+            Some(Shortcuts { reuse: true, .. }) => {
+                Base::find(&transfers.env, push.segment, push.version, push.size).await
+            }
+            _ => None,
+        };
+        let mut stream = match self.shortcuts {
+            Some(Shortcuts { upstream, .. }) => {
+                let holes = &self.allocation.holes();
+                Gather { transfers, draft, holes, base: base.clone() }.run(stream, upstream).await?
+            }
+            None => draft.receive_rest(transfers, stream, transfers.limits.payload()).await?,
+        };
+        let (sealed, checksums) = self.take_seal(&mut stream).await?;
+        // The receiver computes its own block table. The sender's is used only for comparison.
+        let table = draft.with(|check| check.0.take()).and_then(TableBuilder::finish);
+        let table = table.filter(|own| own.digest() == sealed.digest && own.as_bytes() == checksums);
+        if table.is_none() {
+            transfers.metrics.checksum_failures.inc();
+            base.iter().for_each(|base| transfers.storage.suspect(base.copy));
+        }
+        Ok((stream, table.map(|table| toc_of(transfers, push, table, sealed.time))))
+    }
+
+    /// Receives the frame after the payload, and the owner's block table.
+    async fn take_seal(&self, stream: &mut Box<dyn Stream>) -> Result<(Sealed, Vec<u8>), WireError> {
+        let (idle, size) = (self.transfers.limits.idle, self.push.size);
+        // The sender may hash more slowly than it sends.
+        let limit = idle.saturating_add(Duration::from_secs(size / HASH_RATE_MIN));
+        let sealed: Sealed = self.transfers.receive_frame(stream, limit).await?;
+        if sealed.table != table_len(size) {
+            return Err(WireError::Body("the length of the block table does not match the size of the copy".into()));
+        }
+        let mut checksums = vec![0; usize::try_from(sealed.table).unwrap_or(0)];
+        let read = self.transfers.env.timeout(idle, stream.read_exact(&mut checksums)).await;
+        read.ok_or(io::Error::from(io::ErrorKind::TimedOut))??;
+        Ok((sealed, checksums))
+    }
+
+    /// Syncs the bytes, publishes the block table and returns the receipt, in that order.
+    async fn publish(&self, toc: Option<Toc>) -> Result<Receipt, Refusal> {
+        let (toc, storage) = (toc.ok_or_else(corrupted)?, &self.transfers.storage);
+        self.draft.sync(self.transfers).await.map_err(|e| storage.refuse_io(&e))?;
+        crash_point!("receive.synced");
+        storage.publish(toc).await.map_err(|e| storage.refuse_io(&e))
     }
 }
 
-/// Validates the push and reserves space for the copy.
-async fn begin(transfers: &Transfers, push: &Push, allocation: Allocation) -> Result<Draft<Hashing>, Refusal> {
+/// Refuses a push that this node must not accept.
+pub(super) fn check(transfers: &Transfers, push: &Push) -> Result<(), Refusal> {
     if push.size > SIZE_MAX {
         let message = format!("the version has {} bytes, more than the limit of {SIZE_MAX}", push.size);
         return Err(refusal(RefusalCode::Other, message));
@@ -75,73 +183,16 @@ async fn begin(transfers: &Transfers, push: &Push, allocation: Allocation) -> Re
     if push.save && known.is_some_and(|known| known > push.epoch) {
         return Err(refusal(RefusalCode::StaleEpoch, "the owner has changed"));
     }
-    let draft = Draft::new(transfers, push.copy, push.size, Hashing(Some(TableBuilder::new(push.size))));
-    draft.create(transfers, allocation).await.map_err(|e| transfers.storage.refuse_io(&e))?;
-    Ok(draft)
+    Ok(())
 }
 
-/// Lowest hashing rate expected of a sender, in bytes per second.
-const HASH_RATE_MIN: u64 = 64 << 20;
-
-/// The result of a complete, verified transfer.
-struct Arrived {
-    table: BlockTable,
-    /// The sender's log time.
-    time: LogTime,
+pub(super) fn corrupted() -> Refusal {
+    refusal(RefusalCode::Corrupt, "the data was corrupted in transit")
 }
 
-async fn take_bytes(
-    transfers: &Transfers,
-    stream: Box<dyn Stream>,
-    push: &Push,
-    holes: &Holes,
-    draft: &Draft<Hashing>,
-) -> Result<(Box<dyn Stream>, Result<Arrived, Refusal>), WireError> {
-    let limits = transfers.limits.payload();
-    let mut stream = stream;
-    transfers.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
-    let mut stream = match sparse::receive(&transfers.env, stream, draft, holes, 0..push.size, limits).await {
-        Ok(stream) => stream,
-        Err(e) => {
-            // A disk error, unlike a connection error, may have to stop the node.
-            if let Some(fault) = draft.take_fault() {
-                tracing::warn!(copy = %push.copy, error = %fault, "failed to write a copy");
-                transfers.storage.refuse_io(&fault);
-            }
-            return Err(e.into());
-        }
-    };
-    let idle = transfers.limits.idle;
-    let timed_out = || WireError::Io(io::ErrorKind::TimedOut.into());
-    // The sender may hash more slowly than it sends.
-    let timeout = idle.saturating_add(Duration::from_secs(push.size / HASH_RATE_MIN));
-    let sealed: Sealed = transfers.env.timeout(timeout, wire::receive(&mut stream)).await.ok_or_else(timed_out)??;
-    if sealed.table != table_len(push.size) {
-        return Err(WireError::Body("the length of the block table does not match the size of the copy".into()));
-    }
-    let mut bytes = vec![0; usize::try_from(sealed.table).unwrap_or(0)];
-    transfers.env.timeout(idle, stream.read_exact(&mut bytes)).await.ok_or_else(timed_out)??;
-    // The receiver computes its own block table. The sender's is used only for comparison.
-    let table = draft.with(|check| check.0.take()).and_then(TableBuilder::finish);
-    let table = table.filter(|own| own.digest() == sealed.digest && own.as_bytes() == bytes);
-    if table.is_none() {
-        transfers.metrics.checksum_failures.inc();
-    }
-    let arrived = table.map(|table| Arrived { table, time: sealed.time });
-    Ok((stream, arrived.ok_or_else(|| refusal(RefusalCode::Corrupt, "the data was corrupted in transit"))))
-}
-
-/// Syncs the bytes, publishes the block table and returns the receipt, in that order.
-async fn publish(
-    transfers: &Transfers,
-    push: &Push,
-    draft: Draft<Hashing>,
-    arrived: Result<Arrived, Refusal>,
-) -> Result<Receipt, Refusal> {
-    let Arrived { table, time } = arrived?;
-    draft.sync(transfers).await.map_err(|e| transfers.storage.refuse_io(&e))?;
-    crash_point!("receive.synced");
-    let toc = Toc {
+/// Returns the `.toc` of a pushed copy. `time` is the owner's log time.
+pub(super) fn toc_of(transfers: &Transfers, push: &Push, table: BlockTable, time: LogTime) -> Toc {
+    Toc {
         cluster: transfers.cluster.id(),
         node: transfers.cluster.me(),
         copy: push.copy,
@@ -153,15 +204,30 @@ async fn publish(
         table,
         // This node's log may be far behind. A receipt based only on its own log time could expire as it catches up.
         until: transfers.cluster.commit_window().max(time.after(COMMIT_WINDOW)),
-    };
-    transfers.storage.publish(toc).await.map_err(|e| transfers.storage.refuse_io(&e))
+    }
+}
+
+/// Logs the result of a push, and sends it to the owner.
+pub(super) async fn reply(
+    transfers: &Transfers,
+    stream: &mut Box<dyn Stream>,
+    Push { name, request, copy, size, .. }: &Push,
+    done: Result<Receipt, Refusal>,
+) -> Result<(), WireError> {
+    match &done {
+        Ok(_) => tracing::info!(%name, %request, %copy, size, "received a copy and made it durable"),
+        Err(refused) => tracing::warn!(%name, %request, %copy, %refused, "received a copy but refused it"),
+    }
+    transfers.send_reply(stream, &PushDone(done)).await?;
+    crash_point!("receive.told");
+    Ok(())
 }
 
 /// Builds the block table of the incoming blocks.
 struct Hashing(Option<TableBuilder>);
 
 impl Check for Hashing {
-    fn check(&mut self, block: &[u8]) -> io::Result<()> {
+    fn check(&mut self, _: u64, block: &[u8]) -> io::Result<()> {
         if let Some(table) = &mut self.0 {
             table.push(block);
         }

@@ -39,11 +39,10 @@ impl Transfers {
         Ok(exchange(stream).await.transpose()?)
     }
 
-    /// Keeps a connection whose transfer has ended, if opening another one would need a TLS handshake.
+    /// Keeps a connection whose transfer has ended.
     pub(super) fn keep(&self, to: NodeId, stream: Box<dyn Stream>) {
-        let links = &self.cluster.links;
-        if links.is_closed() {
-            links.idle.keep(to, stream, self.env.clock.now());
+        if self.members_know_ranges() {
+            self.cluster.links.idle.keep(to, stream, self.env.clock.now());
         }
     }
 }

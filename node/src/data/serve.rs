@@ -3,18 +3,18 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::wire::sparse::HoleList;
+use cairn_client::wire::ranges::{Ask, HoleList, RangePull};
 use cairn_client::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, block_count};
-use cairn_store::disk::{Holes, Toc, is_unreadable};
+use cairn_store::disk::{Toc, is_unreadable};
 use tokio::io::AsyncWriteExt;
 
-use super::sparse::{Outgoing, holes_of};
-use super::{QUARANTINED, Transfers};
+use super::supply::{Supply, holes_of, out_of_place};
+use super::{QUARANTINED, Transfers, too_busy};
 use crate::admit::Speaker;
-use crate::env::{Progress, ReadAt, Stream, is_transient};
+use crate::env::{ReadAt, Stream, is_transient};
 use crate::gate::caller::Caller;
 use crate::storage::refusal;
 
@@ -23,18 +23,38 @@ type Opened = (Toc, Arc<dyn ReadAt>);
 
 /// The form of the payload that a loader has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
-    /// All bytes.
-    Plain,
-    /// The list of holes, and the bytes outside them.
-    Sparse,
+enum Form {
+    /// All bytes from a block on.
+    Whole,
+    /// The list of holes, and then the ranges that the loader requests.
+    Ranges,
+}
+
+/// Sends a copy from one block to its end.
+pub async fn serve_whole(
+    transfers: &Transfers,
+    stream: Box<dyn Stream>,
+    pull: Pull,
+    caller: &Caller,
+) -> Result<Box<dyn Stream>, WireError> {
+    serve(transfers, stream, pull, Form::Whole, caller).await
+}
+
+/// Sends the ranges of a copy that the loader requests.
+pub async fn serve_ranges(
+    transfers: &Transfers,
+    stream: Box<dyn Stream>,
+    RangePull { request, copy }: RangePull,
+    caller: &Caller,
+) -> Result<Box<dyn Stream>, WireError> {
+    serve(transfers, stream, Pull { request, copy, from_block: 0 }, Form::Ranges, caller).await
 }
 
 /// Serves one pull.
 ///
 /// A copy that appears damaged is verified in the background. An absent copy triggers that check only if a member
 /// requested it, because a client can invent ids.
-pub async fn serve(
+async fn serve(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
     pull: Pull,
@@ -42,56 +62,66 @@ pub async fn serve(
     caller: &Caller,
 ) -> Result<Box<dyn Stream>, WireError> {
     let Some(_permit) = transfers.acquire_serve_permit_for(caller).await else {
-        let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
-        transfers.send_reply(&mut stream, &PullAnswer(Err(busy))).await?;
-        return Ok(stream);
+        return transfers.send_reply(&mut stream, &PullAnswer(Err(too_busy()))).await.map(|()| stream);
     };
     let (toc, source) = match open(transfers, &pull, caller).await? {
         Ok(opened) => opened,
-        Err(refused) => {
-            transfers.send_reply(&mut stream, &PullAnswer(Err(refused))).await?;
-            return Ok(stream);
-        }
+        Err(refused) => return transfers.send_reply(&mut stream, &PullAnswer(Err(refused))).await.map(|()| stream),
     };
     crash_point!("serve.begin");
-    let size = toc.table.size();
-    let table = toc.table.as_bytes();
+    let (size, table) = (toc.table.size(), toc.table.as_bytes());
     let offer = Offer { size, digest: toc.digest, table: table.len() as u64 };
-    let holes = match form {
-        Form::Plain => Holes::default(),
-        Form::Sparse => holes_of(&transfers.env, &source).await?,
+    let holes = if form == Form::Whole { None } else { Some(holes_of(&transfers.env, &source).await?) };
+    let mut head = Vec::new();
+    wire::send(&mut head, &PullAnswer(Ok(offer))).await?;
+    head.extend_from_slice(table);
+    if let Some(holes) = holes {
+        wire::send(&mut head, &HoleList::of(&holes)).await?;
+    }
+    let offered = async { stream.write_all(&head).await.and(stream.flush().await) };
+    transfers.env.timeout(transfers.limits.idle, offered).await.ok_or(io::Error::from(io::ErrorKind::TimedOut))??;
+    let sent = match form {
+        Form::Whole => send_whole(transfers, stream, source, pull.from_block).await,
+        Form::Ranges => send_ranges(transfers, stream, source).await,
     };
-    let sent = async {
-        wire::send(&mut stream, &PullAnswer(Ok(offer))).await?;
-        stream.write_all(table).await?;
-        if form == Form::Sparse {
-            wire::send(&mut stream, &HoleList::of(&holes)).await?;
-        }
-        Ok(stream.flush().await?)
-    };
-    let late = || Err(WireError::Io(io::ErrorKind::TimedOut.into()));
-    transfers.env.timeout(transfers.limits.idle, sent).await.unwrap_or_else(late)?;
-    let offset = pull.from_block.saturating_mul(BLOCK_BYTES as u64).min(size);
-    let limits = transfers.limits.payload();
-    let counted = transfers.metrics.sent.clone();
-    let progress: Progress = Arc::new(move |bytes| {
-        counted.inc_by(bytes);
-        Ok(())
-    });
-    let bytes = holes.data_bytes(offset..size);
-    let sent = Outgoing { source, holes, offset }.send(&transfers.env, stream, limits, progress, drop).await;
     crash_point!("serve.sent");
-    let Pull { request, copy, .. } = pull;
+    let (name, Pull { request, copy, .. }) = (toc.name, pull);
     match &sent {
-        Ok(_) => tracing::info!(name = %toc.name, %request, %copy, bytes, "sent a copy to a loader"),
-        Err(error) => {
-            tracing::info!(name = %toc.name, %request, %copy, %error, "failed to send a copy to a loader")
+        Ok((_, bytes)) => tracing::info!(%name, %request, %copy, bytes, "sent a copy to a loader"),
+        Err(error) => tracing::info!(%name, %request, %copy, %error, "failed to send a copy to a loader"),
+    }
+    if matches!(&sent, Err(WireError::Io(error)) if is_unreadable(error)) {
+        transfers.storage.suspect(copy);
+    }
+    Ok(sent?.0)
+}
+
+/// The connection, and the number of bytes that were sent.
+type Sent = Result<(Box<dyn Stream>, u64), WireError>;
+
+async fn send_whole(
+    transfers: &Transfers,
+    stream: Box<dyn Stream>,
+    source: Arc<dyn ReadAt>,
+    from_block: u64,
+) -> Sent {
+    let (size, limits) = (source.size(), transfers.limits.payload());
+    let offset = from_block.saturating_mul(BLOCK_BYTES as u64).min(size);
+    Ok((stream.send_payload(&transfers.env, source, offset, limits, transfers.count_sent()).await?, size - offset))
+}
+
+async fn send_ranges(transfers: &Transfers, mut stream: Box<dyn Stream>, source: Arc<dyn ReadAt>) -> Sent {
+    let size = source.size();
+    let mut supply = Supply::new(transfers, source, size, transfers.count_sent());
+    loop {
+        let ask;
+        (stream, ask) = supply.next(stream).await?;
+        match ask {
+            Ask::Progress(_) => {}
+            Ask::End => return Ok((stream, supply.sent)),
+            Ask::Bytes(_) | Ask::Checksums(_) | Ask::Written(_) => return Err(out_of_place(&ask)),
         }
     }
-    if sent.as_ref().err().is_some_and(is_unreadable) {
-        transfers.storage.suspect(pull.copy);
-    }
-    Ok(sent?)
 }
 
 /// Opens a copy and holds it open, so that it is sent completely even if it is unlinked meanwhile (R13).

@@ -21,7 +21,11 @@ impl Fetch<'_> {
     /// # Errors
     /// The local disk failed. With [`Sources::Tier`], also if the version is not in global storage or this node
     /// cannot reach it.
-    pub(super) async fn recall(&self, incoming: &Incoming, delivered: &mut Vec<Delivered>) -> Result<Taken, Error> {
+    pub(super) async fn recall(
+        &self,
+        incoming: &Incoming<'_>,
+        delivered: &mut Vec<Delivered>,
+    ) -> Result<Taken, Error> {
         let (transfers, segment, version) = (self.transfers, self.segment.id, self.version);
         let forced = self.from == Sources::Tier;
         // Use the latest state: the version may have been archived since the request began.
@@ -50,11 +54,11 @@ impl Fetch<'_> {
             _ => return self.relay(incoming, object.tier, delivered).await,
         };
         let stem = object.stem(segment, version, self.record.digest);
-        let _permit = incoming.meter().while_queued(&transfers.env, transfers.tier.recalls.acquire()).await;
-        let (mut bytes, mut result) = incoming.recall(transfers, &*objects, &stem, self.limits).await;
+        let _permit = incoming.meter.while_queued(&transfers.env, transfers.tier.recalls.acquire()).await;
+        let (mut bytes, mut result) = incoming.recall(&*objects, &stem).await;
         if matches!(result, Err(PullError::Mismatch(_))) {
             // Retry once from the failed block: it may have been corrupted in transit.
-            let (more, again) = incoming.recall(transfers, &*objects, &stem, self.limits).await;
+            let (more, again) = incoming.recall(&*objects, &stem).await;
             (bytes, result) = (bytes.saturating_add(more), again);
         }
         if bytes > 0 || result.is_ok() {
@@ -75,7 +79,12 @@ impl Fetch<'_> {
     }
 
     /// Asks a member that can reach global storage to download the version, then pulls it from that member.
-    async fn relay(&self, incoming: &Incoming, tier: TierId, delivered: &mut Vec<Delivered>) -> Result<Taken, Error> {
+    async fn relay(
+        &self,
+        incoming: &Incoming<'_>,
+        tier: TierId,
+        delivered: &mut Vec<Delivered>,
+    ) -> Result<Taken, Error> {
         let (transfers, segment, version) = (self.transfers, self.segment.id, self.version);
         let state = transfers.cluster.now().state;
         let reaches = |node: &NodeId| state.tiers.get(node).is_some_and(|reach| reach.readable() == Some(tier));
@@ -91,7 +100,7 @@ impl Fetch<'_> {
             return Ok(Taken::Less { why, transient: true });
         };
         let brought = Box::pin(transfers.cluster.delegate(member.id, Errand::Recall { segment, version }));
-        if let Err(error) = incoming.meter().while_queued(&transfers.env, brought).await {
+        if let Err(error) = incoming.meter.while_queued(&transfers.env, brought).await {
             let why = format!("{} could not download it from global storage: {}", member.profile.name, error.message);
             return Ok(Taken::Less { why, transient: error.code != Code::Corrupt });
         }

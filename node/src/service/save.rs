@@ -367,7 +367,7 @@ impl Save {
             owner: Some(core.cluster.profile.name.clone()),
             replicas,
             ack: request.ack,
-            bytes_sent: meter.done(),
+            bytes_sent: meter.transferred(),
             archived: false,
         })
         .await

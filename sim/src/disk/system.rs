@@ -82,7 +82,7 @@ impl MemFileSystem {
     fn make(&self, what: &str, path: &Path, size: u64) -> io::Result<MemWriter> {
         let path = self.inside(path)?;
         let file = self.step(what, path)?.files.create(path, size)?;
-        Ok(MemWriter { system: self.clone(), path: path.to_owned(), file })
+        Ok(MemWriter { system: self.clone(), path: path.to_owned(), file, offset: 0 })
     }
 
     fn sync_file(&self, path: &str, file: &File) -> io::Result<()> {
@@ -191,11 +191,18 @@ struct MemWriter {
     system: MemFileSystem,
     path: String,
     file: File,
+    offset: u64,
 }
 
 impl NewFile for MemWriter {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.system.step("append", &self.path)?.files.append(&self.file, bytes)
+        self.system.step("append", &self.path)?.files.write_at(&self.file, self.offset, bytes)?;
+        self.offset += bytes.len() as u64;
+        Ok(())
+    }
+
+    fn fork(&self, offset: u64) -> io::Result<Box<dyn NewFile>> {
+        Ok(Box::new(Self { system: self.system.clone(), path: self.path.clone(), file: self.file.clone(), offset }))
     }
 
     fn sync(self: Box<Self>) -> io::Result<()> {

@@ -8,7 +8,7 @@ use crate::rng::SplitMix;
 /// The unit in which a write is torn, in bytes.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// A handle to a file, which exists for as long as any handle does. Files are append-only.
+/// A handle to a file, which exists for as long as any handle does. Files never shrink.
 #[derive(Clone, Debug, Default)]
 pub struct File(Arc<Mutex<Contents>>);
 
@@ -107,6 +107,17 @@ impl File {
             contents.bytes.reserve_exact(announced.max(bytes.len()));
         }
         contents.bytes.extend_from_slice(bytes);
+    }
+
+    /// Writes at any offset. The bytes from there on are no longer durable.
+    pub(super) fn write_at(&self, offset: usize, bytes: &[u8]) {
+        let mut contents = self.lock();
+        let end = offset + bytes.len();
+        if contents.bytes.len() < end {
+            contents.bytes.resize(end, 0);
+        }
+        contents.bytes.get_mut(offset..end).unwrap_or_default().copy_from_slice(bytes);
+        contents.durable = contents.durable.min(offset);
     }
 
     /// Adds a link and returns whether it is the first.

@@ -7,11 +7,12 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, OFlags, copy_file_range, fadvise, fallocate, fstatfs};
 
 use super::aligned::{ALIGN_BYTES, AlignedBuffer};
 use super::holes::{Allocation, Run};
@@ -22,6 +23,10 @@ pub const DIRECT_BYTES_MIN: u64 = 4 << 20;
 
 /// Size of one direct write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
+
+/// The types of the file systems on which `copy_file_range` shares space: XFS, Btrfs and bcachefs. On others it copies
+/// through the page cache, which is slower than a direct write.
+const SHARING_FILE_SYSTEMS: [i128; 3] = [0x5846_5342, 0x9123_683e, 0xca45_1a4e];
 
 /// Bytes that this process has written with direct IO. Tests have no other way to see that it was used.
 static WRITTEN_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -41,6 +46,8 @@ pub struct SequentialFile {
     length: u64,
     /// Length of the hole in which the appended bytes end. 0 if they end in data.
     hole: u64,
+    /// Whether each write through the page cache starts its write-back.
+    writes_behind: bool,
 }
 
 #[derive(Debug)]
@@ -55,7 +62,7 @@ impl SequentialFile {
     /// Wraps an empty file to which `data_bytes` will be written. With 0, all writes go through the page cache.
     pub fn new(file: File, data_bytes: u64) -> Self {
         let direct = if data_bytes >= DIRECT_BYTES_MIN { Direct::open(&file) } else { None };
-        Self { file, direct, allocation: Allocation::full(), length: 0, hole: 0 }
+        Self { file, direct, allocation: Allocation::full(), length: 0, hole: 0, writes_behind: false }
     }
 
     /// Leaves holes where `allocation` permits them. `size` is the final size of the file, in bytes.
@@ -65,6 +72,35 @@ impl SequentialFile {
             self.file.set_len(size)?;
         }
         Ok(Self { allocation, ..self })
+    }
+
+    /// Writes through the page cache, where a concurrent reader finds the bytes. They still go to the disk as they
+    /// arrive.
+    pub(super) fn write_behind(&mut self) {
+        self.writes_behind = self.direct.take().is_some();
+    }
+
+    /// Returns another writer of the same file that starts at `offset`.
+    pub(super) fn fork(&self, offset: u64) -> io::Result<Self> {
+        let direct = self.direct.as_ref().map(|direct| direct.file.try_clone().map(Direct::over)).transpose()?;
+        let (file, allocation) = (self.file.try_clone()?, self.allocation.clone());
+        Ok(Self { file, direct, allocation, length: offset, hole: 0, writes_behind: self.writes_behind })
+    }
+
+    /// Appends `bytes`, which `base` has at the same offset. Shares their space if the file system can.
+    pub(super) fn append_from(&mut self, bytes: &[u8], base: &File) -> io::Result<()> {
+        let is_data = self.allocation.first_run(self.length, bytes) == Run { length: bytes.len(), is_hole: false };
+        if is_data && fstatfs(base).is_ok_and(|stat| SHARING_FILE_SYSTEMS.contains(&stat.f_type.into())) {
+            self.write_pending()?;
+            self.end_hole();
+            let (mut from, mut to) = (self.length, self.length);
+            // After a failure, the ordinary write covers the same range and reports a fault of the disk.
+            if copy_file_range(base, Some(&mut from), &self.file, Some(&mut to), bytes.len()) == Ok(bytes.len()) {
+                self.length = to;
+                return Ok(());
+            }
+        }
+        self.append(bytes)
     }
 
     /// Returns whether the file is written with direct IO.
@@ -95,7 +131,10 @@ impl SequentialFile {
     pub fn finish(mut self) -> io::Result<File> {
         self.write_pending()?;
         if self.hole > 0 {
-            self.file.set_len(self.length)?;
+            // A fork may have written further.
+            if self.file.metadata()?.len() < self.length {
+                self.file.set_len(self.length)?;
+            }
             self.end_hole();
         }
         Ok(self.file)
@@ -105,6 +144,10 @@ impl SequentialFile {
         while !bytes.is_empty() {
             let Some(direct) = &mut self.direct else {
                 self.file.write_all_at(bytes, self.length)?;
+                if self.writes_behind {
+                    // This advice starts the write-back. It evicts only the pages that are already clean.
+                    let _ = fadvise(&self.file, self.length, NonZeroU64::new(bytes.len() as u64), Advice::DontNeed);
+                }
                 self.length += bytes.len() as u64;
                 break;
             };
@@ -238,6 +281,24 @@ mod tests {
             assert!(std::fs::read(&path).unwrap() == bytes, "{allocation:?}");
             assert_eq!(Holes::of(&file, size as u64), holes(size, expected), "{allocation:?}");
         }
+    }
+
+    #[test]
+    fn forks_write_their_parts_in_any_order() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, size) = (folder.path().join("file"), 9 * MIB + 5);
+        let mut bytes = AlignedBuffer::new(size);
+        bytes[..3 * MIB].fill(7);
+        bytes[4 * MIB..].fill(8);
+        let first = SequentialFile::new(File::create_new(&path).unwrap(), size as u64);
+        let first = first.with_holes(size as u64, Allocation::Guessed).unwrap();
+        let second = first.fork(4 * MIB as u64).unwrap();
+        // The first part ends in a hole.
+        for (mut file, part) in [(second, &bytes[4 * MIB..]), (first, &bytes[..4 * MIB])] {
+            file.append(part).unwrap();
+            file.finish().unwrap();
+        }
+        assert!(std::fs::read(&path).unwrap() == *bytes);
     }
 
     #[test]

@@ -114,6 +114,21 @@ impl NewFile for SequentialFile {
         Self::append(self, bytes)
     }
 
+    fn append_from(&mut self, bytes: &[u8], base: &dyn ReadAt) -> io::Result<()> {
+        match base.file() {
+            Some(base) => Self::append_from(self, bytes, base),
+            None => Self::append(self, bytes),
+        }
+    }
+
+    fn allow_readers(&mut self) {
+        self.write_behind();
+    }
+
+    fn fork(&self, offset: u64) -> io::Result<Box<dyn NewFile>> {
+        Ok(Box::new(Self::fork(self, offset)?))
+    }
+
     fn sync(self: Box<Self>) -> io::Result<()> {
         self.finish()?.sync_all()
     }

@@ -72,6 +72,17 @@ pub trait NewFile: Send {
     /// Appends `bytes`.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
+    /// Appends `bytes`, which `base` has at the same offset. The two files may share the space.
+    fn append_from(&mut self, bytes: &[u8], _base: &dyn ReadAt) -> io::Result<()> {
+        self.append(bytes)
+    }
+
+    /// Makes all later appends visible to readers immediately. Call it before the first one.
+    fn allow_readers(&mut self) {}
+
+    /// Returns another writer of the same file that starts at `offset`. The two must not overlap.
+    fn fork(&self, offset: u64) -> io::Result<Box<dyn NewFile>>;
+
     /// Makes the bytes durable, but not the directory entry.
     fn sync(self: Box<Self>) -> io::Result<()>;
 }

@@ -1,6 +1,7 @@
 //! Creating a copy in crash-safe order, and removing it in the reverse order.
 
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::PathBuf;
 
 use rustix::io::Errno;
@@ -20,12 +21,12 @@ const SNAPSHOT_BUFFER_BYTES: usize = 1 << 20;
 /// then.
 const MAY_BE_EVICTED: u64 = 1 << 30;
 
-/// A copy being written.
+/// A copy being written, or one part of it.
 pub struct SegmentWriter {
     path: PathBuf,
     file: Box<dyn NewFile>,
-    size: u64,
-    written: u64,
+    /// The bytes that remain to be written.
+    rest: Range<u64>,
 }
 
 impl Disk {
@@ -36,7 +37,7 @@ impl Disk {
         let path = self.seg(copy);
         let file = self.files.create(&path, size, allocation).map_err(at(&path))?;
         crash_point!("seg.create");
-        Ok(SegmentWriter { path, file, size, written: 0 })
+        Ok(SegmentWriter { path, file, rest: 0..size })
     }
 
     /// Durably turns a spool file into the bytes of `copy`, without copying if the file system allows. The file keeps
@@ -133,24 +134,46 @@ impl Disk {
 }
 
 impl SegmentWriter {
-    /// Appends `bytes`.
-    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let end = self.written.saturating_add(bytes.len() as u64);
-        if end > self.size {
-            let text = format!("{}: more than the {} bytes that were announced", self.path.display(), self.size);
+    /// Appends `bytes`. `base` is a file that has the same bytes at the same offset, and may share its space.
+    pub fn append_from(&mut self, bytes: &[u8], base: Option<&dyn ReadAt>) -> io::Result<()> {
+        let end = self.rest.start.saturating_add(bytes.len() as u64);
+        if end > self.rest.end {
+            let text = format!("{}: more than the {} bytes that were announced", self.path.display(), self.rest.end);
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
-        self.file.append(bytes).map_err(at(&self.path))?;
+        let appended = match base {
+            Some(base) => self.file.append_from(bytes, base),
+            None => self.file.append(bytes),
+        };
+        appended.map_err(at(&self.path))?;
         crash_point!("seg.append");
-        self.written = end;
+        self.rest.start = end;
         Ok(())
+    }
+
+    /// Appends `bytes`.
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.append_from(bytes, None)
+    }
+
+    /// Lets [`Disk::open_copy`] read the bytes as soon as they are appended. Call it before the first append.
+    pub fn allow_readers(&mut self) {
+        self.file.allow_readers();
+    }
+
+    /// Moves the bytes from `offset` on to a second writer. Both must be synced.
+    pub fn split_off(&mut self, offset: u64) -> io::Result<Self> {
+        let file = self.file.fork(offset).map_err(at(&self.path))?;
+        let rest = offset..std::mem::replace(&mut self.rest.end, offset);
+        Ok(Self { path: self.path.clone(), file, rest })
     }
 
     /// Makes the bytes durable. A writer that is dropped earlier leaves an unfinished copy for [`Disk::discard`].
     pub fn sync(self) -> io::Result<()> {
         // The file already has its size, so unwritten bytes would read as zeros.
-        if self.written != self.size {
-            let text = format!("{}: {} of {} bytes were written", self.path.display(), self.written, self.size);
+        if !self.rest.is_empty() {
+            let Range { start, end } = self.rest;
+            let text = format!("{}: {start} of {end} bytes were written", self.path.display());
             return Err(io::Error::new(ErrorKind::UnexpectedEof, text));
         }
         let Self { path, file, .. } = self;

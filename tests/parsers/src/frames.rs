@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bincode::Options;
 use cairn_client::introduction::{self, First, Introduction};
-use cairn_client::wire::sparse::{HoleList, PROBE, SpanDone, SparsePull, SparsePush, SparseSupported, spans};
+use cairn_client::wire::ranges::{
+    Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, Span, Written, check_ranges,
+};
 use cairn_client::wire::{
     self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Frame, Greeting, HEADER_BYTES, Header, Kind, Offer,
     Pull, PullAnswer, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, Welcome,
@@ -24,6 +26,9 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use crate::{assert_round_trip, crc, named};
+
+/// Largest file that is divided into spans, in bytes. That takes one step per block.
+const DIVIDED_BYTES_MAX: u64 = 1 << 30;
 
 /// Parses `bytes` as a stream of frames, both unchanged and with corrected checksums.
 pub fn run(bytes: &[u8]) {
@@ -54,17 +59,27 @@ fn stream(bytes: &[u8]) {
             12 => decoded::<AskBackup>(&body),
             13 => decoded::<BackupAnswer>(&body),
             introduction::KIND => introduced(&body),
-            SparseSupported::NUMBER => decoded::<SparseSupported>(&body),
-            SparsePush::NUMBER => {
-                decoded::<SparsePush>(&body);
-                if let Ok(SparsePush(push, list)) = wire::decode(&body) {
-                    divided(list, push.size.min(SIZE_MAX));
+            RangesSupported::NUMBER => decoded::<RangesSupported>(&body),
+            RangePush::NUMBER => {
+                decoded::<RangePush>(&body);
+                if let Ok(RangePush { push, holes, .. }) = wire::decode(&body) {
+                    divided(holes, push.size.min(DIVIDED_BYTES_MAX));
                 }
             }
             wire::AskWholeBackup::NUMBER => decoded::<wire::AskWholeBackup>(&body),
-            SparsePull::NUMBER => decoded::<SparsePull>(&body),
+            RangePull::NUMBER => decoded::<RangePull>(&body),
             HoleList::NUMBER => decoded::<HoleList>(&body),
-            SpanDone::NUMBER => decoded::<SpanDone>(&body),
+            Ask::NUMBER => {
+                decoded::<Ask>(&body);
+                if let Ok(Ask::Bytes(ranges)) = wire::decode(&body)
+                    && check_ranges(&ranges, 0..SIZE_MAX).is_ok()
+                {
+                    assert!(ranges.iter().map(|range| range.end - range.start).sum::<u64>() <= SIZE_MAX);
+                }
+            }
+            Checksums::NUMBER => decoded::<Checksums>(&body),
+            Follow::NUMBER => decoded::<Follow>(&body),
+            Written::NUMBER => decoded::<Written>(&body),
             _ => {}
         }
     }
@@ -84,10 +99,12 @@ fn decoded<B: Frame>(body: &[u8]) {
 fn divided(list: HoleList, size: u64) {
     let Ok(holes) = list.checked(size) else { return };
     let (mut at, mut data) = (0, 0);
-    for span in spans(&holes, 0..size) {
-        assert!(span.start == at && at % BLOCK_BYTES as u64 == 0, "the span {span:?} is misplaced");
-        at = span.end;
-        data += holes.data_bytes(span);
+    while at < size {
+        let span = Span::first(&holes, at..size, |_| false);
+        assert!(span.bytes.start == at && at % BLOCK_BYTES as u64 == 0, "the span {span:?} is misplaced");
+        assert!(span.data.is_empty() || check_ranges(&span.data, span.bytes.clone()).is_ok(), "{span:?} is refused");
+        at = span.bytes.end;
+        data += span.data_bytes();
     }
     let hole_bytes: u64 = holes.ranges().iter().map(|hole| hole.end - hole.start).sum();
     assert_eq!((at, data + hole_bytes), (size, size));
@@ -137,15 +154,21 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let member = Introduction::member(ClusterId(Uuid::from_u128(5)), Level::NEWEST, node, node);
     block_on(First::Introduction(member).send(&mut introduction)).unwrap();
     let holes = HoleList(vec![0..4096, 8192..200 << 20]);
-    let sparse = [
-        sent(&SparseSupported),
-        sent(&SparsePush(Push { size: 200 << 20, ..push.clone() }, holes.clone())),
-        sent(&SparsePull(PROBE)),
+    let shortcuts = Shortcuts { reuse: true, upstream: Some((node.0, copy)) };
+    let large = Push { size: 200 << 20, ..push.clone() };
+    let ranges = [
+        sent(&RangesSupported),
+        sent(&RangePush { push: large, holes: holes.clone(), shortcuts, is_followed: true }),
+        sent(&RangePull { request, copy }),
         sent(&holes),
-        sent(&SpanDone(65 << 20)),
+        sent(&Ask::Bytes(holes.0.clone())),
+        sent(&Ask::Checksums(1)),
+        sent(&Checksums(vec![[1; 32]])),
+        sent(&Follow(copy)),
+        sent(&Written(65 << 20)),
     ];
     named([
-        ("sparse", sparse.concat()),
+        ("ranges", ranges.concat()),
         ("client", sent(&Greeting::Client)),
         ("introduction", introduction),
         ("conversation", conversation.concat()),

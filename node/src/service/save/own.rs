@@ -27,14 +27,14 @@ pub(super) async fn keep_own<T>(order: Order, listener: &mpsc::Sender<T>) -> Res
 }
 
 async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
-    let Order { core, request, target, source, mut table, .. } = order;
+    let Order { core, request, target, source, table, .. } = order;
     let spare = core.storage.space.reserve();
     let adopt = move |disk: &Disk| disk.adopt(&source.file, source.opened.as_ref(), copy, spare);
     core.env.on_disk(adopt).await.map_err(|e| failed(&core, &e))?;
     crash_point!("own.adopted");
     let over = || Error::unavailable("the save has ended");
     let known = tokio::select! {
-        known = table.wait_for(Option::is_some) => known.ok().and_then(|known| known.clone()),
+        known = table.whole() => known,
         () = listener.closed() => return Err(over()),
     };
     let table = match known {

@@ -1,16 +1,17 @@
-//! The push of a save to one target: retries while the target is busy, and notices when it is lost.
+//! The push of a save to one target: its place in the chain, its retries, and the loss of the target.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::backoff::Backoff;
-use cairn_client::wire::Push;
-use cairn_store::id::NodeId;
+use cairn_client::wire::RefusalCode;
+use cairn_client::wire::ranges::Shortcuts;
+use cairn_store::id::{CopyId, NodeId};
+use cairn_store::meta::State;
+use cairn_store::plan::route::{Hop, Site, route};
 use cairn_store::segment::Receipt;
 
 use crate::core::Core;
-use crate::data::push::{PushError, TableWatch, push};
-use crate::env::ReadAt;
+use crate::data::push::{PushError, Pushing};
 use crate::jobs::Meter;
 
 /// Number of pushes to a busy target before it is replaced.
@@ -18,26 +19,59 @@ const BUSY_TRIES: u32 = 4;
 /// Delay before a busy target is retried, in addition to the time that it takes to refuse.
 const BUSY_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(1));
 
-/// Pushes to a target and retries while it is busy, because a busy target still has space.
+/// A target, and the way of the bytes to it.
+#[derive(Clone, Copy)]
+pub(super) struct Leg {
+    pub(super) node: NodeId,
+    pub(super) copy: CopyId,
+    /// The target that passes the bytes on to this one, and its copy.
+    pub(super) upstream: Option<(NodeId, CopyId)>,
+    /// Whether this target passes them on.
+    pub(super) is_followed: bool,
+}
+
+/// Returns a leg for each of the `targets`. Those of a large version form a chain.
+pub(super) fn legs(core: &Core, state: &State, targets: &[NodeId], size: u64) -> Vec<Leg> {
+    let site = |node: &NodeId| {
+        let profile = &state.members.get(node)?.profile;
+        Some(Site { node: *node, zone: &profile.zone, address: &profile.data })
+    };
+    let hops = match site(&core.me()) {
+        Some(owner) if size >= core.limits.large_bytes => {
+            route(owner, &Vec::from_iter(targets.iter().filter_map(site)))
+        }
+        _ => targets.iter().map(|node| Hop { to: *node, from: None }).collect(),
+    };
+    let mut legs: Vec<Leg> = Vec::new();
+    for Hop { to, from } in &hops {
+        let upstream = legs.iter().find(|leg| Some(leg.node) == *from).map(|leg| (leg.node, leg.copy));
+        let is_followed = hops.iter().any(|hop| hop.from == Some(*to));
+        legs.push(Leg { node: *to, copy: core.env.copy_id(), upstream, is_followed });
+    }
+    legs
+}
+
+/// Pushes to a target. Retries while it is busy, because a busy target still has space. If its copy fails
+/// verification, sends it all bytes directly: its earlier version or the target before it may be at fault.
 pub(super) async fn push_with_retries(
     core: &Core,
-    node: NodeId,
-    what: Push,
-    source: Arc<dyn ReadAt>,
-    table: TableWatch,
-    meter: Arc<Meter>,
+    pushing: &Pushing<'_>,
+    upstream: Option<(NodeId, CopyId)>,
 ) -> Result<Receipt, PushError> {
-    let mut backoff = BUSY_BACKOFF;
+    let (mut shortcuts, mut backoff) = (Shortcuts { reuse: true, upstream }, BUSY_BACKOFF);
     for _ in 1..BUSY_TRIES {
-        match push(&core.transfers, node, what.clone(), source.clone(), table.clone(), meter.clone()).await {
+        match pushing.run(shortcuts).await {
             Err(error) if error.is_busy() => {
-                meter.tick(1);
+                pushing.meter.tick(1);
                 core.env.clock.sleep(backoff.next_delay()).await;
+            }
+            Err(PushError::Refused(refusal)) if refusal.code == RefusalCode::Corrupt && shortcuts.reuse => {
+                shortcuts = Shortcuts::default();
             }
             done => return done,
         }
     }
-    push(&core.transfers, node, what, source, table, meter).await
+    pushing.run(shortcuts).await
 }
 
 /// Waits until a node is marked down and the push to it has stalled. This is faster than the connection's time-out,

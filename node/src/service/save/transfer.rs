@@ -9,22 +9,22 @@ use std::time::Duration;
 
 use cairn_client::api::{Code, Error, Replica, SaveRequest};
 use cairn_client::wire::{Push, RefusalCode};
-use cairn_store::digest::BlockTable;
+use cairn_store::digest::{BLOCK_BYTES, BlockTable};
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::plan::enough::{Standing, Verdict, enough};
-use cairn_store::plan::place::{Wish, able, place, unable};
+use cairn_store::plan::place::{Wish, able, place_again, unable};
 use cairn_store::segment::{Ack, CopyState, Receipt, Version};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::Permit;
 use super::global::archivist_for;
 use super::own::keep_own;
-use super::push::{push_with_retries, until_lost};
+use super::push::{Leg, legs, push_with_retries, until_lost};
 use super::{Target, describe_unable};
 use crate::core::Core;
-use crate::data::digest::table_of;
-use crate::data::push::{PushError, TableWatch};
+use crate::data::digest::PendingTable;
+use crate::data::push::{PushError, Pushing};
 use crate::env::ReadAt;
 use crate::jobs::Meter;
 use crate::planning::candidates;
@@ -48,7 +48,7 @@ pub(super) struct Order {
     pub(super) request: Arc<SaveRequest>,
     pub(super) target: Target,
     pub(super) source: Source,
-    pub(super) table: TableWatch,
+    pub(super) table: PendingTable,
     pub(super) meter: Arc<Meter>,
 }
 
@@ -62,7 +62,7 @@ impl Order {
         meter: &Arc<Meter>,
     ) -> Self {
         meter.expect(source.opened.size().saturating_mul(request.replicas.into()));
-        let table = hash(core, source.opened.clone(), meter.clone());
+        let table = PendingTable::compute(&core.env, source.opened.clone(), meter.clone());
         Self { core: core.clone(), request: request.clone(), target, source, table, meter: meter.clone() }
     }
 }
@@ -124,8 +124,8 @@ impl Transfer {
             }
             self.next_report().await?;
         }
-        match self.order.table.borrow().as_ref() {
-            Some(Ok(table)) => Ok(table.clone()),
+        match self.order.table.now() {
+            Some(Ok(table)) => Ok(table),
             _ => Err(Error::new(Code::Internal, "a copy was made before its digest was known")),
         }
     }
@@ -250,8 +250,7 @@ impl Transfer {
             let confirm_all = async {
                 while !self.pending.is_empty() {
                     let Some(report) = self.reports.recv().await else { return };
-                    let (Ok(Some(receipt)), Some(Ok(table))) = (self.take(report), self.order.table.borrow().clone())
-                    else {
+                    let (Ok(Some(receipt)), Some(Ok(table))) = (self.take(report), self.order.table.now()) else {
                         continue;
                     };
                     // A copy whose confirmation fails is orphaned.
@@ -371,41 +370,50 @@ impl Transfer {
     fn push_to_more(&mut self) {
         let core = self.order.core.clone();
         let state = core.now().state;
+        let mut targets = Vec::new();
         if self.lacks_archivist(&state) {
             let wish = Wish { beside: self.others().collect(), ..self.wish.clone() };
-            if let Some(node) = archivist_for(&core, &state, &wish) {
-                self.pending.insert(node);
-                self.push_to(node);
-            }
+            targets.extend(archivist_for(&core, &state, &wish));
         }
-        self.wish.beside = self.pending.iter().copied().chain(self.others()).collect();
+        self.wish.beside = self.pending.iter().chain(&targets).copied().chain(self.others()).collect();
         self.wish.count = usize::from(self.order.request.replicas).saturating_sub(self.wish.beside.len());
-        for node in place(&candidates(&state), &self.wish) {
-            self.pending.insert(node);
-            self.push_to(node);
+        targets.extend(place_again(&candidates(&state), &self.wish, &self.holders_of_a_base(&state)));
+        for leg in legs(&core, &state, &targets, self.wish.size) {
+            self.pending.insert(leg.node);
+            self.push_to(leg);
         }
     }
 
-    fn push_to(&self, node: NodeId) {
+    /// Returns the nodes that can take unchanged blocks from the previous version.
+    fn holders_of_a_base(&self, state: &State) -> BTreeSet<NodeId> {
+        let Target { segment, head, .. } = self.order.target;
+        let previous =
+            state.version(segment, head).filter(|record| record.size.min(self.wish.size) > BLOCK_BYTES as u64);
+        previous.iter().flat_map(|record| record.durable()).map(|copy| copy.node).collect()
+    }
+
+    fn push_to(&self, Leg { node, copy, upstream, is_followed }: Leg) {
         let (order, sender) = (self.order.clone(), self.sender.clone());
         let core = order.core.clone();
         core.env.clone().spawn(async move {
             let Order { core, request, target, source, table, meter } = order;
             let meter = meter.part();
-            let what = Push {
+            let push = Push {
                 request: request.request,
                 segment: target.segment,
                 name: request.name.clone(),
                 version: target.head.next(),
                 epoch: target.epoch,
                 save: true,
-                copy: core.env.copy_id(),
+                copy,
                 size: source.opened.size(),
             };
+            let (transfers, source) = (&core.transfers, source.opened);
+            let pushing = Pushing { transfers, target: node, push, source, table, is_followed, meter };
             let pushed = tokio::select! {
                 biased;
-                pushed = push_with_retries(&core, node, what, source.opened, table, meter.clone()) => pushed,
-                () = until_lost(&core, node, &meter) => Err(PushError::Down),
+                pushed = push_with_retries(&core, &pushing, upstream) => pushed,
+                () = until_lost(&core, node, &pushing.meter) => Err(PushError::Down),
                 // The save has ended.
                 () = sender.closed() => return,
             };
@@ -414,8 +422,8 @@ impl Transfer {
     }
 
     fn not_reached(&self) -> Error {
-        if let Some(Err(why)) = self.order.table.borrow().as_ref() {
-            return source_failed(why);
+        if let Some(Err(why)) = self.order.table.now() {
+            return source_failed(&why);
         }
         let (request, others) = (&self.order.request, self.others().count());
         let need = request.ack.needed(request.replicas);
@@ -435,21 +443,6 @@ impl Transfer {
         }
         Error::new(Code::Durability, message).hint("see `cairn node ls`; add nodes, or lower --replicas")
     }
-}
-
-/// Hashes the source concurrently with the pushes, so that they share the page cache.
-fn hash(core: &Arc<Core>, source: Arc<dyn ReadAt>, meter: Arc<Meter>) -> TableWatch {
-    let (sender, table) = watch::channel(None);
-    let env = core.env.clone();
-    core.env.spawn(async move {
-        let hashed = tokio::select! {
-            hashed = table_of(&env, source, meter) => hashed,
-            // The save has ended.
-            () = sender.closed() => return,
-        };
-        sender.send_replace(Some(hashed.map(Arc::new).map_err(|e| e.to_string())));
-    });
-    table
 }
 
 /// Returns the error for a source that is unreadable or has changed. No other target can help.
