@@ -9,6 +9,7 @@
 //! - [`push`] and [`receive`]: the two sides of a push; `gather`: collects its bytes from the cheapest sources;
 //! - `relay`: the two sides of a link in a chain, on which a holder passes on what it has received;
 //! - [`pull`] and [`serve`]: the two sides of a pull, which can resume at any block;
+//! - [`small`]: both sides of the push of a small copy, in one message;
 //! - `supply`: the sender's side of requests for ranges; `packed`: their payloads;
 //! - `draft`: a copy that is being written; `base`: the earlier version whose unchanged blocks it takes;
 //! - [`digest`]: computes the block table and digest of a source in one pass;
@@ -28,6 +29,7 @@ pub mod receive;
 mod relay;
 mod request;
 pub mod serve;
+pub mod small;
 pub mod stream;
 mod supply;
 
@@ -36,6 +38,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::wire::{self, Frame, Refusal, RefusalCode, WireError};
+use cairn_store::disk::small_copy_id;
+use cairn_store::id::CopyId;
 use cairn_store::level::Level;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -118,6 +122,16 @@ impl Transfers {
     /// Returns whether all members understand the transfers of 0.2.0 (R18).
     pub fn members_know_ranges(&self) -> bool {
         self.cluster.links.level() >= Level::RANGES
+    }
+
+    /// Returns whether a copy of `size` bytes travels in one message and goes through the journal.
+    pub fn is_small(&self, size: u64) -> bool {
+        size <= self.limits.small_bytes && self.members_know_ranges()
+    }
+
+    /// Returns the id for a new copy of `size` bytes.
+    pub fn copy_id(&self, size: u64) -> CopyId {
+        if self.is_small(size) { small_copy_id(self.env.copy_id()) } else { self.env.copy_id() }
     }
 
     /// Acquires a permit to serve a transfer, within the fair share of `caller`.

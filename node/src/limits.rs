@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_store::archive::Policy;
 use cairn_store::digest::BLOCK_BYTES;
+use cairn_store::disk::SMALL_BYTES_MAX;
 
 use crate::env::PayloadLimits;
 
@@ -23,6 +24,9 @@ pub struct Limits {
     pub idle: Duration,
     /// Minimum average rate of a transfer, in bytes per second. Slower transfers are aborted.
     pub rate_min: u64,
+    /// Maximum size of a copy that travels in one message and goes through the journal, in bytes. Only the simulation
+    /// lowers it.
+    pub small_bytes: u64,
     /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
     /// Only the simulation changes it.
     pub large_bytes: u64,
@@ -88,6 +92,7 @@ impl Default for Limits {
             handshake: Duration::from_secs(5),
             idle: Duration::from_secs(15),
             rate_min: 64 << 10,
+            small_bytes: SMALL_BYTES_MAX,
             large_bytes: 8 << 20,
             reserve: 64 << 20,
             down_after: Duration::from_secs(3),

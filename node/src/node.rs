@@ -9,10 +9,12 @@ use cairn_store::id::{ClusterId, CopyId};
 use cairn_store::level::Level;
 use cairn_store::meta::{AccessCommand, Command};
 use cairn_store::node::Profile;
+use futures::FutureExt;
+use futures::future::Shared;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, RaftLogReader, SnapshotPolicy};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::catalogue::Held;
 use crate::cluster::Cluster;
@@ -83,13 +85,15 @@ impl Default for RaftTimes {
 const SNAPSHOT_MS: u64 = 60_000;
 /// Maximum number of entries in one message.
 const APPEND_MAX: u64 = 256;
-/// Time that a shutdown waits for Raft, and again for the catalogue.
+/// Time that a shutdown waits for each of Raft, the journal and the catalogue.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
     /// State shared by the node's parts.
     pub core: Arc<Core>,
+    /// Completes when the journal has been emptied for a shutdown.
+    journal: Shared<oneshot::Receiver<()>>,
 }
 
 /// The parts from which a node is launched.
@@ -179,7 +183,7 @@ impl Node {
         core.env.spawn(watch_raft(core.clone()));
         core.env.spawn(found(core.clone()));
         work::start(&core);
-        Self { core }
+        Self { journal: work::journal::start(&core).shared(), core }
     }
 
     /// Runs until a shutdown is requested or a fault occurs.
@@ -191,6 +195,8 @@ impl Node {
         let core = &self.core;
         let _ = core.env.timeout(SHUTDOWN_TIMEOUT, core.cluster.raft.shutdown()).await;
         if reason.is_ok() {
+            // A stopped node should have plain files only. Otherwise, the next start replays the journal.
+            let _ = core.env.timeout(SHUTDOWN_TIMEOUT, self.journal.clone()).await;
             let catalogue = core.env.catalogue.clone();
             // The time-out is needed because transfers may occupy all blocking threads.
             let _ = core.env.timeout(SHUTDOWN_TIMEOUT, core.env.blocking(move || catalogue.flush())).await;

@@ -1,9 +1,11 @@
 //! This node's local storage: checks for free space, creates and publishes copies, and classifies disk errors.
 //!
+//! - [`journal`]: makes many small copies durable with one fsync;
 //! - [`verify`]: verifies a copy that is suspect or about to be relied on;
 //! - [`foreign`]: the copies of former clusters that are waiting for adoption.
 
 pub mod foreign;
+pub mod journal;
 pub mod verify;
 
 use std::io;
@@ -56,6 +58,7 @@ pub struct Storage {
     kept: Versions,
     /// Copies that are being verified.
     verifications: Verifications,
+    journal: journal::Journal,
 }
 
 impl Storage {
@@ -73,6 +76,7 @@ impl Storage {
             creating: tokio::sync::Mutex::default(),
             kept: Versions::default(),
             verifications: Verifications::default(),
+            journal: journal::Journal::default(),
         }
     }
 
@@ -91,29 +95,35 @@ impl Storage {
     /// Creates a copy of `size` bytes. Fails with `StorageFull` if there is not enough space.
     pub async fn create(&self, copy: CopyId, size: u64, allocation: Allocation) -> io::Result<(SegmentWriter, Room)> {
         let _guard = self.creating.lock().await;
-        if !self.has_room(size, allocation.bytes(size)).await {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "no space is left on this node"));
-        }
-        let arriving = self.arriving.clone();
-        arriving.fetch_add(size, Ordering::Relaxed);
-        let room = Room { bytes: size, arriving };
+        let free = self.free_for_copies().await;
+        let room = self.has_room(size, allocation.bytes(size), free).then(|| self.reserve_capacity(size));
+        let room = room.flatten().ok_or_else(no_space)?;
         let writer = self.env.on_disk(move |disk| disk.create_copy(copy, size, allocation)).await?;
         Ok((writer, room))
     }
 
     /// Returns whether a copy of `size` bytes fits into this node's capacity and leaves the disk's reserve free
-    /// (R17). `new` is the disk space that it still needs. Holes need none, but count towards the capacity.
-    pub async fn has_room(&self, size: u64, new: u64) -> bool {
-        let used = self.cluster.view.borrow().state.usage_of(self.cluster.me()).bytes;
-        let used = used.saturating_add(self.arriving.load(Ordering::Relaxed));
-        let fits = used.saturating_add(size) <= self.cluster.profile.capacity;
-        fits && self.free_for_copies().await.is_some_and(|free| free >= new.saturating_add(self.space.reserve()))
+    /// (R17). `new` is the disk space that it still needs, and `free` the result of [`free_for_copies`]. Holes need
+    /// none, but count towards the capacity.
+    pub fn has_room(&self, size: u64, new: u64, free: Option<u64>) -> bool {
+        let fits = self.fits(self.arriving.load(Ordering::Relaxed).saturating_add(size));
+        fits && free.is_some_and(|free| free >= new.saturating_add(self.space.reserve()))
     }
 
-    /// Returns the bytes available for copies: zero if the remaining inodes are reserved for the log. `None` if
-    /// the disk does not report its space.
+    /// Returns whether this node's capacity has room for `bytes` beyond its referenced copies.
+    fn fits(&self, bytes: u64) -> bool {
+        let used = self.cluster.view.borrow().state.usage_of(self.cluster.me()).bytes;
+        used.saturating_add(bytes) <= self.cluster.profile.capacity
+    }
+
+    fn reserve_capacity(&self, bytes: u64) -> Option<Room> {
+        let before = self.arriving.fetch_add(bytes, Ordering::Relaxed);
+        Some(Room { bytes, arriving: self.arriving.clone() }).filter(|_| self.fits(before.saturating_add(bytes)))
+    }
+
+    /// Measures [`free_for_copies`].
     pub async fn free_for_copies(&self) -> Option<u64> {
-        self.env.on_disk(Disk::space).await.ok().map(|space| if space.low_on_inodes { 0 } else { space.free })
+        self.env.on_disk(|disk| Ok(free_for_copies(disk))).await.ok().flatten()
     }
 
     /// Publishes a new copy and returns its receipt. After a transient error or on a full disk, deletes the copy.
@@ -181,6 +191,9 @@ impl Storage {
         match error.kind() {
             io::ErrorKind::StorageFull => refusal(RefusalCode::Full, "no space is left on the node"),
             io::ErrorKind::AlreadyExists => refusal(RefusalCode::Other, "the copy id has already been used"),
+            _ if is_transient(error) && self.cluster.stop.is_set() => {
+                refusal(RefusalCode::Busy, "the node is stopping")
+            }
             _ if is_transient(error) => {
                 refusal(RefusalCode::Busy, format!("the node is out of file descriptors or memory: {error}"))
             }
@@ -226,6 +239,16 @@ impl Storage {
         let message = "this cluster accepts no new names or nodes until the metadata of the lost cluster is restored";
         Err(Error::unavailable(message).hint("run `cairn meta restore`; if there is nothing to restore, move former/ out of this node's data directory"))
     }
+}
+
+/// Returns the bytes available for copies: zero if the remaining inodes are reserved for the log. `None` if the disk
+/// does not report its space. This call blocks.
+pub fn free_for_copies(disk: &Disk) -> Option<u64> {
+    disk.space().ok().map(|space| if space.low_on_inodes { 0 } else { space.free })
+}
+
+fn no_space() -> io::Error {
+    io::Error::new(io::ErrorKind::StorageFull, "no space is left on this node")
 }
 
 /// Space reserved for a copy that is being written. Released when dropped.

@@ -9,6 +9,7 @@
 //! - [`backup`]: uploads metadata backups to global storage;
 //! - [`adopt`]: adopts this node's copies from a former cluster;
 //! - [`collect`]: the only code that deletes published copies, once they can never be referenced again;
+//! - [`journal`]: makes small copies durable, and later their files;
 //! - [`repair`]: on the leader, re-replicates versions and retires surplus copies;
 //! - [`scrub`]: verifies every copy periodically;
 //! - [`space`]: monitors free disk space;
@@ -26,6 +27,7 @@ pub mod collect;
 pub mod describe;
 pub mod disown;
 pub mod handover;
+pub mod journal;
 pub mod keys;
 pub mod lead;
 pub mod leave;

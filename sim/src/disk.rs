@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_store::digest::Digest;
-use cairn_store::disk::{Disk, FORMER, TOC_KIND, Toc};
+use cairn_store::disk::{Disk, FORMER, SmallCopy, TOC_KIND, Toc};
 use cairn_store::id::CopyId;
 use cairn_store::record;
 
@@ -226,8 +226,23 @@ impl MemDisk {
     }
 
     /// Returns the digest of a copy that would survive any crash at this moment, or `None` if a crash could lose its
-    /// `.toc` or any of its bytes.
+    /// `.toc` or any of its bytes, and the journal would not bring them back.
     pub fn durable_digest(&self, copy: CopyId) -> Option<Digest> {
+        self.digest_in_files(copy).or_else(|| self.digest_in_journal(copy))
+    }
+
+    fn digest_in_journal(&self, copy: CopyId) -> Option<Digest> {
+        let state = self.system.state();
+        let names = state.files.list("segments");
+        let mut parts = names.iter().filter_map(|name| state.files.durably_named(&format!("segments/{name}")));
+        let find = |mut entries: &[u8]| {
+            std::iter::from_fn(|| SmallCopy::read(&mut entries).ok()?)
+                .find(|entry| entry.toc.copy == copy && entry.is_intact())
+        };
+        parts.find_map(|part| part.with_durable(find)).map(|entry| entry.toc.digest)
+    }
+
+    fn digest_in_files(&self, copy: CopyId) -> Option<Digest> {
         let left = |part| {
             let path = self.place(copy, part);
             Some(self.system.state().files.after_crash(self.system.inside(&path).ok()?))

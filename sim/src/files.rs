@@ -231,6 +231,11 @@ impl Files {
         if found.iter().all(certain) { found.into_iter().flatten().cloned().collect() } else { Vec::new() }
     }
 
+    /// Returns the file at `path` if no crash can lose or replace it. It may have unsynced bytes.
+    pub fn durably_named(&self, path: &str) -> Option<&File> {
+        self.durable.get(path).filter(|_| self.pending.iter().all(|change| change.outcome(path).is_none()))
+    }
+
     /// Simulates a power failure.
     pub fn crash(&mut self, rng: &SplitMix) -> Loss {
         self.ran_full = false;

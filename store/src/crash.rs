@@ -76,6 +76,14 @@ pub const POINTS: &[(&str, Way)] = &[
     ("toc.renamed", Way::Load),
     ("toc.durable", Way::Load),
     ("copy.listed", Way::Load),
+    // The journal of small copies.
+    ("journal.begun", Way::Load),
+    ("journal.append", Way::Load),
+    ("journal.written", Way::Load),
+    ("journal.synced", Way::Load),
+    ("journal.seg", Way::Load),
+    ("journal.covered", Way::Load),
+    ("journal.replayed", Way::Start),
     // A load, and ownership.
     ("load.begin", Way::Load),
     ("load.pulled", Way::Load),

@@ -10,13 +10,15 @@
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file
 //! <dir>/segments/00…ff/<copy-id>.toc    its description and block table; a copy exists only if this file does
+//! <dir>/segments/<id>.journal           recent small copies whose files are not durable yet
 //! <dir>/quarantine/                     copies that failed verification
 //! <dir>/former/<cluster>/               state that was set aside from this directory's former cluster
 //! ```
 //!
-//! A copy is always created in this order: write the `.seg` ([`Disk::create_copy`] or [`Disk::adopt`]); fsync it
+//! A large copy is created in this order: write the `.seg` ([`Disk::create_copy`] or [`Disk::adopt`]); fsync it
 //! ([`SegmentWriter::sync`]); write, fsync and rename the `.toc`, then fsync the directory ([`Disk::publish`]). The
-//! next start removes any copy that was not published.
+//! next start removes any copy that was not published. A small copy is made durable in the journal instead
+//! ([`JournalPart::append`]), and its files are synced later.
 //!
 //! [`Disk`] defines the order and a [`FileSystem`] performs the single steps. The simulation therefore runs the same
 //! order, on a file system that loses everything that was not fsynced.
@@ -28,6 +30,7 @@
 mod aligned;
 mod direct;
 mod holes;
+mod journal;
 mod keyring;
 mod layout;
 mod markers;
@@ -50,11 +53,12 @@ use std::ops::Range;
 pub use aligned::AlignedBuffer;
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN};
+pub use journal::{JOURNAL_KIND, JournalPart, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
 pub use layout::{Disk, FORMER, SPOOL_MARK};
 pub use plain::read_text;
 pub use read::{forget_cached, is_unreadable};
 pub use scan::Found;
-pub use system::{FileSystem, Names, NewFile};
+pub use system::{Appender, FileSystem, Names, NewFile};
 pub use toc::{TOC_KIND, Toc};
 pub use write::SegmentWriter;
 

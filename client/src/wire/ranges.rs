@@ -11,13 +11,16 @@
 //! The receiver works through the file [`Span`] by span, and sends an [`Ask`] for the data of each. It fills in the
 //! holes, and the blocks that it has in an earlier version. It verifies whole blocks, wherever their bytes came from.
 //!
+//! A copy of at most one block takes one message in each direction instead: [`SmallPush`] or [`SmallPull`].
+//!
 //! A member knows from the cluster's level that its peers understand these frames. A client sends [`PROBE`] first.
 
 use std::ops::Range;
 
-use cairn_store::digest::{BLOCK_BYTES, Checksum};
+use cairn_store::digest::{BLOCK_BYTES, Checksum, Digest};
 use cairn_store::disk::{HOLES_MAX, Holes};
 use cairn_store::id::{CopyId, NodeId, RequestId};
+use cairn_store::time::LogTime;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -69,6 +72,23 @@ pub struct RangePull {
     pub copy: CopyId,
 }
 
+/// A [`Push`] that is followed by its bytes. The only reply is a [`PushDone`](super::PushDone).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmallPush {
+    /// The copy to make.
+    pub push: Push,
+    /// The holes of the file. Their zeros are sent too.
+    pub holes: HoleList,
+    /// The digest of the bytes, which is also their block table.
+    pub digest: Digest,
+    /// The sender's log time.
+    pub time: LogTime,
+}
+
+/// A [`RangePull`] whose reply is followed by all bytes, including the zeros in the holes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmallPull(pub RangePull);
+
 /// A request to read a copy while it is being pushed. The reply is a [`PushAnswer`](super::PushAnswer).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follow(pub CopyId);
@@ -104,7 +124,7 @@ macro_rules! frames {
     ($($frame:ident = $number:literal),*) => { $(impl Frame for $frame { const NUMBER: u16 = $number; })* };
 }
 frames!(RangesSupported = 16, RangePush = 17, RangePull = 18, HoleList = 19, Ask = 20);
-frames!(Checksums = 22, Follow = 23, Written = 24);
+frames!(Checksums = 22, Follow = 23, Written = 24, SmallPush = 25, SmallPull = 26);
 
 impl HoleList {
     /// Returns the list of these holes.

@@ -33,6 +33,11 @@ impl PendingTable {
         Self(pass)
     }
 
+    /// Returns a table that is already complete.
+    pub fn known(table: BlockTable) -> Self {
+        Self(watch::channel(Pass::Ended(Ok(Arc::new(table)))).1)
+    }
+
     /// Returns the result if the pass has ended.
     pub fn now(&self) -> Option<Result<Arc<BlockTable>, String>> {
         match &*self.0.borrow() {
@@ -88,13 +93,13 @@ fn read(source: &dyn ReadAt, meter: &Meter, pass: &watch::Sender<Pass>) -> io::R
     builder.finish().ok_or_else(changed)
 }
 
-fn read_block(source: &dyn ReadAt, block: &mut [u8], index: u64) -> io::Result<()> {
+pub(super) fn read_block(source: &dyn ReadAt, block: &mut [u8], index: u64) -> io::Result<()> {
     source.read_exact_at(block, index * BLOCK_BYTES as u64).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => changed(),
         _ => error,
     })
 }
 
-fn changed() -> io::Error {
+pub(super) fn changed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the file changed while it was read")
 }

@@ -2,11 +2,11 @@
 
 use std::io::ErrorKind;
 
-use cairn_client::wire::ranges::{Follow, PROBE, RangePull, RangePush, RangesSupported};
+use cairn_client::wire::ranges::{Follow, PROBE, RangePull, RangePush, RangesSupported, SmallPull, SmallPush};
 use cairn_client::wire::{self, AskBackup, AskWholeBackup, Frame, Kind, Pull, Push, Refusal, RefusalCode, WireError};
 use cairn_store::level::Level;
 
-use super::{Transfers, backup, receive, relay, serve};
+use super::{Transfers, backup, receive, relay, serve, small};
 use crate::admit::Speaker;
 use crate::cluster::snapshot;
 use crate::env::Stream;
@@ -50,6 +50,7 @@ async fn serve_request(
             pull => serve::serve_whole(transfers, stream, pull, caller).await,
         },
         RangePull::NUMBER => serve::serve_ranges(transfers, stream, wire::decode(body)?, caller).await,
+        SmallPull::NUMBER if is_member => serve::serve_small(transfers, stream, wire::decode(body)?, caller).await,
         AskBackup::NUMBER => backup::serve(transfers, stream, wire::decode(body)?, Level::FIRST, caller).await,
         AskWholeBackup::NUMBER => {
             let AskWholeBackup(ask) = wire::decode(body)?;
@@ -57,6 +58,7 @@ async fn serve_request(
         }
         Push::NUMBER if is_member => receive::receive_whole(transfers, stream, wire::decode(body)?).await,
         RangePush::NUMBER if is_member => receive::receive_ranges(transfers, stream, wire::decode(body)?).await,
+        SmallPush::NUMBER if is_member => small::receive(transfers, stream, wire::decode(body)?).await,
         Follow::NUMBER if is_member => relay::serve(transfers, stream, wire::decode(body)?).await,
         _ if kind == Kind::Snapshot as u16 && is_member => snapshot::receive(&transfers.cluster, stream, body).await,
         _ => Err(WireError::Kind { found: kind, wanted: Pull::NUMBER }),

@@ -11,11 +11,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_client::wire::ranges::{Ask, HoleList, RangePull, Span};
+use cairn_client::wire::ranges::{Ask, HoleList, RangePull, SmallPull, Span};
 use cairn_client::wire::{Frame, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, Mismatch, table_len};
-use cairn_store::disk::{Allocation, Holes, Toc};
+use cairn_store::disk::{Allocation, Holes, SmallCopy, Toc};
 use cairn_store::id::{CopyId, RequestId, SegmentId};
 use cairn_store::plan::source::Holder;
 use cairn_store::segment::{Receipt, Version};
@@ -25,8 +25,9 @@ use tokio::sync::OnceCell;
 use super::Transfers;
 use super::base::Base;
 use super::draft::{Check, Draft};
+use super::small::Small;
 use crate::cluster::links::LinkError;
-use crate::env::{ObjectError, PayloadLimits, Stream};
+use crate::env::{ObjectError, Pace, PayloadLimits, Stream};
 use crate::jobs::Meter;
 use crate::storage::Room;
 use crate::tier::TierError;
@@ -99,6 +100,8 @@ pub struct Incoming<'a> {
     created: OnceCell<(Arc<BlockTable>, Room)>,
     base: Option<Arc<Base>>,
     is_base_damaged: AtomicBool,
+    /// A small copy that a holder has sent. It has no file until it is published.
+    small: OnceCell<Small>,
 }
 
 impl<'a> Incoming<'a> {
@@ -117,8 +120,8 @@ impl<'a> Incoming<'a> {
         let parts = if parts.is_empty() { vec![draft(0..size)] } else { parts.iter().cloned().map(draft).collect() };
         let reuse = reuse && transfers.members_know_ranges();
         let base = if reuse { Base::find(&transfers.env, segment, version, size).await } else { None };
-        let (copy, created, is_base_damaged) = (transfers.env.copy_id(), OnceCell::new(), AtomicBool::new(false));
-        Self { transfers, wanted, copy, meter, parts, created, base, is_base_damaged }
+        let (copy, created, is_base_damaged) = (transfers.copy_id(size), OnceCell::new(), AtomicBool::new(false));
+        Self { transfers, wanted, copy, meter, parts, created, base, is_base_damaged, small: OnceCell::new() }
     }
 
     /// Returns the number of bytes that were taken from an earlier version.
@@ -135,6 +138,10 @@ impl<'a> Incoming<'a> {
         let pulled = async {
             if !self.transfers.members_know_ranges() {
                 return self.pull_whole(source).await;
+            }
+            // A failed download from global storage may have created the file.
+            if self.transfers.is_small(self.wanted.size) && !self.created.initialized() {
+                return self.pull_small(source).await;
             }
             let base = self.base.as_ref().filter(|_| !self.is_base_damaged.load(Ordering::Relaxed));
             let pulled = self.pull_ranges(source, parts, base).await;
@@ -165,7 +172,8 @@ impl<'a> Incoming<'a> {
         parts: &[Draft<Comparing>],
         transfer: impl Future<Output = Result<(), PullError>>,
     ) -> (u64, Result<(), PullError>) {
-        let position = || parts.iter().map(|part| part.rest().start - part.reused()).sum::<u64>();
+        let in_memory = || self.small.get().map_or(0, |small| small.table.size());
+        let position = || parts.iter().map(|part| part.rest().start - part.reused()).sum::<u64>() + in_memory();
         let before = position();
         let transferred = transfer.await;
         let mismatch = parts.iter().find_map(|part| part.with(|check| check.mismatch.take()));
@@ -188,6 +196,26 @@ impl<'a> Incoming<'a> {
                 self.begin(source, &Pull { request: self.wanted.request, copy: source.copy, from_block }).await?;
             self.create(table, Allocation::Guessed).await?;
             part.receive_rest(self.transfers, stream, self.wanted.limits).await.map_err(WireError::Io)?;
+        }
+        Ok(())
+    }
+
+    async fn pull_small(&self, source: &Holder) -> Result<(), PullError> {
+        let (Transfers { env, metrics, .. }, Wanted { request, size, limits, .. }) = (self.transfers, self.wanted);
+        let mut pace = Pace::new(limits, env.clock.now());
+        let (mut stream, table) = self.begin(source, &SmallPull(RangePull { request, copy: source.copy })).await?;
+        let holes = self.receive_holes(&mut stream).await?;
+        let bytes = self.receive_bytes(&mut stream, size).await?;
+        self.transfers.keep(source.node, stream);
+        metrics.received.inc_by(size);
+        table.verify(0, &bytes)?;
+        self.meter.add(size);
+        self.small.get_or_init(|| async { Small { bytes: bytes.into(), holes, table } }).await;
+        // The bytes are here, so only the maximum rate matters.
+        let _ = pace.moved(size, env.clock.now());
+        let early = pace.early(env.clock.now());
+        if !early.is_zero() {
+            self.meter.while_ticking(env, env.clock.sleep(early)).await;
         }
         Ok(())
     }
@@ -231,7 +259,8 @@ impl<'a> Incoming<'a> {
 
     async fn receive_bytes(&self, stream: &mut Box<dyn Stream>, length: u64) -> Result<Vec<u8>, PullError> {
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
-        let read = self.transfers.env.timeout(self.wanted.limits.idle, stream.read_exact(&mut bytes)).await;
+        let read =
+            self.transfers.env.timeout(self.transfers.time_limit_for(length), stream.read_exact(&mut bytes)).await;
         read.ok_or(PullError::Silent)?.map_err(WireError::Io)?;
         Ok(bytes)
     }
@@ -258,6 +287,9 @@ impl<'a> Incoming<'a> {
 
     /// Makes the complete copy durable, and returns its receipt. `describe` makes its `.toc` from its block table.
     pub async fn publish(&self, describe: impl FnOnce(BlockTable) -> Toc) -> io::Result<Receipt> {
+        if let Some(Small { bytes, holes, table }) = self.small.get().cloned() {
+            return self.transfers.storage.store_small(SmallCopy { toc: describe(table), holes, bytes }).await;
+        }
         let (table, _) = self.created.get().ok_or_else(|| io::Error::other("the copy has no block table"))?;
         for part in &self.parts {
             part.sync(self.transfers).await?;

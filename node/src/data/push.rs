@@ -5,11 +5,12 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use cairn_client::wire::ranges::{Ask, Checksums, HoleList, RangePush, Shortcuts};
 use cairn_client::wire::{self, Frame, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
 use cairn_store::crash_point;
-use cairn_store::id::NodeId;
+use cairn_store::id::{CopyId, NodeId};
 use cairn_store::segment::Receipt;
 use tokio::io::AsyncWriteExt;
 
@@ -103,8 +104,8 @@ impl Pushing<'_> {
         self.seal(&mut stream).await?;
         // The holder now syncs the copy, which can take longer than the idle time-out.
         let done = meter.while_ticking(&transfers.env, wire::receive(&mut stream));
-        let done = transfers.env.timeout(transfers.limits.idle * FSYNC_TIMEOUT_FACTOR, done).await;
-        self.end(stream, done.ok_or(PushError::Silent)??)
+        let done = transfers.env.timeout(transfers.receipt_timeout(), done).await;
+        accept_receipt(transfers, self.target, self.push.copy, stream, done.ok_or(PushError::Silent)??)
     }
 
     async fn begin(&self, request: &impl Frame) -> Result<Box<dyn Stream>, PushError> {
@@ -153,17 +154,30 @@ impl Pushing<'_> {
         };
         self.transfers.env.timeout(self.transfers.limits.idle, sent).await.ok_or(PushError::Silent)?
     }
+}
 
-    /// Checks the target's last reply, and keeps the connection.
-    fn end(&self, stream: Box<dyn Stream>, PushDone(done): PushDone) -> Result<Receipt, PushError> {
-        let receipt = done.map_err(PushError::Refused)?;
-        crash_point!("push.receipt");
-        if receipt.copy != self.push.copy || receipt.node != self.target {
-            return Err(PushError::Wire(WireError::Body("the receipt is for another copy".into())));
-        }
-        self.transfers.keep(self.target, stream);
-        Ok(receipt)
+impl Transfers {
+    /// Returns the time that a holder may take to make a copy durable.
+    pub(super) fn receipt_timeout(&self) -> Duration {
+        self.limits.idle * FSYNC_TIMEOUT_FACTOR
     }
+}
+
+/// Checks the target's last reply, and keeps the connection.
+pub(super) fn accept_receipt(
+    transfers: &Transfers,
+    target: NodeId,
+    copy: CopyId,
+    stream: Box<dyn Stream>,
+    PushDone(done): PushDone,
+) -> Result<Receipt, PushError> {
+    let receipt = done.map_err(PushError::Refused)?;
+    crash_point!("push.receipt");
+    if receipt.copy != copy || receipt.node != target {
+        return Err(PushError::Wire(WireError::Body("the receipt is for another copy".into())));
+    }
+    transfers.keep(target, stream);
+    Ok(receipt)
 }
 
 /// Sets a flag when dropped, to cancel work on a blocking thread.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_client::wire::{self, Frame, WireError};
 use cairn_store::id::NodeId;
+use tokio::io::AsyncWriteExt;
 
 use super::Transfers;
 use crate::cluster::links::{LinkError, Port};
@@ -18,9 +19,22 @@ impl Transfers {
         request: &impl Frame,
         limit: Duration,
     ) -> Result<Option<(Box<dyn Stream>, A)>, E> {
+        let mut message = Vec::new();
+        wire::send(&mut message, request).await?;
+        self.exchange(to, &message, limit).await
+    }
+
+    /// Works like [`Transfers::request`], for an encoded frame and the bytes that follow it.
+    pub(super) async fn exchange<A: Frame, E: From<LinkError> + From<WireError>>(
+        &self,
+        to: NodeId,
+        message: &[u8],
+        limit: Duration,
+    ) -> Result<Option<(Box<dyn Stream>, A)>, E> {
         let exchange = |mut stream: Box<dyn Stream>| {
             self.env.timeout(limit, async move {
-                wire::send(&mut stream, request).await?;
+                stream.write_all(message).await?;
+                stream.flush().await?;
                 wire::receive(&mut stream).await.map(|answer| (stream, answer))
             })
         };

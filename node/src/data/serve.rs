@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::wire::ranges::{Ask, HoleList, RangePull};
+use cairn_client::wire::ranges::{Ask, HoleList, RangePull, SmallPull};
 use cairn_client::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
@@ -12,7 +12,7 @@ use cairn_store::disk::{Toc, is_unreadable};
 use tokio::io::AsyncWriteExt;
 
 use super::supply::{Supply, holes_of, out_of_place};
-use super::{QUARANTINED, Transfers, too_busy};
+use super::{QUARANTINED, Transfers, small, too_busy};
 use crate::admit::Speaker;
 use crate::env::{ReadAt, Stream, is_transient};
 use crate::gate::caller::Caller;
@@ -28,6 +28,8 @@ enum Form {
     Whole,
     /// The list of holes, and then the ranges that the loader requests.
     Ranges,
+    /// The list of holes and all bytes, in one message.
+    Small,
 }
 
 /// Sends a copy from one block to its end.
@@ -48,6 +50,16 @@ pub async fn serve_ranges(
     caller: &Caller,
 ) -> Result<Box<dyn Stream>, WireError> {
     serve(transfers, stream, Pull { request, copy, from_block: 0 }, Form::Ranges, caller).await
+}
+
+/// Sends a small copy.
+pub async fn serve_small(
+    transfers: &Transfers,
+    stream: Box<dyn Stream>,
+    SmallPull(RangePull { request, copy }): SmallPull,
+    caller: &Caller,
+) -> Result<Box<dyn Stream>, WireError> {
+    serve(transfers, stream, Pull { request, copy, from_block: 0 }, Form::Small, caller).await
 }
 
 /// Serves one pull.
@@ -78,12 +90,24 @@ async fn serve(
     if let Some(holes) = holes {
         wire::send(&mut head, &HoleList::of(&holes)).await?;
     }
-    let offered = async { stream.write_all(&head).await.and(stream.flush().await) };
-    transfers.env.timeout(transfers.limits.idle, offered).await.ok_or(io::Error::from(io::ErrorKind::TimedOut))??;
-    let sent = match form {
-        Form::Whole => send_whole(transfers, stream, source, pull.from_block).await,
-        Form::Ranges => send_ranges(transfers, stream, source).await,
+    let sent = async {
+        if form == Form::Small {
+            let (source, mut bytes) = (source.clone(), vec![0; small::length_of(size)?]);
+            head.extend(transfers.env.blocking(move || source.read_exact_at(&mut bytes, 0).map(|()| bytes)).await??);
+        }
+        let offered = async { stream.write_all(&head).await.and(stream.flush().await) };
+        let limit = transfers.time_limit_for(head.len() as u64);
+        transfers.env.timeout(limit, offered).await.ok_or(io::Error::from(io::ErrorKind::TimedOut))??;
+        match form {
+            Form::Whole => send_whole(transfers, stream, source, pull.from_block).await,
+            Form::Ranges => send_ranges(transfers, stream, source).await,
+            Form::Small => {
+                transfers.metrics.sent.inc_by(size);
+                Ok((stream, size))
+            }
+        }
     };
+    let sent = sent.await;
     crash_point!("serve.sent");
     let (name, Pull { request, copy, .. }) = (toc.name, pull);
     match &sent {

@@ -45,7 +45,7 @@ impl<'a> Supply<'a> {
         let mut buffered = 0;
         while env.clock.now() <= self.deadline {
             // The receiver may still be reading the previous payload.
-            let limit = limits.idle.saturating_add(self.transfers.time_for(buffered));
+            let limit = self.transfers.time_limit_for(buffered);
             let ranges = match self.transfers.receive_frame(&mut stream, limit).await? {
                 Ask::Bytes(ranges) => ranges,
                 other => return Ok((stream, other)),
@@ -65,6 +65,11 @@ impl Transfers {
     /// Returns the time that `bytes` take at the minimum rate.
     fn time_for(&self, bytes: u64) -> Duration {
         Duration::from_secs(bytes / self.limits.rate_min.max(1))
+    }
+
+    /// Returns the time-out for a message of `bytes`.
+    pub(super) fn time_limit_for(&self, bytes: u64) -> Duration {
+        self.limits.idle.saturating_add(self.time_for(bytes))
     }
 
     /// Returns a callback that counts sent bytes in the metrics.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 
 use cairn_store::digest::{BLOCK_BYTES, block_count, block_len};
 use cairn_store::disk::{Disk, Found, Toc, forget_cached};
@@ -13,6 +14,7 @@ use super::temp_copy::ours;
 use super::{Finding, OnFinding, What};
 
 const UNKNOWN: &str = "do nothing until its log and snapshot are readable";
+const JOURNALLED: &str = "write the copy again from the journal";
 const FOREIGN: &str = "leave it alone: it belongs to another cluster";
 const INHERITED: &str = "adopt it if it is intact and the cluster knows its version, or else leave it alone";
 
@@ -23,6 +25,21 @@ pub(super) fn check(
     report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<(u64, u64)> {
+    let journalled = match disk.journalled() {
+        Err(error) if ours(&error) => return Err(error),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            report(Finding::bad(What::Folder, &disk.dir().join("segments"), error, "not start"));
+            BTreeSet::new()
+        }
+        journalled => journalled.unwrap_or_default(),
+    };
+    let report: &mut OnFinding<'_> = &mut |finding| {
+        let copy = Path::new(&finding.path).file_stem().and_then(|stem| stem.to_str()?.parse().ok());
+        match copy.is_some_and(|copy| journalled.contains(&copy)) && finding.bad {
+            true => report(Finding { bad: false, node_will: JOURNALLED.into(), ..finding }),
+            false => report(finding),
+        }
+    };
     let (mut copies, mut bytes) = (0, 0);
     disk.survey(&mut |found| {
         match found {

@@ -37,12 +37,14 @@ use super::errors::{self, unexpected};
 use super::step::{Answered, in_time, propose_step, until};
 use super::{Service, WAIT_MAX};
 use crate::core::Core;
-use crate::env::{ReadAt, is_transient};
+use crate::data::small::Small;
+use crate::env::{Disk, ReadAt, is_transient};
 use crate::gate::caller::{Caller, Share};
 use crate::jobs::Meter;
 use crate::planning::candidates;
+use crate::storage::free_for_copies;
 use checks::{check, check_new, check_segment, check_tier};
-use transfer::{Order, Source, Transfer};
+use transfer::{Order, Source, Transfer, source_failed};
 
 impl Service {
     /// Saves only if this is the process for which the client spooled the file.
@@ -213,9 +215,14 @@ impl Save {
 
     async fn open(&self) -> Result<Source, Error> {
         let (core, file) = (&self.core, self.request.file.clone());
-        let name = file.clone();
-        let opened: Arc<dyn ReadAt> = match core.env.on_disk(move |disk| disk.open_spool(&name)).await {
-            Ok(opened) => opened.into(),
+        let (name, transfers) = (file.clone(), core.transfers.clone());
+        let open = move |disk: &Disk| {
+            let opened: Arc<dyn ReadAt> = disk.open_spool(&name)?.into();
+            let small = transfers.is_small(opened.size()).then(|| Small::read(opened.as_ref()));
+            Ok((opened, small, free_for_copies(disk)))
+        };
+        let (opened, small, free) = match core.env.on_disk(open).await {
+            Ok(found) => found,
             Err(e) if is_transient(&e) => return Err(core.storage.storage_failed(&e, "")),
             Err(e) => {
                 return Err(Error::new(Code::Invalid, format!("the file {file:?} of the spool cannot be used: {e}"))
@@ -227,10 +234,11 @@ impl Save {
                 .hint("save it in parts, under several names"));
         }
         // The bytes are already on the disk. If they cannot be linked, copying them checks for space.
-        if !core.storage.has_room(opened.size(), 0).await {
+        if !core.storage.has_room(opened.size(), 0, free) {
             return Err(no_room());
         }
-        Ok(Source { file, opened })
+        let small = small.transpose().map_err(|error| source_failed(&error.to_string()))?;
+        Ok(Source { file, opened, small })
     }
 
     /// Returns the placement request. Fails if too few nodes can take a copy.

@@ -10,7 +10,6 @@ use cairn_store::meta::State;
 use cairn_store::plan::collect::{Found, collectable};
 use cairn_store::segment::CopyState;
 use cairn_store::time::LogTime;
-use futures::future::join_all;
 
 use crate::catalogue::Held;
 use crate::core::Core;
@@ -19,8 +18,8 @@ use crate::storage::verify::verify;
 
 /// Number of catalogue entries that are read in one step.
 const PAGE: usize = 256;
-/// Number of concurrent deletions. Their fsyncs share the file system's writes.
-const DELETIONS_MAX: usize = 16;
+/// Maximum number of copies that are deleted together. They share fsyncs, and loads wait meanwhile.
+const DELETIONS_MAX: usize = 64;
 /// Delay after a pass over all copies.
 const PASS_DELAY: Duration = Duration::from_secs(2);
 /// Delay after a pass that deleted nothing, as a multiple of its duration. A node may have millions of copies.
@@ -73,18 +72,22 @@ async fn pass(core: &Arc<Core>) -> io::Result<usize> {
         let page = core.env.blocking(move || catalogue.page(after.as_ref(), PAGE)).await??;
         let Some(last) = page.last() else { return Ok(gone) };
         after = Some(*last);
-        let state = core.now().state;
-        // The catalogue lists no copies of other clusters.
-        let due = |held: &Held| may_collect(core, &state, held, core.cluster.id(), held.until);
-        let due: Vec<Held> = page.into_iter().filter(due).collect();
-        for some in due.chunks(DELETIONS_MAX) {
-            // Receipts may have been renewed since the catalogue was read. The lock blocks renewals during deletion.
-            let _guard = core.storage.deleting.lock().await;
-            let ended = join_all(some.iter().map(|held| delete_copy(core, *held))).await;
-            let ended = ended.into_iter().collect::<io::Result<Vec<bool>>>()?;
-            gone += ended.into_iter().filter(|deleted| *deleted).count();
-        }
+        gone += delete_due(core, &page).await?;
     }
+}
+
+/// Deletes those of this cluster's `copies` that are no longer needed. Returns their number.
+pub(super) async fn delete_due(core: &Arc<Core>, copies: &[Held]) -> io::Result<usize> {
+    let state = core.now().state;
+    let is_due = |held: &&Held| may_collect(core, &state, held, core.cluster.id(), held.until);
+    let (due, mut gone): (Vec<Held>, usize) = (copies.iter().filter(is_due).copied().collect(), 0);
+    for some in due.chunks(DELETIONS_MAX) {
+        // Receipts may have been renewed since the catalogue was read. The lock blocks renewals during deletion.
+        let _guard = core.storage.deleting.lock().await;
+        let (deleting, some) = (core.clone(), some.to_vec());
+        gone += core.env.on_disk(move |disk| delete(&deleting, disk, some)).await?;
+    }
+    Ok(gone)
 }
 
 /// Reports referenced copies that are absent from the disk, and deletes quarantined copies that the cluster no longer
@@ -129,30 +132,30 @@ fn may_collect(core: &Core, state: &State, held: &Held, cluster: ClusterId, unti
     !all_stay && !unconfirmed && collectable(Found { cluster, standing, until }, core.cluster.id(), state.time)
 }
 
-/// Deletes a copy if its current `.toc` still allows that and no load protects it. Returns whether it was
-/// deleted.
-async fn delete_copy(core: &Core, held: Held) -> io::Result<bool> {
-    if core.storage.is_kept(held.segment, held.version) {
-        return Ok(false);
+/// Deletes the copies whose current `.toc` still allows that and that no load protects. Returns their number.
+fn delete(core: &Core, disk: &Disk, copies: Vec<Held>) -> io::Result<usize> {
+    let (state, mut due) = (core.now().state, Vec::new());
+    for held in copies.into_iter().filter(|held| !core.storage.is_kept(held.segment, held.version)) {
+        let (cluster, until, exists) = match disk.read_toc(held.copy) {
+            Ok(toc) => (toc.cluster, toc.until, true),
+            // Without a `.toc` the file is no longer a copy. If the `.toc` is corrupt, the last known expiry applies.
+            Err(e) if e.kind() == ErrorKind::NotFound => (core.cluster.id(), held.until, false),
+            Err(e) if e.kind() == ErrorKind::InvalidData => (core.cluster.id(), held.until, true),
+            Err(e) => return Err(e),
+        };
+        if may_collect(core, &state, &held, cluster, until) {
+            if exists {
+                tracing::info!(copy = %held.copy, "deleting a copy");
+            }
+            crash_point!("retire.decided");
+            due.push(held);
+        }
     }
-    let (cluster, until) = match core.env.on_disk(move |disk| disk.read_toc(held.copy)).await {
-        Ok(toc) => (toc.cluster, toc.until),
-        // Without a `.toc` the file is no longer a copy. If the `.toc` is corrupt, the last known expiry applies.
-        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => (core.cluster.id(), held.until),
-        Err(e) => return Err(e),
-    };
-    if !may_collect(core, &core.now().state, &held, cluster, until) {
-        return Ok(false);
-    }
-    tracing::info!(copy = %held.copy, "deleting a copy");
-    crash_point!("retire.decided");
-    let catalogue = core.env.catalogue.clone();
-    let removed = move |disk: &Disk| {
-        disk.unlink(held.copy)?;
+    disk.unlink_all(&due.iter().map(|held| held.copy).collect::<Vec<_>>())?;
+    for held in &due {
         crash_point!("retire.removed");
-        catalogue.remove(&held)?;
+        core.env.catalogue.remove(held)?;
         crash_point!("retire.unlisted");
-        Ok(true)
-    };
-    core.env.on_disk(removed).await
+    }
+    Ok(due.len())
 }

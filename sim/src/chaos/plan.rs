@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_node::limits::Limits;
 use cairn_node::node::RaftTimes;
+use cairn_store::disk::SMALL_BYTES_MAX;
 
 use crate::rng::SplitMix;
 use crate::world::Spec;
@@ -270,6 +271,9 @@ fn spec(rng: &SplitMix) -> Spec {
             handshake: Duration::from_secs(2),
             repair_after: Duration::from_secs(6),
             scrub_period: Duration::from_secs(20),
+            // The versions are small, so lower limits send some of them along the ways of large ones.
+            small_bytes: rng.one_of([0, 4 << 10, SMALL_BYTES_MAX]),
+            large_bytes: rng.one_of([8 << 10, u64::MAX]),
             ..Limits::default()
         },
         raft: RaftTimes { snapshot_every: 60, log_kept: 20, ..RaftTimes::default() },

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_store::digest::BLOCK_BYTES;
-use cairn_store::disk::{Allocation, FileSystem, Holes, Names, NewFile, ReadAt, Space};
+use cairn_store::disk::{Allocation, Appender, FileSystem, Holes, Names, NewFile, ReadAt, Space};
 
 use super::fault::Faults;
 use crate::files::{File, Files};
@@ -132,6 +132,15 @@ impl FileSystem for MemFileSystem {
         Ok(Box::new(self.make("create", path, size)?))
     }
 
+    fn write_small(&self, path: &Path, bytes: &[u8], _holes: &Holes) -> io::Result<()> {
+        let mut file = self.make("create", path, bytes.len() as u64)?;
+        NewFile::append(&mut file, bytes).inspect_err(|_| drop(self.remove(path)))
+    }
+
+    fn appender(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
+        Ok(Box::new(self.make("create", path, 0)?))
+    }
+
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(self.make("draft", path, 0)?))
     }
@@ -148,7 +157,7 @@ impl FileSystem for MemFileSystem {
             let count = usize::try_from(source.size() - at).unwrap_or(usize::MAX).min(BLOCK_BYTES);
             let mut block = vec![0; count];
             source.read_exact_at(&mut block, at)?;
-            new.append(&block)?;
+            NewFile::append(&mut new, &block)?;
             at += count as u64;
         }
         Ok(Some(Box::new(new)))
@@ -192,6 +201,16 @@ struct MemWriter {
     path: String,
     file: File,
     offset: u64,
+}
+
+impl Appender for MemWriter {
+    fn append(&mut self, pieces: &[&[u8]]) -> io::Result<()> {
+        pieces.iter().try_for_each(|piece| NewFile::append(self, piece))
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.system.sync_file(&self.path, &self.file)
+    }
 }
 
 impl NewFile for MemWriter {

@@ -60,6 +60,12 @@ impl File {
         read(&self.lock().bytes)
     }
 
+    /// Passes the bytes that would survive any crash to a closure.
+    pub fn with_durable<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+        let contents = self.lock();
+        read(contents.bytes.get(..contents.durable).unwrap_or_default())
+    }
+
     /// Whether all bytes would survive a crash.
     pub fn is_durable(&self) -> bool {
         let contents = self.lock();

@@ -4,6 +4,7 @@
 //! `log/` and `catalogue/`. Other components own those two. They are created here so that all directories are created
 //! and fsynced in one place.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -280,7 +281,17 @@ impl Disk {
     }
 
     fn numbered_shard(&self, number: u8) -> PathBuf {
-        self.dir.join("segments").join(format!("{number:02x}"))
+        self.segments().join(format!("{number:02x}"))
+    }
+
+    pub(super) fn segments(&self) -> PathBuf {
+        self.dir.join("segments")
+    }
+
+    /// Makes the entries of these copies' directories durable.
+    pub(super) fn sync_shards(&self, copies: &[CopyId]) -> io::Result<()> {
+        let shards: BTreeSet<PathBuf> = copies.iter().map(|copy| self.shard(*copy)).collect();
+        shards.iter().try_for_each(|shard| self.sync_folder(shard))
     }
 
     /// Returns the path of a copy's bytes.

@@ -1,7 +1,7 @@
 //! The [`FileSystem`] that the kernel provides.
 
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, BufReader, ErrorKind, Read};
+use std::io::{self, BufReader, ErrorKind, IoSlice, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -10,8 +10,8 @@ use rustix::fs::{AtFlags, CWD, FallocateFlags, OFlags, StatVfs};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::direct::SequentialFile;
-use super::system::{FileSystem, Names, NewFile};
-use super::{Allocation, ReadAt, Space, plain};
+use super::system::{Appender, FileSystem, Names, NewFile};
+use super::{Allocation, Holes, ReadAt, Space, plain};
 use crate::digest::{BLOCK_BYTES, block_count, block_len};
 
 /// Mode of a copy. Copies are immutable, and an application may get a hard link to one.
@@ -57,6 +57,23 @@ impl FileSystem for RealFileSystem {
 
     fn create(&self, path: &Path, size: u64, allocation: Allocation) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(create_sequential(path, size, allocation)?))
+    }
+
+    fn write_small(&self, path: &Path, bytes: &[u8], holes: &Holes) -> io::Result<()> {
+        let file = create_new(path, READ_ONLY)?;
+        // Without preallocation, a file that is deleted within seconds never reaches the disk.
+        let write = || {
+            file.set_permissions(Permissions::from_mode(READ_ONLY))?;
+            let mut file =
+                SequentialFile::new(file, 0).with_holes(bytes.len() as u64, Allocation::Known(holes.clone()))?;
+            file.append(bytes)?;
+            file.finish().map(drop)
+        };
+        or_remove(path, write())
+    }
+
+    fn appender(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
+        Ok(Box::new(create_new(path, WRITABLE)?))
     }
 
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
@@ -106,6 +123,27 @@ impl FileSystem for RealFileSystem {
         let stat = rustix::fs::statvfs(folder)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         Ok(Space { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail), low_on_inodes: is_low_on_inodes(&stat) })
+    }
+}
+
+impl Appender for File {
+    fn append(&mut self, pieces: &[&[u8]]) -> io::Result<()> {
+        let mut pieces: Vec<_> =
+            pieces.iter().filter(|piece| !piece.is_empty()).map(|piece| IoSlice::new(piece)).collect();
+        let mut rest = pieces.as_mut_slice();
+        while !rest.is_empty() {
+            match self.write_vectored(rest) {
+                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Ok(written) => IoSlice::advance_slices(&mut rest, written),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.sync_data()
     }
 }
 

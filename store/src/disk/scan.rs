@@ -1,6 +1,6 @@
 //! The start-up scan of stored copies, and the quarantine.
 //!
-//! The scan inspects everything before it changes anything, so a data directory that a newer daemon wrote is left
+//! After the journal, the scan inspects everything before it changes anything, so a data directory that a newer daemon wrote is left
 //! untouched.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,10 +55,11 @@ impl Disk {
         })
     }
 
-    /// Reports every copy, then removes unfinished files and quarantines copies with a damaged `.toc`. If most are
+    /// Replays the journal and reports every copy. Then removes unfinished files and quarantines copies with a damaged `.toc`. If most are
     /// damaged, it fails and moves nothing. The reported copies are durable once it returns. Call it only at
     /// start-up, before any writes, because a copy that is being written counts as unfinished.
     pub fn scan(&self, report: &mut dyn FnMut(Toc)) -> io::Result<()> {
+        self.replay_journal()?;
         let mut damaged = Vec::new();
         let mut half_moved = Vec::new();
         let mut unfinished = Vec::new();
@@ -133,6 +134,11 @@ impl Disk {
             found.extend(name.to_str().and_then(parse).map(|(copy, _)| copy));
         }
         Ok(found)
+    }
+
+    /// Returns whether a file of this copy is in quarantine.
+    pub(super) fn is_quarantined(&self, copy: CopyId) -> io::Result<bool> {
+        Ok(self.exists(&self.in_quarantine(copy, TOC))? || self.exists(&self.in_quarantine(copy, SEG))?)
     }
 
     /// Removes a copy from quarantine.

@@ -8,7 +8,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-use super::{Allocation, ReadAt, Space};
+use super::{Allocation, Holes, ReadAt, Space};
 
 /// The names in a directory, in any order.
 pub type Names = Box<dyn Iterator<Item = io::Result<OsString>>>;
@@ -36,6 +36,12 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
     /// Exclusively creates a read-only file to which `size` bytes will be written, and preallocates the space of
     /// `allocation` if possible. Leaves nothing behind on failure.
     fn create(&self, path: &Path, size: u64, allocation: Allocation) -> io::Result<Box<dyn NewFile>>;
+
+    /// Exclusively creates a read-only file with these bytes, without a sync. Leaves nothing behind on failure.
+    fn write_small(&self, path: &Path, bytes: &[u8], holes: &Holes) -> io::Result<()>;
+
+    /// Exclusively creates a file that grows in synced steps.
+    fn appender(&self, path: &Path) -> io::Result<Box<dyn Appender>>;
 
     /// Exclusively creates a small file of unknown size, which will be renamed.
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
@@ -85,4 +91,13 @@ pub trait NewFile: Send {
 
     /// Makes the bytes durable, but not the directory entry.
     fn sync(self: Box<Self>) -> io::Result<()>;
+}
+
+/// A file that grows in synced steps.
+pub trait Appender: Send {
+    /// Appends all `pieces`.
+    fn append(&mut self, pieces: &[&[u8]]) -> io::Result<()>;
+
+    /// Makes the bytes durable, but not the directory entry.
+    fn sync(&mut self) -> io::Result<()>;
 }

@@ -147,6 +147,14 @@ impl Damaged {
 }
 
 impl FileSystem for Damaged {
+    fn write_small(&self, path: &Path, bytes: &[u8], holes: &Holes) -> io::Result<()> {
+        self.files.write_small(self.check(path)?, bytes, holes)
+    }
+
+    fn appender(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
+        self.files.appender(self.check(path)?)
+    }
+
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.files.exists(self.check(path)?)
     }

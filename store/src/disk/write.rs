@@ -88,12 +88,19 @@ impl Disk {
 
     /// Removes a copy. The `.toc` is removed first, durably, so that a leftover is never mistaken for a copy.
     pub fn unlink(&self, copy: CopyId) -> io::Result<()> {
-        if self.remove(&self.toc(copy))? {
+        self.unlink_all(&[copy])
+    }
+
+    /// Works like [`Disk::unlink`] for many copies, with one fsync for each of their directories.
+    pub fn unlink_all(&self, copies: &[CopyId]) -> io::Result<()> {
+        let mut published = Vec::new();
+        for copy in copies {
+            published.extend(self.remove(&self.toc(*copy))?.then_some(*copy));
             crash_point!("retire.toc-removed");
-            self.sync_folder(&self.shard(copy))?;
-            crash_point!("retire.toc-durable");
         }
-        self.remove(&self.seg(copy)).map(drop)
+        self.sync_shards(&published)?;
+        crash_point!("retire.toc-durable");
+        copies.iter().try_for_each(|copy| self.remove(&self.seg(*copy)).map(drop))
     }
 
     /// Removes an unpublished copy that [`Disk::create_copy`] or [`Disk::adopt`] started.
@@ -122,7 +129,7 @@ impl Disk {
     }
 
     /// Checks that no existing or quarantined copy has this id.
-    fn check_unused(&self, copy: CopyId) -> io::Result<()> {
+    pub fn check_unused(&self, copy: CopyId) -> io::Result<()> {
         for path in [self.toc(copy), self.in_quarantine(copy, TOC), self.in_quarantine(copy, SEG)] {
             if self.files.exists(&path).map_err(at(&path))? {
                 let text = format!("{}: this copy id has already been used", path.display());

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bincode::Options;
 use cairn_client::introduction::{self, First, Introduction};
 use cairn_client::wire::ranges::{
-    Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, Span, Written, check_ranges,
+    Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, SmallPull, SmallPush, Span,
+    Written, check_ranges,
 };
 use cairn_client::wire::{
     self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Frame, Greeting, HEADER_BYTES, Header, Kind, Offer,
@@ -78,6 +79,8 @@ fn stream(bytes: &[u8]) {
                 }
             }
             Checksums::NUMBER => decoded::<Checksums>(&body),
+            SmallPush::NUMBER => decoded::<SmallPush>(&body),
+            SmallPull::NUMBER => decoded::<SmallPull>(&body),
             Follow::NUMBER => decoded::<Follow>(&body),
             Written::NUMBER => decoded::<Written>(&body),
             _ => {}
@@ -165,6 +168,8 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         sent(&Ask::Checksums(1)),
         sent(&Checksums(vec![[1; 32]])),
         sent(&Follow(copy)),
+        sent(&SmallPush { push: push.clone(), holes: HoleList(vec![]), digest: sealed.digest, time: sealed.time }),
+        sent(&SmallPull(RangePull { request, copy })),
         sent(&Written(65 << 20)),
     ];
     named([

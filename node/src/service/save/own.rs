@@ -1,11 +1,12 @@
-//! Turns the spool file into the owner's copy, without copying the bytes if the file system allows.
+//! Makes the owner's copy. A small one goes through the journal. A large one is the spool file itself, if the file system
+//! allows.
 
 use std::io;
 
 use cairn_client::api::Error;
 use cairn_store::crash_point;
 use cairn_store::digest::BlockTable;
-use cairn_store::disk::Toc;
+use cairn_store::disk::{SmallCopy, Toc};
 use cairn_store::id::CopyId;
 use cairn_store::segment::Receipt;
 use tokio::sync::mpsc;
@@ -13,12 +14,17 @@ use tokio::sync::mpsc;
 use super::no_room;
 use super::transfer::{Order, source_failed};
 use crate::core::Core;
+use crate::data::small::Small;
 use crate::env::Disk;
 
 /// Publishes the owner's copy once the digest is known, unless the save has ended and closed `listener`.
 pub(super) async fn keep_own<T>(order: Order, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
     let core = order.core.clone();
-    let copy = core.env.copy_id();
+    let copy = core.transfers.copy_id(order.source.opened.size());
+    if let Some(Small { bytes, holes, table }) = order.source.small.clone() {
+        let small = SmallCopy { toc: toc_of(&order, copy, table), holes, bytes };
+        return core.storage.store_small(small).await.map_err(|e| failed(&core, &e));
+    }
     let kept = keep(order, copy, listener).await;
     if kept.is_err() {
         core.storage.discard(copy).await;
@@ -27,7 +33,7 @@ pub(super) async fn keep_own<T>(order: Order, listener: &mpsc::Sender<T>) -> Res
 }
 
 async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
-    let Order { core, request, target, source, table, .. } = order;
+    let Order { core, source, table, .. } = order.clone();
     let spare = core.storage.space.reserve();
     let adopt = move |disk: &Disk| disk.adopt(&source.file, source.opened.as_ref(), copy, spare);
     core.env.on_disk(adopt).await.map_err(|e| failed(&core, &e))?;
@@ -42,7 +48,17 @@ async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Resu
         Some(Err(why)) => return Err(source_failed(&why)),
         None => return Err(Error::unavailable("the node is stopping")),
     };
-    let toc = Toc {
+    let toc = toc_of(&order, copy, BlockTable::clone(&table));
+    if listener.is_closed() {
+        return Err(over());
+    }
+    let receipt = core.storage.publish(toc).await.map_err(|e| failed(&core, &e))?;
+    crash_point!("own.published");
+    Ok(receipt)
+}
+
+fn toc_of(Order { core, request, target, .. }: &Order, copy: CopyId, table: BlockTable) -> Toc {
+    Toc {
         cluster: core.cluster.id(),
         node: core.me(),
         copy,
@@ -51,15 +67,9 @@ async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Resu
         version: target.head.next(),
         epoch: target.epoch,
         digest: table.digest(),
-        table: BlockTable::clone(&table),
+        table,
         until: core.cluster.commit_window(),
-    };
-    if listener.is_closed() {
-        return Err(over());
     }
-    let receipt = core.storage.publish(toc).await.map_err(|e| failed(&core, &e))?;
-    crash_point!("own.published");
-    Ok(receipt)
 }
 
 fn failed(core: &Core, error: &io::Error) -> Error {

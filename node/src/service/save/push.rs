@@ -12,6 +12,7 @@ use cairn_store::segment::Receipt;
 
 use crate::core::Core;
 use crate::data::push::{PushError, Pushing};
+use crate::data::small::{self, Small};
 use crate::jobs::Meter;
 
 /// Number of pushes to a busy target before it is replaced.
@@ -46,7 +47,7 @@ pub(super) fn legs(core: &Core, state: &State, targets: &[NodeId], size: u64) ->
     for Hop { to, from } in &hops {
         let upstream = legs.iter().find(|leg| Some(leg.node) == *from).map(|leg| (leg.node, leg.copy));
         let is_followed = hops.iter().any(|hop| hop.from == Some(*to));
-        legs.push(Leg { node: *to, copy: core.env.copy_id(), upstream, is_followed });
+        legs.push(Leg { node: *to, copy: core.transfers.copy_id(size), upstream, is_followed });
     }
     legs
 }
@@ -56,11 +57,17 @@ pub(super) fn legs(core: &Core, state: &State, targets: &[NodeId], size: u64) ->
 pub(super) async fn push_with_retries(
     core: &Core,
     pushing: &Pushing<'_>,
+    small: Option<&Small>,
     upstream: Option<(NodeId, CopyId)>,
 ) -> Result<Receipt, PushError> {
     let (mut shortcuts, mut backoff) = (Shortcuts { reuse: true, upstream }, BUSY_BACKOFF);
+    let attempt = async |shortcuts| match small {
+        Some(small) => small::push(pushing.transfers, pushing.target, &pushing.push, small, &pushing.meter).await,
+        // Boxed, so that small saves do not move this large future around.
+        None => Box::pin(pushing.run(shortcuts)).await,
+    };
     for _ in 1..BUSY_TRIES {
-        match pushing.run(shortcuts).await {
+        match attempt(shortcuts).await {
             Err(error) if error.is_busy() => {
                 pushing.meter.tick(1);
                 core.env.clock.sleep(backoff.next_delay()).await;
@@ -71,7 +78,7 @@ pub(super) async fn push_with_retries(
             done => return done,
         }
     }
-    pushing.run(shortcuts).await
+    attempt(shortcuts).await
 }
 
 /// Waits until a node is marked down and the push to it has stalled. This is faster than the connection's time-out,

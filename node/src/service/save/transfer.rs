@@ -25,6 +25,7 @@ use super::{Target, describe_unable};
 use crate::core::Core;
 use crate::data::digest::PendingTable;
 use crate::data::push::{PushError, Pushing};
+use crate::data::small::Small;
 use crate::env::ReadAt;
 use crate::jobs::Meter;
 use crate::planning::candidates;
@@ -39,6 +40,8 @@ const RENEW_EVERY: Duration = Duration::from_secs(300);
 pub(super) struct Source {
     pub(super) file: String,
     pub(super) opened: Arc<dyn ReadAt>,
+    /// The content, if the file is small.
+    pub(super) small: Option<Small>,
 }
 
 /// The inputs shared by all copies of one save.
@@ -62,7 +65,10 @@ impl Order {
         meter: &Arc<Meter>,
     ) -> Self {
         meter.expect(source.opened.size().saturating_mul(request.replicas.into()));
-        let table = PendingTable::compute(&core.env, source.opened.clone(), meter.clone());
+        let table = match &source.small {
+            Some(small) => PendingTable::known(small.table.clone()),
+            None => PendingTable::compute(&core.env, source.opened.clone(), meter.clone()),
+        };
         Self { core: core.clone(), request: request.clone(), target, source, table, meter: meter.clone() }
     }
 }
@@ -408,11 +414,11 @@ impl Transfer {
                 copy,
                 size: source.opened.size(),
             };
-            let (transfers, source) = (&core.transfers, source.opened);
+            let (transfers, Source { opened: source, small, .. }) = (&core.transfers, source);
             let pushing = Pushing { transfers, target: node, push, source, table, is_followed, meter };
             let pushed = tokio::select! {
                 biased;
-                pushed = push_with_retries(&core, &pushing, upstream) => pushed,
+                pushed = push_with_retries(&core, &pushing, small.as_ref(), upstream) => pushed,
                 () = until_lost(&core, node, &pushing.meter) => Err(PushError::Down),
                 // The save has ended.
                 () = sender.closed() => return,

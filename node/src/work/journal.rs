@@ -1,0 +1,45 @@
+//! Runs the writer of the journal, and retires the parts that it closes.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::collect::delete_due;
+use crate::core::Core;
+use crate::env::is_transient;
+use crate::storage::journal::ClosedPart;
+
+/// Maximum number of closed parts that wait for the one before them.
+const WAITING_PARTS_MAX: usize = 1;
+/// Delay before another attempt if the node lacks file descriptors or memory.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Starts both tasks. The result completes when the node has stopped and, unless that was a fault, the journal is empty.
+pub fn start(core: &Arc<Core>) -> oneshot::Receiver<()> {
+    let ((closed, mut parts), (ended, has_ended)) = (mpsc::channel(WAITING_PARTS_MAX), oneshot::channel());
+    let (storage, core) = (core.storage.clone(), core.clone());
+    core.env.spawn(async move { storage.write_journal(closed).await });
+    core.env.clone().spawn(async move {
+        // After a fault, the next start replays the journal.
+        while let Some(part) = parts.recv().await.filter(|_| core.stop.why().is_none()) {
+            while let Err(error) = retire(&core, part.clone()).await {
+                if !is_transient(&error) || core.stop.is_set() {
+                    return core.stop.fault(format!("a write to local storage failed: {error}"));
+                }
+                tracing::warn!(%error, "cannot sync the copies in the journal; will retry");
+                core.env.clock.sleep(RETRY_DELAY).await;
+            }
+        }
+        let _ = ended.send(());
+    });
+    has_ended
+}
+
+async fn retire(core: &Arc<Core>, ClosedPart { path, copies }: ClosedPart) -> io::Result<()> {
+    // An application that saves often has replaced most of these versions. Their files then never reach the disk.
+    delete_due(core, &copies).await?;
+    let copies: Vec<_> = copies.iter().map(|held| held.copy).collect();
+    core.env.on_disk(move |disk| disk.retire_part(&path, &copies)).await
+}

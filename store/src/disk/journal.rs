@@ -1,0 +1,231 @@
+//! The journal, which makes many small copies durable with one fsync.
+//!
+//! A copy is appended to the open *part* of the journal. Once that is synced, the copy exists (R10), and its `.seg` and
+//! `.toc` are written without a sync. A part is removed when the files of its copies are durable or deleted. A start
+//! writes the files of all remaining parts again.
+//!
+//! A part is a sequence of entries: a record with the `.toc` and the holes, followed by the bytes, which the digest
+//! protects. Nothing is appended after a failure or a restart, so a torn entry is never followed by an acknowledged one.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind, Read};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use super::layout::{Disk, at};
+use super::system::Appender;
+use super::{Holes, TOC_KIND, Toc, forget_cached};
+use crate::crash_point;
+use crate::digest::{BLOCK_BYTES, BlockTable};
+use crate::id::CopyId;
+use crate::record;
+
+/// The kind of the record that starts an entry.
+pub const JOURNAL_KIND: record::Kind = record::Kind { tag: *b"CJNL", version: 1 };
+/// Maximum size of a copy in the journal, in bytes.
+pub const SMALL_BYTES_MAX: u64 = BLOCK_BYTES as u64;
+/// Maximum size of that record, in bytes. It fits the longest list of holes.
+const RECORD_BYTES_MAX: usize = 1 << 20;
+/// Extension of a part.
+const PART: &str = "journal";
+
+/// A copy of at most [`SMALL_BYTES_MAX`] in memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SmallCopy<B = Vec<u8>> {
+    /// Its description.
+    pub toc: Toc,
+    /// The holes of the saved file.
+    pub holes: Holes,
+    /// Its bytes, including the zeros in the holes.
+    pub bytes: B,
+}
+
+impl SmallCopy {
+    /// Reads the next entry of a part. Returns `None` at its end, which may be torn.
+    ///
+    /// # Errors
+    /// The part cannot be read.
+    pub fn read(part: &mut impl Read) -> io::Result<Option<Self>> {
+        let mut read = |length: usize| {
+            let mut bytes = Vec::with_capacity(length);
+            part.take(length as u64).read_to_end(&mut bytes).map(|found| (found == length).then_some(bytes))
+        };
+        let Some(header) = read(record::HEADER_BYTES)? else { return Ok(None) };
+        let length = header.first_chunk().and_then(|header| record::body_len(JOURNAL_KIND, header).ok());
+        let Some(length) = length.filter(|length| *length <= RECORD_BYTES_MAX) else { return Ok(None) };
+        let Some(body) = read(length)? else { return Ok(None) };
+        let Ok(((toc, holes), _)) = record::decode::<(Toc, Vec<Range<u64>>)>(JOURNAL_KIND, &[header, body].concat())
+        else {
+            return Ok(None);
+        };
+        let size = toc.table.size();
+        let (Ok(holes), Ok(length @ ..=BLOCK_BYTES)) = (Holes::checked(size, holes), usize::try_from(size)) else {
+            return Ok(None);
+        };
+        Ok(read(length)?.map(|bytes| Self { toc, holes, bytes }))
+    }
+
+    /// Returns whether the bytes are those that the `.toc` describes.
+    pub fn is_intact(&self) -> bool {
+        BlockTable::of(&self.bytes) == self.toc.table && self.toc.table.digest() == self.toc.digest
+    }
+}
+
+impl<B: AsRef<[u8]>> SmallCopy<B> {
+    /// Returns the record that precedes the bytes in a part.
+    pub fn record(&self) -> io::Result<Vec<u8>> {
+        record::encode(JOURNAL_KIND, &(&self.toc, self.holes.ranges())).map_err(io::Error::other)
+    }
+}
+
+/// The open part of the journal.
+pub struct JournalPart {
+    path: PathBuf,
+    file: Box<dyn Appender>,
+}
+
+impl JournalPart {
+    /// Appends the copies and makes them durable. After an error, nothing more may be appended.
+    pub fn append<B: AsRef<[u8]>>(&mut self, copies: &[&SmallCopy<B>]) -> io::Result<()> {
+        let records = copies.iter().map(|copy| copy.record()).collect::<io::Result<Vec<_>>>()?;
+        let entries = records.iter().zip(copies).flat_map(|(record, copy)| [record.as_slice(), copy.bytes.as_ref()]);
+        crash_point!("journal.append");
+        self.file.append(&entries.collect::<Vec<_>>()).map_err(at(&self.path))?;
+        crash_point!("journal.written");
+        self.file.sync().map_err(at(&self.path))?;
+        crash_point!("journal.synced");
+        Ok(())
+    }
+
+    /// Closes the part, and returns its path for [`Disk::retire_part`].
+    pub fn close(self) -> PathBuf {
+        self.path
+    }
+}
+
+/// Returns an id in the same directory as the other small copies of these few seconds. One fsync of that directory then
+/// covers them all.
+pub fn small_copy_id(CopyId(id): CopyId) -> CopyId {
+    let mut bytes = id.into_bytes();
+    // The id starts with the time in milliseconds, and its last byte chooses the directory.
+    let period = id.as_u64_pair().0 >> (16 + 12);
+    bytes[15] = period.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[0];
+    CopyId(uuid::Uuid::from_bytes(bytes))
+}
+
+impl Disk {
+    /// Durably creates an empty part. `name` is any unused id.
+    pub fn begin_part(&self, name: CopyId) -> io::Result<JournalPart> {
+        let path = self.segments().join(format!("{name}.{PART}"));
+        let file = self.files.appender(&path).map_err(at(&path))?;
+        crash_point!("journal.begun");
+        self.sync_folder(&self.segments())?;
+        Ok(JournalPart { path, file })
+    }
+
+    /// Writes the files of a copy that is in the journal, without a sync. A failure leaves nothing behind.
+    pub fn write_unsynced<B: AsRef<[u8]>>(&self, copy: &SmallCopy<B>) -> io::Result<()> {
+        let (seg, toc) = (self.seg(copy.toc.copy), self.toc(copy.toc.copy));
+        self.files.write_small(&seg, copy.bytes.as_ref(), &copy.holes).map_err(at(&seg))?;
+        crash_point!("journal.seg");
+        self.write_toc_unsynced(&toc, &copy.toc).inspect_err(|_| drop(self.remove(&seg)))
+    }
+
+    fn write_toc_unsynced(&self, path: &Path, toc: &Toc) -> io::Result<()> {
+        let bytes = record::encode(TOC_KIND, toc).map_err(io::Error::other)?;
+        let mut file = self.files.draft(path).map_err(at(path))?;
+        file.append(&bytes).map_err(at(path)).inspect_err(|_| drop(self.remove(path)))
+    }
+
+    /// Makes the files of a closed part's `copies` durable, or their absence, and then removes the part.
+    pub fn retire_part(&self, part: &Path, copies: &[CopyId]) -> io::Result<()> {
+        let paths = || copies.iter().flat_map(|copy| [self.seg(*copy), self.toc(*copy)]);
+        // Start the write-back of all files, so that the first fsync commits them together.
+        paths().filter_map(|path| self.files.open(&path).ok()).for_each(|file| forget_cached(file.as_ref()));
+        for path in paths() {
+            match self.files.open(&path).and_then(|file| self.files.sync(file.as_ref())) {
+                // The copy has been deleted or quarantined.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                synced => synced.map_err(at(&path))?,
+            }
+        }
+        self.sync_shards(copies)?;
+        crash_point!("journal.covered");
+        // A part that reappears after a power cut is only replayed once more.
+        self.remove(part).map(drop)
+    }
+
+    /// Returns the copies that the next start will write from the journal.
+    pub fn journalled(&self) -> io::Result<BTreeSet<CopyId>> {
+        let mut copies = BTreeSet::new();
+        for part in self.parts()? {
+            self.read_part(&part, |copy| {
+                copies.insert(copy.toc.copy);
+                Ok(())
+            })?;
+        }
+        Ok(copies)
+    }
+
+    /// Writes the files of all copies in the journal again, and retires its parts. This also brings back deleted
+    /// copies, which the collector deletes again. A part that does not fit on the disk is kept for the next start.
+    pub(super) fn replay_journal(&self) -> io::Result<()> {
+        for part in self.parts()? {
+            let (mut copies, mut fits) = (Vec::new(), true);
+            self.read_part(&part, |copy| {
+                copies.push(copy.toc.copy);
+                match self.write_again(&copy) {
+                    Err(error) if error.kind() == ErrorKind::StorageFull => fits = false,
+                    written => written?,
+                }
+                crash_point!("journal.replayed");
+                Ok(())
+            })?;
+            if fits {
+                self.retire_part(&part, &copies)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the files of a copy even if they look intact: after a failed fsync, only the page cache has their bytes.
+    fn write_again(&self, copy: &SmallCopy) -> io::Result<()> {
+        let id = copy.toc.copy;
+        let (seg, toc, draft) = (self.seg(id), self.toc(id), self.draft(id));
+        let known = match self.read_toc(id) {
+            Ok(known) => Some(known),
+            // On a full disk, the scan would otherwise quarantine the copy.
+            Err(error) if error.kind() == ErrorKind::InvalidData => self.remove(&toc).map(|_| None)?,
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        self.remove(&draft)?;
+        self.files.write_small(&draft, &copy.bytes, &copy.holes).map_err(at(&draft))?;
+        self.files.rename(&draft, &seg).map_err(at(&seg))?;
+        // Another `.toc` was published durably since, with a renewed receipt.
+        if known.is_some_and(|known| known != copy.toc) {
+            return Ok(());
+        }
+        self.write_toc_unsynced(&draft, &copy.toc)?;
+        self.files.rename(&draft, &toc).map_err(at(&toc))
+    }
+
+    /// Passes each intact copy of a part to `take`, one at a time, except those in quarantine.
+    fn read_part(&self, part: &Path, mut take: impl FnMut(SmallCopy) -> io::Result<()>) -> io::Result<()> {
+        let mut entries = self.files.stream(part).map_err(at(part))?;
+        while let Some(copy) = SmallCopy::read(&mut entries).map_err(at(part))? {
+            if copy.is_intact() && !self.is_quarantined(copy.toc.copy)? {
+                take(copy)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn parts(&self) -> io::Result<Vec<PathBuf>> {
+        let folder = self.segments();
+        let names =
+            self.files.list(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(at(&folder))?;
+        let paths = names.into_iter().map(|name| folder.join(name));
+        Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == PART)).collect())
+    }
+}
