@@ -13,7 +13,8 @@ pub mod network;
 pub mod propose;
 pub mod snapshot;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use cairn_store::id::{ClusterId, NodeId, SegmentId};
 use cairn_store::meta::state::COMMIT_WINDOW;
@@ -55,6 +56,8 @@ pub struct Cluster {
     pub(crate) space: Arc<Space>,
     /// Lock that the leader holds while it appends a command that changes or lists the members.
     members: Mutex<()>,
+    /// The time of the last message from a leader.
+    leader_heard: std::sync::Mutex<Option<Duration>>,
 }
 
 impl Cluster {
@@ -80,6 +83,7 @@ impl Cluster {
             links,
             stop: Stop::default(),
             members: Mutex::default(),
+            leader_heard: std::sync::Mutex::default(),
         }
     }
 
@@ -103,6 +107,16 @@ impl Cluster {
         if self.view.clone().wait_for(went).await.is_err() {
             std::future::pending().await
         }
+    }
+
+    /// Records that a leader has sent a heartbeat or entries.
+    pub fn note_leader(&self) {
+        *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.env.clock.now());
+    }
+
+    /// Returns the time of the last message from a leader, by this node's clock.
+    pub fn leader_heard(&self) -> Option<Duration> {
+        *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns this node's id.

@@ -183,6 +183,8 @@ impl Node {
         core.env.spawn(watch_raft(core.clone()));
         core.env.spawn(found(core.clone()));
         work::start(&core);
+        let RaftTimes { heartbeat, election_max, .. } = settings.raft;
+        core.env.spawn(work::succession::watch_leader(core.clone(), heartbeat, election_max));
         Self { journal: work::journal::start(&core).shared(), core }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! - [`lead`]: the leader's duties: advancing log time, marking members up or down, choosing voters, expiry;
 //! - [`handover`]: transfers the leadership if this node's disk is full or the node is draining;
+//! - [`succession`]: starts an election early when the leader has evidently failed;
 //! - [`disown`]: releases the segments that draining nodes own;
 //! - [`reach`]: checks whether this node can reach global storage;
 //! - [`archive`]: uploads versions to global storage;
@@ -37,6 +38,7 @@ pub mod repair;
 pub mod scrub;
 pub mod seek;
 pub mod space;
+pub mod succession;
 pub mod sweep;
 pub mod upgrade;
 

@@ -27,6 +27,7 @@ fn stopped(error: impl std::fmt::Display) -> Stopped {
 impl Peer for PeerServer {
     async fn append(self, _: Context, request: AppendRequest) -> Result<AppendReply, Stopped> {
         let core = &self.0.core;
+        core.cluster.note_leader();
         let replaced = {
             let view = core.cluster.view.borrow();
             let sent = request.prev_log_id.iter().copied().chain(request.entries.iter().map(|entry| entry.log_id));

@@ -37,6 +37,7 @@ const HURRY_FACTOR: u32 = 8;
 pub async fn lead(core: Arc<Core>) {
     let mut leadership = None::<Leadership>;
     let mut handover = Handover::default();
+    let mut role = core.cluster.raft.server_metrics();
     let mut hurry_until = Duration::ZERO;
     while !core.stop.is_set() {
         leadership = core.cluster.leading().map(|term| match leadership.take() {
@@ -52,8 +53,19 @@ pub async fn lead(core: Arc<Core>) {
         } else if core.cluster.leader().is_some_and(|leader| leader != core.me()) {
             handover.succeeded();
         }
-        let hurry = core.env.clock.now() < hurry_until;
-        core.env.clock.sleep(if hurry { core.limits.work / HURRY_FACTOR } else { core.limits.work }).await;
+        let is_elected = leadership.is_none() && role.borrow_watched().current_leader == Some(core.me().0);
+        let (shortest, longest) = (core.limits.work / HURRY_FACTOR, core.limits.work);
+        let delay = match is_elected || core.env.clock.now() < hurry_until {
+            true => shortest,
+            false => until_next_lapse(&core).unwrap_or(longest).clamp(shortest, longest),
+        };
+        // A new leader starts immediately: leases do not run until its first entry.
+        let elected = async {
+            if leadership.is_some() || role.changed().await.is_err() {
+                std::future::pending().await
+            }
+        };
+        core.env.timeout(delay, elected).await;
     }
 }
 
@@ -158,6 +170,13 @@ async fn lapse(core: &Core, view: &View) {
             return;
         }
     }
+}
+
+/// Returns the time until the first lease expires, if this node leads. A standby waits for that entry.
+fn until_next_lapse(core: &Core) -> Option<Duration> {
+    let (term, view) = (core.cluster.leading()?, core.now());
+    let now = view.clock(term, core.env.clock.now());
+    view.state.leases.values().map(|lease| lease.remaining(now)).min()
 }
 
 /// Makes at most one change to Raft's membership: adds or removes a learner, updates an address or changes the
