@@ -66,7 +66,7 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
         return Err(site::not_own("--open can be used only"));
     }
     // Report missing programs before starting anything.
-    let peers = Peers::find(&command)?;
+    let peers = Peers::find(&command, output)?;
     if let BenchCommand::Shaped(args) = &command {
         shaped::enter(args)?;
     }
@@ -151,7 +151,7 @@ async fn measure(
         BenchCommand::Save(args) => transfer::save(args, site, ground, rsync, stage).await,
         BenchCommand::Load(args) => transfer::load(args, site, ground, rsync, stage).await,
         BenchCommand::Shaped(args) => shaped::run(args, site, ground, rsync, stage).await,
-        BenchCommand::Small(args) => small::run(args, site, ground, stage).await,
+        BenchCommand::Small(args) => small::run(args, site, ground, peers.etcd.as_deref(), stage).await,
         BenchCommand::Meta(args) => meta::run(args, site, ground, peers.etcd.as_deref(), stage).await,
         BenchCommand::Memory(args) => memory::run(args, site, ground, stage).await,
         BenchCommand::Many(args) => many::run(args, site, ground, stage).await,

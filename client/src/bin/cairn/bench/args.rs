@@ -39,7 +39,10 @@ pub(crate) enum BenchCommand {
     /// allows user namespaces.
     #[command(mut_arg("size", |size| size.default_value("256MiB")))]
     Shaped(ShapedArgs),
-    /// Save small files from concurrent clients, compared with the machine's limit.
+    /// Save small files from one client and from many, compared with the machine's limit and a 3-member etcd.
+    ///
+    /// An etcd operation is one put of --size bytes over gRPC. etcd is skipped if it is not on PATH, or if --size
+    /// exceeds its request limit of about 1.5 MiB.
     #[command(mut_arg("runs", |runs| runs.default_value("1")))]
     Small(SmallArgs),
     /// Commit metadata changes from one client and from many, compared with a 3-member etcd.
@@ -162,7 +165,7 @@ pub(crate) struct SmallArgs {
     /// Size of each file in bytes, optionally with KiB, MiB or GiB.
     #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = size_of)]
     pub(super) size: u64,
-    /// Number of concurrent clients. Each saves under its own name.
+    /// Number of concurrent clients. Each saves under its own name. A single client is always measured as well.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
     /// Number of other nodes that receive a copy.

@@ -11,8 +11,20 @@ const FIELDS_AFTER_NAME: std::ops::Range<usize> = 11..15;
 
 /// Returns the total CPU time of this process, its reaped children and `others`, or `None` if one of them has exited.
 pub(super) fn used(others: &[u32]) -> Option<Duration> {
-    let others = others.iter().map(|pid| of(&pid.to_string()));
-    others.chain([of("self")]).sum()
+    Some(used_by(others)? + of("self")?)
+}
+
+/// Runs `work`, and returns its result with the CPU time that the processes `pids` used meanwhile. The time is `None`
+/// if the processes are unknown or one of them has exited.
+pub(super) async fn during<T>(pids: Option<Vec<u32>>, work: impl Future<Output = T>) -> (T, Option<Duration>) {
+    let used = || pids.as_deref().and_then(used_by);
+    let before = used();
+    let result = work.await;
+    (result, used().zip(before).map(|(after, before)| after.saturating_sub(before)))
+}
+
+fn used_by(pids: &[u32]) -> Option<Duration> {
+    pids.iter().map(|pid| of(&pid.to_string())).sum()
 }
 
 fn of(process: &str) -> Option<Duration> {

@@ -3,8 +3,8 @@
 //! - `rsync`, `etcd`: the peers, that is, the programs to compare with;
 //! - `shaped`: a rate-limited link, set up with `unshare`, `ip` and `tc`.
 //!
-//! It is part of `cairn` because `bench shaped` needs the link, and `bench save`, `load` and `meta` run their peers
-//! by default. These command lines must work where no third Cairn executable is installed.
+//! It is part of `cairn` because `bench shaped` needs the link, and `bench save`, `load`, `small` and `meta` run their
+//! peers by default. These command lines must work where no third Cairn executable is installed.
 
 pub(super) mod etcd;
 pub(super) mod rsync;
@@ -13,6 +13,7 @@ pub(super) mod shaped;
 use std::path::Path;
 
 use super::args::BenchCommand;
+use crate::output::Output;
 use crate::report::Report;
 
 /// The programs that a benchmark compares Cairn with.
@@ -24,7 +25,7 @@ pub(super) struct Peers {
 
 impl Peers {
     /// Finds the programs that `command` needs, unless `--without-peers` is given.
-    pub(super) fn find(command: &BenchCommand) -> Result<Self, Report> {
+    pub(super) fn find(command: &BenchCommand, output: &Output) -> Result<Self, Report> {
         if command.common().without_peers {
             return Ok(Self::default());
         }
@@ -33,7 +34,23 @@ impl Peers {
                 Self { rsync: Some(rsync::find()?), etcd: None }
             }
             BenchCommand::Meta(_) => Self { rsync: None, etcd: Some(etcd::find()?) },
+            BenchCommand::Small(args) => Self { rsync: None, etcd: optional_etcd(args.size, output) },
             _ => Self::default(),
         })
     }
+}
+
+/// Finds etcd for puts of `size` bytes, or prints why it is skipped. `bench small` of 0.1.0 did not need etcd, so its
+/// absence is not an error.
+fn optional_etcd(size: u64, output: &Output) -> Option<Box<Path>> {
+    let max = etcd::VALUE_BYTES_MAX;
+    if size > max {
+        output.note(format_args!("note: etcd is not measured: --size {size} exceeds its limit of {max} bytes"));
+        return None;
+    }
+    let found = etcd::find().ok();
+    if found.is_none() {
+        output.note("note: etcd is not measured: it is not on PATH (Debian: apt-get install etcd-server)");
+    }
+    found
 }

@@ -10,7 +10,7 @@ use cairn_client::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 
 use super::args::MetaArgs;
-use super::clients::{Repeat, Tally, repeat};
+use super::clients::{Repeat, Tallies, Tally, repeat};
 use super::lab::etcd::{Etcd, Put};
 use super::limit;
 use super::machine::Machine;
@@ -23,6 +23,8 @@ use crate::report::Report;
 
 /// Time-out of a claim. It also limits how long the cluster remembers the reply for retries.
 const CLAIM_MAX: Duration = Duration::from_secs(5);
+/// Size of the value of an etcd put, in bytes.
+const VALUE_BYTES: usize = 1 << 10;
 
 /// A client that claims its own name over its own connection.
 pub(super) struct Claimant {
@@ -52,24 +54,16 @@ impl Repeat for Claimant {
     }
 }
 
-/// Results with one client and with many.
-#[derive(Default)]
-struct Tallies {
-    one: Vec<Tally>,
-    many: Vec<Tally>,
-}
-
-impl Tallies {
-    async fn add(
-        &mut self,
-        one: &mut Vec<impl Repeat>,
-        many: &mut Vec<impl Repeat>,
-        args: &MetaArgs,
-    ) -> Result<(), Report> {
-        self.one.push(repeat(one, args.span.duration()).await?);
-        self.many.push(repeat(many, args.span.duration()).await?);
-        Ok(())
-    }
+/// Measures one client and then many, and adds the results to `tallies`.
+async fn measure(
+    tallies: &mut Tallies,
+    one: &mut Vec<impl Repeat>,
+    many: &mut Vec<impl Repeat>,
+    args: &MetaArgs,
+) -> Result<(), Report> {
+    tallies.one.push(repeat(one, args.span.duration()).await?);
+    tallies.many.push(repeat(many, args.span.duration()).await?);
+    Ok(())
 }
 
 pub(super) async fn run(
@@ -93,15 +87,15 @@ pub(super) async fn run(
     let (mut puts, mut put) = (Vec::new(), Vec::new());
     if let Some(etcd) = &etcd {
         for nth in 0..args.clients {
-            puts.push(Put::new(etcd.endpoint(nth as usize), nth).await?);
+            puts.push(Put::new(etcd.endpoint(nth as usize), nth, VALUE_BYTES).await?);
         }
-        put.push(Put::new(etcd.endpoint(0), args.clients).await?);
+        put.push(Put::new(etcd.endpoint(0), args.clients, VALUE_BYTES).await?);
     }
     let (mut claims, mut peer, mut limits) = (Tallies::default(), Tallies::default(), Vec::new());
     for turn in 0..runs {
         stage.run(turn, runs, "cairn");
         ground.settle().await?;
-        claims.add(&mut claimant, &mut claimants, args).await?;
+        measure(&mut claims, &mut claimant, &mut claimants, args).await?;
         stage.run(turn, runs, "the machine's limit");
         let (log, span) = (ground.dir().join("log"), Duration::from_secs(1));
         let took = ground.blocking(move |stop| limit::append_again(&log, span, stop)).await?;
@@ -109,7 +103,7 @@ pub(super) async fn run(
         if etcd.is_some() {
             stage.run(turn, runs, "etcd");
             ground.settle().await?;
-            peer.add(&mut put, &mut puts, args).await?;
+            measure(&mut peer, &mut put, &mut puts, args).await?;
         }
     }
     let of = |tallies: &[Tally], value: fn(&Tally) -> f64| Spread::of(tallies.iter().map(value));

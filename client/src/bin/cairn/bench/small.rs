@@ -1,24 +1,33 @@
 //! `cairn bench small`: repeated saves of small files, like those of an application that checkpoints often.
 
-use std::io::Write;
+use std::io::{self, Write};
+use std::path::Path;
 use std::sync::Arc;
 
 use cairn_client::dial::Client;
 use cairn_client::fault::{Fault, FileFault};
 use cairn_client::save::{SaveOptions, Source};
 use cairn_client::spool::Spool;
+use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::name::Name;
 
 use super::args::SmallArgs;
-use super::clients::{Repeat, Tally, repeat};
-use super::limit;
+use super::clients::{Repeat, Tallies, Tally, repeat, repeat_at_most};
+use super::lab::etcd::{Etcd, Put};
 use super::machine::Machine;
 use super::results::Sheet;
 use super::scratch::Ground;
 use super::site::Site;
-use super::stats::Spread;
+use super::stats::{Spread, millis};
 use super::status_line::Stage;
+use super::{cpu, limit};
 use crate::report::Report;
+
+/// Bytes after which an etcd measurement ends early. etcd keeps every revision on disk and up to 100,000 log entries
+/// in memory. Each run has a new cluster, and its two measurements fill at most half of the default quota of 2 GiB.
+const ETCD_BYTES_MAX: u64 = 512 << 20;
+/// Bytes that a put counts for in addition to its value: one page of etcd's database.
+const ETCD_OVERHEAD_BYTES: u64 = 4096;
 
 /// A simulated application that writes into its node's spool and saves.
 pub(super) struct Application {
@@ -27,6 +36,7 @@ pub(super) struct Application {
     name: Name,
     replicas: u8,
     bytes: Arc<[u8]>,
+    saves: u64,
 }
 
 impl Application {
@@ -39,16 +49,28 @@ impl Application {
         bytes: Arc<[u8]>,
     ) -> Result<Self, Report> {
         let spool = site.spool_of(&client).await?;
-        let mut application = Self { client, spool, name, replicas, bytes };
+        let mut application = Self { client, spool, name, replicas, bytes, saves: 0 };
         application.once().await?;
         Ok(application)
+    }
+
+    /// Writes the next version. Each block starts with the number of the save, so that no holder has it already.
+    fn write_next(&mut self, file: &mut impl Write) -> io::Result<()> {
+        self.saves += 1;
+        let stamp = self.saves.to_le_bytes();
+        for block in self.bytes.chunks(BLOCK_BYTES) {
+            let (start, rest) = block.split_at(stamp.len().min(block.len()));
+            file.write_all(stamp.get(..start.len()).unwrap_or_default())?;
+            file.write_all(rest)?;
+        }
+        Ok(())
     }
 }
 
 impl Repeat for Application {
     async fn once(&mut self) -> Result<(), Report> {
         let mut file = self.spool.writer()?;
-        file.write_all(&self.bytes)
+        self.write_next(&mut file)
             .map_err(|error| Fault::from(FileFault::new("write to", self.spool.dir(), &error)))?;
         let source = Source::Spooled(file.commit());
         let options = SaveOptions { replicas: self.replicas, ..SaveOptions::new(self.name.clone(), source) };
@@ -57,44 +79,105 @@ impl Repeat for Application {
     }
 }
 
-pub(super) async fn run(args: &SmallArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
+pub(super) async fn run(
+    args: &SmallArgs,
+    site: &Site,
+    ground: &Ground,
+    etcd: Option<&Path>,
+    stage: &Stage,
+) -> Result<Sheet, Report> {
     let machine = Machine::sample(ground.dir());
+    let (runs, span) = (args.runs.runs, args.span.duration());
     let file = ground.random("source", args.size).await?;
     let bytes: Arc<[u8]> = std::fs::read(&file).map_err(super::scratch::failed("read", &file))?.into();
-    let mut applications = Vec::new();
-    for (nth, client) in site.clients(args.clients).enumerate() {
+    let mut many = Vec::new();
+    for (nth, client) in site.clients(args.clients + 1).enumerate() {
         let name = site.name(&format!("small/{nth}"))?;
-        applications.push(Application::new(site, client, name, args.replicas, bytes.clone()).await?);
+        many.push(Application::new(site, client, name, args.replicas, bytes.clone()).await?);
     }
-    let (mut saves, mut limits) = (Vec::new(), Vec::new());
-    for turn in 0..args.runs.runs {
-        stage.run(turn, args.runs.runs, "cairn");
+    // The single client uses the first endpoint, for both Cairn and etcd.
+    let mut one: Vec<_> = many.drain(..1).collect();
+    let mut results = Results::default();
+    for turn in 0..runs {
+        stage.run(turn, runs, "cairn");
         ground.settle().await?;
-        saves.push(repeat(&mut applications, args.span.duration()).await?);
-        if args.replicas == 0 {
-            continue;
+        let (saves, cpu) = cpu::during(site.pids(), repeat(&mut many, span)).await;
+        let saves = saves?;
+        results.cpu_ms_per_save.push(cpu.map(|cpu| millis(cpu) / saves.operations as f64));
+        results.saves.many.push(saves);
+        ground.settle().await?;
+        results.saves.one.push(repeat(&mut one, span).await?);
+        if args.replicas > 0 {
+            stage.run(turn, runs, "the machine's limit");
+            ground.settle().await?;
+            let (file, dir) = (file.clone(), ground.dir().to_owned());
+            let shape = (args.clients, args.replicas);
+            let took = ground.blocking(move |stop| limit::send_again(&file, &dir, shape, span, stop)).await?;
+            results.limits.push(Tally::of(took, span)?);
         }
-        stage.run(turn, args.runs.runs, "the machine's limit");
-        ground.settle().await?;
-        let (file, dir, span) = (file.clone(), ground.dir().to_owned(), args.span.duration());
-        let shape = (args.clients, args.replicas);
-        let took = ground.blocking(move |stop| limit::send_again(&file, &dir, shape, span, stop)).await?;
-        limits.push(Tally::of(took, span)?);
+        if let Some(program) = etcd {
+            stage.run(turn, runs, "etcd");
+            measure_etcd(args, program, ground, &mut results.puts).await?;
+        }
     }
-    let of = |tallies: &[Tally], value: fn(&Tally) -> f64| Spread::of(tallies.iter().map(value));
-    let rates = (of(&saves, |t| t.per_second), of(&limits, |t| t.per_second));
-    let facts = vec![
-        ("size_bytes", args.size.into()),
-        ("copies", args.replicas.into()),
-        ("clients", args.clients.into()),
-        ("seconds", args.span.seconds.into()),
-    ];
-    Ok(Sheet::new("small", machine, facts)
-        .runs(args.runs.runs)
-        .spread("saves_per_second", rates.0)
-        .spread("p50_ms", of(&saves, |t| t.p50_ms))
-        .spread("p99_ms", of(&saves, |t| t.p99_ms))
-        .spread("limit_per_second", rates.1)
-        .spread("limit_p50_ms", of(&limits, |t| t.p50_ms))
-        .ratio("limit_ratio", rates.1, rates.0))
+    Ok(results.sheet(args, machine))
+}
+
+/// Measures a new etcd cluster with many clients and with one, and adds the results to `puts`.
+async fn measure_etcd(args: &SmallArgs, program: &Path, ground: &Ground, puts: &mut Tallies) -> Result<(), Report> {
+    let etcd = Etcd::start(program, ground).await?;
+    let value_bytes = usize::try_from(args.size).unwrap_or(usize::MAX);
+    let puts_max = ETCD_BYTES_MAX / (args.size + ETCD_OVERHEAD_BYTES);
+    for (count, tallies) in [(args.clients, &mut puts.many), (1, &mut puts.one)] {
+        let mut clients = Vec::new();
+        for nth in 0..count {
+            clients.push(Put::new(etcd.endpoint(nth as usize), nth, value_bytes).await?);
+        }
+        ground.settle().await?;
+        tallies.push(repeat_at_most(&mut clients, args.span.duration(), puts_max).await?);
+    }
+    Ok(())
+}
+
+/// The results of all runs.
+#[derive(Default)]
+struct Results {
+    saves: Tallies,
+    /// CPU time of the nodes with many clients. `None` if the nodes' processes are unknown.
+    cpu_ms_per_save: Vec<Option<f64>>,
+    limits: Vec<Tally>,
+    puts: Tallies,
+}
+
+impl Results {
+    fn sheet(self, args: &SmallArgs, machine: Machine) -> Sheet {
+        let Self { saves, cpu_ms_per_save, limits, puts } = self;
+        let rate = |tallies: &[Tally]| Spread::of(tallies.iter().map(|tally| tally.per_second));
+        let p50 = |tallies: &[Tally]| Spread::of(tallies.iter().map(|tally| tally.p50_ms));
+        let p99 = |tallies: &[Tally]| Spread::of(tallies.iter().map(|tally| tally.p99_ms));
+        let facts = vec![
+            ("size_bytes", args.size.into()),
+            ("copies", args.replicas.into()),
+            ("clients", args.clients.into()),
+            ("seconds", args.span.seconds.into()),
+        ];
+        Sheet::new("small", machine, facts)
+            .runs(args.runs.runs)
+            .spread("saves_per_second", rate(&saves.many))
+            .spread("p50_ms", p50(&saves.many))
+            .spread("p99_ms", p99(&saves.many))
+            .spread("node_cpu_ms_per_save", Spread::of_all(cpu_ms_per_save))
+            .spread("one_client_saves_per_second", rate(&saves.one))
+            .spread("one_client_p50_ms", p50(&saves.one))
+            .spread("one_client_p99_ms", p99(&saves.one))
+            .spread("limit_per_second", rate(&limits))
+            .spread("limit_p50_ms", p50(&limits))
+            .ratio("limit_ratio", rate(&limits), rate(&saves.many))
+            .spread("etcd_puts_per_second", rate(&puts.many))
+            .spread("etcd_p50_ms", p50(&puts.many))
+            .spread("etcd_one_client_puts_per_second", rate(&puts.one))
+            .spread("etcd_one_client_p50_ms", p50(&puts.one))
+            .ratio("etcd_ratio", rate(&saves.many), rate(&puts.many))
+            .ratio("etcd_one_client_p50_ratio", p50(&saves.one), p50(&puts.one))
+    }
 }

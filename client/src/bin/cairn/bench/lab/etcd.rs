@@ -1,7 +1,8 @@
-//! The peer for metadata benchmarks: a three-member etcd cluster, and clients that put keys over gRPC.
+//! The peer for metadata and small saves: a three-member etcd cluster, and clients that put keys over gRPC.
 
 mod put;
 
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -12,9 +13,12 @@ use tokio::time::sleep;
 
 pub(in crate::bench) use self::put::Put;
 use crate::bench::program::{Running, free_ports, tied};
-use crate::bench::scratch::Ground;
+use crate::bench::scratch::{Ground, failed};
 use crate::daemon::on_path;
 use crate::report::Report;
+
+/// Largest value of a put, in bytes: etcd's default request limit of 1.5 MiB, minus room for the key and the header.
+pub(in crate::bench) const VALUE_BYTES_MAX: u64 = (1536 - 1) << 10;
 
 const MEMBERS: usize = 3;
 /// Time-out for the members to elect a leader.
@@ -40,12 +44,14 @@ pub(in crate::bench) struct Etcd {
 }
 
 impl Etcd {
-    /// Starts the members with their data in the scratch directory, and waits for a leader.
+    /// Starts the members with their data in the scratch directory, and waits for a leader. Deletes the data of an
+    /// earlier cluster, which must have been stopped.
     pub(in crate::bench) async fn start(program: &Path, ground: &Ground) -> Result<Self, Report> {
         let addresses = free_ports::<{ 2 * MEMBERS }>()?.map(|port| format!("127.0.0.1:{port}"));
         let (clients, peers) = addresses.split_at(MEMBERS);
         let all: Vec<String> = peers.iter().enumerate().map(|(nth, peer)| format!("m{nth}=http://{peer}")).collect();
         let dir = ground.folder("etcd")?;
+        fs::remove_dir_all(&dir).map_err(failed("remove", &dir))?;
         let mut members = Vec::new();
         for (nth, (client, peer)) in clients.iter().zip(peers).enumerate() {
             let (name, client, peer) = (format!("m{nth}"), format!("http://{client}"), format!("http://{peer}"));
@@ -65,7 +71,8 @@ impl Etcd {
                 return Ok(Self { _members: members, endpoints: [from, before].concat() });
             }
             if members.iter_mut().any(Running::has_ended) || Instant::now() >= deadline {
-                return Err(Report::internal("etcd did not elect a leader"));
+                let hint = "pass --without-peers to measure without etcd";
+                return Err(Report { hint: Some(hint.into()), ..Report::internal("etcd did not elect a leader") });
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -9,8 +9,6 @@ use uuid::Uuid;
 use crate::bench::clients::Repeat;
 use crate::report::Report;
 
-/// Size of the value, in bytes.
-const VALUE_BYTES: usize = 1 << 10;
 /// Path of the gRPC method.
 const CALL: &str = "/etcdserverpb.KV/Put";
 
@@ -23,13 +21,14 @@ pub(in crate::bench) struct Put {
 
 impl Put {
     /// Connects to `endpoint`. `nth` gives the client its own key.
-    pub(in crate::bench) async fn new(endpoint: &str, nth: u32) -> Result<Self, Report> {
+    pub(in crate::bench) async fn new(endpoint: &str, nth: u32, value_bytes: usize) -> Result<Self, Report> {
         let stream = TcpStream::connect(endpoint).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let (connection, driver) = h2::client::handshake(stream).await.map_err(failed)?;
         // The task ends when the connection closes.
         tokio::spawn(driver);
-        Ok(Self { connection, uri: format!("http://{endpoint}{CALL}"), body: message(&format!("bench/{nth}")) })
+        let body = message(&format!("bench/{nth}"), value_bytes);
+        Ok(Self { connection, uri: format!("http://{endpoint}{CALL}"), body })
     }
 }
 
@@ -65,8 +64,8 @@ fn failed(error: impl std::fmt::Display) -> Report {
 }
 
 /// Encodes a `PutRequest` for `key` with a random value, in gRPC framing.
-fn message(key: &str) -> Bytes {
-    let mut value = vec![0; VALUE_BYTES];
+fn message(key: &str, value_bytes: usize) -> Bytes {
+    let mut value = vec![0; value_bytes];
     blake3::Hasher::new().update(Uuid::now_v7().as_bytes()).finalize_xof().fill(&mut value);
     let mut fields = Vec::new();
     for (number, bytes) in [(1, key.as_bytes()), (2, value.as_slice())] {
