@@ -3,10 +3,10 @@
 //! The module is closed: the rest of the program uses only [`BenchCommand`] and [`run`].
 //!
 //! - `args`: command-line arguments; `size`: parses sizes;
-//! - `site`: the cluster under test, either a running one or a `cairnd dev` child; `scratch`: the scratch directory;
-//! - `transfer`: `bench save` and `bench load`; `small`, `meta`, `memory`, `many`, `repair`, `lead`,
+//! - `site`: the cluster under test, either a running one or a temporary one; `scratch`: the scratch directory;
+//! - `transfer`: `bench save`, `shaped` and `load`; `small`, `meta`, `memory`, `many`, `repair`, `lead`,
 //!   `handshake`: one benchmark each;
-//! - `lab`: the peers (rsync, etcd) and the rate-limited link of `bench shaped`;
+//! - `lab`: the peers (rsync, etcd) and the rate-limited links;
 //! - `plain`: the unencrypted connections of `--open`;
 //! - `clients`: concurrent clients that repeat an operation and record its latency;
 //! - `limit`: the machine's limit for the same work;
@@ -41,7 +41,7 @@ mod status_line;
 mod transfer;
 
 pub(crate) use self::args::BenchCommand;
-use self::lab::{Peers, shaped};
+use self::lab::{Peers, network};
 use self::results::Sheet;
 use self::scratch::Ground;
 use self::site::{Shape, Site};
@@ -55,20 +55,20 @@ use crate::report::Report;
 pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Output) -> Result<u8, Report> {
     let interrupted = interrupted();
     tokio::pin!(interrupted);
-    let is_shaped = matches!(command, BenchCommand::Shaped(_));
-    if is_shaped && globals.flagged_endpoints().is_some() {
+    let link_rate = command.link_rate();
+    if link_rate.is_some() && globals.flagged_endpoints().is_some() {
         return Err(site::not_own("links can be rate-limited only"));
     }
-    // `shaped` runs in its own network namespace, so it cannot reach the nodes in `CAIRN_ENDPOINTS`.
-    let named = named_endpoints(globals).filter(|_| !is_shaped);
+    // From its own network namespace, the benchmark cannot reach the nodes in `CAIRN_ENDPOINTS`.
+    let named = named_endpoints(globals).filter(|_| link_rate.is_none());
     let common = command.common();
     if common.open && named.is_some() {
         return Err(site::not_own("--open can be used only"));
     }
     // Report missing programs before starting anything.
     let peers = Peers::find(&command, output)?;
-    if let BenchCommand::Shaped(args) = &command {
-        shaped::enter(args)?;
+    if let Some(rate) = link_rate {
+        network::enter(rate)?;
     }
     let stage = Stage::new();
     let prepared = async {
@@ -82,7 +82,11 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
             None => {
                 let ground = Ground::make(common.dir.as_deref().unwrap_or(&std::env::temp_dir()))?;
                 let shape = shape(&command);
-                let site = Site::start(&ground.folder("cluster")?, &shape, common.open, globals.timeout()).await?;
+                let dir = ground.folder("cluster")?;
+                let site = match link_rate {
+                    Some(rate) => Site::start_shaped(&dir, shape.nodes, rate, common.open, globals.timeout()).await?,
+                    None => Site::start(&dir, &shape, common.open, globals.timeout()).await?,
+                };
                 Ok((site, ground))
             }
         }
@@ -150,7 +154,7 @@ async fn measure(
     match command {
         BenchCommand::Save(args) => transfer::save(args, site, ground, rsync, stage).await,
         BenchCommand::Load(args) => transfer::load(args, site, ground, rsync, stage).await,
-        BenchCommand::Shaped(args) => shaped::run(args, site, ground, rsync, stage).await,
+        BenchCommand::Shaped(args) => transfer::shaped(args, site, ground, rsync, stage).await,
         BenchCommand::Small(args) => small::run(args, site, ground, peers.etcd.as_deref(), stage).await,
         BenchCommand::Meta(args) => meta::run(args, site, ground, peers.etcd.as_deref(), stage).await,
         BenchCommand::Memory(args) => memory::run(args, site, ground, stage).await,

@@ -32,11 +32,11 @@ pub(crate) enum BenchCommand {
     /// The file is loaded into the storage of a node that has no copy, without --out. In all three cases it is read
     /// from disk, not from the page cache.
     Load(TransferArgs),
-    /// Run `save` over a rate-limited link, such as a 1 Gbit/s network.
+    /// Run `save` over rate-limited links, such as a 1 Gbit/s network.
     ///
-    /// The nodes, the limit and rsync run in a temporary network namespace whose single link carries at most --rate
-    /// bytes per second, in both directions combined. Requires unshare, ip and tc, and either root or a kernel that
-    /// allows user namespaces.
+    /// Each node runs in a temporary network namespace whose link carries at most --rate bytes per second in each
+    /// direction. The limit and rsync send all copies over one link of that rate. The time to send the file once is
+    /// measured as well. Requires unshare, nsenter, ip and tc, and either root or a kernel that allows user namespaces.
     #[command(mut_arg("size", |size| size.default_value("256MiB")))]
     Shaped(ShapedArgs),
     /// Save small files from one client and from many, compared with the machine's limit and a 3-member etcd.
@@ -89,6 +89,14 @@ impl BenchCommand {
             Self::Repair(args) => &args.common,
             Self::Lead(args) => &args.common,
             Self::Handshake(args) => &args.common,
+        }
+    }
+
+    /// Returns the rate of the nodes' links in bytes per second, or `None` if they are not limited.
+    pub(super) fn link_rate(&self) -> Option<u64> {
+        match self {
+            Self::Shaped(args) => Some(args.rate),
+            _ => None,
         }
     }
 }

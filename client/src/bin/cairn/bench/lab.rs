@@ -1,14 +1,15 @@
 //! The laboratory: the parts of a benchmark that need programs other than `cairn` and `cairnd`.
 //!
 //! - `rsync`, `etcd`: the peers, that is, the programs to compare with;
-//! - `shaped`: a rate-limited link, set up with `unshare`, `ip` and `tc`.
+//! - `network`: rate-limited links, set up with `unshare`, `nsenter`, `ip` and `tc`; `nodes`: a cluster on them.
 //!
-//! It is part of `cairn` because `bench shaped` needs the link, and `bench save`, `load`, `small` and `meta` run their
+//! It is part of `cairn` because `bench shaped` needs the links, and `bench save`, `load`, `small` and `meta` run their
 //! peers by default. These command lines must work where no third Cairn executable is installed.
 
 pub(super) mod etcd;
+pub(super) mod network;
+pub(super) mod nodes;
 pub(super) mod rsync;
-pub(super) mod shaped;
 
 use std::path::Path;
 

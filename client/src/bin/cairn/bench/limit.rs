@@ -24,14 +24,28 @@ const ENTRY_BYTES: usize = 1 << 10;
 
 /// Sends `file` to all paths in `to` concurrently, and returns when all copies are durable.
 pub(super) fn send(file: &Path, to: &[PathBuf], stop: &Stop) -> io::Result<()> {
+    send_over(connect_on_loopback, file, to, stop)
+}
+
+fn connect_on_loopback() -> io::Result<(TcpStream, TcpStream)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let outgoing = TcpStream::connect(listener.local_addr()?)?;
+    Ok((outgoing, listener.accept()?.0))
+}
+
+/// Works like [`send`]. `connect` returns the sending and the receiving end of a new connection.
+pub(super) fn send_over(
+    connect: impl Fn() -> io::Result<(TcpStream, TcpStream)>,
+    file: &Path,
+    to: &[PathBuf],
+    stop: &Stop,
+) -> io::Result<()> {
     let size = fs::metadata(file)?.len();
     thread::scope(|scope| {
         let mut lanes = Vec::new();
         for path in to {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-            let outgoing = TcpStream::connect(listener.local_addr()?)?;
+            let (outgoing, incoming) = connect()?;
             outgoing.set_nodelay(true)?;
-            let (incoming, _) = listener.accept()?;
             lanes.push(scope.spawn(move || receive(incoming, path, size)));
             lanes.push(scope.spawn(move || push(&File::open(file)?, &outgoing, size, stop)));
         }

@@ -77,6 +77,13 @@ impl Running {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
+    /// Sends SIGTERM, and does not wait for the process to exit.
+    pub(super) fn terminate(&mut self) {
+        if !self.has_ended() {
+            self.signal(Signal::TERM);
+        }
+    }
+
     fn signal(&self, signal: Signal) {
         // The child has not been reaped yet, so its id cannot have been reused.
         if let Some(group) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
@@ -87,10 +94,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if self.has_ended() {
-            return;
-        }
-        self.signal(Signal::TERM);
+        self.terminate();
         let deadline = Instant::now() + END_TIMEOUT;
         while Instant::now() < deadline {
             if self.has_ended() {

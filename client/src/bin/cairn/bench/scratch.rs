@@ -1,8 +1,8 @@
 //! The scratch directory of a benchmark.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +11,7 @@ use std::time::Duration;
 use cairn_client::backoff::Backoff;
 use cairn_client::fault::{Fault, FileFault};
 use rustix::fs::{Advice, fadvise};
+use rustix::rand::{GetRandomFlags, getrandom};
 use uuid::Uuid;
 
 use crate::report::Report;
@@ -138,6 +139,19 @@ impl Stop {
     pub(super) fn check(&self) -> io::Result<()> {
         if self.0.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     }
+}
+
+/// Generates a secret of 64 hexadecimal digits.
+pub(super) fn random_secret() -> Result<String, Report> {
+    let mut drawn = [0; 32];
+    let failed = |error| Report::internal(format!("cannot generate a secret: {error}"));
+    getrandom(&mut drawn, GetRandomFlags::empty()).map_err(failed)?;
+    Ok(blake3::hash(&drawn).to_hex().to_string())
+}
+
+/// Creates a file that only this user can read.
+pub(super) fn write_private(file: &Path, text: &str) -> io::Result<()> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?.write_all(text.as_bytes())
 }
 
 /// Returns a function that converts an IO error on `path` into a report.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client::api::NodeInfo;
 use cairn_client::dial::{Client, Connect, KeyConnect, SocketConnect};
+use cairn_client::key::local::OPERATOR_FILE;
 use cairn_client::request;
 use cairn_client::spool::Spool;
 use cairn_store::name::Name;
@@ -20,6 +21,8 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
+use super::lab::network::Network;
+use super::lab::nodes::Nodes;
 use super::plain::PlainConnect;
 use super::program::Running;
 use super::scratch::{Ground, failed};
@@ -29,7 +32,7 @@ use crate::report::Report;
 /// Hint for when `cairnd` cannot be found.
 const NO_DAEMON: &str = "install it next to cairn or on PATH, or pass a running cluster with --endpoint";
 /// Time-out for the cluster to become ready. `cairnd dev` has a shorter one of its own.
-const READY_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Number of concurrent removals.
 const CONCURRENT_REMOVALS: usize = 16;
 /// Longest wait before the next run for the copies of a removed segment to be deleted.
@@ -78,7 +81,7 @@ pub(super) struct Site {
     connect: Arc<dyn Connect>,
     timeout: Duration,
     spool: PathBuf,
-    /// The local nodes, if `cairnd dev` started them.
+    /// The local nodes, if `cairnd dev` or the benchmark started them.
     nodes: Vec<NodeProcess>,
     /// Prefix of every name that the benchmark creates.
     prefix: String,
@@ -102,8 +105,15 @@ impl Default for Shape {
 
 /// A temporary cluster, which is stopped on drop.
 struct Own {
-    _dev: Running,
+    processes: Processes,
     ready: Duration,
+}
+
+enum Processes {
+    /// `cairnd dev`, whose nodes share the loopback interface.
+    Dev { _dev: Running },
+    /// Nodes with a rate-limited link each.
+    Shaped { _nodes: Nodes, network: Arc<Network> },
 }
 
 impl Site {
@@ -154,11 +164,42 @@ impl Site {
             let why = fs::read_to_string(&log).unwrap_or_default();
             return Err(Report::internal(format!("`cairnd dev` did not become ready: {}", why.trim())));
         }
-        let own = Own { _dev: dev, ready: begun.elapsed() };
+        let own = Own { processes: Processes::Dev { _dev: dev }, ready: begun.elapsed() };
         let endpoints = record_in(dir)?.into_iter().map(|node| node.endpoint).collect();
         // The key in `CAIRN_KEY` would belong to another cluster.
         let connect: Arc<dyn Connect> = if is_open { Arc::new(PlainConnect) } else { Arc::new(KeyConnect::Local) };
         Ok(Self { own: Some(own), ..Self::reach(connect, endpoints, timeout).await? })
+    }
+
+    /// Starts a temporary cluster of `count` nodes, each behind its own link of `rate` bytes per second.
+    pub(super) async fn start_shaped(
+        dir: &Path,
+        count: u16,
+        rate: u64,
+        is_open: bool,
+        timeout: Duration,
+    ) -> Result<Self, Report> {
+        let (begun, program) = (Instant::now(), find_cairnd("install it next to cairn or on PATH")?);
+        let network = Arc::new(Network::create(count, rate)?);
+        let mut started = Nodes::start(&program, &network, dir, is_open).await?;
+        let nodes = started.records.clone();
+        let endpoints: Vec<String> = nodes.iter().map(|node| node.endpoint.clone()).collect();
+        // A client finds local keys only in its own network namespace.
+        let connect: Arc<dyn Connect> = match nodes.first() {
+            Some(node) if !is_open => Arc::new(KeyConnect::File(node.dir.join(OPERATOR_FILE))),
+            _ => Arc::new(PlainConnect),
+        };
+        started.wait_until_ready(&Client::with_connect(connect.clone(), endpoints.clone(), timeout)).await?;
+        let own = Own { processes: Processes::Shaped { _nodes: started, network }, ready: begun.elapsed() };
+        Ok(Self { own: Some(own), nodes, ..Self::reach(connect, endpoints, timeout).await? })
+    }
+
+    /// Returns the network of the nodes, if their links are rate-limited.
+    pub(super) fn network(&self) -> Option<Arc<Network>> {
+        match &self.own.as_ref()?.processes {
+            Processes::Dev { .. } => None,
+            Processes::Shaped { network, .. } => Some(Arc::clone(network)),
+        }
     }
 
     /// Returns how long the temporary cluster took to become ready.

@@ -1,16 +1,16 @@
-//! `cairn bench save` and `cairn bench load`: Cairn, the machine's limit and rsync each transfer one large file in
-//! turn.
+//! `cairn bench save`, `shaped` and `load`: Cairn, the machine's limit and rsync each transfer one large file in turn.
 
 use std::fs;
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use cairn_client::api::Saved;
 use cairn_client::load::LoadOptions;
 use cairn_client::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 
-use super::args::{SaveArgs, TransferArgs};
+use super::args::{SaveArgs, ShapedArgs, TransferArgs};
 use super::lab::rsync::Rsync;
 use super::machine::Machine;
 use super::results::Sheet;
@@ -48,7 +48,7 @@ impl Lap {
     }
 }
 
-/// State shared by both benchmarks: the file, the programs that transfer it, and the results.
+/// State shared by these benchmarks: the file, the programs that transfer it, and the results.
 struct Course<'a> {
     site: &'a Site,
     ground: &'a Ground,
@@ -71,16 +71,36 @@ pub(super) async fn save(
 ) -> Result<Sheet, Report> {
     let mut course = Course::new(args, site, ground, rsync, stage, *replicas).await?;
     for turn in 0..args.runs.runs {
-        stage.run(turn, args.runs.runs, "cairn");
-        let (name, left) = (site.name(&format!("save/{turn}"))?, site.copies().len());
-        let copy = ground.copy(&course.file, "to-save").await?;
-        ground.settle().await?;
-        let saved = Lap::of(site.pids().as_deref(), put(site, &name, copy, *replicas), ready(())).await?;
-        course.cairn.push(saved);
-        site.remove(&name, left).await?;
+        course.save(turn, args.runs.runs, *replicas).await?;
         course.others(turn, args.runs.runs, *replicas, false).await?;
     }
     course.sheet("save", args, *replicas)
+}
+
+/// Measures a save over rate-limited links, and also the time to send the file once from one node's host to another's.
+pub(super) async fn shaped(
+    ShapedArgs { rate, save: SaveArgs { replicas, transfer: args } }: &ShapedArgs,
+    site: &Site,
+    ground: &Ground,
+    rsync: Option<&Path>,
+    stage: &Stage,
+) -> Result<Sheet, Report> {
+    let mut course = Course::new(args, site, ground, rsync, stage, *replicas).await?;
+    let mut once_ms = Vec::new();
+    let mut bytes_sent = 0;
+    for turn in 0..args.runs.runs {
+        bytes_sent = bytes_sent.max(course.save(turn, args.runs.runs, *replicas).await?);
+        once_ms.push(millis(course.send_once(turn, args.runs.runs).await?));
+        course.others(turn, args.runs.runs, *replicas, false).await?;
+    }
+    let save_ms = Spread::of(course.cairn.iter().map(|lap| millis(lap.took)));
+    let once_ms = Spread::of(once_ms);
+    Ok(course
+        .sheet("save", args, *replicas)?
+        .within("shaped", ("rate_bytes_per_second", (*rate).into()))
+        .spread("once_ms", once_ms)
+        .ratio("once_ratio", save_ms, once_ms)
+        .one("bytes_sent", bytes_sent))
 }
 
 /// Measures a load on a node that has no copy.
@@ -110,10 +130,10 @@ pub(super) async fn load(
     course.sheet("load", args, 1)
 }
 
-async fn put(site: &Site, name: &Name, file: PathBuf, replicas: u8) -> Result<(), Report> {
+/// Saves `file` with `--move`.
+pub(super) async fn put(site: &Site, name: &Name, file: PathBuf, replicas: u8) -> Result<Saved, Report> {
     let source = Source::File { path: file, take: true };
-    site.client.save(SaveOptions { replicas, ..SaveOptions::new(name.clone(), source) }).await?;
-    Ok(())
+    Ok(site.client.save(SaveOptions { replicas, ..SaveOptions::new(name.clone(), source) }).await?)
 }
 
 impl<'a> Course<'a> {
@@ -136,6 +156,37 @@ impl<'a> Course<'a> {
         site.client.hello().await?;
         let (cairn, limit, peer) = Default::default();
         Ok(Self { site, ground, stage, machine, file, rsync, cairn, limit, peer })
+    }
+
+    /// Measures one save, and removes its segment. Returns the number of bytes that the owner sent.
+    async fn save(&mut self, turn: u32, runs: u32, replicas: u8) -> Result<u64, Report> {
+        let site = self.site;
+        self.stage.run(turn, runs, "cairn");
+        let (name, left) = (site.name(&format!("save/{turn}"))?, site.copies().len());
+        let copy = self.ground.copy(&self.file, "to-save").await?;
+        self.ground.settle().await?;
+        let mut bytes_sent = 0;
+        let saved = async {
+            bytes_sent = put(site, &name, copy, replicas).await?.bytes_sent;
+            Ok(())
+        };
+        self.cairn.push(Lap::of(site.pids().as_deref(), saved, ready(())).await?);
+        site.remove(&name, left).await?;
+        Ok(bytes_sent)
+    }
+
+    /// Returns the time to make one durable copy of the file over the nodes' links.
+    async fn send_once(&self, turn: u32, runs: u32) -> Result<Duration, Report> {
+        self.stage.run(turn, runs, "sending the file once");
+        let network = self.site.network().ok_or_else(|| Report::internal("the nodes' links are not rate-limited"))?;
+        self.ground.settle().await?;
+        let copy = self.ground.dir().join("once");
+        let (file, to) = (self.file.clone(), [copy.clone()]);
+        let begun = Instant::now();
+        self.ground.blocking(move |stop| limit::send_over(|| network.connect(), &file, &to, stop)).await?;
+        let took = begun.elapsed();
+        fs::remove_file(&copy).map_err(failed("remove", &copy))?;
+        Ok(took)
     }
 
     /// Measures the machine's limit and rsync once each.

@@ -1,21 +1,18 @@
 //! The peer for large files: concurrent runs of `rsync --fsync` to a private daemon.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command as Program;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use rustix::rand::{GetRandomFlags, getrandom};
 use tokio::process::Command;
 use tokio::time::sleep;
 
 use crate::bench::cpu;
 use crate::bench::program::{Running, free_ports, tied};
-use crate::bench::scratch::{Ground, failed};
+use crate::bench::scratch::{Ground, failed, random_secret, write_private};
 use crate::daemon::on_path;
 use crate::report::Report;
 
@@ -33,18 +30,6 @@ pub(in crate::bench) fn find() -> Result<Box<Path>, Report> {
     let help = Program::new(found.as_os_str()).arg("--help").output().ok();
     let able = help.is_some_and(|help| String::from_utf8_lossy(&help.stdout).contains("--fsync"));
     if able { Ok(found) } else { Err(absent("this rsync does not support --fsync: 3.2.4 or newer is required")) }
-}
-
-/// Generates a random password.
-fn password() -> Result<String, Report> {
-    let mut drawn = [0; 32];
-    let failed = |error| Report::internal(format!("cannot generate a password: {error}"));
-    getrandom(&mut drawn, GetRandomFlags::empty()).map_err(failed)?;
-    Ok(blake3::hash(&drawn).to_hex().to_string())
-}
-
-fn write_private(file: &Path, text: &str) -> io::Result<()> {
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?.write_all(text.as_bytes())
 }
 
 fn absent(message: &str) -> Report {
@@ -70,7 +55,7 @@ impl Rsync {
         // If started as root, rsync would drop its privileges and lose write access to the directory.
         let user = if rustix::process::geteuid().is_root() { "uid = 0\ngid = 0\n" } else { "" };
         // Require a password, because every local user can reach the port.
-        let (password, secrets) = (password()?, ground.dir().join("rsyncd.secrets"));
+        let (password, secrets) = (random_secret()?, ground.dir().join("rsyncd.secrets"));
         write_private(&secrets, &format!("{USER}:{password}\n")).map_err(failed("write", &secrets))?;
         let access = format!("auth users = {USER}\nsecrets file = {}\n", secrets.display());
         let mut text = format!("{user}{access}use chroot = no\nreverse lookup = no\nsocket options = TCP_NODELAY\n");
