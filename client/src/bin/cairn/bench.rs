@@ -4,8 +4,8 @@
 //!
 //! - `args`: command-line arguments; `size`: parses sizes;
 //! - `site`: the cluster under test, either a running one or a temporary one; `scratch`: the scratch directory;
-//! - `transfer`: `bench save`, `shaped` and `load`; `small`, `meta`, `memory`, `many`, `repair`, `lead`,
-//!   `handshake`: one benchmark each;
+//! - `transfer`: `bench save`, `shaped` and `load`; `delta`, `small`, `meta`, `memory`, `many`, `repair`,
+//!   `lead`, `handshake`: one benchmark each;
 //! - `lab`: the peers (rsync, etcd) and the rate-limited links;
 //! - `plain`: the unencrypted connections of `--open`;
 //! - `clients`: concurrent clients that repeat an operation and record its latency;
@@ -20,6 +20,7 @@
 mod args;
 mod clients;
 mod cpu;
+mod delta;
 mod handshake;
 mod lab;
 mod lead;
@@ -129,6 +130,7 @@ fn shape(command: &BenchCommand) -> Shape {
     match command {
         BenchCommand::Save(args) => holding(args.replicas),
         BenchCommand::Shaped(args) => holding(args.save.replicas),
+        BenchCommand::Delta(args) => holding(args.save.replicas),
         BenchCommand::Small(args) => holding(args.replicas),
         BenchCommand::Many(args) => many::shape(args),
         BenchCommand::Repair(args) => repair::shape(args),
@@ -155,6 +157,7 @@ async fn measure(
         BenchCommand::Save(args) => transfer::save(args, site, ground, rsync, stage).await,
         BenchCommand::Load(args) => transfer::load(args, site, ground, rsync, stage).await,
         BenchCommand::Shaped(args) => transfer::shaped(args, site, ground, rsync, stage).await,
+        BenchCommand::Delta(args) => delta::run(args, site, ground, rsync, stage).await,
         BenchCommand::Small(args) => small::run(args, site, ground, peers.etcd.as_deref(), stage).await,
         BenchCommand::Meta(args) => meta::run(args, site, ground, peers.etcd.as_deref(), stage).await,
         BenchCommand::Memory(args) => memory::run(args, site, ground, stage).await,

@@ -19,6 +19,8 @@ const REPLICAS_MAX: i64 = 8;
 const SEGMENTS_MAX: u64 = 10_000_000;
 /// Largest value of `--segments` for `repair`, where each segment has real data.
 const LOST_MAX: u64 = 100_000;
+/// Default link rate in bytes per second: 1 Gbit/s.
+const RATE_DEFAULT: &str = "125000000";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
@@ -39,6 +41,11 @@ pub(crate) enum BenchCommand {
     /// measured as well. Requires unshare, nsenter, ip and tc, and either root or a kernel that allows user namespaces.
     #[command(mut_arg("size", |size| size.default_value("256MiB")))]
     Shaped(ShapedArgs),
+    /// Save a large file again after some of its blocks have changed, compared with a full save and rsync --fsync.
+    ///
+    /// Also loads a further changed version on a node that holds the previous one. The nodes have the rate-limited
+    /// links of `shaped`, with the same requirements, unless --unshaped is given.
+    Delta(DeltaArgs),
     /// Save small files from one client and from many, compared with the machine's limit and a 3-member etcd.
     ///
     /// An etcd operation is one put of --size bytes over gRPC. etcd is skipped if it is not on PATH, or if --size
@@ -82,6 +89,7 @@ impl BenchCommand {
             Self::Save(args) => &args.transfer.common,
             Self::Load(args) => &args.common,
             Self::Shaped(args) => &args.save.transfer.common,
+            Self::Delta(args) => &args.save.transfer.common,
             Self::Small(args) => &args.common,
             Self::Meta(args) => &args.common,
             Self::Memory(args) => &args.common,
@@ -96,6 +104,7 @@ impl BenchCommand {
     pub(super) fn link_rate(&self) -> Option<u64> {
         match self {
             Self::Shaped(args) => Some(args.rate),
+            Self::Delta(args) => args.link_rate(),
             _ => None,
         }
     }
@@ -151,10 +160,32 @@ pub(crate) struct SaveArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShapedArgs {
     /// Link rate in bytes per second, optionally with KiB, MiB or GiB; at least 1MiB. The default is 1 Gbit/s.
-    #[arg(long, value_name = "SIZE", default_value = "125000000", value_parser = rate_of)]
+    #[arg(long, value_name = "SIZE", default_value = RATE_DEFAULT, value_parser = rate_of)]
     pub(super) rate: u64,
     #[command(flatten)]
     pub(super) save: SaveArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeltaArgs {
+    /// Percentage of the file's 1 MiB blocks that change, rounded up to whole blocks and spread evenly.
+    #[arg(long, allow_negative_numbers = true, value_name = "PERCENT", default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=100))]
+    pub(super) changed: u8,
+    /// Link rate in bytes per second, optionally with KiB, MiB or GiB; at least 1MiB. The default is 1 Gbit/s.
+    #[arg(long, value_name = "SIZE", default_value = RATE_DEFAULT, value_parser = rate_of)]
+    rate: u64,
+    /// Run without network namespaces and without a rate limit.
+    #[arg(long, conflicts_with = "rate")]
+    unshaped: bool,
+    #[command(flatten)]
+    pub(super) save: SaveArgs,
+}
+
+impl DeltaArgs {
+    /// Returns `--rate`, or `None` with `--unshaped`.
+    pub(super) fn link_rate(&self) -> Option<u64> {
+        (!self.unshaped).then_some(self.rate)
+    }
 }
 
 #[derive(Debug, clap::Args)]

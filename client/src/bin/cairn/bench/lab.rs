@@ -31,7 +31,7 @@ impl Peers {
             return Ok(Self::default());
         }
         Ok(match command {
-            BenchCommand::Save(_) | BenchCommand::Load(_) | BenchCommand::Shaped(_) => {
+            BenchCommand::Save(_) | BenchCommand::Load(_) | BenchCommand::Shaped(_) | BenchCommand::Delta(_) => {
                 Self { rsync: Some(rsync::find()?), etcd: None }
             }
             BenchCommand::Meta(_) => Self { rsync: None, etcd: Some(etcd::find()?) },

@@ -83,6 +83,15 @@ impl Rsync {
         self.daemon.pid()
     }
 
+    /// Copies `file` into all modules without rsync. The next push updates these copies with the delta algorithm.
+    pub(in crate::bench) async fn seed(&self, ground: &Ground, file: &Path) -> Result<(), Report> {
+        for module in &self.modules {
+            let (from, to) = (file.to_owned(), module.join(file.file_name().unwrap_or_default()));
+            ground.blocking(move |_| fs::copy(from, to)).await?;
+        }
+        Ok(())
+    }
+
     /// Pushes `file` to all modules concurrently, and returns when every copy is on disk.
     pub(in crate::bench) async fn push(&self, file: &Path) -> Result<(), Report> {
         try_join_all((0..self.modules.len()).map(|nth| self.push_to(nth, file))).await.map(drop)
@@ -99,7 +108,8 @@ impl Rsync {
 
     async fn push_to(&self, nth: usize, file: &Path) -> Result<(), Report> {
         let mut rsync = Command::new(self.program.as_os_str());
-        rsync.args(["--fsync", "--sockopts=TCP_NODELAY"]).arg(file);
+        // Without `--ignore-times`, rsync would skip a file that changed within the second in which it was seeded.
+        rsync.args(["--fsync", "--ignore-times", "--sockopts=TCP_NODELAY"]).arg(file);
         rsync.arg(format!("rsync://{USER}@127.0.0.1:{}/m{nth}/", self.port)).env("RSYNC_PASSWORD", &self.password);
         rsync.kill_on_drop(true);
         let done = rsync.output().await.map_err(|error| Report::internal(format!("cannot start rsync: {error}")))?;
