@@ -93,20 +93,34 @@ fn endpoints_in_a_key_file_do_not_select_the_cluster() {
     assert_eq!(Run::of(bench.env("CAIRN_KEY", file)).expect(0).json()["closed"], true);
 }
 
+/// Returns whether this machine can set up rate-limited links. If not, reports the test as skipped.
+fn can_limit_links() -> bool {
+    let script = "nsenter --version && ip link add bridge0 type bridge && ip link add port0 type veth peer name eth0 \
+                  && tc qdisc add dev port0 root tbf rate 1mbit burst 9kb latency 1s";
+    let done = Command::new("unshare").args(["--net", "sh", "-c", script]).output();
+    let is_possible = done.is_ok_and(|done| done.status.success());
+    if !is_possible {
+        skipped("rate-limited links need root, and unshare, nsenter, ip and tc");
+    }
+    is_possible
+}
+
+fn is_installed(program: &str) -> bool {
+    Command::new(program).arg("--version").output().is_ok_and(|done| done.status.success())
+}
+
 #[test]
-fn shaped_benchmark_limits_the_rate_of_its_own_link() {
-    let slow = ["unshare", "--net", "tc", "qdisc", "add", "dev", "lo", "root", "tbf"];
-    let slow =
-        Command::new(slow[0]).args(&slow[1..]).args(["rate", "1mbit", "burst", "9kb", "latency", "1s"]).output();
-    if !slow.is_ok_and(|done| done.status.success()) {
-        skipped("a slow link needs root, and unshare, ip and tc");
+fn shaped_benchmark_limits_the_rate_of_its_own_links() {
+    if !can_limit_links() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     let args = ["shaped", "--rate", "8MiB", "--size", "4MiB", "--runs", "1", "--without-peers", "-o", "json"];
     let report = Run::of(&mut standalone(dir.path(), &args)).expect(0).json();
     assert_eq!((&report["bench"], &report["rate_bytes_per_second"]), (&"shaped".into(), &(8 << 20).into()));
-    assert_figures(&report, &["save_ms", "limit_ms"], &["limit_ratio"]);
+    assert_figures(&report, &["save_ms", "limit_ms", "once_ms"], &["limit_ratio", "once_ratio", "peak_bytes"]);
+    assert_eq!(report["closed"], true);
+    assert!(((4 << 20)..=(8 << 20)).contains(&report["bytes_sent"].as_u64().unwrap()), "{report}");
     // Two copies take half a second each, minus the link's initial burst.
     for took in ["save_ms", "limit_ms"] {
         assert!(report[took].as_f64() > Some(900.0), "{took}: {report}");
@@ -115,6 +129,45 @@ fn shaped_benchmark_limits_the_rate_of_its_own_link() {
     let elsewhere = ["shaped", "--endpoint", "127.0.0.1:1", "-o", "json"];
     let refused = Run::of(&mut standalone(dir.path(), &elsewhere)).expect(2).error();
     assert!(refused["message"].as_str().unwrap().contains("cluster that the benchmark starts"), "{refused}");
+}
+
+#[test]
+fn delta_benchmark_reports_the_bytes_of_a_full_and_a_changed_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut modes = vec![(&["--unshaped"][..], Value::Null, true)];
+    if can_limit_links() {
+        modes.push((&["--open"][..], Value::from(125_000_000), false));
+    }
+    let has_rsync = is_installed("rsync");
+    for (flags, rate, is_closed) in modes {
+        let args = ["delta", "--size", "4MiB", "--changed", "25", "--runs", "1", "-o", "json"];
+        let mut bench = standalone(dir.path(), &args);
+        let report = Run::of(bench.args(flags).args((!has_rsync).then_some("--without-peers"))).expect(0).json();
+        assert_eq!((&report["bench"], &report["closed"]), (&"delta".into(), &is_closed.into()));
+        assert_eq!((report.get("rate_bytes_per_second"), &report["changed_blocks"]), (Some(&rate), &1.into()));
+        let every_run = ["full_ms", "delta_ms", "load_ms", "full_node_cpu_seconds", "node_cpu_seconds"];
+        assert_figures(&report, &every_run, &["time_ratio", "bytes_ratio"]);
+        assert_eq!((report["rsync_ms"].is_number(), report["rsync_ratio"].is_number()), (has_rsync, has_rsync));
+        let bytes = |key: &str| report[key].as_u64().unwrap();
+        assert!(((4 << 20)..=(8 << 20)).contains(&bytes("full_bytes_sent")), "{report}");
+        assert!(((1 << 20)..=bytes("full_bytes_sent")).contains(&bytes("bytes_sent")), "{report}");
+        assert!(((1 << 20)..=(4 << 20)).contains(&bytes("load_bytes_received")), "{report}");
+        assert_eq!(entries(dir.path()), Vec::<PathBuf>::new());
+    }
+}
+
+#[test]
+fn small_benchmark_measures_etcd_if_it_is_installed() {
+    if !is_installed("etcd") {
+        skipped("etcd is not installed");
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let args = ["small", "--size", "4KiB", "--clients", "2", "--replicas", "0", "--seconds", "1", "-o", "json"];
+    let report = Run::of(&mut standalone(dir.path(), &args)).expect(0).json();
+    let every_run = ["node_cpu_ms_per_save", "etcd_puts_per_second", "etcd_p50_ms", "etcd_one_client_p50_ms"];
+    assert_figures(&report, &every_run, &["etcd_ratio", "etcd_one_client_p50_ratio"]);
+    assert_eq!(entries(dir.path()), Vec::<PathBuf>::new());
 }
 
 /// Returns the port of the rsync daemon that a benchmark runs in this directory.
@@ -129,7 +182,7 @@ fn rsync_port(work_dir: &Path) -> Option<String> {
 
 #[test]
 fn rsync_daemon_refuses_a_wrong_password() {
-    if !Command::new("rsync").arg("--version").output().is_ok_and(|done| done.status.success()) {
+    if !is_installed("rsync") {
         skipped("rsync is not installed");
         return;
     }
@@ -158,8 +211,8 @@ fn benchmark_of_an_existing_cluster_leaves_its_contents_unchanged() {
     let before = entries(&cluster.node("n1").dir);
     for (args, every_run, once) in [
         (
-            &["small", "--size", "4KiB", "--clients", "2", "--seconds", "1", "--runs", "1"][..],
-            &["saves_per_second", "p50_ms", "p99_ms", "limit_per_second", "limit_p50_ms"][..],
+            &["small", "--size", "4KiB", "--clients", "2", "--seconds", "1", "--runs", "1", "--without-peers"][..],
+            &["saves_per_second", "p50_ms", "p99_ms", "one_client_p50_ms", "limit_per_second", "limit_p50_ms"][..],
             &["limit_ratio"][..],
         ),
         (
@@ -179,8 +232,12 @@ fn benchmark_of_an_existing_cluster_leaves_its_contents_unchanged() {
         }
     }
     let args = ["bench", "small", "--size", "1KiB", "--clients", "1", "--seconds", "1", "--runs", "1", "-o", "table"];
-    let table = Run::of(Command::new(bins::cairn()).args(args).args(["--endpoint", &cluster.node("n1").endpoint]));
-    let table = table.expect(0).text();
+    // The benchmark must also work without etcd on `PATH`.
+    let mut small = Command::new(bins::cairn());
+    small.args(args).args(["--endpoint", &cluster.node("n1").endpoint]).env("PATH", cluster.scratch().join("empty"));
+    let small = Run::of(&mut small).expect(0);
+    assert!(small.stderr.contains("note: etcd is not measured"), "{small:?}");
+    let table = small.text();
     assert!(table.starts_with("small: size_bytes 1024"), "{table}");
     for word in ["FIGURE", "MEDIAN", "saves_per_second", "limit_ratio", "load average", "worth_keeping false"] {
         assert!(table.contains(word), "{word}: {table}");
@@ -217,6 +274,8 @@ fn invalid_arguments_are_a_usage_error() {
         &["meta", "--size", "1MiB"],
         &["memory", "--runs", "2"],
         &["shaped", "--rate", "1000"],
+        &["delta", "--changed", "101"],
+        &["delta", "--unshaped", "--rate", "8MiB"],
         &["handshake", "--clients", "0"],
         &[],
     ] {
