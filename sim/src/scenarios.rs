@@ -5,6 +5,7 @@ mod agents;
 mod ahead;
 mod asleep;
 mod behind;
+mod blocks;
 mod claim;
 mod copies;
 mod corrupt;
@@ -34,6 +35,7 @@ mod zone;
 
 use std::time::Duration;
 
+use cairn_node::limits::Limits;
 use cairn_store::level::Level;
 use futures::FutureExt as _;
 
@@ -63,6 +65,7 @@ pub static ALL: &[Play] = &[
     play!(power, Spec::default()),
     play!(leader, Spec::default()),
     play!(corrupt, Spec::default()),
+    play!(blocks, Spec { executors: 5, ..chained() }),
     play!(parting, Spec::default()),
     play!(partition, Spec { executors: 4, storage: 1, ..Spec::default() }),
     play!(behind, Spec::default()),
@@ -92,6 +95,12 @@ pub static ALL: &[Play] = &[
 /// Returns a cluster with global storage, for a long scenario.
 fn tiered(who: Tiered) -> Spec {
     Spec { step: Duration::from_millis(2), ..Spec::repairing().unscrubbed().with_tier(who) }
+}
+
+/// Returns a cluster in which versions of a few blocks travel like large ones.
+fn chained() -> Spec {
+    let spec = Spec { step: Duration::from_millis(2), ..Spec::default() };
+    Spec { limits: Limits { large_bytes: 2 << 20, ..spec.limits }, ..spec }
 }
 
 /// Wraps a script so that it starts and ends with a healthy cluster.

@@ -43,6 +43,11 @@ fn keys_keep_to_their_rights_while_they_are_revoked_renewed_and_rotated() {
 }
 
 #[test]
+fn changed_blocks_leave_the_owner_once_despite_bad_bases_and_broken_chains() {
+    play("blocks");
+}
+
+#[test]
 fn loaded_copy_survives_a_clock_jump_on_all_nodes() {
     play("asleep");
 }

@@ -30,6 +30,22 @@ impl Mount {
         Some(mounted)
     }
 
+    /// Mounts a new XFS file system, which can share space between files. Its image is a sparse file beside `at`.
+    pub fn xfs(at: &Path) -> Option<Self> {
+        let image = at.with_extension("image");
+        std::fs::create_dir_all(at).expect("the mount point can be created");
+        // The smallest size that mkfs.xfs accepts is 300 MB.
+        std::fs::File::create(&image).and_then(|file| file.set_len(512 << 20)).expect("the image can be created");
+        let made = Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1"]).arg(&image).output();
+        if !made.as_ref().is_ok_and(|made| made.status.success()) {
+            skipped(format_args!("cannot run mkfs.xfs (apt-get install xfsprogs): {made:?}"));
+            return None;
+        }
+        let mounted = mount(&["-o".as_ref(), "loop".as_ref(), image.as_os_str()], at, None);
+        std::fs::remove_file(&image).expect("the image can be removed");
+        mounted
+    }
+
     /// Mounts over the file `at` so that reading it fails with EIO, like a bad sector.
     pub fn unreadable(at: &Path) -> Option<Self> {
         // Address 0 is never mapped, so reading a process's memory file at offset 0 fails with EIO.

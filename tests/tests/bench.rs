@@ -120,7 +120,7 @@ fn shaped_benchmark_limits_the_rate_of_its_own_links() {
     assert_eq!((&report["bench"], &report["rate_bytes_per_second"]), (&"shaped".into(), &(8 << 20).into()));
     assert_figures(&report, &["save_ms", "limit_ms", "once_ms"], &["limit_ratio", "once_ratio", "peak_bytes"]);
     assert_eq!(report["closed"], true);
-    assert!(((4 << 20)..=(8 << 20)).contains(&report["bytes_sent"].as_u64().unwrap()), "{report}");
+    assert_eq!(report["bytes_sent"], 8 << 20);
     // Two copies take half a second each, minus the link's initial burst.
     for took in ["save_ms", "limit_ms"] {
         assert!(report[took].as_f64() > Some(900.0), "{took}: {report}");
@@ -149,9 +149,8 @@ fn delta_benchmark_reports_the_bytes_of_a_full_and_a_changed_version() {
         assert_figures(&report, &every_run, &["time_ratio", "bytes_ratio"]);
         assert_eq!((report["rsync_ms"].is_number(), report["rsync_ratio"].is_number()), (has_rsync, has_rsync));
         let bytes = |key: &str| report[key].as_u64().unwrap();
-        assert!(((4 << 20)..=(8 << 20)).contains(&bytes("full_bytes_sent")), "{report}");
-        assert!(((1 << 20)..=bytes("full_bytes_sent")).contains(&bytes("bytes_sent")), "{report}");
-        assert!(((1 << 20)..=(4 << 20)).contains(&bytes("load_bytes_received")), "{report}");
+        // The file is too small for a chain, so the owner sends to both replicas.
+        assert_eq!(["full_bytes_sent", "bytes_sent", "load_bytes_received"].map(bytes), [8 << 20, 2 << 20, 1 << 20]);
         assert_eq!(entries(dir.path()), Vec::<PathBuf>::new());
     }
 }

@@ -55,20 +55,20 @@ fn assert_alike(original: &Path, copy: &Path) {
 }
 
 #[track_caller]
-fn save(cluster: &Cluster, node: &str, name: &str, file: &Path, more: &[&str]) -> Value {
+pub(crate) fn save(cluster: &Cluster, node: &str, name: &str, file: &Path, more: &[&str]) -> Value {
     Run::of(cluster.command(node, ["save", name]).arg(file).args(more)).expect(0).json()
 }
 
 /// Loads into a new file. Returns its path and the JSON output.
 #[track_caller]
-fn load(cluster: &Cluster, node: &str, name: &str, more: &[&str]) -> (PathBuf, Value) {
+pub(crate) fn load(cluster: &Cluster, node: &str, name: &str, more: &[&str]) -> (PathBuf, Value) {
     let out = cluster.scratch().join("out");
     let loaded = Run::of(cluster.command(node, ["load", name, "--force", "--out"]).arg(&out).args(more)).expect(0);
     (out, loaded.json())
 }
 
 /// Runs `work` without the spool's marker, so that clients load from `node` over the network.
-fn remotely<T>(cluster: &Cluster, node: &str, work: impl FnOnce() -> T) -> T {
+pub(crate) fn remotely<T>(cluster: &Cluster, node: &str, work: impl FnOnce() -> T) -> T {
     let mark = cluster.node(node).dir.join("spool/.node");
     let hidden = mark.with_extension("hidden");
     fs::rename(&mark, &hidden).unwrap();
@@ -77,7 +77,7 @@ fn remotely<T>(cluster: &Cluster, node: &str, work: impl FnOnce() -> T) -> T {
     done
 }
 
-fn transferred(cluster: &Cluster, direction: &str) -> u64 {
+pub(crate) fn transferred(cluster: &Cluster, direction: &str) -> u64 {
     let name = format!("cairn_transfer_bytes_total{{direction=\"{direction}\"}}");
     cluster.nodes().iter().map(|node| store::metric(cluster, &node.name, &name) as u64).sum()
 }

@@ -1,5 +1,6 @@
 //! Tests of `Disk` on the real file system, in a temporary directory.
 
+mod journal;
 mod spool;
 
 use std::fs;

@@ -152,6 +152,24 @@ mod tests {
     }
 
     #[test]
+    fn holders_of_the_previous_version_are_preferred_unless_that_loses_a_zone() {
+        let candidate = |(node, zone): (u64, &str)| Candidate {
+            node: NodeId(node),
+            zone: zone.into(),
+            up: true,
+            draining: false,
+            bytes: node,
+            capacity: 100,
+        };
+        let nodes = [(1, "a"), (2, "b"), (3, "b"), (4, "b"), (5, "c"), (6, "a")].map(candidate);
+        for tie in 0..20 {
+            let (without, beside) = Default::default();
+            let wish = Wish { owner: Some(NodeId(1)), count: 2, size: 1, without, beside, tie };
+            assert_eq!(place_again(&nodes, &wish, &[1, 4, 6].map(NodeId).into()), [4, 5].map(NodeId));
+        }
+    }
+
+    #[test]
     fn ineligible_node_is_counted_once() {
         let down = Candidate { up: false, draining: true, ..candidate(2, "a") };
         let draining = Candidate { draining: true, bytes: 1000, ..candidate(3, "a") };

@@ -6,7 +6,8 @@
 //!
 //! - [`frames`]: data plane frames, and the handshake of every connection;
 //! - [`calls`]: tarpc messages of clients and members;
-//! - [`toc`]: a copy's block table; [`snapshot`], [`backup`]: the replicated state; [`log`]: the Raft log on disk;
+//! - [`toc`]: a copy's block table; [`journal`]: small copies;
+//! - [`snapshot`], [`backup`]: the replicated state; [`log`]: the Raft log on disk;
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
 //! - [`key`]: key files and tokens; [`keyring`]: a node's secret keys;
 //! - [`status`]: the status file of a failover agent;
@@ -27,6 +28,7 @@ pub mod config;
 mod crc;
 pub mod frames;
 pub mod identity;
+pub mod journal;
 pub mod key;
 pub mod keyring;
 pub mod log;
@@ -63,11 +65,12 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 17] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
     Target { name: "toc", run: toc::run, seeds: toc::seeds },
+    Target { name: "journal", run: journal::run, seeds: journal::seeds },
     Target { name: "snapshot", run: snapshot::run, seeds: snapshot::seeds },
     Target { name: "backup", run: backup::run, seeds: backup::seeds },
     Target { name: "log_file", run: log::file, seeds: log::file_seeds },
