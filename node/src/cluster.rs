@@ -1,6 +1,6 @@
 //! This node's place in the cluster: Raft, the applied state, and the connections to other members.
 //!
-//! - [`propose`]: proposals to the leader, and linearizable reads;
+//! - [`propose`]: proposals to the leader, and linearizable reads; `reads`: lets those share a round;
 //! - [`members`]: requests to other members;
 //! - [`links`]: connections to other members; [`idle`]: those kept between transfers; [`contact`]: their reachability;
 //! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind.
@@ -11,6 +11,7 @@ pub mod links;
 pub mod members;
 pub mod network;
 pub mod propose;
+mod reads;
 pub mod snapshot;
 
 use std::sync::{Arc, PoisonError};
@@ -56,6 +57,8 @@ pub struct Cluster {
     pub(crate) space: Arc<Space>,
     /// Lock that the leader holds while it appends a command that changes or lists the members.
     members: Mutex<()>,
+    /// The rounds of linearizable reads.
+    reads: reads::Reads,
     /// The time of the last message from a leader.
     leader_heard: std::sync::Mutex<Option<Duration>>,
 }
@@ -83,6 +86,7 @@ impl Cluster {
             links,
             stop: Stop::default(),
             members: Mutex::default(),
+            reads: reads::Reads::default(),
             leader_heard: std::sync::Mutex::default(),
         }
     }

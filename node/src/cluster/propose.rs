@@ -27,6 +27,7 @@ use tarpc::client::RpcError;
 use super::Cluster;
 use super::contact::ADVICE;
 use super::links::AskError;
+use super::reads::Next;
 use crate::raft::rpc::{Decided, NotNow, PeerClient, context};
 use crate::raft::types::{AppEntry, LogId};
 use crate::raft::{Types, View};
@@ -175,13 +176,21 @@ impl Cluster {
 
     /// Returns the last entry committed before this call, as confirmed by a leader with a quorum.
     pub async fn read_index(&self, deadline: Duration) -> Result<Option<LogId>, Error> {
+        let round = match self.env.timeout(deadline.saturating_sub(self.env.clock.now()), self.reads.join()).await {
+            Some(Next::Known(index)) => return Ok(index),
+            Some(Next::Ask(round)) => round,
+            None => return Err(self.undecided("no leader with a quorum replied in time")),
+        };
         let mut search = Search::begin(self);
         let mut backoff = RETRY_BACKOFF;
         loop {
             let left = deadline.saturating_sub(self.env.clock.now());
             if let Some(leader) = search.next(self) {
                 match self.read_index_at(leader, left.min(TRY_MAX)).await {
-                    Ok(index) => return Ok(index),
+                    Ok(index) => {
+                        round.succeed(index);
+                        return Ok(index);
+                    }
                     Err(NotNow::NotLeader(other)) => search.redirect = other,
                     Err(_) => {}
                 }
@@ -334,6 +343,14 @@ impl Cluster {
         Some(heartbeat.iter().map(|(node, at)| (NodeId(*node), at.as_ref().map(since))).collect())
     }
 
+    fn undecided(&self, why: &str) -> Error {
+        match self.explain_no_quorum() {
+            Some(cause) => Error::unavailable(format!("the cluster cannot decide: {why}; {cause}")).hint(ADVICE),
+            None => Error::unavailable(format!("the cluster cannot decide: {why}"))
+                .hint("see `cairn cluster health`; a majority of the voters must be up"),
+        }
+    }
+
     async fn pause_or_give_up(
         &self,
         backoff: &mut Backoff,
@@ -343,11 +360,7 @@ impl Cluster {
     ) -> Result<(), Error> {
         let now = self.env.clock.now();
         if self.stop.is_set() || now >= deadline {
-            let error = match self.explain_no_quorum() {
-                Some(cause) => Error::unavailable(format!("the cluster cannot decide: {why}; {cause}")).hint(ADVICE),
-                None => Error::unavailable(format!("the cluster cannot decide: {why}"))
-                    .hint("see `cairn cluster health`; a majority of the voters must be up"),
-            };
+            let error = self.undecided(why);
             return Err(if unsure { error.unknown() } else { error });
         }
         let mean = backoff.next_delay();
