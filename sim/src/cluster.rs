@@ -168,6 +168,14 @@ impl Cluster {
         Ok(result)
     }
 
+    /// Waits until no running node has a journal, which would repair the files of a copy at the next start.
+    pub async fn until_journals_are_empty(&self) -> anyhow::Result<()> {
+        let is_empty = |machine: &Rc<Machine>| {
+            !machine.is_on() || machine.disk.with_files(|files| files.list("segments").is_empty())
+        };
+        self.until("empty journals", || self.machines().iter().all(is_empty).then_some(())).await
+    }
+
     /// Loads the newest version on `node` and reads it, as an application does.
     pub async fn load(&self, node: &str, name: &str, claim: bool) -> anyhow::Result<(Loaded, Vec<u8>)> {
         self.try_load(node, name, claim).await?.with_context(|| format!("load of {name} on {node}"))

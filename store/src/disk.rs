@@ -28,6 +28,7 @@
 //! local fault: the caller stops the node and never retries.
 
 mod aligned;
+mod deferred;
 mod direct;
 mod holes;
 mod journal;
@@ -51,6 +52,7 @@ use std::io;
 use std::ops::Range;
 
 pub use aligned::AlignedBuffer;
+pub use deferred::Place;
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN};
 pub use journal::{JOURNAL_KIND, JournalPart, SMALL_BYTES_MAX, SmallCopy, small_copy_id};

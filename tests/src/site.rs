@@ -50,9 +50,11 @@ impl Site {
         let mut ports = ports::reserve(u16::try_from((executors + storage) * 3)?);
         let mut hosts = Vec::new();
         for ((name, role), number) in names(executors, storage).into_iter().zip(1..) {
-            let mut address = |host| ports.next().map(|port| format!("127.0.0.{host}:{port}")).context("three ports per node");
+            let mut address =
+                |host| ports.next().map(|port| format!("127.0.0.{host}:{port}")).context("three ports per node");
             // Large saves form a chain only between different hosts.
-            let addresses = Addresses { rpc: address(1)?, data: address(number)?, http: address(1)?, advertise: None };
+            let addresses =
+                Addresses { rpc: address(1)?, data: address(number)?, http: address(1)?, advertise: None };
             hosts.push(Host::new(root, name.parse()?, role, addresses, settings, node_dir)?);
         }
         Ok(hosts)

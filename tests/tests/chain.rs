@@ -13,8 +13,10 @@ const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
 /// Starts nodes whose data ports are on different hosts. A chain follows the order of their names.
 fn apart(nodes: u16) -> Cluster {
-    let addresses: Vec<_> = (1..).zip(ports::reserve(nodes)).map(|(host, port)| format!("127.0.0.{host}:{port}")).collect();
-    let settings: Vec<_> = NODES.into_iter().zip(&addresses).map(|(node, at)| (node, "listen.data", at.as_str())).collect();
+    let addresses: Vec<_> =
+        (1..).zip(ports::reserve(nodes)).map(|(host, port)| format!("127.0.0.{host}:{port}")).collect();
+    let settings: Vec<_> =
+        NODES.into_iter().zip(&addresses).map(|(node, at)| (node, "listen.data", at.as_str())).collect();
     prepared::start(nodes.into(), 0, &settings)
 }
 
@@ -27,7 +29,8 @@ fn targets_pass_a_large_version_on_and_share_its_load() {
     let cluster = apart(4);
     let file = files::random(&cluster.scratch(), "state", SIZE, 1);
     let saved = save(&cluster, "n1", "state", &file, &[]);
-    let mut holders: Vec<_> = saved["replicas"].as_array().unwrap().iter().map(|it| it["node"].as_str().unwrap()).collect();
+    let mut holders: Vec<_> =
+        saved["replicas"].as_array().unwrap().iter().map(|it| it["node"].as_str().unwrap()).collect();
     holders.sort();
     assert!(holders.iter().all(|node| counted(&cluster, node, "received") == SIZE));
     // A busy machine can stall the first target, so that the owner sends the rest to the second one itself.
@@ -38,7 +41,8 @@ fn targets_pass_a_large_version_on_and_share_its_load() {
     let loader = NODES[1..].iter().find(|node| !holders.contains(node)).unwrap();
     let (out, loaded) = load(&cluster, loader, "state", &[]);
     files::same(&file, &out);
-    let parts: Vec<_> = loaded["sources"].as_array().unwrap().iter().map(|it| it["bytes"].as_u64().unwrap()).collect();
+    let parts: Vec<_> =
+        loaded["sources"].as_array().unwrap().iter().map(|it| it["bytes"].as_u64().unwrap()).collect();
     assert_eq!(parts, [8 * BLOCK, 8 * BLOCK + 3]);
 }
 

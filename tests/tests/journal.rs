@@ -18,7 +18,8 @@ fn parts(cluster: &Cluster, node: &str) -> Vec<PathBuf> {
 }
 
 fn revive(cluster: &mut Cluster, node: &str, crash_point: Option<&str>) {
-    cluster.set_env(crash_point.map(|point| ("CAIRN_CRASH_POINT".to_owned(), point.to_owned())).into_iter().collect());
+    cluster
+        .set_env(crash_point.map(|point| ("CAIRN_CRASH_POINT".to_owned(), point.to_owned())).into_iter().collect());
     cluster.revive(node);
 }
 
@@ -48,8 +49,9 @@ fn acknowledged_copy_returns_from_a_torn_journal_even_on_a_full_disk() {
 
     fs::remove_file(&copy).unwrap();
     fs::write(copy.with_extension("toc"), b"").unwrap();
-    let fsck = Run::of(std::process::Command::new(bins::cairnd()).arg("fsck").arg("--dir").arg(cluster.node("n1").dir));
-    assert!(fsck.expect(0).stdout.contains("write the copy again from the journal"));
+    let fsck =
+        Run::of(std::process::Command::new(bins::cairnd()).arg("fsck").arg("--dir").arg(cluster.node("n1").dir));
+    assert!(String::from_utf8_lossy(&fsck.expect(0).stdout).contains("write the copy again from the journal"));
     revive(&mut cluster, "n1", None);
     files::same(&file, &load(&cluster, "n1", "state", &[]).0);
     assert_eq!(parts(&cluster, "n1"), [] as [PathBuf; 0]);

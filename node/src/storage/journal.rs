@@ -1,12 +1,13 @@
-//! Group commit of small copies. One writer appends the copies that have arrived to the journal, syncs it once, writes
-//! their files, and only then issues their receipts (R10). `work::journal` retires the parts that it closes.
+//! Group commit of small copies. One writer appends the copies that have arrived to the journal, syncs it once, and
+//! only then writes or defers their files and issues their receipts (R10). `work::journal` retires the parts that it
+//! closes.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_store::disk::{JournalPart, SmallCopy};
+use cairn_store::disk::{JournalPart, Place, SmallCopy};
 use cairn_store::id::CopyId;
 use cairn_store::segment::Receipt;
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -23,6 +24,9 @@ const PART_BYTES: u64 = 32 << 20;
 const PART_COPIES: usize = 2048;
 /// Age at which a part is closed.
 const PART_AGE: Duration = Duration::from_secs(3);
+
+/// Free space below which no files are deferred, as a multiple of the reserve. They need room later.
+const DEFER_RESERVE_FACTOR: u64 = 4;
 
 /// A copy, and the channel for its receipt.
 type Request = (SmallCopy<Bytes>, oneshot::Sender<io::Result<Receipt>>);
@@ -98,9 +102,13 @@ impl Storage {
     async fn commit(&self, open: Option<OpenPart>, batch: Vec<Request>) -> Option<OpenPart> {
         let (disk, catalogue, stop) = (self.env.disk.clone(), self.env.catalogue.clone(), self.cluster.stop.clone());
         let (reserve, next) = (self.space.reserve(), (self.env.copy_id(), self.env.clock.now() + PART_AGE));
+        let is_busy = batch.len() >= self.limits.busy_batch;
         let write = move || {
-            let mut writer = Writer { disk: &disk, catalogue: catalogue.as_ref(), open };
-            if let Err(error) = writer.commit(batch, reserve, next) {
+            let free = free_for_copies(&disk);
+            let defers = is_busy && free >= Some(reserve.saturating_mul(DEFER_RESERVE_FACTOR));
+            let mut writer = Writer { disk: &disk, catalogue: catalogue.as_ref(), open, defers };
+            let batch = writer.admit(batch, free.and_then(|free| free.checked_sub(reserve)));
+            if let Err(error) = writer.commit(batch, next) {
                 stop.fault(format!("a write to local storage failed: {error}"));
             }
             writer.open
@@ -114,6 +122,7 @@ struct Writer<'a> {
     disk: &'a Disk,
     catalogue: &'a dyn Catalogue,
     open: Option<OpenPart>,
+    defers: bool,
 }
 
 impl Writer<'_> {
@@ -121,13 +130,13 @@ impl Writer<'_> {
     ///
     /// # Errors
     /// A local fault. The requesters may be gone, so the caller must stop the node.
-    fn commit(&mut self, batch: Vec<Request>, reserve: u64, next: (CopyId, Duration)) -> io::Result<()> {
-        let batch = self.admit(batch, reserve);
+    fn commit(&mut self, batch: Vec<Request>, next: (CopyId, Duration)) -> io::Result<()> {
         let copies: Vec<_> = batch.iter().map(|(copy, _)| copy).collect();
-        let appended = if copies.is_empty() { Ok(()) } else { self.append(&copies, next) };
+        let appended = if copies.is_empty() { Ok(Vec::new()) } else { self.append(&copies, next) };
         let mut fault = Ok(());
-        for (copy, reply) in batch {
-            let stored = appended.as_ref().map_err(duplicate).and_then(|()| self.publish(&copy));
+        for (index, (copy, reply)) in batch.into_iter().enumerate() {
+            let stored =
+                appended.as_ref().map_err(duplicate).and_then(|places| self.publish(&copy, places.get(index)));
             if let Err(error) = &stored
                 && !is_transient(error)
                 && !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::AlreadyExists)
@@ -139,9 +148,8 @@ impl Writer<'_> {
         fault
     }
 
-    /// Returns the requests that fit and have a new id, and refuses the others.
-    fn admit(&self, batch: Vec<Request>, reserve: u64) -> Vec<Request> {
-        let mut spare = free_for_copies(self.disk).and_then(|free| free.checked_sub(reserve));
+    /// Returns the requests that fit into `spare` bytes and have a new id, and refuses the others.
+    fn admit(&self, batch: Vec<Request>, mut spare: Option<u64>) -> Vec<Request> {
         let admit = |(copy, reply): Request| {
             // The copy takes space in the journal and in its file.
             let left = spare.and_then(|spare| spare.checked_sub(2 * copy.toc.table.size()));
@@ -157,7 +165,11 @@ impl Writer<'_> {
         batch.into_iter().filter_map(admit).collect()
     }
 
-    fn append(&mut self, copies: &[&SmallCopy<Bytes>], (name, close_at): (CopyId, Duration)) -> io::Result<()> {
+    fn append(
+        &mut self,
+        copies: &[&SmallCopy<Bytes>],
+        (name, close_at): (CopyId, Duration),
+    ) -> io::Result<Vec<Place>> {
         let part = match &mut self.open {
             Some(part) => part,
             none => {
@@ -169,10 +181,13 @@ impl Writer<'_> {
         part.file.append(copies).inspect_err(|_| part.close_at = Duration::ZERO)
     }
 
-    /// Writes the files of a copy that is durable in the journal, and lists it.
-    fn publish(&self, copy: &SmallCopy<Bytes>) -> io::Result<Receipt> {
+    /// Makes a copy available that is durable in the journal.
+    fn publish(&self, copy: &SmallCopy<Bytes>, place: Option<&Place>) -> io::Result<Receipt> {
         let toc = &copy.toc;
-        self.disk.write_unsynced(copy)?;
+        match place.filter(|_| self.defers) {
+            Some(place) => self.disk.defer(copy, place.clone()),
+            None => self.disk.write_unsynced(copy)?,
+        }
         // The collector would never find a copy that is not listed.
         self.catalogue.insert(Held::from(toc)).inspect_err(|_| drop(self.disk.unlink(toc.copy)))?;
         Ok(Receipt { copy: toc.copy, node: toc.node, until: toc.until })

@@ -1,6 +1,6 @@
 //! Runs the writer of the journal, and retires the parts that it closes.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::collect::delete_due;
 use crate::core::Core;
-use crate::env::is_transient;
+use crate::env::{Disk, is_transient};
 use crate::storage::journal::ClosedPart;
 
 /// Maximum number of closed parts that wait for the one before them.
 const WAITING_PARTS_MAX: usize = 1;
-/// Delay before another attempt if the node lacks file descriptors or memory.
+/// Delay before another attempt if the node lacks file descriptors, memory or space.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts both tasks. The result completes when the node has stopped and, unless that was a fault, the journal is empty.
@@ -38,8 +38,16 @@ pub fn start(core: &Arc<Core>) -> oneshot::Receiver<()> {
 }
 
 async fn retire(core: &Arc<Core>, ClosedPart { path, copies }: ClosedPart) -> io::Result<()> {
-    // An application that saves often has replaced most of these versions. Their files then never reach the disk.
+    // An application that saves often has replaced most of these versions. They then need no sync.
     delete_due(core, &copies).await?;
     let copies: Vec<_> = copies.iter().map(|held| held.copy).collect();
-    core.env.on_disk(move |disk| disk.retire_part(&path, &copies)).await
+    let retire = move |disk: &Disk| {
+        // Unlike a failed fsync, this can be repeated when there is space again.
+        copies.iter().try_for_each(|copy| disk.write_deferred(*copy)).map_err(|error| match error.kind() {
+            ErrorKind::StorageFull => io::Error::new(ErrorKind::ResourceBusy, error),
+            _ => error,
+        })?;
+        disk.retire_part(&path, &copies)
+    };
+    core.env.on_disk(retire).await
 }

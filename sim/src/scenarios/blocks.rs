@@ -36,8 +36,14 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let saved = cluster.save(OWNER, NAME, &bytes).await?;
     ensure!(saved.bytes_sent == SIZE as u64, "the owner sent {} bytes instead of {SIZE}", saved.bytes_sent);
     let mut saved = only_changes_travel(&cluster, &mut bytes, &saved).await?;
-    let mut faults =
-        vec![Fault::CorruptBase, Fault::MissingBase, Fault::Crash, Fault::StalledLink, Fault::SlowDisk, Fault::FullDisk];
+    let mut faults = vec![
+        Fault::CorruptBase,
+        Fault::MissingBase,
+        Fault::Crash,
+        Fault::StalledLink,
+        Fault::SlowDisk,
+        Fault::FullDisk,
+    ];
     while !faults.is_empty() {
         let fault = faults.swap_remove(cluster.rng.index(faults.len()));
         bytes.resize(SIZE - BLOCK_BYTES + cluster.rng.index(2 * BLOCK_BYTES), 7);

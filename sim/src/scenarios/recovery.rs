@@ -38,6 +38,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         }
         names.push(name);
     }
+    cluster.until_journals_are_empty().await?;
     let state = cluster
         .until("the same state everywhere", || {
             let states: Option<Vec<_>> = cluster.machines().iter().map(|m| Some(m.view()?.state)).collect();

@@ -15,6 +15,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let holder = cluster.executors_without(&[&leader]).first().context("no other node")?.clone();
     let machine = cluster.machine(&holder)?.clone();
+    cluster.until_journals_are_empty().await?;
     cluster.crash(&[&holder]).await;
     let copies: Vec<CopyId> = machine.disk.copies().into_iter().collect();
     ensure!(copies.len() > 3, "the holder has only {} copies", copies.len());

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use super::layout::{Disk, at};
 use super::system::Appender;
-use super::{Holes, TOC_KIND, Toc, forget_cached};
+use super::{Holes, Place, TOC_KIND, Toc, forget_cached};
 use crate::crash_point;
 use crate::digest::{BLOCK_BYTES, BlockTable};
 use crate::id::CopyId;
@@ -82,11 +82,12 @@ impl<B: AsRef<[u8]>> SmallCopy<B> {
 pub struct JournalPart {
     path: PathBuf,
     file: Box<dyn Appender>,
+    length: u64,
 }
 
 impl JournalPart {
-    /// Appends the copies and makes them durable. After an error, nothing more may be appended.
-    pub fn append<B: AsRef<[u8]>>(&mut self, copies: &[&SmallCopy<B>]) -> io::Result<()> {
+    /// Appends the copies, makes them durable and returns their places. After an error, nothing more may be appended.
+    pub fn append<B: AsRef<[u8]>>(&mut self, copies: &[&SmallCopy<B>]) -> io::Result<Vec<Place>> {
         let records = copies.iter().map(|copy| copy.record()).collect::<io::Result<Vec<_>>>()?;
         let entries = records.iter().zip(copies).flat_map(|(record, copy)| [record.as_slice(), copy.bytes.as_ref()]);
         crash_point!("journal.append");
@@ -94,7 +95,12 @@ impl JournalPart {
         crash_point!("journal.written");
         self.file.sync().map_err(at(&self.path))?;
         crash_point!("journal.synced");
-        Ok(())
+        let place = |(record, copy): (&Vec<u8>, &&SmallCopy<B>)| {
+            let offset = self.length + record.len() as u64;
+            self.length = offset + copy.bytes.as_ref().len() as u64;
+            Place { part: self.path.clone(), offset }
+        };
+        Ok(records.iter().zip(copies).map(place).collect())
     }
 
     /// Closes the part, and returns its path for [`Disk::retire_part`].
@@ -120,7 +126,7 @@ impl Disk {
         let file = self.files.appender(&path).map_err(at(&path))?;
         crash_point!("journal.begun");
         self.sync_folder(&self.segments())?;
-        Ok(JournalPart { path, file })
+        Ok(JournalPart { path, file, length: 0 })
     }
 
     /// Writes the files of a copy that is in the journal, without a sync. A failure leaves nothing behind.
@@ -139,7 +145,9 @@ impl Disk {
 
     /// Makes the files of a closed part's `copies` durable, or their absence, and then removes the part.
     pub fn retire_part(&self, part: &Path, copies: &[CopyId]) -> io::Result<()> {
-        let paths = || copies.iter().flat_map(|copy| [self.seg(*copy), self.toc(*copy)]);
+        copies.iter().try_for_each(|copy| self.write_deferred(*copy))?;
+        let remaining: Vec<_> = copies.iter().filter(|copy| self.exists(&self.seg(**copy)).unwrap_or(true)).collect();
+        let paths = || remaining.iter().flat_map(|copy| [self.seg(**copy), self.toc(**copy)]);
         // Start the write-back of all files, so that the first fsync commits them together.
         paths().filter_map(|path| self.files.open(&path).ok()).for_each(|file| forget_cached(file.as_ref()));
         for path in paths() {

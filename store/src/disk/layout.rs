@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
 
+use super::deferred::Deferred;
 use super::real::RealFileSystem;
 use super::system::{FileSystem, NewFile};
 use super::{is_unreadable, plain};
@@ -48,6 +49,7 @@ pub struct Disk {
     pub(super) files: Arc<dyn FileSystem>,
     /// Counter for the names of `.toc` drafts, so that concurrent drafts for one copy do not share a file.
     drafts: AtomicU64,
+    pub(super) deferred: Deferred,
 }
 
 impl Disk {
@@ -98,7 +100,7 @@ impl Disk {
 
     /// Opens a data directory on another file system, where all directories must already exist.
     pub fn over(files: Arc<dyn FileSystem>, dir: &Path) -> Self {
-        Self { dir: dir.to_path_buf(), files, drafts: AtomicU64::new(0) }
+        Self { dir: dir.to_path_buf(), files, drafts: AtomicU64::new(0), deferred: Deferred::default() }
     }
 
     /// Returns the path of the data directory.

@@ -33,12 +33,16 @@ impl Disk {
 
     /// Opens the bytes of a copy.
     pub fn open_copy(&self, copy: CopyId) -> io::Result<Box<dyn ReadAt>> {
+        self.write_deferred(copy)?;
         self.open_regular(&self.seg(copy))
     }
 
     /// Reads a copy's `.toc`. Fails with `NotFound` if it does not exist, `InvalidData` if it is damaged, and
     /// `Unsupported` if it is intact but has another format version.
     pub fn read_toc(&self, copy: CopyId) -> io::Result<Toc> {
+        if let Some(toc) = self.deferred.toc(copy) {
+            return Ok(toc);
+        }
         let path = self.toc(copy);
         let read = self.files.read(&path, TOC_BYTES_MAX + 1).map_err(lost);
         read.and_then(|bytes| Toc::decode(&bytes, copy)).map_err(at(&path))

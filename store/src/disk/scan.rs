@@ -106,6 +106,7 @@ impl Disk {
     /// Moves a copy into quarantine for inspection. The `.toc` moves first, and the next scan completes an
     /// interrupted move. A `.toc` without a `.seg` is removed instead, as there is nothing to inspect.
     pub fn quarantine(&self, copy: CopyId) -> io::Result<()> {
+        self.write_deferred(copy)?;
         let seg = self.seg(copy);
         if !self.exists(&seg)? {
             return if self.remove(&self.toc(copy))? { self.sync_folder(&self.shard(copy)) } else { Ok(()) };

@@ -78,6 +78,7 @@ impl Disk {
     /// Durably writes the `.toc`, which makes the copy exist. Concurrent calls for one copy are safe, but either may
     /// win, so callers that raise `until` must serialise their calls.
     pub fn publish(&self, toc: &Toc) -> io::Result<()> {
+        self.write_deferred(toc.copy)?;
         let seg = self.seg(toc.copy);
         if !self.exists(&seg)? || self.is_lost(&seg) {
             return Err(at(&seg)(Errno::NOENT.into()));
@@ -93,8 +94,9 @@ impl Disk {
 
     /// Works like [`Disk::unlink`] for many copies, with one fsync for each of their directories.
     pub fn unlink_all(&self, copies: &[CopyId]) -> io::Result<()> {
+        let copies: Vec<CopyId> = copies.iter().copied().filter(|copy| !self.deferred.remove(*copy)).collect();
         let mut published = Vec::new();
-        for copy in copies {
+        for copy in &copies {
             published.extend(self.remove(&self.toc(*copy))?.then_some(*copy));
             crash_point!("retire.toc-removed");
         }
@@ -130,8 +132,9 @@ impl Disk {
 
     /// Checks that no existing or quarantined copy has this id.
     pub fn check_unused(&self, copy: CopyId) -> io::Result<()> {
+        let is_deferred = self.deferred.toc(copy).is_some();
         for path in [self.toc(copy), self.in_quarantine(copy, TOC), self.in_quarantine(copy, SEG)] {
-            if self.files.exists(&path).map_err(at(&path))? {
+            if is_deferred || self.files.exists(&path).map_err(at(&path))? {
                 let text = format!("{}: this copy id has already been used", path.display());
                 return Err(io::Error::new(ErrorKind::AlreadyExists, text));
             }

@@ -80,6 +80,28 @@ fn retired_part_brings_no_deleted_copy_back() {
 }
 
 #[test]
+fn deferred_copy_gets_its_files_when_it_is_opened_or_its_part_is_retired() {
+    let (_dir, disk) = disk();
+    let copies = [small(1, b"opened"), small(2, b"deleted"), small(3, b"renewed"), small(4, b"untouched")];
+    let mut part = disk.begin_part(copy(9)).unwrap();
+    for batch in copies.chunks(2) {
+        let places = part.append(&[&batch[0], &batch[1]]).unwrap();
+        batch.iter().zip(places).for_each(|(copy, place)| disk.defer(copy, place));
+    }
+    let have_files = || [1, 2, 3, 4].map(|number| disk.toc(copy(number)).exists());
+    assert_eq!(disk.read_toc(copy(4)).unwrap(), copies[3].toc);
+    assert_eq!(disk.check_unused(copy(4)).unwrap_err().kind(), ErrorKind::AlreadyExists);
+    assert_eq!(have_files(), [false; 4]);
+
+    assert_eq!(disk.open_copy(copy(1)).unwrap().size(), 6);
+    disk.unlink(copy(2)).unwrap();
+    disk.publish(&copies[2].toc).unwrap();
+    assert_eq!(have_files(), [true, false, true, false]);
+    disk.retire_part(&part.close(), &[1, 2, 3, 4].map(copy)).unwrap();
+    assert_eq!(restored(&disk), [0, 2, 3].map(|index| copies[index].clone()));
+}
+
+#[test]
 fn part_of_any_length_is_read_one_entry_at_a_time() {
     /// An endless part.
     struct Repeating(io::Cursor<Vec<u8>>);
