@@ -249,7 +249,7 @@ fn read_private(path: &Path, file: File, about: &Metadata) -> Result<Vec<u8>, Ke
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> KeyError {
-    if path.to_str().is_some_and(|text| Key::parse(text).is_ok()) {
+    if path.to_str().is_some_and(|text| [KEY_PREFIX, TOKEN_PREFIX].iter().any(|prefix| text.contains(prefix))) {
         return KeyError::new(
             "a key was given where the path of a key file is expected",
             "write the key to a file with mode 600, and specify that file",

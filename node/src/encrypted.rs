@@ -48,7 +48,7 @@ impl Port {
     }
 }
 
-/// Performs the handshake of the connecting side.
+/// Performs the handshake of the connecting side. `is_trusted` says whether `pin` comes from a closed cluster.
 ///
 /// # Errors
 /// The connection broke, or the peer does not hold the pinned key.
@@ -57,9 +57,10 @@ pub async fn connect(
     port: Port,
     own: &KeyPair,
     pin: tls::Pin,
+    is_trusted: bool,
 ) -> io::Result<Box<dyn Stream>> {
     match tls::connect(port.buffered(stream), own, pin).await {
-        Ok(stream) => Ok(Box::new(Encrypted::new(stream))),
+        Ok(stream) => Ok(Box::new(Encrypted { is_trusted, ..Encrypted::new(stream) })),
         Err(error) if tls::is_other_key(&error) => {
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "another node listens at its address"))
         }
@@ -84,11 +85,12 @@ struct Encrypted {
     tls: TlsStream<BufReader<Socket>>,
     /// Number of payloads that have travelled in blocks, in either direction.
     payloads: u64,
+    is_trusted: bool,
 }
 
 impl Encrypted {
     fn new(tls: TlsStream<BufReader<Socket>>) -> Self {
-        Self { tls, payloads: 0 }
+        Self { tls, payloads: 0, is_trusted: false }
     }
 
     /// Whether a payload of `length` bytes travels in blocks. Both ends come to the same result.
@@ -125,8 +127,8 @@ impl Encrypted {
 
 #[async_trait]
 impl Stream for Encrypted {
-    fn is_encrypted(&self) -> bool {
-        true
+    fn is_trusted(&self) -> bool {
+        self.is_trusted
     }
 
     async fn send_payload(

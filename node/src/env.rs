@@ -215,8 +215,9 @@ impl PayloadLimits {
 /// One connection.
 #[async_trait]
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
-    /// Returns whether the connection is inside TLS.
-    fn is_encrypted(&self) -> bool {
+    /// Returns whether this node opened the connection as a member of a closed cluster. Any other may lead to an
+    /// impostor, even inside TLS: while a cluster is open, any host can register keys for a node.
+    fn is_trusted(&self) -> bool {
         false
     }
 

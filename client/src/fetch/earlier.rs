@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use crate::wire::ranges::Span;
 
 /// Maximum number of bytes that are compared for one span. The node waits meanwhile.
-const COMPARED_BYTES_MAX: u64 = 32 << 20;
+const COMPARED_BYTES_MAX: u64 = 64 << 20;
 
 /// The open file. Clones share it.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl Earlier {
     /// Opens `path` if it is a regular file with at least one whole block.
     pub(crate) fn open(path: &Path) -> Option<Self> {
         // Opening a FIFO must not block.
-        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
         let is_useful = file.metadata().is_ok_and(|about| about.is_file() && about.len() >= BLOCK_BYTES as u64);
         is_useful.then(|| Self { file: Arc::new(file), is_changing: Arc::default() })

@@ -62,8 +62,9 @@ pub enum AskError {
     Silent(NodeId),
 }
 
-/// The parameters of a TLS handshake: the port, the key to present, and the key to expect.
-type Tls<'a> = (Port, &'a KeyPair, Pin);
+/// The parameters of a TLS handshake: the port, the key to present, the key to expect, and whether the cluster was
+/// closed when that key was looked up.
+type Tls<'a> = (Port, &'a KeyPair, Pin, bool);
 
 /// Connections to other members.
 pub struct Links {
@@ -161,17 +162,17 @@ impl Links {
         Ok(self.client_over(self.greet_encrypted(&address, Port::Rpc, (to, incarnation)).await?))
     }
 
-    /// Returns a client for a connection. A plain connection ends when the cluster is closed: the other end would hang
-    /// up too, unless it is an impostor.
+    /// Returns a client for a connection. One from before the cluster was closed ends with the close, because it may
+    /// lead to an impostor.
     fn client_over(&self, stream: Box<dyn Stream>) -> PeerClient {
-        let (is_plain, mut keys) = (!stream.is_encrypted(), self.keys.watch());
+        let (is_from_before, mut keys) = (!stream.is_trusted(), self.keys.watch());
         let new = PeerClient::new(tarpc::client::Config::default(), codec::transport(stream));
         let dispatch = new.dispatch;
         self.env.spawn(async move {
             // A caller that waits for a reply notices when the connection closes.
             tokio::select! {
                 biased;
-                true = async { keys.wait_for(|keys| keys.ring.is_closed).await.is_ok() }, if is_plain => {}
+                true = async { keys.wait_for(|keys| keys.ring.is_closed).await.is_ok() }, if is_from_before => {}
                 _ = dispatch => {}
             }
         });
@@ -223,15 +224,15 @@ impl Links {
         port: Port,
         to: (NodeId, Incarnation),
     ) -> Result<Box<dyn Stream>, LinkError> {
-        let keys = self.keys.now();
+        let (keys, is_closed) = (self.keys.now(), self.is_closed());
         let member = self.view.borrow().state.access.nodes.get(&to.0).map(|known| Pin::Member(known.member));
         let pin = member.or_else(|| self.cluster_pin()).ok_or(LinkError::Unknown(to.0))?;
-        let mut greeted = self.greet_at(self.supports, address, to, Some((port, &keys.member, pin))).await;
+        let mut greeted = self.greet_at(self.supports, address, to, Some((port, &keys.member, pin, is_closed))).await;
         for key in keys.cluster.iter().rev().chain([&keys.member]) {
             if !matches!(&greeted, Err(LinkError::Refused(_, refusal)) if refusal.code == RefusalCode::Other) {
                 break;
             }
-            greeted = self.greet_at(self.supports, address, to, Some((port, key, pin))).await;
+            greeted = self.greet_at(self.supports, address, to, Some((port, key, pin, is_closed))).await;
         }
         greeted
     }
@@ -274,7 +275,7 @@ impl Links {
     async fn connect(&self, address: &str, tls: Option<Tls<'_>>) -> io::Result<Box<dyn Stream>> {
         let stream = self.env.net.dial(address).await?;
         match tls {
-            Some((port, own, pin)) => encrypted::connect(stream, port, own, pin).await,
+            Some((port, own, pin, is_closed)) => encrypted::connect(stream, port, own, pin, is_closed).await,
             None => Ok(stream),
         }
     }
@@ -297,7 +298,7 @@ impl Links {
     /// Asks the service at `address` which node it is. Returns `None` if it does not reply in time.
     pub async fn hello(&self, address: &str) -> Option<Hello> {
         let keys = self.keys.now();
-        let tls = self.cluster_pin().map(|pin| (Port::Rpc, &keys.operator, pin));
+        let tls = self.cluster_pin().map(|pin| (Port::Rpc, &keys.operator, pin, self.is_closed()));
         if !self.is_closed() {
             let hello = self.hello_with(address, None).await;
             // Only a refusal suggests that the cluster has been closed in the meantime.

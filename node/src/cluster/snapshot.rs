@@ -39,10 +39,14 @@ pub async fn send(
 }
 
 /// Receives and installs a snapshot. `head` is its first frame, which the caller has already read.
+///
+/// `is_admitted` is checked for each piece: a peer could otherwise begin a snapshot, and finish it after it has lost its
+/// rights.
 pub async fn receive(
     cluster: &Cluster,
     mut stream: Box<dyn Stream>,
     head: &[u8],
+    is_admitted: impl Fn() -> bool,
 ) -> Result<Box<dyn Stream>, WireError> {
     let head: SnapshotHeader = decode(head).map_err(WireError::Body)?;
     let mut loader = Loader::default();
@@ -52,6 +56,9 @@ pub async fn receive(
     loop {
         let piece = cluster.env.timeout(cluster.limits.idle, wire::receive_bytes(&mut stream)).await;
         let (kind, piece) = piece.ok_or_else(|| WireError::Io(std::io::ErrorKind::TimedOut.into()))??;
+        if !is_admitted() {
+            return Err(WireError::Io(std::io::ErrorKind::PermissionDenied.into()));
+        }
         if kind != Kind::SnapshotPiece as u16 {
             return Err(WireError::Kind { found: kind, wanted: Kind::SnapshotPiece as u16 });
         }

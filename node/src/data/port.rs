@@ -60,7 +60,9 @@ async fn serve_request(
         RangePush::NUMBER if is_member => receive::receive_ranges(transfers, stream, wire::decode(body)?).await,
         SmallPush::NUMBER if is_member => small::receive(transfers, stream, wire::decode(body)?).await,
         Follow::NUMBER if is_member => relay::serve(transfers, stream, wire::decode(body)?).await,
-        _ if kind == Kind::Snapshot as u16 && is_member => snapshot::receive(&transfers.cluster, stream, body).await,
+        _ if kind == Kind::Snapshot as u16 && is_member => {
+            snapshot::receive(&transfers.cluster, stream, body, || caller.is_admitted()).await
+        }
         _ => Err(WireError::Kind { found: kind, wanted: Pull::NUMBER }),
     }
 }

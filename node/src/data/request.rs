@@ -39,9 +39,9 @@ impl Transfers {
             })
         };
         let links = &self.cluster.links;
-        // A plain connection may date from before the cluster was closed.
+        // The connection may date from before the cluster was closed.
         if let Some(kept) = links.idle.take(to, self.env.clock.now())
-            && (kept.is_encrypted() || !links.is_closed())
+            && (kept.is_trusted() || !links.is_closed())
         {
             match exchange(kept).await {
                 // The member has closed the connection, or has restarted.

@@ -158,7 +158,6 @@ impl<'a> Door<'a> {
         let Proof::Key(key) = proof else { return true };
         let listed = |node| self.state.access.nodes.get(&node);
         match pass {
-            // A removed node has no keys. `is_valid` decides about it.
             Pass::Member(node) => listed(node).is_none_or(|keys| keys.member == key),
             Pass::Client(who @ (Who::Operator(node) | Who::Application(node))) if node != self.me => {
                 self.state.identify(key) == who

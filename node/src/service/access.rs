@@ -21,7 +21,7 @@ use crate::cluster::propose::needs_upgrade;
 use crate::raft::rpc;
 
 /// Time-out for a member's report.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of members that are queried concurrently.
 const CONCURRENT_REQUESTS: usize = 64;
 /// Time that a close or a rotation waits for the reports of the other members.
@@ -71,6 +71,9 @@ impl Service {
             return Err(Error::new(Code::Conflict, message).hint(advice(node)));
         }
         let state = self.change_keys(AccessCommand::Close, deadline).await?;
+        if !state.access.is_closed {
+            return Err(Error::unavailable("this node has not applied the close yet").unknown());
+        }
         let is_closed = |node: &NodeAccess| node.report.as_ref().is_some_and(|report| report.is_closed);
         match self.until_all(&state, deadline, is_closed).await {
             (access, None) => Ok(access),
@@ -209,8 +212,10 @@ impl Service {
         if node == self.core.me() {
             return Some(self.core.gate.report().await);
         }
-        let ask = |peer: rpc::PeerClient| async move { peer.access_report(rpc::context()).await };
-        self.core.cluster.links.ask(node, REPLY_TIMEOUT, ask).await.ok()
+        // A cached connection may date from before the close, and must not confirm it.
+        let asked =
+            async { self.core.cluster.links.open(node, None).await.ok()?.access_report(rpc::context()).await.ok() };
+        self.core.env.timeout(REPLY_TIMEOUT, asked).await.flatten()
     }
 }
 
