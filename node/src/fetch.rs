@@ -1,15 +1,15 @@
 //! Obtains a verified copy in local storage for a load or a repair: an existing local copy, or one pulled from the
 //! best source that delivers.
 //!
+//! - `shares`: takes the parts of a large version from several holders concurrently;
 //! - `recall`: falls back to global storage if no holder has a good copy;
 //! - [`register`]: fetches for a repair or an upload, and registers the copy.
 
 mod recall;
 pub mod register;
+mod shares;
 
-use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +21,9 @@ use cairn_store::disk::Toc;
 use cairn_store::id::{CopyId, NodeId, RequestId};
 use cairn_store::meta::{Rejection, State};
 use cairn_store::node::Role;
-use cairn_store::plan::source::{Holder, rank, share};
+use cairn_store::plan::source::{Holder, rank};
 use cairn_store::segment::{CopyState, Receipt, Segment, Standing, Version, VersionRecord};
 use cairn_store::time::LogTime;
-use futures::future::join_all;
 
 use crate::catalogue::Held;
 use crate::data::pull::{Incoming, PullError, Wanted};
@@ -222,31 +221,6 @@ impl Fetch<'_> {
         (None, bad)
     }
 
-    /// Returns the holders that send parts of the version concurrently. A limited rate leaves nothing to gain.
-    fn shares(&self) -> Vec<(Holder, Range<u64>)> {
-        if self.from == Sources::Tier || self.limits.rate_max > 0 || !self.transfers.members_know_ranges() {
-            return Vec::new();
-        }
-        share(&self.holders(), self.record.size, self.transfers.limits.large_bytes)
-    }
-
-    /// Pulls each part from its own holder, and returns the results of those that failed.
-    async fn take_shares(
-        &self,
-        incoming: &Incoming<'_>,
-        sharers: &[Holder],
-        delivered: &mut Vec<Delivered>,
-    ) -> Result<BTreeMap<NodeId, Taken>, Error> {
-        let pulls = sharers.iter().enumerate().map(|(part, holder)| incoming.pull(holder, Some(part)));
-        let mut failed = BTreeMap::new();
-        for (holder, pulled) in sharers.iter().zip(join_all(pulls).await) {
-            if let less @ Taken::Less { .. } = self.judge(holder, pulled, delivered)? {
-                failed.insert(holder.node, less);
-            }
-        }
-        Ok(failed)
-    }
-
     /// Lets the `sharers` send their parts. Then tries the sources in order of rank, each from the block where the
     /// previous one stopped. Repeats the round for as long as a retry may help.
     async fn take_from_any(
@@ -264,6 +238,8 @@ impl Fetch<'_> {
         if !sharers.is_empty() && failed.is_empty() {
             return Ok(delivered);
         }
+        // A holder with a bad block may have the other parts. One that has timed out sits out the first round.
+        failed.retain(|_, taken| matches!(taken, Taken::Less { transient: true, .. }));
         let mut before = 0;
         loop {
             let mut reasons = Vec::from_iter(self.own_reason(bad_here));
@@ -286,12 +262,12 @@ impl Fetch<'_> {
                 }
             }
             let now = transfers.env.clock.now();
-            if total(&delivered) > before {
+            if total(&delivered) + incoming.reused() > before {
                 (fruitless, give_up) = (0, deadline.max(now + RESUME_MAX));
             } else {
                 fruitless += 1;
             }
-            before = total(&delivered);
+            before = total(&delivered) + incoming.reused();
             let is_over = now >= give_up || transfers.cluster.stop.is_set() || self.is_gone();
             if !any_transient || is_over || (fruitless >= ROUNDS_MAX && before == 0) {
                 return Err(no_source(self, any_transient, &reasons));

@@ -56,8 +56,9 @@ fn second_target_continues_with_the_owner_if_the_first_dies_or_stops() {
     };
     let save_to_n3 = |cluster: &Cluster, name: &str, seed| {
         let file = files::random(&cluster.scratch(), name, SIZE, seed);
-        let saved = save(cluster, "n1", name, &file, &["--ack", "one"]);
-        assert_eq!(saved["replicas"][0]["node"], "n3", "{saved}");
+        save(cluster, "n1", name, &file, &["--ack", "local"]);
+        let durable = ("n3".to_owned(), "durable".to_owned());
+        until("n3 has a copy", || cluster.holders("n1", name).contains(&durable).then_some(()));
         assert!(cluster.copy_on("n3", &files::digest(&file)).is_some());
     };
     cluster.kill("n2");
@@ -69,4 +70,6 @@ fn second_target_continues_with_the_owner_if_the_first_dies_or_stops() {
     cluster.signal("n2", Signal::STOP);
     save_to_n3(&cluster, "stops", 2);
     cluster.signal("n2", Signal::CONT);
+    let log = std::fs::read_to_string(cluster.node("n3").dir.join("cairnd.log")).unwrap();
+    assert_eq!(log.matches("a link of the chain failed").count(), 2, "{log}");
 }

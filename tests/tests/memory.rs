@@ -19,7 +19,8 @@ fn memory_stays_bounded_while_a_large_segment_is_saved_and_loaded() {
     // The load exercises the data plane of both the loading node and the holder.
     let loaded = cluster.cairn(elsewhere, ["load", "large"]).expect(0).json();
     assert_eq!((&loaded["digest"], &loaded["size"]), (&digest.into(), &SIZE.into()));
-    assert_eq!(loaded["sources"][0]["bytes"], SIZE, "{loaded}");
+    let sources = loaded["sources"].as_array().unwrap();
+    assert_eq!(sources.iter().map(|source| source["bytes"].as_u64().unwrap()).sum::<u64>(), SIZE, "{loaded}");
     for node in pids {
         let peak = peak_kib(node.pid.unsigned_abs());
         assert!(peak < PEAK_KIB_MAX, "{} used {} MiB", node.name, peak >> 10);

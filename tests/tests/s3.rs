@@ -97,7 +97,10 @@ fn versions_are_uploaded_loaded_and_deleted_with_their_segment() {
     }
     let here = ["n2", "n3"].into_iter().find(|node| !held.iter().any(|holder| holder == node)).unwrap();
     let sources = assert_loads(&cluster, here, "app/later", &[], &later);
-    assert_eq!(sources, json!([{ "node": "global", "bytes": LARGE }]));
+    // A holder may still deliver the second half, which is intact.
+    let sources = sources.as_array().unwrap();
+    assert_eq!(sources.last().unwrap()["node"], "global", "{sources:?}");
+    assert_eq!(sources.iter().map(|source| source["bytes"].as_u64().unwrap()).sum::<u64>(), LARGE);
 
     assert_eq!(s3.objects().len(), 4);
     cluster.cairn("n1", ["rm", "app/large", "--yes"]).expect(0);

@@ -29,10 +29,12 @@ use super::{Frame, Pull, Push, WireError};
 /// Number of bytes that a span leaves out before it ends. The receiver has to hash them, during which the sender
 /// sees no progress.
 pub const SPAN_SKIPPED_BYTES: u64 = 64 << 20;
+/// Maximum number of reused blocks in a span. The receiver has to read and write them too.
+const SPAN_REUSED_MAX: usize = 8;
 /// Maximum number of checksums in one frame.
 pub const CHECKSUMS_MAX: usize = 16 << 10;
 /// Maximum number of ranges in one request: between all holes and all reused blocks of a span.
-const RANGES_MAX: usize = HOLES_MAX + (SPAN_SKIPPED_BYTES / BLOCK_BYTES as u64) as usize + 2;
+const RANGES_MAX: usize = HOLES_MAX + SPAN_REUSED_MAX + 1;
 
 /// A pull of a copy that never exists. A node of 0.1.0 refuses it, and a newer one replies with [`RangesSupported`].
 pub const PROBE: Pull = Pull { request: RequestId(Uuid::nil()), copy: CopyId(Uuid::max()), from_block: 0 };
@@ -164,7 +166,7 @@ impl Span {
     pub fn first(holes: &Holes, rest: Range<u64>, mut has: impl FnMut(u64) -> bool) -> Self {
         let mut span = Self { bytes: rest.start..rest.start, data: Vec::new(), reused: Vec::new() };
         let mut skipped = 0;
-        while span.bytes.end < rest.end && skipped < SPAN_SKIPPED_BYTES {
+        while span.bytes.end < rest.end && skipped < SPAN_SKIPPED_BYTES && span.reused.len() < SPAN_REUSED_MAX {
             let block = span.bytes.end..rest.end.min(span.bytes.end + BLOCK_BYTES as u64);
             let (index, data_bytes) = (block.start / BLOCK_BYTES as u64, holes.data_bytes(block.clone()));
             span.bytes.end = block.end;
@@ -226,7 +228,7 @@ mod tests {
         let holes = Holes::checked(size, vec![5..MIB + 9]).unwrap();
         let span = Span::first(&holes, 0..size, |block| ![1, 2, 7].contains(&block));
         assert_eq!(span.data, [MIB + 9..3 * MIB, 7 * MIB..8 * MIB]);
-        assert_eq!((span.bytes, span.reused.len()), (0..67 * MIB, 64));
+        assert_eq!((span.bytes, span.reused.len()), (0..11 * MIB, SPAN_REUSED_MAX));
     }
 
     #[test]

@@ -100,6 +100,7 @@ pub struct Incoming<'a> {
     created: OnceCell<(Arc<BlockTable>, Room)>,
     base: Option<Arc<Base>>,
     is_base_damaged: AtomicBool,
+    is_paused: Arc<AtomicBool>,
     /// A small copy that a holder has sent. It has no file until it is published.
     small: OnceCell<Small>,
 }
@@ -114,19 +115,40 @@ impl<'a> Incoming<'a> {
         reuse: bool,
         meter: Arc<Meter>,
     ) -> Self {
-        let Wanted { segment, version, size, .. } = wanted;
-        let draft =
-            |bytes| Draft::new(transfers, bytes, Comparing { table: None, mismatch: None, meter: meter.clone() });
+        let (Wanted { segment, version, size, .. }, is_paused) = (wanted, Arc::<AtomicBool>::default());
+        let draft = |bytes| {
+            Draft::new(
+                transfers,
+                bytes,
+                Comparing { table: None, mismatch: None, is_paused: is_paused.clone(), meter: meter.clone() },
+            )
+        };
         let parts = if parts.is_empty() { vec![draft(0..size)] } else { parts.iter().cloned().map(draft).collect() };
         let reuse = reuse && transfers.members_know_ranges();
         let base = if reuse { Base::find(&transfers.env, segment, version, size).await } else { None };
         let (copy, created, is_base_damaged) = (transfers.copy_id(size), OnceCell::new(), AtomicBool::new(false));
-        Self { transfers, wanted, copy, meter, parts, created, base, is_base_damaged, small: OnceCell::new() }
+        Self {
+            transfers,
+            wanted,
+            copy,
+            meter,
+            parts,
+            created,
+            base,
+            is_base_damaged,
+            is_paused,
+            small: OnceCell::new(),
+        }
     }
 
     /// Returns the number of bytes that were taken from an earlier version.
     pub fn reused(&self) -> u64 {
         self.parts.iter().map(Draft::reused).sum()
+    }
+
+    /// While the copy is paused, every pull fails at its next block.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Relaxed);
     }
 
     /// Pulls the missing blocks of one part, or of all parts, from a source. Verified blocks are kept even if the pull
@@ -310,11 +332,15 @@ impl<'a> Incoming<'a> {
 struct Comparing {
     table: Option<Arc<BlockTable>>,
     mismatch: Option<Mismatch>,
+    is_paused: Arc<AtomicBool>,
     meter: Arc<Meter>,
 }
 
 impl Check for Comparing {
     fn check(&mut self, at: u64, block: &[u8]) -> io::Result<()> {
+        if self.is_paused.load(Ordering::Relaxed) {
+            return Err(io::Error::other("another holder is much faster"));
+        }
         let table = self.table.as_ref().ok_or_else(|| io::Error::other("the copy has no block table"))?;
         if let Err(mismatch) = table.verify(at / BLOCK_BYTES as u64, block) {
             self.mismatch = Some(mismatch);

@@ -30,9 +30,9 @@ use crate::{access, descriptors, logs, owner, parent, role, spool};
 /// Bounds of the number of worker threads, which is otherwise one per core. Each thread has its own allocator memory.
 const WORKERS_MIN: usize = 2;
 const WORKERS_MAX: usize = 4;
-/// Blocking threads per unit of `limits.transfers`: one for an incoming payload, one for an outgoing payload, one for
-/// a load, and two for a save (hashing and the local copy).
-const BLOCKING_PER_TRANSFER: usize = 5;
+/// Blocking threads per unit of `limits.transfers`: one for an incoming payload, one for an outgoing payload, three
+/// for the parts of a load, and two for a save (hashing and the local copy).
+const BLOCKING_PER_TRANSFER: usize = 7;
 const BLOCKING_SPARE: usize = 64;
 /// Time that blocking work gets to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_client::api::SaveRequest;
 use cairn_client::backoff::Backoff;
 use cairn_client::wire::RefusalCode;
 use cairn_client::wire::ranges::Shortcuts;
@@ -31,14 +32,16 @@ pub(super) struct Leg {
     pub(super) is_followed: bool,
 }
 
-/// Returns a leg for each of the `targets`. Those of a large version form a chain.
-pub(super) fn legs(core: &Core, state: &State, targets: &[NodeId], size: u64) -> Vec<Leg> {
+/// Returns a leg for each of the `targets`. Those of a large version form a chain, unless the save waits only for the
+/// fastest of them: a chain is as slow as its first target.
+pub(super) fn legs(core: &Core, state: &State, request: &SaveRequest, targets: &[NodeId], size: u64) -> Vec<Leg> {
+    let is_race = (1..request.replicas).contains(&request.ack.needed(request.replicas));
     let site = |node: &NodeId| {
         let profile = &state.members.get(node)?.profile;
         Some(Site { node: *node, zone: &profile.zone, address: &profile.data })
     };
     let hops = match site(&core.me()) {
-        Some(owner) if size >= core.limits.large_bytes => {
+        Some(owner) if size >= core.limits.large_bytes && !is_race => {
             route(owner, &Vec::from_iter(targets.iter().filter_map(site)))
         }
         _ => targets.iter().map(|node| Hop { to: *node, from: None }).collect(),

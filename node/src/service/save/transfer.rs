@@ -384,7 +384,7 @@ impl Transfer {
         self.wish.beside = self.pending.iter().chain(&targets).copied().chain(self.others()).collect();
         self.wish.count = usize::from(self.order.request.replicas).saturating_sub(self.wish.beside.len());
         targets.extend(place_again(&candidates(&state), &self.wish, &self.holders_of_a_base(&state)));
-        for leg in legs(&core, &state, &targets, self.wish.size) {
+        for leg in legs(&core, &state, &self.order.request, &targets, self.wish.size) {
             self.pending.insert(leg.node);
             self.push_to(leg);
         }
