@@ -39,6 +39,7 @@ mod plain;
 mod read;
 mod real;
 mod scan;
+mod small;
 mod spool;
 mod system;
 #[cfg(test)]
@@ -52,14 +53,14 @@ use std::io;
 use std::ops::Range;
 
 pub use aligned::AlignedBuffer;
-pub use deferred::Place;
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN};
-pub use journal::{JOURNAL_KIND, JournalPart, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
+pub use journal::JournalPart;
 pub use layout::{Disk, FORMER, SPOOL_MARK};
 pub use plain::read_text;
 pub use read::{forget_cached, is_unreadable};
 pub use scan::Found;
+pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
 pub use system::{Appender, FileSystem, Names, NewFile};
 pub use toc::{TOC_KIND, Toc};
 pub use write::SegmentWriter;

@@ -201,6 +201,21 @@ impl Cluster {
         names.filter(|name| name != ".node").collect()
     }
 
+    /// Returns the parts of a node's journal.
+    pub fn journal(&self, node: &str) -> Vec<PathBuf> {
+        let entries =
+            std::fs::read_dir(self.node(node).dir.join("segments")).expect("the node's directory of copies");
+        let paths = entries.flatten().map(|entry| entry.path());
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == "journal")).collect()
+    }
+
+    /// Waits until no running node has a journal. After a kill, it would bring back small copies that were damaged or
+    /// deleted.
+    pub fn until_journals_are_empty(&self) {
+        let is_empty = |node: &NodeProcess| gone(node.pid) || self.journal(&node.name).is_empty();
+        until("the journals are empty", || self.nodes().iter().all(is_empty).then_some(()));
+    }
+
     /// Returns the paths of all copies on a node, including partial ones.
     pub fn copies(&self, node: &str) -> Vec<PathBuf> {
         fn walk(dir: &Path, found: &mut Vec<PathBuf>) {

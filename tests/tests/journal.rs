@@ -12,11 +12,6 @@ use rustix::process::Signal;
 
 use crate::holes::{load, save};
 
-fn parts(cluster: &Cluster, node: &str) -> Vec<PathBuf> {
-    let paths = fs::read_dir(cluster.node(node).dir.join("segments")).unwrap().map(|entry| entry.unwrap().path());
-    paths.filter(|path| path.extension().is_some_and(|extension| extension == "journal")).collect()
-}
-
 fn revive(cluster: &mut Cluster, node: &str, crash_point: Option<&str>) {
     cluster
         .set_env(crash_point.map(|point| ("CAIRN_CRASH_POINT".to_owned(), point.to_owned())).into_iter().collect());
@@ -35,7 +30,7 @@ fn acknowledged_copy_returns_from_a_torn_journal_even_on_a_full_disk() {
     let file = files::random(&cluster.scratch(), "state", 70_000, 1);
     save(&cluster, "n1", "state", &file, &["--replicas", "0"]);
     until("the node has died", || gone(cluster.node("n1").pid).then_some(()));
-    let (part, copy) = (parts(&cluster, "n1").remove(0), cluster.copies("n1").remove(0));
+    let (part, copy) = (cluster.journal("n1").remove(0), cluster.copies("n1").remove(0));
     let start = fs::read(&part).unwrap()[..500].to_vec();
     fs::File::options().append(true).open(&part).unwrap().write_all(&start).unwrap();
 
@@ -54,7 +49,7 @@ fn acknowledged_copy_returns_from_a_torn_journal_even_on_a_full_disk() {
     assert!(String::from_utf8_lossy(&fsck.expect(0).stdout).contains("write the copy again from the journal"));
     revive(&mut cluster, "n1", None);
     files::same(&file, &load(&cluster, "n1", "state", &[]).0);
-    assert_eq!(parts(&cluster, "n1"), [] as [PathBuf; 0]);
+    assert_eq!(cluster.journal("n1"), [] as [PathBuf; 0]);
     // The mount must go before its directory.
     drop(disk);
 }
@@ -64,10 +59,10 @@ fn journal_is_empty_on_an_idle_node_and_after_a_shutdown() {
     let cluster = prepared::start(2, 0, &[]);
     let file = files::random(&cluster.scratch(), "state", 1000, 1);
     assert_eq!(save(&cluster, "n1", "state", &file, &["--replicas", "1"])["bytes_sent"], 1000);
-    until("the parts are retired", || ["n1", "n2"].iter().all(|node| parts(&cluster, node).is_empty()).then_some(()));
+    cluster.until_journals_are_empty();
 
     save(&cluster, "n1", "state", &file, &["--replicas", "1"]);
     cluster.signal("n2", Signal::TERM);
     until("the node has exited", || gone(cluster.node("n2").pid).then_some(()));
-    assert_eq!((parts(&cluster, "n2").len(), cluster.copies("n2").len()), (0, 2));
+    assert_eq!((cluster.journal("n2").len(), cluster.copies("n2").len()), (0, 2));
 }

@@ -177,7 +177,8 @@ fn piped_data_lost_to_a_disk_error_is_not_saved_after_a_node_restart() {
         traced.args(["-f", "-o", "/dev/null", "-e", "trace=fsync", "-e", &format!("inject=fsync:{fault}:when=1+")]);
         traced.arg(save.get_program()).args(save.get_args()).env_remove("CAIRN_ENDPOINTS").env_remove("CAIRN_EPOCH");
         let mut traced = traced.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        traced.stdin.take().unwrap().write_all(name.as_bytes()).unwrap();
+        // Only a large file is linked.
+        traced.stdin.take().unwrap().write_all(&name.as_bytes().repeat(1 << 19)).unwrap();
         until("the node has crashed during the save", || site.hosts[0].ended());
         site.start(0).unwrap();
         let ended = Run::from(traced.wait_with_output().unwrap());

@@ -227,6 +227,7 @@ fn cluster_restored_from_a_backup_adopts_the_old_copies() {
     let harmed = cluster.copy_on("n2", &files::digest(&state)).unwrap();
     // This copy gets a corrupt block table. Its bytes stay intact, but it can no longer be identified.
     let nameless = cluster.copy_on("n2", &late_digest).unwrap();
+    cluster.until_journals_are_empty();
     cluster.crash_all();
     files::flip(&harmed, 100);
     files::flip(&nameless.with_extension("toc"), 40);

@@ -64,7 +64,7 @@ pub struct Saved {
     pub replicas: Vec<Replica>,
     /// The acknowledgement level that the save waited for.
     pub ack: Ack,
-    /// Bytes sent to other nodes.
+    /// Bytes that the owner has sent. It sends no unchanged blocks, and no bytes that one replica passes on to the next.
     pub bytes_sent: u64,
     /// Whether the version is in global storage.
     pub archived: bool,
@@ -146,6 +146,6 @@ pub struct Loaded {
 pub struct Source {
     /// The node that sent the data. `None` means global storage.
     pub node: Option<NodeName>,
-    /// Bytes received from this source.
+    /// Bytes received from this source. The loading node is the source of the blocks that it already had.
     pub bytes: u64,
 }

@@ -335,7 +335,8 @@ impl Loading<'_> {
     async fn path(&self, copy: CopyId) -> Result<std::path::PathBuf, Error> {
         let core = self.core;
         if !self.request.stale {
-            return Ok(core.env.disk.seg(copy));
+            let written = core.env.on_disk(move |disk| disk.write_deferred(copy).map(|()| disk.seg(copy))).await;
+            return written.map_err(|e| core.storage.storage_failed(&e, "free space before you retry"));
         }
         // Each load gets its own link, which its caller removes. The same copy may already be linked.
         let file = format!("stale-{}", core.env.uuid());

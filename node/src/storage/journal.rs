@@ -25,6 +25,8 @@ const PART_COPIES: usize = 2048;
 /// Age at which a part is closed.
 const PART_AGE: Duration = Duration::from_secs(3);
 
+/// Interval at which a waiting writer checks whether the disk is full.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Free space below which no files are deferred, as a multiple of the reserve. They need room later.
 const DEFER_RESERVE_FACTOR: u64 = 4;
 
@@ -90,8 +92,14 @@ impl Storage {
                 is_last || part.close_at <= now || part.bytes >= PART_BYTES || part.copies.len() >= PART_COPIES
             };
             if let Some(OpenPart { file, copies, .. }) = open.take_if(is_due) {
+                let mut sent = std::pin::pin!(closed.send(ClosedPart { path: file.close(), copies }));
                 // The channel closes only after a fault, which also ends this loop.
-                let _ = closed.send(ClosedPart { path: file.close(), copies }).await;
+                while self.env.timeout(SPACE_CHECK_INTERVAL, sent.as_mut()).await.is_none() {
+                    // The part before this one may be waiting for space, for any length of time.
+                    while let Some((_, reply)) = self.space.is_low().then(|| queue.try_recv().ok()).flatten() {
+                        let _ = reply.send(Err(super::no_space()));
+                    }
+                }
             }
         }
         // Refuse the copies that are still queued.

@@ -51,7 +51,8 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         saved = save_despite(&cluster, fault, &saved, &bytes).await.with_context(|| format!("{fault:?}"))?;
         cluster.ready().await?;
     }
-    let loader = outsider(&cluster, &saved)?;
+    // This replaces the last version that a fault has damaged.
+    let loader = outsider(&cluster, &cluster.save(OWNER, NAME, &bytes).await?)?;
     ensure!(cluster.load(&loader, NAME, false).await?.1 == bytes, "the last load returned the wrong bytes");
     Ok(())
 }

@@ -17,8 +17,10 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let names = save_some(&cluster).await?;
     let leader = cluster.leader().await?;
     let lost = cluster.executors_without(&[&leader]).first().context("no other node")?.clone();
+    cluster.until_journals_are_empty().await?;
     cluster.crash(&[&lost]).await;
     until_replicated_without(&cluster, &names, &[&lost]).await?;
+    cluster.until_journals_are_empty().await?;
 
     let mut corrupted = Vec::new();
     for name in &names {

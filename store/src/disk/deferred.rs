@@ -4,40 +4,12 @@
 //! therefore writes them only when the copy is first opened, or when its part of the journal is retired. A version
 //! that has been replaced by then never gets files.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::io::{self, ErrorKind};
 
+use super::ReadAt;
 use super::layout::{Disk, at};
-use super::{SmallCopy, Toc};
+use super::small::{Place, SmallCopy};
 use crate::id::CopyId;
-
-/// The place of a copy's bytes in the journal.
-#[derive(Clone, Debug)]
-pub struct Place {
-    pub(super) part: PathBuf,
-    pub(super) offset: u64,
-}
-
-/// The deferred copies. The lock is held while the files of one are written.
-#[derive(Debug, Default)]
-pub(super) struct Deferred(Mutex<BTreeMap<CopyId, SmallCopy<Place>>>);
-
-impl Deferred {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<CopyId, SmallCopy<Place>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn toc(&self, copy: CopyId) -> Option<Toc> {
-        self.lock().get(&copy).map(|deferred| deferred.toc.clone())
-    }
-
-    /// Forgets a copy, and returns whether it was deferred.
-    pub(super) fn remove(&self, copy: CopyId) -> bool {
-        self.lock().remove(&copy).is_some()
-    }
-}
 
 impl Disk {
     /// Makes a copy in the journal available, without writing its files yet.
@@ -49,13 +21,27 @@ impl Disk {
     /// Writes the files of a copy if they were deferred. After a failure they still are.
     pub fn write_deferred(&self, copy: CopyId) -> io::Result<()> {
         let mut deferred = self.deferred.lock();
-        let Some(SmallCopy { toc, holes, bytes: Place { part, offset } }) = deferred.get(&copy) else {
-            return Ok(());
-        };
-        let mut bytes = vec![0; usize::try_from(toc.table.size()).unwrap_or(0)];
-        self.files.open(part).and_then(|part| part.read_exact_at(&mut bytes, *offset)).map_err(at(part))?;
-        self.write_unsynced(&SmallCopy { toc: toc.clone(), holes: holes.clone(), bytes })?;
+        let Some(found) = deferred.get(&copy) else { return Ok(()) };
+        self.write_unsynced(&self.read_deferred(found)?)?;
         deferred.remove(&copy);
         Ok(())
+    }
+
+    /// Writes the files of a copy if they were deferred. If the disk is full, returns its bytes from the journal.
+    pub(super) fn open_deferred(&self, copy: CopyId) -> io::Result<Option<Box<dyn ReadAt>>> {
+        match self.write_deferred(copy) {
+            Err(error) if error.kind() == ErrorKind::StorageFull => {
+                let found = self.deferred.lock().get(&copy).map(|found| self.read_deferred(found)).transpose()?;
+                Ok(found.map(|found| Box::new(found) as _))
+            }
+            written => written.map(|()| None),
+        }
+    }
+
+    fn read_deferred(&self, SmallCopy { toc, holes, bytes: place }: &SmallCopy<Place>) -> io::Result<SmallCopy> {
+        let mut bytes = vec![0; usize::try_from(toc.table.size()).unwrap_or(0)];
+        let read = self.files.open(&place.part).and_then(|part| part.read_exact_at(&mut bytes, place.offset));
+        read.map_err(at(&place.part))?;
+        Ok(SmallCopy { toc: toc.clone(), holes: holes.clone(), bytes })
     }
 }

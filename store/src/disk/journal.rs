@@ -4,79 +4,22 @@
 //! `.toc` are written without a sync. A part is removed when the files of its copies are durable or deleted. A start
 //! writes the files of all remaining parts again.
 //!
-//! A part is a sequence of entries: a record with the `.toc` and the holes, followed by the bytes, which the digest
-//! protects. Nothing is appended after a failure or a restart, so a torn entry is never followed by an acknowledged one.
+//! Nothing is appended to a part after a failure or a restart, so a torn entry is never followed by an acknowledged one.
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind, Read};
-use std::ops::Range;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::layout::{Disk, at};
+use super::small::{Place, SMALL_BYTES_MAX, SmallCopy};
 use super::system::Appender;
-use super::{Holes, Place, TOC_KIND, Toc, forget_cached};
+use super::{TOC_KIND, Toc, forget_cached, is_unreadable};
 use crate::crash_point;
-use crate::digest::{BLOCK_BYTES, BlockTable};
 use crate::id::CopyId;
 use crate::record;
 
-/// The kind of the record that starts an entry.
-pub const JOURNAL_KIND: record::Kind = record::Kind { tag: *b"CJNL", version: 1 };
-/// Maximum size of a copy in the journal, in bytes.
-pub const SMALL_BYTES_MAX: u64 = BLOCK_BYTES as u64;
-/// Maximum size of that record, in bytes. It fits the longest list of holes.
-const RECORD_BYTES_MAX: usize = 1 << 20;
 /// Extension of a part.
 const PART: &str = "journal";
-
-/// A copy of at most [`SMALL_BYTES_MAX`] in memory.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SmallCopy<B = Vec<u8>> {
-    /// Its description.
-    pub toc: Toc,
-    /// The holes of the saved file.
-    pub holes: Holes,
-    /// Its bytes, including the zeros in the holes.
-    pub bytes: B,
-}
-
-impl SmallCopy {
-    /// Reads the next entry of a part. Returns `None` at its end, which may be torn.
-    ///
-    /// # Errors
-    /// The part cannot be read.
-    pub fn read(part: &mut impl Read) -> io::Result<Option<Self>> {
-        let mut read = |length: usize| {
-            let mut bytes = Vec::with_capacity(length);
-            part.take(length as u64).read_to_end(&mut bytes).map(|found| (found == length).then_some(bytes))
-        };
-        let Some(header) = read(record::HEADER_BYTES)? else { return Ok(None) };
-        let length = header.first_chunk().and_then(|header| record::body_len(JOURNAL_KIND, header).ok());
-        let Some(length) = length.filter(|length| *length <= RECORD_BYTES_MAX) else { return Ok(None) };
-        let Some(body) = read(length)? else { return Ok(None) };
-        let Ok(((toc, holes), _)) = record::decode::<(Toc, Vec<Range<u64>>)>(JOURNAL_KIND, &[header, body].concat())
-        else {
-            return Ok(None);
-        };
-        let size = toc.table.size();
-        let (Ok(holes), Ok(length @ ..=BLOCK_BYTES)) = (Holes::checked(size, holes), usize::try_from(size)) else {
-            return Ok(None);
-        };
-        Ok(read(length)?.map(|bytes| Self { toc, holes, bytes }))
-    }
-
-    /// Returns whether the bytes are those that the `.toc` describes.
-    pub fn is_intact(&self) -> bool {
-        BlockTable::of(&self.bytes) == self.toc.table && self.toc.table.digest() == self.toc.digest
-    }
-}
-
-impl<B: AsRef<[u8]>> SmallCopy<B> {
-    /// Returns the record that precedes the bytes in a part.
-    pub fn record(&self) -> io::Result<Vec<u8>> {
-        record::encode(JOURNAL_KIND, &(&self.toc, self.holes.ranges())).map_err(io::Error::other)
-    }
-}
 
 /// The open part of the journal.
 pub struct JournalPart {
@@ -107,16 +50,6 @@ impl JournalPart {
     pub fn close(self) -> PathBuf {
         self.path
     }
-}
-
-/// Returns an id in the same directory as the other small copies of these few seconds. One fsync of that directory then
-/// covers them all.
-pub fn small_copy_id(CopyId(id): CopyId) -> CopyId {
-    let mut bytes = id.into_bytes();
-    // The id starts with the time in milliseconds, and its last byte chooses the directory.
-    let period = id.as_u64_pair().0 >> (16 + 12);
-    bytes[15] = period.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[0];
-    CopyId(uuid::Uuid::from_bytes(bytes))
 }
 
 impl Disk {
@@ -159,8 +92,8 @@ impl Disk {
         }
         self.sync_shards(copies)?;
         crash_point!("journal.covered");
-        // A part that reappears after a power cut is only replayed once more.
-        self.remove(part).map(drop)
+        self.remove(part)?;
+        self.sync_folder(&self.segments())
     }
 
     /// Returns the copies that the next start will write from the journal.
@@ -183,7 +116,17 @@ impl Disk {
             self.read_part(&part, |copy| {
                 copies.push(copy.toc.copy);
                 match self.write_again(&copy) {
-                    Err(error) if error.kind() == ErrorKind::StorageFull => fits = false,
+                    Err(error) if error.kind() == ErrorKind::StorageFull => {
+                        fits = false;
+                        // A torn file would be quarantined, and the copy would then be left out of the next replay.
+                        if !self
+                            .files
+                            .read(&self.seg(copy.toc.copy), SMALL_BYTES_MAX + 1)
+                            .is_ok_and(|bytes| bytes == copy.bytes)
+                        {
+                            self.unlink(copy.toc.copy)?;
+                        }
+                    }
                     written => written?,
                 }
                 crash_point!("journal.replayed");
@@ -221,7 +164,9 @@ impl Disk {
     /// Passes each intact copy of a part to `take`, one at a time, except those in quarantine.
     fn read_part(&self, part: &Path, mut take: impl FnMut(SmallCopy) -> io::Result<()>) -> io::Result<()> {
         let mut entries = self.files.stream(part).map_err(at(part))?;
-        while let Some(copy) = SmallCopy::read(&mut entries).map_err(at(part))? {
+        // A bad sector must not keep the node from starting. It reports the copies that it then lacks.
+        let end_if_unreadable = |error| if is_unreadable(&error) { Ok(None) } else { Err(at(part)(error)) };
+        while let Some(copy) = SmallCopy::read(&mut entries).or_else(end_if_unreadable)? {
             if copy.is_intact() && !self.is_quarantined(copy.toc.copy)? {
                 take(copy)?;
             }

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
 
-use super::deferred::Deferred;
 use super::real::RealFileSystem;
+use super::small::Deferred;
 use super::system::{FileSystem, NewFile};
 use super::{is_unreadable, plain};
 #[cfg(all(feature = "crash-points", debug_assertions))]

@@ -33,8 +33,7 @@ impl Disk {
 
     /// Opens the bytes of a copy.
     pub fn open_copy(&self, copy: CopyId) -> io::Result<Box<dyn ReadAt>> {
-        self.write_deferred(copy)?;
-        self.open_regular(&self.seg(copy))
+        self.open_deferred(copy)?.map_or_else(|| self.open_regular(&self.seg(copy)), Ok)
     }
 
     /// Reads a copy's `.toc`. Fails with `NotFound` if it does not exist, `InvalidData` if it is damaged, and

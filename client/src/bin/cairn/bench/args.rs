@@ -41,12 +41,12 @@ pub(crate) enum BenchCommand {
     /// measured as well. Requires unshare, nsenter, ip and tc, and either root or a kernel that allows user namespaces.
     #[command(mut_arg("size", |size| size.default_value("256MiB")))]
     Shaped(ShapedArgs),
-    /// Save a large file again after some of its blocks have changed, compared with a full save and rsync --fsync.
+    /// Save a file again after a small change, compared with a full save and rsync.
     ///
     /// Also loads a further changed version on a node that holds the previous one. The nodes have the rate-limited
     /// links of `shaped`, with the same requirements, unless --unshaped is given.
     Delta(DeltaArgs),
-    /// Save small files from one client and from many, compared with the machine's limit and a 3-member etcd.
+    /// Save small files concurrently, compared with the machine's limit and etcd.
     ///
     /// An etcd operation is one put of --size bytes over gRPC. etcd is skipped if it is not on PATH, or if --size
     /// exceeds its request limit of about 1.5 MiB.
