@@ -477,6 +477,20 @@ fn request_outside_the_rest_of_a_copy_ends_a_pull() {
 }
 
 #[test]
+fn snapshot_that_began_before_the_close_is_not_finished() {
+    let cluster = prepared::start_open(2, 0);
+    let mut socket = handshake(&cluster, Port::Data, &introduction(member(&cluster)));
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/frames");
+    send(socket.as_mut(), &fs::read(corpus.join("seed-snapshot")).unwrap());
+    until("the cluster is closed", || (cluster.cairn("n1", ["access", "close", "--yes"]).code == 0).then_some(()));
+    // A whole snapshot, which would get a reply.
+    for record in cairn_store::meta::State::default().records().map(Result::unwrap).chain([Vec::new()]) {
+        send(socket.as_mut(), &wire::encode(Kind::SnapshotPiece, &record).unwrap());
+    }
+    assert_closed(socket.as_mut(), "the rest of a snapshot");
+}
+
+#[test]
 fn interrupted_or_oversized_push_leaves_no_files() {
     let cluster = CLUSTER.get();
     let copy = CopyId(Uuid::now_v7());
