@@ -27,8 +27,8 @@ pub struct Limits {
     /// Maximum size of a copy that travels in one message and goes through the journal, in bytes. Only the simulation
     /// lowers it.
     pub small_bytes: u64,
-    /// Number of small copies in one batch from which their files are deferred. Only the simulation changes it.
-    pub busy_batch: usize,
+    /// Number of copies in one part of the journal from which their files are deferred. Only the simulation changes it.
+    pub busy_copies: usize,
     /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
     /// Only the simulation changes it.
     pub large_bytes: u64,
@@ -95,7 +95,7 @@ impl Default for Limits {
             idle: Duration::from_secs(15),
             rate_min: 64 << 10,
             small_bytes: SMALL_BYTES_MAX,
-            busy_batch: 4,
+            busy_copies: 64,
             large_bytes: 8 << 20,
             reserve: 64 << 20,
             down_after: Duration::from_secs(3),

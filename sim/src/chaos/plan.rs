@@ -273,7 +273,7 @@ fn spec(rng: &SplitMix) -> Spec {
             scrub_period: Duration::from_secs(20),
             // The versions are small, so lower limits send some of them along the ways of large ones.
             small_bytes: rng.one_of([0, 4 << 10, SMALL_BYTES_MAX]),
-            busy_batch: rng.one_of([1, 4]),
+            busy_copies: rng.one_of([0, 4]),
             large_bytes: rng.one_of([8 << 10, u64::MAX]),
             ..Limits::default()
         },
