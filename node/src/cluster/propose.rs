@@ -269,6 +269,11 @@ impl Cluster {
 
     /// Appends a command to the local log, if this node is the leader.
     pub async fn propose_here(&self, command: Command) -> Result<Decided, NotNow> {
+        self.propose_for(command, || true).await
+    }
+
+    /// Works like [`Cluster::propose_here`], for a member that may lose its rights while the command is queued.
+    pub async fn propose_for(&self, command: Command, is_admitted: impl FnOnce() -> bool) -> Result<Decided, NotNow> {
         let Some(term) = self.leading() else {
             return Err(NotNow::NotLeader(self.leader()));
         };
@@ -290,6 +295,9 @@ impl Cluster {
                 // Nodes of 0.1.0 cannot read a log that contains this command, even if it is rejected (R18).
                 return Ok(Decided { reply: Err(Rejection::MembersChanged), at });
             }
+        }
+        if !is_admitted() {
+            return Err(NotNow::NotLeader(self.leader()));
         }
         self.append(term, command).await
     }

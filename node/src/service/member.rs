@@ -57,7 +57,7 @@ impl Peer for PeerServer {
     }
 
     async fn propose(self, _: Context, command: Command) -> Result<Decided, NotNow> {
-        self.0.core.cluster.propose_here(command).await
+        self.0.core.cluster.propose_for(command, || self.0.caller.is_admitted()).await
     }
 
     async fn read_index(self, _: Context) -> Result<Option<LogId>, NotNow> {
