@@ -185,6 +185,10 @@ async fn membership(core: &Core, view: &View) -> Result<bool, String> {
     let membership = view.membership.membership();
     let known: std::collections::BTreeMap<u64, Peer> =
         membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
+    // A leader that has dropped itself is about to step down, and openraft forbids it any further change.
+    if !known.contains_key(&core.me().0) {
+        return Ok(false);
+    }
     for member in view.state.members.values() {
         let peer = Peer {
             rpc: member.profile.rpc.clone(),
