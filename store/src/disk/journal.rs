@@ -100,7 +100,7 @@ impl Disk {
     pub fn journalled(&self) -> io::Result<BTreeSet<CopyId>> {
         let mut copies = BTreeSet::new();
         for part in self.parts()? {
-            self.read_part(&part, |copy| {
+            self.read_part(&part, |copy, _| {
                 copies.insert(copy.toc.copy);
                 Ok(())
             })?;
@@ -109,22 +109,21 @@ impl Disk {
     }
 
     /// Writes the files of all copies in the journal again, and retires its parts. This also brings back deleted
-    /// copies, which the collector deletes again. A part that does not fit on the disk is kept for the next start.
-    pub(super) fn replay_journal(&self) -> io::Result<()> {
+    /// copies, which the collector deletes again. A part that does not fit on the disk is kept for the next start, and
+    /// its copies that lack their files are deferred and passed to `report`.
+    pub(super) fn replay_journal(&self, report: &mut dyn FnMut(Toc)) -> io::Result<()> {
         for part in self.parts()? {
             let (mut copies, mut fits) = (Vec::new(), true);
-            self.read_part(&part, |copy| {
+            self.read_part(&part, |copy, place| {
                 copies.push(copy.toc.copy);
                 match self.write_again(&copy) {
                     Err(error) if error.kind() == ErrorKind::StorageFull => {
                         fits = false;
                         // A torn file would be quarantined, and the copy would then be left out of the next replay.
-                        if !self
-                            .files
-                            .read(&self.seg(copy.toc.copy), SMALL_BYTES_MAX + 1)
-                            .is_ok_and(|bytes| bytes == copy.bytes)
-                        {
+                        if !self.has_files(&copy) {
                             self.unlink(copy.toc.copy)?;
+                            self.defer(&copy, place);
+                            report(copy.toc);
                         }
                     }
                     written => written?,
@@ -137,6 +136,12 @@ impl Disk {
             }
         }
         Ok(())
+    }
+
+    /// Tells whether both files of a copy are intact.
+    fn has_files(&self, copy: &SmallCopy) -> bool {
+        let bytes = self.files.read(&self.seg(copy.toc.copy), SMALL_BYTES_MAX + 1);
+        bytes.is_ok_and(|bytes| bytes == copy.bytes) && self.read_toc(copy.toc.copy).is_ok()
     }
 
     /// Replaces the files of a copy even if they look intact: after a failed fsync, only the page cache has their bytes.
@@ -162,13 +167,16 @@ impl Disk {
     }
 
     /// Passes each intact copy of a part to `take`, one at a time, except those in quarantine.
-    fn read_part(&self, part: &Path, mut take: impl FnMut(SmallCopy) -> io::Result<()>) -> io::Result<()> {
+    fn read_part(&self, part: &Path, mut take: impl FnMut(SmallCopy, Place) -> io::Result<()>) -> io::Result<()> {
         let mut entries = self.files.stream(part).map_err(at(part))?;
         // A bad sector must not keep the node from starting. It reports the copies that it then lacks.
         let end_if_unreadable = |error| if is_unreadable(&error) { Ok(None) } else { Err(at(part)(error)) };
+        let mut end = 0;
         while let Some(copy) = SmallCopy::read(&mut entries).or_else(end_if_unreadable)? {
+            let offset = end + copy.record()?.len() as u64;
+            end = offset + copy.bytes.len() as u64;
             if copy.is_intact() && !self.is_quarantined(copy.toc.copy)? {
-                take(copy)?;
+                take(copy, Place { part: part.to_owned(), offset })?;
             }
         }
         Ok(())

@@ -59,7 +59,7 @@ impl Disk {
     /// damaged, it fails and moves nothing. The reported copies are durable once it returns. Call it only at
     /// start-up, before any writes, because a copy that is being written counts as unfinished.
     pub fn scan(&self, report: &mut dyn FnMut(Toc)) -> io::Result<()> {
-        self.replay_journal()?;
+        self.replay_journal(report)?;
         let mut damaged = Vec::new();
         let mut half_moved = Vec::new();
         let mut unfinished = Vec::new();
