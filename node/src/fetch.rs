@@ -238,7 +238,7 @@ impl Fetch<'_> {
         if !sharers.is_empty() && failed.is_empty() {
             return Ok(delivered);
         }
-        // A holder with a bad block may have the other parts. One that has timed out sits out the first round.
+        // A holder with a bad block may have the other parts. The first round skips holders that have timed out.
         failed.retain(|_, taken| matches!(taken, Taken::Less { transient: true, .. }));
         let mut before = 0;
         loop {

@@ -92,7 +92,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Node {
     /// State shared by the node's parts.
     pub core: Arc<Core>,
-    /// Completes when the journal has been emptied for a shutdown.
+    /// Completes when the journal has been drained for a shutdown.
     journal: Shared<oneshot::Receiver<()>>,
 }
 

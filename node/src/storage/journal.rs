@@ -36,7 +36,7 @@ type Request = (SmallCopy<Bytes>, oneshot::Sender<io::Result<Receipt>>);
 /// The queue of the writer.
 pub(super) struct Journal {
     sender: mpsc::Sender<Request>,
-    /// Locked by the writer for as long as it runs.
+    /// Locked by the writer until it ends.
     queue: Mutex<mpsc::Receiver<Request>>,
 }
 

@@ -1,4 +1,4 @@
-//! Copies that exist only in the journal so far.
+//! Copies that are in the journal and have no files yet.
 //!
 //! Creating and deleting two files costs more than everything else that a node does for a small copy. A busy node
 //! therefore writes them only when the copy is first opened, or when its part of the journal is retired. A version

@@ -138,7 +138,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Tells whether both files of a copy are intact.
+    /// Returns whether both files of a copy are intact.
     fn has_files(&self, copy: &SmallCopy) -> bool {
         let bytes = self.files.read(&self.seg(copy.toc.copy), SMALL_BYTES_MAX + 1);
         bytes.is_ok_and(|bytes| bytes == copy.bytes) && self.read_toc(copy.toc.copy).is_ok()
