@@ -334,9 +334,10 @@ impl Loading<'_> {
     /// cluster will never refer to it.
     async fn path(&self, copy: CopyId) -> Result<std::path::PathBuf, Error> {
         let core = self.core;
+        let path = core.env.on_disk(move |disk| disk.hand_out(copy)).await;
+        let path = path.map_err(|e| core.storage.storage_failed(&e, "free space before you retry"))?;
         if !self.request.stale {
-            let written = core.env.on_disk(move |disk| disk.write_deferred(copy).map(|()| disk.seg(copy))).await;
-            return written.map_err(|e| core.storage.storage_failed(&e, "free space before you retry"));
+            return Ok(path);
         }
         // Each load gets its own link, which its caller removes. The same copy may already be linked.
         let file = format!("stale-{}", core.env.uuid());

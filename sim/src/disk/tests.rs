@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};
 
 use cairn_store::digest::{BLOCK_BYTES, TableBuilder};
-use cairn_store::disk::Allocation;
+use cairn_store::disk::{Allocation, Holes, SmallCopy};
 use cairn_store::id::{ClusterId, NodeId, SegmentId};
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::LogTime;
@@ -140,6 +140,20 @@ fn renewed_receipt_survives_a_power_failure_at_any_step() {
 }
 
 #[test]
+fn file_that_was_handed_out_is_not_torn_by_a_power_failure() {
+    for seed in 0..20 {
+        let disk = MemDisk::new("n1", CAPACITY);
+        let small = SmallCopy { toc: toc(copy(1), &bytes(1)), holes: Holes::default(), bytes: bytes(1) };
+        disk.begin_part(copy(1)).unwrap().append(&[&small]).unwrap();
+        disk.write_unsynced(&small).unwrap();
+        let path = disk.hand_out(copy(1)).unwrap();
+        disk.crash(&SplitMix::new(seed));
+        // The name may be missing until the journal is replayed.
+        assert_eq!(MemDisk::read(&disk, &path).unwrap_or_else(|_| bytes(1)), bytes(1), "seed {seed}");
+    }
+}
+
+#[test]
 fn interrupted_deletion_never_leaves_a_partial_copy() {
     let (id, bytes) = (copy(1), bytes(1));
     for aside in [false, true] {
@@ -249,6 +263,18 @@ fn full_disk_refuses_writes_until_space_is_available() {
     disk.set_capacity(CAPACITY);
     put(&disk, copy(2), &bytes(2)).unwrap();
     assert_eq!(scanned(&disk).unwrap().len(), 1);
+}
+
+#[test]
+fn start_on_a_full_disk_reports_and_serves_the_copies_in_the_journal() {
+    let disk = MemDisk::new("n1", CAPACITY);
+    let small = SmallCopy { toc: toc(copy(1), &bytes(1)), holes: Holes::default(), bytes: bytes(1) };
+    disk.begin_part(copy(1)).unwrap().append(&[&small]).unwrap();
+    disk.set_capacity(CAPACITY - disk.space().unwrap().free);
+    assert_eq!(scanned(&disk).unwrap(), [small.toc]);
+    let mut served = vec![0; small.bytes.len()];
+    disk.open_copy(copy(1)).unwrap().read_exact_at(&mut served, 0).unwrap();
+    assert_eq!(served, small.bytes);
 }
 
 #[test]

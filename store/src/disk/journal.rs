@@ -65,9 +65,29 @@ impl Disk {
     /// Writes the files of a copy that is in the journal, without a sync. A failure leaves nothing behind.
     pub fn write_unsynced<B: AsRef<[u8]>>(&self, copy: &SmallCopy<B>) -> io::Result<()> {
         let (seg, toc) = (self.seg(copy.toc.copy), self.toc(copy.toc.copy));
+        self.unsynced.lock().insert(copy.toc.copy);
         self.files.write_small(&seg, copy.bytes.as_ref(), &copy.holes).map_err(at(&seg))?;
         crash_point!("journal.seg");
         self.write_toc_unsynced(&toc, &copy.toc).inspect_err(|_| drop(self.remove(&seg)))
+    }
+
+    /// Returns the file of a copy for an application, and makes its bytes durable first. The application may link the
+    /// file, and a replay of the journal would repair only the copy's own name.
+    pub fn hand_out(&self, copy: CopyId) -> io::Result<PathBuf> {
+        self.write_deferred(copy)?;
+        let seg = self.seg(copy);
+        if self.unsynced.lock().contains(&copy) {
+            self.sync_if_present(&seg)?;
+        }
+        Ok(seg)
+    }
+
+    fn sync_if_present(&self, path: &Path) -> io::Result<()> {
+        match self.files.open(path).and_then(|file| self.files.sync(file.as_ref())) {
+            // The copy has been deleted or quarantined.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            synced => synced.map_err(at(path)),
+        }
     }
 
     fn write_toc_unsynced(&self, path: &Path, toc: &Toc) -> io::Result<()> {
@@ -83,12 +103,9 @@ impl Disk {
         let paths = || remaining.iter().flat_map(|copy| [self.seg(**copy), self.toc(**copy)]);
         // Start the write-back of all files, so that the first fsync commits them together.
         paths().filter_map(|path| self.files.open(&path).ok()).for_each(|file| forget_cached(file.as_ref()));
-        for path in paths() {
-            match self.files.open(&path).and_then(|file| self.files.sync(file.as_ref())) {
-                // The copy has been deleted or quarantined.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                synced => synced.map_err(at(&path))?,
-            }
+        paths().try_for_each(|path| self.sync_if_present(&path))?;
+        for copy in copies {
+            self.unsynced.lock().remove(copy);
         }
         self.sync_shards(copies)?;
         crash_point!("journal.covered");
@@ -156,6 +173,7 @@ impl Disk {
             Err(error) => return Err(error),
         };
         self.remove(&draft)?;
+        self.unsynced.lock().insert(id);
         self.files.write_small(&draft, &copy.bytes, &copy.holes).map_err(at(&draft))?;
         self.files.rename(&draft, &seg).map_err(at(&seg))?;
         // Another `.toc` was published durably since, with a renewed receipt.

@@ -16,7 +16,7 @@ use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
 
 use super::real::RealFileSystem;
-use super::small::Deferred;
+use super::small::{Deferred, Unsynced};
 use super::system::{FileSystem, NewFile};
 use super::{is_unreadable, plain};
 #[cfg(all(feature = "crash-points", debug_assertions))]
@@ -50,6 +50,7 @@ pub struct Disk {
     /// Counter for the names of `.toc` drafts, so that concurrent drafts for one copy do not share a file.
     drafts: AtomicU64,
     pub(super) deferred: Deferred,
+    pub(super) unsynced: Unsynced,
 }
 
 impl Disk {
@@ -100,7 +101,8 @@ impl Disk {
 
     /// Opens a data directory on another file system, where all directories must already exist.
     pub fn over(files: Arc<dyn FileSystem>, dir: &Path) -> Self {
-        Self { dir: dir.to_path_buf(), files, drafts: AtomicU64::new(0), deferred: Deferred::default() }
+        let (deferred, unsynced) = (Deferred::default(), Unsynced::default());
+        Self { dir: dir.to_path_buf(), files, drafts: AtomicU64::new(0), deferred, unsynced }
     }
 
     /// Returns the path of the data directory.

@@ -2,7 +2,7 @@
 //!
 //! An entry is a record with the `.toc` and the holes, followed by the bytes, which the digest protects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
@@ -116,6 +116,16 @@ impl Deferred {
     /// Forgets a copy, and returns whether it was deferred.
     pub(super) fn remove(&self, copy: CopyId) -> bool {
         self.lock().remove(&copy).is_some()
+    }
+}
+
+/// The copies whose files have been written, but which are durable only in the journal.
+#[derive(Debug, Default)]
+pub(super) struct Unsynced(Mutex<BTreeSet<CopyId>>);
+
+impl Unsynced {
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeSet<CopyId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
