@@ -1,10 +1,12 @@
 //! This node's place in the cluster: Raft, the applied state, and the connections to other members.
 //!
-//! - [`propose`]: proposals to the leader, and linearizable reads; `reads`: lets those share a round;
+//! - [`propose`]: proposals to the leader, and linearizable reads; `reads`: lets those share a round; `append`: the
+//!   leader's side of a proposal;
 //! - [`members`]: requests to other members;
 //! - [`links`]: connections to other members; [`idle`]: those kept between transfers; [`contact`]: their reachability;
 //! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind.
 
+mod append;
 pub mod contact;
 pub mod idle;
 pub mod links;

@@ -11,15 +11,14 @@ use bincode::Options;
 use cairn_client::api::{Code, Error};
 use cairn_client::backoff::Backoff;
 use cairn_store::access::Denial;
-use cairn_store::crash_point;
 use cairn_store::digest::Digest;
 use cairn_store::id::{NodeId, SegmentId};
 use cairn_store::level::Level;
-use cairn_store::meta::{Command, Entry, Rejection, Reply, Stamp};
+use cairn_store::meta::{Command, Rejection, Reply};
 use cairn_store::record::bincode_options;
 use cairn_store::segment::{Receipt, Version};
 use openraft::async_runtime::WatchReceiver;
-use openraft::error::{ClientWriteError, LinearizableReadError, RaftError};
+use openraft::error::{LinearizableReadError, RaftError};
 use openraft::type_config::alias::{InstantOf, SerdeInstantOf};
 use openraft::{Instant, ReadPolicy};
 use tarpc::client::RpcError;
@@ -29,7 +28,7 @@ use super::contact::ADVICE;
 use super::links::AskError;
 use super::reads::Next;
 use crate::raft::rpc::{Decided, NotNow, PeerClient, context};
-use crate::raft::types::{AppEntry, LogId};
+use crate::raft::types::LogId;
 use crate::raft::{Types, View};
 
 /// Mean delay before a retry. Most retries add jitter.
@@ -267,57 +266,6 @@ impl Cluster {
         }
     }
 
-    /// Appends a command to the local log, if this node is the leader.
-    pub async fn propose_here(&self, command: Command) -> Result<Decided, NotNow> {
-        self.propose_for(command, || true).await
-    }
-
-    /// Works like [`Cluster::propose_here`], for a member that may lose its rights while the command is queued.
-    pub async fn propose_for(&self, command: Command, is_admitted: impl FnOnce() -> bool) -> Result<Decided, NotNow> {
-        let Some(term) = self.leading() else {
-            return Err(NotNow::NotLeader(self.leader()));
-        };
-        if takes_space(&command) && self.space.is_low() {
-            return Err(NotNow::Full);
-        }
-        // The lock keeps membership changes from being appended between the comparison below and the raise.
-        let _members = match command.unwrapped().1 {
-            Command::Join { .. } | Command::Admit { .. } | Command::Remove { .. } | Command::Raise { .. } => {
-                Some(self.members.lock().await)
-            }
-            _ => None,
-        };
-        if let Command::Raise { members, .. } = &command {
-            // Once the tick is applied, so is every earlier entry.
-            let Decided { at, .. } = self.append(term, Command::Tick).await?;
-            let known = self.view.borrow().state.clone();
-            if !known.members.values().map(|member| (&member.id, &member.incarnation)).eq(members) {
-                // Nodes of 0.1.0 cannot read a log that contains this command, even if it is rejected (R18).
-                return Ok(Decided { reply: Err(Rejection::MembersChanged), at });
-            }
-        }
-        if !is_admitted() {
-            return Err(NotNow::NotLeader(self.leader()));
-        }
-        self.append(term, command).await
-    }
-
-    /// Appends a command to the local log as the leader of `term`, and waits until it is applied.
-    async fn append(&self, term: u64, command: Command) -> Result<Decided, NotNow> {
-        let clock = self.view.borrow().clock(term, self.env.clock.now());
-        let entry = Entry { stamp: Stamp { clock, term }, at: self.env.clock.wall(), command };
-        crash_point!("commit.begin");
-        let written = self.raft.client_write(AppEntry(entry)).await;
-        crash_point!("commit.done");
-        match written {
-            Ok(done) => Ok(Decided { reply: done.data.0.ok_or(NotNow::Unsure)?, at: done.log_id }),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                Err(NotNow::NotLeader(to.leader_id.map(NodeId)))
-            }
-            Err(_) => Err(NotNow::Unsure),
-        }
-    }
-
     async fn read_index_at(&self, leader: NodeId, limit: Duration) -> Result<Option<LogId>, NotNow> {
         let there = |peer: PeerClient| async move { peer.read_index(context()).await };
         self.here_or_there(leader, limit, || self.read_index_here(), there).await
@@ -432,51 +380,5 @@ impl Search {
         let others: Vec<NodeId> = view.state.members.keys().copied().filter(|id| *id != cluster.me()).collect();
         let drawn = cluster.env.rng.next() % u64::try_from(others.len().max(1)).unwrap_or(1);
         others.get(usize::try_from(drawn).unwrap_or(0)).copied().or(known)
-    }
-}
-
-/// Whether a command may be refused for lack of space (R17). Commands that free space or keep the cluster running
-/// never are.
-fn takes_space(command: &Command) -> bool {
-    match command {
-        Command::As { command, .. } => takes_space(command),
-        // A commit without receipts only records the final result of a refused save.
-        Command::Commit { commit, .. } => !commit.receipts.is_empty(),
-        Command::Register { .. }
-        | Command::Save { .. }
-        | Command::SaveFile { .. }
-        | Command::Reattach { .. }
-        | Command::Deposited { .. }
-        | Command::Refile { .. }
-        | Command::Confirm { .. }
-        | Command::Claim { .. }
-        | Command::Lease { .. }
-        | Command::Restore { .. }
-        | Command::Readmit { .. }
-        | Command::Pin { .. } => true,
-        Command::Unregister { .. }
-        | Command::Unpin { .. }
-        | Command::Tick
-        | Command::Join { .. }
-        | Command::Found { .. }
-        | Command::Describe { .. }
-        | Command::Mark { .. }
-        | Command::Drain { .. }
-        | Command::Lose { .. }
-        | Command::Retire { .. }
-        | Command::Disown { .. }
-        | Command::Abandon { .. }
-        | Command::Remove { .. }
-        | Command::Restored { .. }
-        | Command::Resume
-        | Command::Reach { .. }
-        | Command::LoseObject { .. }
-        | Command::Renew { .. }
-        | Command::Lapse { .. }
-        | Command::Release { .. }
-        | Command::Raise { .. }
-        | Command::Admit { .. }
-        | Command::Access(_)
-        | Command::Expire { .. } => false,
     }
 }

@@ -58,8 +58,8 @@ impl Service {
         Ok(self.describe_access(&self.read_keys(self.deadline(wait)).await?).await)
     }
 
-    /// Closes the cluster, and succeeds only when every member has stored that. A member that misses the entry admits
-    /// any host, which could then keep it from ever catching up.
+    /// Closes the cluster, and succeeds only when every member has stored that and the cluster's next key. A member that
+    /// misses either admits a host that has the former key, which could then keep it from ever catching up.
     pub(super) async fn close(&self, wait: Duration) -> Result<Access, Error> {
         let deadline = self.deadline(wait);
         let state = self.read_keys(deadline).await?;
@@ -70,11 +70,13 @@ impl Service {
             let message = format!("the cluster was not closed: node {node} does not reply, and would stay open");
             return Err(Error::new(Code::Conflict, message).hint(advice(node)));
         }
-        let state = self.change_keys(AccessCommand::Close, deadline).await?;
-        if !state.access.is_closed {
-            return Err(Error::unavailable("this node has not applied the close yet").unknown());
-        }
-        let is_closed = |node: &NodeAccess| node.report.as_ref().is_some_and(|report| report.is_closed);
+        self.change_keys(AccessCommand::Close, deadline).await?;
+        let state = self.until_key_replaced(deadline).await?;
+        let is_closed = |node: &NodeAccess| {
+            node.report
+                .as_ref()
+                .is_some_and(|report| report.is_closed && report.cluster_key == state.access.cluster_key)
+        };
         match self.until_all(&state, deadline, is_closed).await {
             (access, None) => Ok(access),
             (_, Some(node)) => {
@@ -83,6 +85,20 @@ impl Service {
                 Err(Error::unavailable(message).hint(advice(node)).unknown())
             }
         }
+    }
+
+    /// Returns the first state that is closed and has a key which no stranger knows.
+    async fn until_key_replaced(&self, deadline: Duration) -> Result<State, Error> {
+        let (env, mut view) = (&self.core.env, self.core.cluster.view.clone());
+        let replaced = async {
+            let found = view.wait_for(|view| view.state.access.is_closed && !view.state.access.is_key_exposed).await;
+            found.ok().map(|view| view.state.clone())
+        };
+        env.timeout(deadline.saturating_sub(env.clock.now()), replaced).await.flatten().ok_or_else(|| {
+            Error::unavailable("the cluster has not replaced its key after the close yet")
+                .hint("run `cairn access close` again")
+                .unknown()
+        })
     }
 
     /// Stores a new secret, announces its public key, and waits for the other members to fetch the secret.

@@ -1,8 +1,8 @@
 //! Keeps this node's keyring in step with the replicated state.
 //!
 //! After an upgrade from 0.1.0, each node registers its keys, and the leader creates the cluster's key. It replaces
-//! that key after each removal of a node and each recovery. A node that lacks its secret fetches it from another member,
-//! over a connection on which both have proved their own.
+//! that key after the close, each removal of a node and each recovery. A node that lacks its secret fetches it from
+//! another member, over a connection on which both have proved their own.
 
 use std::sync::Arc;
 use std::time::Duration;

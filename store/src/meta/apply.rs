@@ -11,6 +11,7 @@ mod request;
 mod restore;
 mod version;
 
+use crate::access::Denial;
 use crate::level::Level;
 use crate::meta::apply::archive::Filing;
 use crate::meta::apply::owner::Seen;
@@ -36,6 +37,9 @@ impl State {
             self.time = self.time.max(entry.stamp.clock);
         }
         self.forget();
+        if self.access.is_closed && matches!(entry.command, Command::WhileOpen(_)) {
+            return Err(Denial::NoKey.into());
+        }
         let (who, command) = entry.command.unwrapped();
         let request = request::of(command);
         // A retry changes nothing, so it gets the stored reply even if its key has been revoked since.
@@ -126,7 +130,9 @@ impl State {
             Command::Refile { source, archives } => self.refile(*source, archives),
             Command::Reattach { source, versions } => self.reattach(*source, versions),
             Command::Raise { level, members } => self.raise(*level, members),
-            Command::As { .. } => Err(Rejection::OutOfBounds("the number of a command's callers".into())),
+            Command::As { .. } | Command::WhileOpen(_) => {
+                Err(Rejection::OutOfBounds("the number of a command's wrappers".into()))
+            }
             Command::Access(command) => self.change_access(command),
         }
     }

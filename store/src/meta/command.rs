@@ -352,7 +352,7 @@ pub enum Command {
         /// The caller.
         who: Who,
         /// The command, which is not itself wrapped.
-        #[serde(deserialize_with = "access::decode_wrapped")]
+        #[serde(deserialize_with = "access::decode_as")]
         command: Box<Command>,
     },
     /// Changes keys. Since level 3.
@@ -377,13 +377,16 @@ pub enum Command {
         /// A batch of its versions.
         versions: Vec<(SegmentId, Version, Attributes)>,
     },
+    /// Applies a command only if the cluster is still open. The leader adds this outermost wrapper to what other hosts
+    /// propose while it cannot tell members from strangers (R19). Since level 3.
+    WhileOpen(#[serde(deserialize_with = "access::decode_while_open")] Box<Command>),
 }
 
 impl Command {
     /// Returns the lowest level at which the command may appear in the log (R18).
     pub fn level(&self) -> Level {
         match self {
-            Self::As { command, .. } => command.level().max(Level::KEYS),
+            Self::As { command, .. } | Self::WhileOpen(command) => command.level().max(Level::KEYS),
             Self::Access(_) => Level::KEYS,
             Self::SaveFile { .. } | Self::Reattach { .. } => Level::ATTRIBUTES,
             Self::Admit { .. } => Level(3),

@@ -135,6 +135,7 @@ fn need(command: &Command) -> Need<'_> {
         | Command::Restored { .. }
         | Command::Resume
         | Command::As { .. }
+        | Command::WhileOpen(_)
         | Command::Access(
             AccessCommand::Rotate { .. }
             | AccessCommand::Grant { .. }

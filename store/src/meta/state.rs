@@ -109,7 +109,7 @@ pub struct Access {
     pub is_closed: bool,
     /// The newest key with which nodes identify themselves to clients. `None` until the leader has created it.
     pub cluster_key: Option<PublicKey>,
-    /// Whether a node that holds `cluster_key` has been removed or lost. The leader then replaces the key.
+    /// Whether a host that is not a member may hold `cluster_key`. The leader then replaces the key.
     pub is_key_exposed: bool,
     /// The keys of members, and of the nodes in [`State::removed`], whose vote may still be needed.
     pub nodes: OrdMap<NodeId, NodeKeys>,

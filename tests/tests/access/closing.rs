@@ -99,7 +99,10 @@ fn close_under_load(down: Option<&str>) {
             cluster.revive(node);
             cluster.until_state("n1", node, "up");
         }
-        assert_eq!(operate(&cluster, "access close --yes").expect(0).json()["closed"], true);
+        let closed = operate(&cluster, "access close --yes").expect(0).json();
+        assert!(closed["closed"] == true && closed["outdated_keys"] == 1, "{closed}");
+        assert_ne!(closed["cluster_key"], status["cluster_key"], "any host may know the key of the open cluster");
+        assert!(closed["nodes"].as_array().unwrap().iter().all(|node| node["has_cluster_key"] == true), "{closed}");
         until_both_saved();
     });
     assert!(pids(&cluster) == before && !before.into_iter().any(gone), "a node has restarted or exited");

@@ -158,6 +158,8 @@ impl State {
 
     fn close(&mut self) -> Reply {
         self.can_close()?;
+        // Any host may have posed as a member, and fetched the secret.
+        self.access.is_key_exposed |= !self.access.is_closed;
         self.access.is_closed = true;
         Ok(Outcome::Done)
     }

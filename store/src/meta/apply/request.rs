@@ -51,6 +51,7 @@ pub(super) fn of(command: &Command) -> Option<Request> {
         | Command::Admit { .. }
         | Command::Raise { .. }
         | Command::As { .. }
+        | Command::WhileOpen(_)
         | Command::Access(_) => None,
     }
 }

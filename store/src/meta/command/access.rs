@@ -108,24 +108,48 @@ impl Command {
         if who == Who::Anonymous { self } else { Self::As { who, command: Box::new(self) } }
     }
 
-    /// Returns the caller and the command inside the wrapper.
+    /// Returns the command in a form that is rejected once the cluster is closed.
+    #[must_use]
+    pub fn while_open(self) -> Self {
+        if matches!(self, Self::WhileOpen(_)) { self } else { Self::WhileOpen(Box::new(self)) }
+    }
+
+    /// Returns the caller and the command inside the wrappers.
     pub fn unwrapped(&self) -> (Who, &Self) {
         match self {
+            Self::WhileOpen(command) => command.unwrapped(),
             Self::As { who, command } => (*who, command),
             bare => (Who::Anonymous, bare),
         }
     }
 }
 
-/// Decodes the command inside [`Command::As`]. Fails on a second wrapper, because deep nesting would overflow the
-/// stack.
-pub(super) fn decode_wrapped<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Command>, D::Error> {
-    thread_local!(static IS_INSIDE: Cell<bool> = const { Cell::new(false) });
-    if IS_INSIDE.replace(true) {
-        return Err(D::Error::custom("a command has two callers"));
+/// The wrappers of a command, outermost first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Wrapper {
+    WhileOpen,
+    As,
+}
+
+pub(super) fn decode_while_open<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Command>, D::Error> {
+    decode_inside(Wrapper::WhileOpen, deserializer)
+}
+
+pub(super) fn decode_as<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Command>, D::Error> {
+    decode_inside(Wrapper::As, deserializer)
+}
+
+/// Decodes the command inside a wrapper. Fails unless the wrappers are in order, because deep nesting would overflow
+/// the stack.
+fn decode_inside<'de, D: Deserializer<'de>>(wrapper: Wrapper, deserializer: D) -> Result<Box<Command>, D::Error> {
+    thread_local!(static INNERMOST: Cell<Option<Wrapper>> = const { Cell::new(None) });
+    let outer = INNERMOST.get();
+    if outer >= Some(wrapper) {
+        return Err(D::Error::custom("a command has too many wrappers"));
     }
+    INNERMOST.set(Some(wrapper));
     let decoded = Box::deserialize(deserializer);
-    IS_INSIDE.set(false);
+    INNERMOST.set(outer);
     decoded
 }
 
@@ -137,13 +161,17 @@ mod tests {
     use crate::record::bincode_options;
 
     #[test]
-    fn command_with_two_callers_is_not_decoded() {
+    fn only_wrappers_in_order_are_decoded() {
         let who = Who::Operator(NodeId(1));
         let decoded = |command: &Command| {
             bincode_options().deserialize::<Command>(&bincode_options().serialize(command).unwrap()).ok()
         };
-        let once = Command::Tick.by(who);
-        assert_eq!(decoded(&once.clone().by(who)), None);
-        assert_eq!(decoded(&once), Some(once));
+        let (called, open) = (Command::Tick.by(who), Command::Tick.while_open());
+        for bad in [called.clone().by(who), open.clone().by(who), Command::WhileOpen(Box::new(open.clone()))] {
+            assert_eq!(decoded(&bad), None);
+        }
+        for good in [called.clone().while_open(), called, open.while_open()] {
+            assert_eq!(decoded(&good), Some(good));
+        }
     }
 }

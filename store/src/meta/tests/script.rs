@@ -109,7 +109,7 @@ impl Script {
     }
 
     /// `> CLOCK[@TERM] COMMAND KEY=VALUE…`. The term defaults to 1, and `stamp=` gives the stamp a different term.
-    /// `as=` names the caller's public key.
+    /// `as=` names the caller's public key, and `while=open` makes the command depend on an open cluster.
     fn step(&mut self, mut words: Words<'_>) -> Vec<String> {
         let at = words.first();
         let (clock, term) = at.split_once('@').unwrap_or((at, "1"));
@@ -118,6 +118,7 @@ impl Script {
         let now = if stamp.term == term { self.state.time.max(clock) } else { self.state.time };
         let who = words.optional("as").map_or(Who::Anonymous, |key| self.state.identify(keys::public(key)));
         let command = parse::command(&mut words, now, &mut self.printer, self.backup.as_ref()).by(who);
+        let command = if words.optional("while") == Some("open") { command.while_open() } else { command };
         words.finish();
         let reply = self.apply(term, stamp, command);
         let mut output = vec![self.printer.reply(&reply)];

@@ -41,6 +41,7 @@ fn commands_since_0_2_0_match_their_fixture() {
     all.extend(access_commands().into_iter().map(Command::Access));
     all.push(Command::Access(AccessCommand::Close).by(Who::Operator(NodeId(1))));
     all.extend(attribute_commands());
+    all.push(Command::Tick.by(Who::Operator(NodeId(1))).while_open());
     assert_written_as("log-commands-0.2.0.bin", all);
 }
 
@@ -312,5 +313,6 @@ fn number(command: &Command) -> usize {
         Command::Access(_) => 35,
         Command::SaveFile { .. } => 36,
         Command::Reattach { .. } => 37,
+        Command::WhileOpen(_) => 38,
     }
 }
