@@ -42,6 +42,8 @@ impl Connect for SocketConnect {
 pub enum KeyConnect {
     /// The key that a node on this machine has left for the address. Without one, the connection is plain.
     Local,
+    /// Like [`KeyConnect::Local`], but the connection fails without a key.
+    OnlyLocal,
     /// The key in this file. The file is read for each connection, so it can be replaced while a program runs.
     File(PathBuf),
     /// This key.
@@ -55,16 +57,25 @@ impl Connect for KeyConnect {
                 return Ok(Box::new(UnixStream::connect(path).await?) as Box<dyn Stream>);
             }
             match self {
-                Self::Given(key) => encrypt(connect_tcp(endpoint).await?, key, None).await,
+                Self::Given(key) => encrypt(connect_tcp(&resolve(endpoint).await?).await?, key, None).await,
                 Self::File(path) => {
                     let key = Key::read(path)?;
-                    encrypt(connect_tcp(endpoint).await?, &key, Some(path.clone())).await
+                    encrypt(connect_tcp(&resolve(endpoint).await?).await?, &key, Some(path.clone())).await
                 }
-                Self::Local => {
-                    let stream = connect_tcp(endpoint).await?;
-                    match local::find(endpoint, stream.local_addr()?, stream.peer_addr()?)? {
+                Self::Local | Self::OnlyLocal => {
+                    let resolved = resolve(endpoint).await?;
+                    let stream = connect_tcp(&resolved).await?;
+                    match local::find(&local::aliases(
+                        endpoint,
+                        &resolved,
+                        stream.local_addr()?,
+                        stream.peer_addr()?,
+                    ))? {
                         Some((link, key)) => encrypt(stream, &key, Some(link)).await,
-                        None => Ok(Box::new(stream) as Box<dyn Stream>),
+                        None if matches!(self, Self::Local) => Ok(Box::new(stream) as Box<dyn Stream>),
+                        None => {
+                            Err(KeyError::new("this machine has no key for it", "use a token or CAIRN_KEY").into())
+                        }
                     }
                 }
             }
@@ -72,11 +83,15 @@ impl Connect for KeyConnect {
     }
 }
 
-async fn connect_tcp(endpoint: &str) -> io::Result<TcpStream> {
+async fn resolve(endpoint: &str) -> io::Result<Vec<SocketAddr>> {
     if endpoint.contains("://") {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "an endpoint cannot be a URL"));
     }
-    let stream = connect_any(tokio::net::lookup_host(endpoint).await?).await?;
+    Ok(tokio::net::lookup_host(endpoint).await?.collect())
+}
+
+async fn connect_tcp(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let stream = connect_any(addresses.iter().copied()).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -193,20 +193,27 @@ fn candidates() -> Vec<(PathBuf, bool)> {
     [(SYSTEM_DIR.into(), false)].into_iter().chain(own).collect()
 }
 
-/// Returns the key, and the path of its link, for a connection to `endpoint` that leads from `local` to `peer`.
-/// `None` if no node on this machine has left one that this user may read.
-///
-/// # Errors
-/// The key file is damaged.
-pub fn find(endpoint: &str, local: SocketAddr, peer: SocketAddr) -> Result<Option<(PathBuf, Key)>, KeyError> {
-    let mut addresses = vec![endpoint.to_owned(), peer.to_string()];
+/// Returns the addresses whose keys apply to a connection to `endpoint` that leads from `local` to `peer`. They include
+/// all that `endpoint` has `resolved` to, or a stranger on an unused one, such as `[::1]`, would be trusted without a key.
+pub fn aliases(endpoint: &str, resolved: &[SocketAddr], local: SocketAddr, peer: SocketAddr) -> Vec<String> {
+    let others = resolved.iter().filter(|address| **address != peer).map(ToString::to_string);
+    let mut addresses: Vec<_> = [endpoint.to_owned(), peer.to_string()].into_iter().chain(others).collect();
     if peer.ip().is_loopback() || peer.ip() == local.ip() {
         // The node is on this machine, and may listen on all its addresses.
         addresses.extend(["0.0.0.0", "[::]"].map(|any| format!("{any}:{}", peer.port())));
     }
+    addresses
+}
+
+/// Returns the key for the first of these addresses that has one, and the path of its link. `None` if no node on this
+/// machine has left one that this user may read.
+///
+/// # Errors
+/// The key file is damaged.
+pub fn find(addresses: &[String]) -> Result<Option<(PathBuf, Key)>, KeyError> {
     // This user's own nodes come first.
     for dir in candidates().iter().rev().filter_map(|(path, must_be_own)| RuntimeDir::trusted(path, *must_be_own)) {
-        for address in &addresses {
+        for address in addresses {
             if let Some(found) = dir.read(address)? {
                 return Ok(Some(found));
             }
@@ -267,6 +274,14 @@ mod tests {
         publish("running:1").unwrap();
         dir.prune(SystemTime::now()).unwrap();
         assert_eq!((link("running:1").is_symlink(), link("stopped:1").is_symlink()), (true, false));
+    }
+
+    #[test]
+    fn key_of_the_node_applies_when_another_address_of_its_name_answers() {
+        let [node, stranger, client] =
+            ["127.0.0.1:7420", "[::1]:7420", "[::1]:50000"].map(|text| text.parse().unwrap());
+        let found = aliases("localhost:7420", &[stranger, node], client, stranger);
+        assert_eq!(found, ["localhost:7420", "[::1]:7420", "127.0.0.1:7420", "0.0.0.0:7420", "[::]:7420"]);
     }
 
     #[test]

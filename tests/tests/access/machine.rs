@@ -17,6 +17,7 @@ pub(super) struct Machine {
     pub(super) data: String,
     pub(super) http: String,
     dir: TempDir,
+    name: String,
     process: Option<Child>,
 }
 
@@ -39,7 +40,7 @@ impl Machine {
         let text: String = keys.iter().map(|(key, value)| format!("{key} = \"{value}\"\n")).collect();
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("cairnd.toml"), text).unwrap();
-        Self { rpc, data, http, dir, process: None }
+        Self { rpc, data, http, dir, name: name.into(), process: None }
     }
 
     /// Creates a cluster with this node, and starts it.
@@ -99,10 +100,13 @@ impl Machine {
         self.process = Some(tied::spawn(command));
     }
 
-    /// Starts the node, and waits until it serves its own user.
+    /// Starts the node, and waits until it serves its own user and the leader has marked it up.
     pub(super) fn start(&mut self) {
         self.spawn();
-        until("the node serves", || (self.cairn("cluster status").code == 0).then_some(()));
+        until("the node serves", || {
+            let shown = self.cairn(&format!("node show {}", self.name));
+            (shown.code == 0 && shown.json()["nodes"][0]["state"] != "down").then_some(())
+        });
     }
 
     pub(super) fn until_exit(&mut self) -> ExitStatus {

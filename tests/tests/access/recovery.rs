@@ -39,3 +39,11 @@ fn recovered_cluster_keeps_the_keys_and_adopts_a_former_member_without_an_invita
         assert_denied(&User::keyless().run(&machine.rpc, "ls"), NO_KEY);
     }
 }
+
+#[test]
+fn member_of_a_closed_cluster_does_not_offer_its_copies_to_a_seed_without_a_key() {
+    let mut member = Machine::new("n1", &[]).found();
+    member.kill();
+    let stranger = Machine::new("n2", &[("listen.insecure", "true")]).found();
+    assert_denied(&member.cairnd(&format!("join --seed {} --adopt", stranger.rpc)), "this machine has no key for it");
+}

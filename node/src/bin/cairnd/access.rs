@@ -127,9 +127,14 @@ pub(crate) fn join_keys(config: &Config, token: Option<&Key>) -> Result<Vec<KeyC
     let given = match (token, key::named_file()) {
         (Some(token), _) => KeyConnect::Given(token.clone()),
         (None, Some(file)) => KeyConnect::Given(Key::read(&file)?),
-        (None, None) => {
-            SharedSecret::read(config)?.map_or(KeyConnect::Local, |shared| KeyConnect::Given(shared.into_key()))
-        }
+        (None, None) => match SharedSecret::read(config)? {
+            Some(shared) => KeyConnect::Given(shared.into_key()),
+            // Any host could answer a plain connection, and would get the copies of a closed cluster.
+            None if Keyring::read(&Disk::unchecked(&config.dir))?.is_some_and(|ring| ring.is_closed) => {
+                KeyConnect::OnlyLocal
+            }
+            None => KeyConnect::Local,
+        },
     };
     let own = Key::read(&config.dir.join(OPERATOR_FILE)).ok().map(KeyConnect::Given);
     Ok([given].into_iter().chain(own).collect())
