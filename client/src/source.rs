@@ -45,11 +45,21 @@ pub struct SourceFile {
 impl SourceFile {
     /// Opens a regular file. Never blocks: a FIFO is rejected instead of read.
     pub fn open(path: &Path) -> Result<Self, Fault> {
+        Self::open_with(path, OFlags::empty())
+    }
+
+    /// Opens a file in a spool. It must not be a symbolic link, which any member of the spool's group could have put
+    /// there.
+    pub(crate) fn open_spooled(path: &Path) -> Result<Self, Fault> {
+        Self::open_with(path, OFlags::NOFOLLOW)
+    }
+
+    fn open_with(path: &Path, flags: OFlags) -> Result<Self, Fault> {
         let fault = |error| FileFault::new("read", path, &error);
         // Check the type first: opening a socket fails with a confusing "no such device".
         let seen = std::fs::metadata(path).map_err(fault)?;
         regular(path, &seen)?;
-        let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
+        let flags = i32::try_from((flags | OFlags::NONBLOCK).bits()).unwrap_or(0);
         let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(fault)?;
         // Check the open file too, because the path may have been replaced in between.
         let opened = file.metadata().map_err(fault)?;

@@ -13,6 +13,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use cairn_store::disk::SPOOL_MARK;
+use cairn_store::disk::spool_name;
 use cairn_store::id::Incarnation;
 use cairn_store::segment::Kind;
 use rustix::fs::OFlags;
@@ -70,7 +71,7 @@ impl Spool {
 
     /// Creates a file in the spool for the application to write its content to.
     pub fn writer(&self) -> Result<SpoolFile, Fault> {
-        let name = format!("cairn-{}.part", Uuid::now_v7().simple());
+        let name = spool_name(Uuid::now_v7());
         let path = self.dir.join(&name);
         // NFS grants a shared lock only on a file that is open for reading.
         let file = OpenOptions::new()
@@ -109,7 +110,7 @@ impl Spool {
         if !source.is_at(source.path()) {
             return Err(changed().into());
         }
-        let home = Home::of(source.path()).map_err(|error| fault(&error))?;
+        let home = Home::of(source).map_err(|error| fault(&error))?;
         if home.has_other_names() {
             // The node's copy could be modified through the other hard links.
             return Ok(None);
@@ -118,7 +119,7 @@ impl Spool {
             // The original name could not be removed later, and writes to it would change the node's copy.
             return Ok(None);
         }
-        let name = format!("cairn-{}.part", Uuid::now_v7().simple());
+        let name = spool_name(Uuid::now_v7());
         let path = self.dir.join(&name);
         // Link instead of renaming, so that nothing is lost if the process is killed.
         match fs::hard_link(home.path(), &path) {
@@ -127,10 +128,10 @@ impl Spool {
             Err(error) if cannot_link(&error) => return Ok(None),
             Err(error) => return Err(fault(&error).into()),
         }
-        let (used, home) = (in_use(File::open(&path)), Some(Box::new(home)));
+        let (used, home) = (in_use(source.file().try_clone()), Some(Box::new(home)));
         let spooled = self.spooled(name, home, used);
         // On an error, dropping `spooled` restores the file.
-        File::open(&spooled.path).and_then(|file| share(&file, &self.dir)).map_err(|error| fault(&error))?;
+        share(source.file(), &self.dir).map_err(|error| fault(&error))?;
         if !source.is_at(&spooled.path) {
             return Err(changed().into());
         }

@@ -61,6 +61,7 @@ pub use plain::read_text;
 pub use read::{forget_cached, is_unreadable};
 pub use scan::Found;
 pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
+pub use spool::{is_spool_name, spool_name};
 pub use system::{Appender, FileSystem, Names, NewFile};
 pub use toc::{TOC_KIND, Toc};
 pub use write::SegmentWriter;

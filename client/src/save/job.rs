@@ -77,7 +77,7 @@ impl Job {
             }
             Source::Spooled(spooled) => {
                 let path = spooled.path().to_owned();
-                file = Some(Arc::new(blocking(move || SourceFile::open(&path)).await??));
+                file = Some(Arc::new(blocking(move || SourceFile::open_spooled(&path)).await??));
                 given = Some(spooled);
             }
             Source::Stream(stream) => supply = Some(Supply::Stream(stream)),
@@ -287,7 +287,7 @@ impl Job {
         let mut report = self.spooling(&stopped, 0);
         let filled = blocking(move || {
             let warnings = supply.write_to(&file, &path, &mut report)?;
-            SourceFile::open(&path).map(|file| (Some(Arc::new(file)), warnings))
+            SourceFile::open_spooled(&path).map(|file| (Some(Arc::new(file)), warnings))
         });
         (self.file, self.warnings) = filled.await??;
         self.request.file = spooled.name().into();
@@ -318,7 +318,7 @@ impl Job {
         let same = blocking(move || {
             let file = match taken {
                 Some(file) => file,
-                None => Arc::new(SourceFile::open(&path)?),
+                None => Arc::new(SourceFile::open_spooled(&path)?),
             };
             Ok::<_, Fault>(file.size() == size && file.digest()? == digest)
         });

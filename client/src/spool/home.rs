@@ -17,15 +17,16 @@ use crate::source::SourceFile;
 #[derive(Debug)]
 pub(super) struct Home {
     path: PathBuf,
+    /// The file itself. Any member of the spool's group can replace its name there.
+    file: File,
     was: Metadata,
 }
 
 impl Home {
     /// Records a file that is about to be moved. The path is made absolute, in case the working directory changes.
-    pub(super) fn of(path: &Path) -> io::Result<Self> {
-        let path = std::path::absolute(path)?;
-        let was = fs::metadata(&path)?;
-        Ok(Self { path, was })
+    pub(super) fn of(source: &SourceFile) -> io::Result<Self> {
+        let file = source.file().try_clone()?;
+        Ok(Self { path: std::path::absolute(source.path())?, was: file.metadata()?, file })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -49,8 +50,12 @@ impl Home {
     /// the original would change the node's file.
     pub(super) fn give_back(&self, from: &Path, referred: bool) -> Result<(), FileFault> {
         let ours = fs::symlink_metadata(from).map_err(|error| FileFault::new("find", from, &error))?;
-        let same = |there: Metadata| (there.dev(), there.ino()) == (ours.dev(), ours.ino());
-        let in_place = fs::symlink_metadata(&self.path).is_ok_and(same);
+        let same = |there: &Metadata| (there.dev(), there.ino()) == (self.was.dev(), self.was.ino());
+        if !same(&ours) {
+            self.restore();
+            return Err(FileFault::other(format!("another process has replaced {}", from.display())));
+        }
+        let in_place = fs::symlink_metadata(&self.path).is_ok_and(|there| same(&there));
         // Any link besides the one in the spool and the original one belongs to a node.
         let shared = ours.nlink() > if in_place { 2 } else { 1 };
         match (referred || shared, in_place) {
@@ -73,10 +78,8 @@ impl Home {
 
     /// Restores the group and permissions that were changed for the node. Best effort: the file is back either way.
     fn restore(&self) {
-        if let Ok(file) = File::open(&self.path) {
-            let _ = fchown(&file, None, Some(self.was.gid()));
-            let _ = file.set_permissions(self.permissions());
-        }
+        let _ = fchown(&self.file, None, Some(self.was.gid()));
+        let _ = self.file.set_permissions(self.permissions());
     }
 
     /// Puts a copy at the original path. Replaces the file itself if it is `in_place`, but never another file.
@@ -90,14 +93,14 @@ impl Home {
     }
 
     fn copy(&self, from: &Path, in_place: bool) -> Result<(), Fault> {
-        let source = SourceFile::open(from)?;
+        let source = SourceFile::open_spooled(from)?;
         let part = Part::private(&self.path)?;
         source.copy_to(part.file()?, &self.path, &mut |_| Ok(()))?;
         let file = part.file()?;
         // Best effort: only root can change a file's owner.
         let _ = fchown(file, None, Some(self.was.gid()));
         let _ = fchown(file, Some(self.was.uid()), None);
-        let _ = fs::metadata(from).and_then(|now| file.set_modified(now.modified()?));
+        let _ = self.file.metadata().and_then(|now| file.set_modified(now.modified()?));
         file.set_permissions(self.permissions()).map_err(|error| part.failed(&error))?;
         part.sync()?;
         // Copying takes time. Do not overwrite a file that was replaced or modified meanwhile.

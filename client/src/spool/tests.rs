@@ -88,6 +88,22 @@ fn moved_file_is_restored_unless_it_was_saved() {
 }
 
 #[test]
+fn link_that_replaces_a_spooled_file_is_never_followed() {
+    let world = World::new();
+    let (path, secret) = (world.file(b"state"), world.dir.path().join("secret"));
+    fs::write(&secret, "secret").unwrap();
+    fs::set_permissions(&secret, Permissions::from_mode(0o600)).unwrap();
+    let spooled = world.spool.take(&SourceFile::open(&path).unwrap()).unwrap().unwrap();
+    fs::remove_file(&path).unwrap();
+    fs::remove_file(spooled.path()).unwrap();
+    symlink(&secret, spooled.path()).unwrap();
+    assert!(SourceFile::open_spooled(spooled.path()).is_err());
+    drop(spooled);
+    assert!(!path.is_symlink());
+    assert_eq!(secret.metadata().unwrap().mode() & 0o777, 0o600);
+}
+
+#[test]
 fn a_moved_file_is_never_moved_back_over_another() {
     let world = World::new();
     let path = world.file(b"precious");

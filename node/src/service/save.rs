@@ -23,6 +23,7 @@ use std::time::Duration;
 use cairn_client::api::file::SaveDetails;
 use cairn_client::api::{self, Code, Error, Progress, SaveRequest, Saved};
 use cairn_store::crash_point;
+use cairn_store::disk::is_spool_name;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::state::REGISTRATION_TTL;
 use cairn_store::meta::{Command, Commit, Outcome, Scope, State};
@@ -67,6 +68,12 @@ impl Service {
         details: SaveDetails,
     ) -> Result<Progress<Saved>, Error> {
         check(&request)?;
+        // Without a file, the request only asks for the result of an earlier save.
+        if self.caller.has_named_key() && !request.file.is_empty() && !is_spool_name(&request.file) {
+            // The holder may have no access to the spool, and be guessing the name of another application's file.
+            return Err(Error::new(Code::Denied, format!("this key may not save the spool file {:?}", request.file))
+                .hint("name the file cairn-<a random UUID as 32 hex digits>.part"));
+        }
         let request = SaveRequest { wait: request.wait.min(WAIT_MAX), ..request };
         // A retry may differ in the name of the spool file, in its time-out and in its details.
         let asked = SaveRequest { file: String::new(), wait: Duration::ZERO, ..request.clone() };

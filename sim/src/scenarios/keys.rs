@@ -10,8 +10,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::api::SaveRequest;
+use cairn_client::api::{Code, SaveRequest};
 use cairn_store::access::{Right, Rights, Who};
+use cairn_store::disk::spool_name;
 use cairn_store::meta::State;
 use futures::future::try_join_all;
 use tokio::time::sleep;
@@ -151,16 +152,20 @@ async fn revoke_during_save(cluster: &Cluster) -> anyhow::Result<()> {
     until_keys_spread(cluster).await
 }
 
-/// R19: checks that two keys with the same request id each get their own reply, also when they retry.
+/// R19: checks that two keys with the same request id each get their own reply, also when they retry, and
+/// cannot save the spool file of another application.
 async fn share_request_id(cluster: &Cluster, one: &Holder, other: &Holder) -> anyhow::Result<()> {
     let (node, request) = (cluster.rng.one_of(FIRST), cluster.save_request("app/web/shared")?);
     for (holder, version) in [(one, 1), (other, 2), (one, 1), (other, 2)] {
-        let request = SaveRequest { file: holder.name.into(), ..request.clone() };
+        let request = SaveRequest { file: spool_name(cluster.new_request().0), ..request.clone() };
         let what = || format!("R19: the key {} did not get its own reply to a shared request id", holder.name);
         let saved = holder.cluster.save_with(node, &request, holder.name.as_bytes()).await;
         let saved = saved.with_context(what)?.with_context(what)?;
         ensure!(saved.version.0 == version, "{}: version {}", what(), saved.version);
     }
+    let guessed = SaveRequest { file: "state".into(), ..cluster.save_request("app/web/shared")? };
+    let refused = one.cluster.save_with(node, &guessed, b"another application's").await?;
+    ensure!(refused.is_err_and(|error| error.code == Code::Denied), "R19: a key saved a file with a guessed name");
     Ok(())
 }
 

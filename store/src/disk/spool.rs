@@ -63,6 +63,17 @@ impl Disk {
     }
 }
 
+/// Returns the name of a spool file for a save.
+pub fn spool_name(id: Uuid) -> String {
+    format!("cairn-{}.part", id.simple())
+}
+
+/// Whether [`spool_name`] has made this name, so that only its creator and the spool's group know it.
+pub fn is_spool_name(name: &str) -> bool {
+    let id = name.strip_prefix("cairn-").and_then(|rest| rest.strip_suffix(".part"));
+    id.and_then(|id| Uuid::try_parse(id).ok()).is_some_and(|id| spool_name(id) == name)
+}
+
 /// A client's file, as its name describes it.
 #[derive(Debug, PartialEq, Eq)]
 struct ClientFile {

@@ -28,7 +28,7 @@ use cairn_client::database::sidecars;
 use cairn_client::fault::{Cause, Fault, FileFault};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
-use rustix::fs::{Gid, Uid};
+use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::process::{Signal, geteuid, getpid, getppid, set_parent_process_death_signal};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use serde::{Deserialize, Serialize};
@@ -146,13 +146,15 @@ fn copy(args: &DatabaseArgs) -> rusqlite::Result<Answer> {
 }
 
 /// Opens the target without a journal or syncs. An unfinished snapshot is discarded, and the node makes a finished
-/// one durable.
+/// one durable. It must not be a symbolic link, which any member of the spool's group could have put there.
 fn open_target(path: &Path) -> rusqlite::Result<Connection> {
-    if let Ok(file) = File::options().write(true).open(path) {
-        // An earlier attempt may have left data in the file.
-        let _ = file.set_len(0);
-    }
-    let target = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    // An earlier attempt may have left data in the file.
+    let _ =
+        rustix::fs::open(path, OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK, Mode::empty());
+    // SQLite also refuses links on the way to the spool.
+    let resolved = path.parent().and_then(|spool| Some(spool.canonicalize().ok()?.join(path.file_name()?)));
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW;
+    let target = Connection::open_with_flags(resolved.as_deref().unwrap_or(path), flags)?;
     target.pragma_update(None, "locking_mode", "exclusive")?;
     target.pragma_update(None, "journal_mode", "off")?;
     target.pragma_update(None, "synchronous", "off")?;

@@ -149,7 +149,7 @@ impl Stager {
             };
             databases += 1;
             // The snapshot's file is unlinked when this closure returns; the open descriptor keeps it readable.
-            let opened = File::open(snapshot.path());
+            let opened = snapshot.file().try_clone();
             Ok(Some(opened.map_err(|error| FileFault::new("read", snapshot.path(), &error))?))
         };
         let report = &mut |_| self.check_cancelled();

@@ -301,3 +301,13 @@ async fn file_with_only_the_sqlite_magic_is_not_a_database() {
     let fault = snapshot(&world.dir.path().join("none"), &target).await.unwrap_err();
     assert!(fault.to_string().contains("cannot take a snapshot of"), "{fault}");
 }
+
+#[test]
+fn target_that_is_a_link_is_refused_and_left_untouched() {
+    let dir = tempfile::tempdir().unwrap();
+    let (secret, target) = (dir.path().join("secret"), dir.path().join("target"));
+    fs::write(&secret, "secret").unwrap();
+    std::os::unix::fs::symlink(&secret, &target).unwrap();
+    assert!(open_target(&target).is_err());
+    assert_eq!(fs::read(&secret).unwrap(), b"secret");
+}
