@@ -1,12 +1,8 @@
 //! Fuzz target for a part of the journal of small copies.
 
-use cairn_store::digest::BlockTable;
-use cairn_store::disk::{Holes, SMALL_BYTES_MAX, SmallCopy, Toc};
-use cairn_store::id::{ClusterId, CopyId, NodeId, SegmentId};
-use cairn_store::segment::{Epoch, Version};
-use cairn_store::time::LogTime;
-use uuid::Uuid;
+use cairn_store::disk::{Holes, SMALL_BYTES_MAX, SmallCopy};
 
+use crate::toc::toc_of;
 use crate::{crc, named};
 
 /// Parses `bytes` as a part, both unchanged and with a corrected checksum.
@@ -29,20 +25,7 @@ fn encode(entry: &SmallCopy) -> Vec<u8> {
 }
 
 fn entry(bytes: &[u8], holes: Holes) -> Vec<u8> {
-    let table = BlockTable::of(bytes);
-    let toc = Toc {
-        cluster: ClusterId(Uuid::from_u128(1)),
-        node: NodeId(2),
-        copy: CopyId(Uuid::from_u128(3)),
-        segment: SegmentId(Uuid::from_u128(4)),
-        name: "app/state".parse().unwrap(),
-        version: Version(5),
-        epoch: Epoch(6),
-        digest: table.digest(),
-        table,
-        until: LogTime(7),
-    };
-    encode(&SmallCopy { toc, holes, bytes: bytes.to_vec() })
+    encode(&SmallCopy { toc: toc_of(bytes), holes, bytes: bytes.to_vec() })
 }
 
 /// Returns a part with an empty copy, and one with a plain copy and a copy with holes.

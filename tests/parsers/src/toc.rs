@@ -46,7 +46,7 @@ fn read(bytes: &[u8]) {
     assert_eq!(record::decode(TOC_KIND, &written), Ok((toc, &[][..])));
 }
 
-fn toc_of(bytes: &[u8]) -> Toc {
+pub(crate) fn toc_of(bytes: &[u8]) -> Toc {
     let mut builder = TableBuilder::new(bytes.len() as u64);
     bytes.chunks(BLOCK_BYTES).for_each(|block| builder.push(block));
     let table = builder.finish().unwrap();
