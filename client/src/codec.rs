@@ -68,6 +68,21 @@ where
     serde_transport::new(framed(stream), Answering)
 }
 
+/// Creates a transport with this codec, which refuses a message of more than `bytes_max` before it is decoded.
+pub fn limited<S, Item, SinkItem, C>(
+    stream: S,
+    codec: C,
+    bytes_max: usize,
+) -> Transport<S, Item, SinkItem, Limited<C>>
+where
+    S: AsyncRead + AsyncWrite,
+    Item: DeserializeOwned,
+    SinkItem: Serialize,
+    Limited<C>: Serializer<SinkItem> + Deserializer<Item>,
+{
+    serde_transport::new(framed(stream), Limited { codec, bytes_max })
+}
+
 /// Creates a transport for either side of a service with JSON messages.
 pub fn json<S, Item, SinkItem>(stream: S) -> Transport<S, Item, SinkItem, Json>
 where
@@ -128,8 +143,9 @@ impl<T: DeserializeOwned> Deserializer<T> for Json {
     fn deserialize(self: Pin<&mut Self>, message: &BytesMut) -> io::Result<T> {
         let message: Value = serde_json::from_slice(message).map_err(invalid)?;
         let timeout = message.pointer("/Request/context/deadline/secs").and_then(Value::as_u64);
-        if let Some(secs) = timeout.filter(|secs| *secs >= PATIENCE_MAX.as_secs()) {
-            return Err(invalid(format!("the caller's time-out of {secs} seconds is too long")));
+        // Serde would also accept the fields as an array.
+        if message.get("Request").is_some() && timeout.is_none_or(|secs| secs >= PATIENCE_MAX.as_secs()) {
+            return Err(invalid("the caller's time-out is missing or too long"));
         }
         serde_json::from_value(message).map_err(invalid)
     }
@@ -140,6 +156,32 @@ impl<T: Serialize> Serializer<T> for Json {
 
     fn serialize(self: Pin<&mut Self>, message: &T) -> io::Result<Bytes> {
         serde_json::to_vec(message).map(Bytes::from).map_err(invalid)
+    }
+}
+
+/// The codec of [`limited`].
+#[derive(Clone, Copy, Debug)]
+pub struct Limited<C> {
+    codec: C,
+    bytes_max: usize,
+}
+
+impl<T, C: Deserializer<T, Error = io::Error> + Unpin> Deserializer<T> for Limited<C> {
+    type Error = io::Error;
+
+    fn deserialize(mut self: Pin<&mut Self>, message: &BytesMut) -> io::Result<T> {
+        if message.len() > self.bytes_max {
+            return Err(invalid(format!("a message has {} bytes, more than {}", message.len(), self.bytes_max)));
+        }
+        Pin::new(&mut self.codec).deserialize(message)
+    }
+}
+
+impl<T, C: Serializer<T, Error = io::Error> + Unpin> Serializer<T> for Limited<C> {
+    type Error = io::Error;
+
+    fn serialize(mut self: Pin<&mut Self>, message: &T) -> io::Result<Bytes> {
+        Pin::new(&mut self.codec).serialize(message)
     }
 }
 
@@ -183,7 +225,9 @@ mod tests {
         let good = serde_json::to_value(&request).unwrap();
         let mut late = good.clone();
         late["Request"]["context"]["deadline"]["secs"] = u64::MAX.into();
-        for (message, is_good) in [(good, true), (late, false), (Value::Null, false)] {
+        let mut listed = good.clone();
+        listed["Request"]["context"]["deadline"] = serde_json::json!([u64::MAX, 0]);
+        for (message, is_good) in [(good, true), (late, false), (listed, false), (Value::Null, false)] {
             let message = serde_json::to_vec(&message).unwrap();
             let length = u32::try_from(message.len()).unwrap().to_be_bytes();
             let stream = [&length[..], &message].concat();

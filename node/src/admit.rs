@@ -8,6 +8,9 @@ use cairn_store::level::Level;
 use crate::identity::Identity;
 use crate::raft::View;
 
+/// Maximum length of a peer's version in a refusal.
+const PROGRAM_CHARS_MAX: usize = 32;
+
 /// The kind of peer on an admitted connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Speaker {
@@ -37,6 +40,8 @@ pub fn admit_first(first: &First, me: &Identity, view: &View) -> Result<Speaker,
     };
     let Some(Membership { cluster, level: theirs, from, to, .. }) = member else { return Ok(Speaker::Json) };
     let speaker = admit(&Greeting::Node { cluster: *cluster, from: *from, to: *to }, me, view)?;
+    // The text is logged, and its sender may have no key.
+    let program: String = program.chars().filter(char::is_ascii_graphic).take(PROGRAM_CHARS_MAX).collect();
     if *supports < level {
         return refuse(format!("this cluster needs cairnd {} or newer, not {program}", level.release()));
     }
@@ -140,7 +145,7 @@ mod tests {
         assert_eq!(refused.message, "this cluster needs cairnd 0.2.0 or newer on every node");
 
         let mut later = Introduction::member(cluster(1), Level(9), from, to);
-        later.program = "0.9.0".into();
+        later.program = "0.9\n.0".into();
         let refused = admit_first(&First::Introduction(later), &me, &view).unwrap_err();
         assert!(refused.message.contains("too old for its cluster: install 0.9.0"), "{refused}");
     }

@@ -45,6 +45,7 @@ pub struct Gate {
     keyless: Keyless,
     connections: Shares<Who>,
     requests: Shares<Who>,
+    replies: Shares<Who>,
     jobs: Shares<Who>,
     transfers: Shares<Who>,
 }
@@ -61,6 +62,8 @@ impl Gate {
             keyless: Keyless::default(),
             connections: Shares::new(limits.connections / 2),
             requests: Shares::new(limits.requests),
+            // Larger, so that a caller that reads its replies gets an error from the share of requests first.
+            replies: Shares::new(limits.requests + limits.connections),
             jobs: Shares::new(JOBS_PER_KEY_MAX),
             transfers: Shares::new(limits.transfers / 2),
         }

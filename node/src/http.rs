@@ -4,7 +4,8 @@
 //! - `/health/cluster`: this node's view of `cairn cluster health`;
 //! - [`scrape`]: `/metrics`, from the counters ([`crate::metrics`]), the node's status and the replicated state
 //!   ([`census`]);
-//! - [`exposition`]: the two text formats of `/metrics`.
+//! - [`exposition`]: the two text formats of `/metrics`;
+//! - `together`: one expensive answer for concurrent requests.
 //!
 //! Each connection carries one request and one reply, under a single time-out.
 
@@ -12,6 +13,7 @@ pub mod census;
 pub mod exposition;
 pub mod probe;
 pub mod scrape;
+mod together;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,15 +27,16 @@ use axum::{Json, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 
+use self::together::Together;
 use crate::core::Core;
 use crate::env::Listener;
 use crate::gate::caller::host_of;
 use crate::service::Service;
-use crate::shares::Shares;
+use crate::shares::{Lobby, Shares};
 
-/// Maximum number of concurrent connections. One host may use half of them. Further connections are closed.
+/// Maximum number of concurrent connections. A further one closes the oldest. One host may use half of them.
 const CONNECTIONS_MAX: usize = 256;
 /// Time-out of a whole connection, from the request until the client has read the reply. The slowest reply waits 2 s
 /// for a quorum and 5 s for a permit to scan the segments.
@@ -43,7 +46,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// Serves until the process exits, so that a failed node can still report its fault.
 pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let lobby = Lobby::new(CONNECTIONS_MAX);
     let hosts = Shares::new(CONNECTIONS_MAX / 2);
     let counting = Arc::default();
     let [local, remote] = [true, false].map(|is_local| routes(&core, &counting, is_local));
@@ -59,19 +62,23 @@ pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
         };
         let host = host_of(&from);
         let routes = if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) { &local } else { &remote };
-        let (Some(share), Ok(permit)) = (hosts.try_acquire(host), permits.clone().try_acquire_owned()) else {
-            continue;
-        };
+        let Some(share) = hosts.try_acquire(host) else { continue };
+        let displaced = lobby.enter();
         let (env, service) = (core.env.clone(), TowerToHyperService::new(routes.clone()));
         core.env.spawn(async move {
-            let _permits = (share, permit);
+            let _share = share;
             let mut http = http1::Builder::new();
             http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
             let conversation = http.serve_connection(TokioIo::new(stream), service);
-            match env.timeout(CONVERSATION_MAX, conversation).await {
+            let ended = tokio::select! {
+                biased;
+                _ = displaced => None,
+                ended = env.timeout(CONVERSATION_MAX, conversation) => ended,
+            };
+            match ended {
                 Some(Ok(())) => {}
                 Some(Err(error)) => tracing::debug!(%from, %error, "an HTTP connection failed"),
-                None => tracing::debug!(%from, "an HTTP connection timed out"),
+                None => tracing::debug!(%from, "an HTTP connection timed out or was displaced"),
             }
         });
     }
@@ -83,12 +90,13 @@ struct Shared {
     core: Arc<Core>,
     /// Lock that allows one census at a time.
     counting: Arc<Mutex<()>>,
+    health: Arc<Together<Vec<String>>>,
     /// Whether the client is on loopback.
     is_local: bool,
 }
 
 fn routes(core: &Arc<Core>, counting: &Arc<Mutex<()>>, is_local: bool) -> Router {
-    let shared = Shared { core: core.clone(), counting: counting.clone(), is_local };
+    let shared = Shared { core: core.clone(), counting: counting.clone(), health: Arc::default(), is_local };
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -118,10 +126,10 @@ async fn readyz(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Resp
 }
 
 async fn health(State(shared): State<Shared>) -> Response {
-    let Shared { core, is_local, .. } = shared;
+    let Shared { core, health, is_local, .. } = shared;
     let with_names = is_local || core.limits.http_names || !core.cluster.links.is_closed();
     let service = Service { caller: core.gate.internal().into(), core };
-    let reasons = service.cluster_health(with_names).await.reasons;
+    let reasons = health.get(async { service.cluster_health(with_names).await.reasons }).await;
     let healthy = reasons.is_empty();
     let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(serde_json::json!({ "healthy": healthy, "reasons": reasons }))).into_response()

@@ -1,7 +1,6 @@
 //! The accept loop of the service and data ports: limits connections, performs the handshake, and hands admitted
 //! connections to their handler. The first byte tells TLS from the plain protocol.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use cairn_client::wire::{self, Kind, Refusal, RefusalCode, Welcome, WireError};
 use cairn_store::level::Level;
 use cairn_store::meta::state::NODES_MAX;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::admit::Speaker;
 use crate::core::Core;
@@ -21,14 +20,16 @@ use crate::env::{Listener, Stream};
 use crate::gate::caller::{AUDIT, Caller, Share};
 use crate::gate::verdict::Proof;
 use crate::service::Service;
+use crate::shares::Lobby;
 use crate::storage::refusal;
 
 /// Connections per port for members, in addition to those for clients. Each member opens a few to every other member.
 /// The separate allowance keeps clients from crowding out Raft.
 const MEMBER_CONNECTIONS_MAX: usize = 4 * NODES_MAX as usize;
 
-/// Maximum number of unfinished handshakes per port. A further one closes the oldest, so that peers without a key
-/// cannot keep others out by holding connections open.
+/// Range of the limit on unfinished handshakes per port. Within it the limit is that on clients, which respects the
+/// limit on file descriptors.
+const HANDSHAKES_MIN: usize = 32;
 const HANDSHAKES_MAX: usize = 1024;
 /// Maximum size of a connection's first frame, in bytes. Its sender has not been admitted yet.
 const FIRST_FRAME_BYTES_MAX: u64 = 16 << 10;
@@ -52,24 +53,6 @@ impl LogLimiter {
     }
 }
 
-/// The unfinished handshakes of one listener, oldest first. Dropping a sender ends its handshake.
-#[derive(Default)]
-struct Handshakes(Mutex<VecDeque<oneshot::Sender<()>>>);
-
-impl Handshakes {
-    /// Registers a handshake until the result is dropped. The result completes if the handshake has to make room.
-    fn begin(&self) -> oneshot::Receiver<()> {
-        let mut unfinished = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        unfinished.retain(|handshake| !handshake.is_closed());
-        if unfinished.len() >= HANDSHAKES_MAX {
-            unfinished.pop_front();
-        }
-        let (sender, evicted) = oneshot::channel();
-        unfinished.push_back(sender);
-        evicted
-    }
-}
-
 /// The state that the connections of one listener share.
 struct Entrance {
     core: Arc<Core>,
@@ -77,7 +60,7 @@ struct Entrance {
     /// The evidence that a peer has before it presents a key.
     proof: Proof,
     clients: Semaphore,
-    handshakes: Handshakes,
+    handshakes: Lobby,
     refusals: LogLimiter,
 }
 
@@ -89,7 +72,7 @@ pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, port: Port) {
         port,
         proof: if listener.address().starts_with("unix:") { Proof::Socket } else { Proof::None },
         clients: Semaphore::new(core.limits.connections),
-        handshakes: Handshakes::default(),
+        handshakes: Lobby::new(core.limits.connections.clamp(HANDSHAKES_MIN, HANDSHAKES_MAX)),
         refusals: LogLimiter::default(),
     });
     loop {
@@ -129,7 +112,7 @@ impl Entrance {
         let core = &self.core;
         let greeted = tokio::select! {
             biased;
-            _ = self.handshakes.begin() => None,
+            _ = self.handshakes.enter() => None,
             greeted = core.env.timeout(core.limits.handshake, self.greet(stream, from)) => greeted,
         };
         let timed_out = || Err(WireError::Io(std::io::ErrorKind::TimedOut.into()));
@@ -207,18 +190,6 @@ impl Entrance {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_unfinished_handshakes_displace_the_oldest() {
-        let handshakes = Handshakes::default();
-        let mut oldest = handshakes.begin();
-        (0..2 * HANDSHAKES_MAX).for_each(|_| drop(handshakes.begin()));
-        let mut others: Vec<_> = (1..HANDSHAKES_MAX).map(|_| handshakes.begin()).collect();
-        assert_eq!(oldest.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        let _newest = handshakes.begin();
-        assert_eq!(oldest.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        assert_eq!(others[0].try_recv(), Err(oneshot::error::TryRecvError::Empty));
-    }
 
     #[test]
     fn rate_limiter_logs_once_per_interval_and_counts_the_rest() {

@@ -43,10 +43,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::json::CairnJson;
-use cairn_client::api::{Cairn, Error, WAIT_MAX};
+use cairn_client::api::{Cairn, Error, FRAME_BYTES_MAX, WAIT_MAX};
 use cairn_client::codec;
+use cairn_store::access::{Names, Right};
 use futures::StreamExt;
-use tarpc::server::{BaseChannel, Channel};
+use tarpc::server::{BaseChannel, Channel, Config};
 
 use crate::admit::Speaker;
 use crate::core::Core;
@@ -60,6 +61,10 @@ use member::PeerServer;
 const CLIENT_IDLE: Duration = Duration::from_secs(900);
 /// Idle time-out of a member's connection, which may be unused for a long time and is reopened on demand.
 const MEMBER_IDLE: Duration = Duration::from_secs(3600);
+/// Maximum size of a request, in bytes, unless its caller may restore a backup. The longest labels and attributes fit.
+const REQUEST_BYTES_MAX: usize = 256 << 10;
+/// Replies that a client's connection buffers. Further ones wait within the caller's share.
+const CLIENT_CHANNEL: Config = Config { pending_response_buffer: 4 };
 /// Time that a request waits for a permit to scan all segments.
 const SCAN_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -75,15 +80,17 @@ pub struct Service {
 impl Service {
     /// Serves a connection after its handshake, until the peer closes it.
     pub async fn converse(self, stream: Box<dyn Stream>) {
+        let may_restore = self.caller.may(Right::Operate, Names::All).is_ok();
+        let bytes_max = if may_restore { FRAME_BYTES_MAX } else { REQUEST_BYTES_MAX };
         // Three services share the port. The first frame has selected one of them.
         match self.caller.speaker {
             Speaker::Client => {
-                let channel = BaseChannel::with_defaults(codec::answering(stream));
+                let channel = BaseChannel::new(CLIENT_CHANNEL, codec::limited(stream, codec::Answering, bytes_max));
                 let requests = channel.max_concurrent_requests(self.core.limits.requests);
                 self.run(CLIENT_IDLE, requests.execute(self.clone().serve())).await;
             }
             Speaker::Json => {
-                let channel = BaseChannel::with_defaults(codec::json(stream));
+                let channel = BaseChannel::new(CLIENT_CHANNEL, codec::limited(stream, codec::Json, bytes_max));
                 let requests = channel.max_concurrent_requests(self.core.limits.requests);
                 self.run(CLIENT_IDLE, requests.execute(JsonServer(self.clone()).serve())).await;
             }
@@ -105,7 +112,11 @@ impl Service {
             if !self.caller.is_admitted() {
                 return;
             }
-            self.core.env.spawn(request);
+            let Ok(share) = self.caller.reply_share() else { return };
+            self.core.env.spawn(async move {
+                request.await;
+                drop(share);
+            });
         }
     }
 

@@ -1,9 +1,9 @@
-//! Fair shares: a limit for each holder within a larger limit, so that one holder cannot use up all of it.
+//! Limits that one peer cannot use up: a fair share for each holder, and a lobby for peers without a key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// A separate number of permits for each holder. A holder without permits takes no memory for long.
 #[derive(Debug)]
@@ -45,9 +45,49 @@ impl<K: Ord> Shares<K> {
     }
 }
 
+/// A limited number of places for connections whose peers have shown no key. A further one displaces the oldest, so
+/// that nobody can keep others out by holding connections open.
+#[derive(Debug)]
+pub struct Lobby {
+    places: usize,
+    /// Oldest first. Dropping a sender displaces its connection.
+    taken: Mutex<VecDeque<oneshot::Sender<()>>>,
+}
+
+impl Lobby {
+    /// Creates an empty lobby.
+    pub fn new(places: usize) -> Self {
+        Self { places, taken: Mutex::default() }
+    }
+
+    /// Takes a place until the result is dropped. The result completes if the connection has to make room.
+    pub fn enter(&self) -> oneshot::Receiver<()> {
+        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        taken.retain(|place| !place.is_closed());
+        if taken.len() >= self.places {
+            taken.pop_front();
+        }
+        let (sender, displaced) = oneshot::channel();
+        taken.push_back(sender);
+        displaced
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_connections_that_stay_displace_the_oldest() {
+        let lobby = Lobby::new(3);
+        let mut oldest = lobby.enter();
+        (0..10).for_each(|_| drop(lobby.enter()));
+        let mut others = [lobby.enter(), lobby.enter()];
+        assert_eq!(oldest.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+        let _newest = lobby.enter();
+        assert_eq!(oldest.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+        assert_eq!(others[0].try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
 
     #[test]
     fn holder_at_its_limit_does_not_affect_another() {

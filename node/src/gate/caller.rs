@@ -63,15 +63,21 @@ impl Caller {
     /// Whether the connection may still be used. If not, it is closed, and the peer connects again with its current
     /// key.
     pub fn is_admitted(&self) -> bool {
-        self.gate.at_door(|door| door.is_valid(self.pass) && door.is_listed(self.pass, self.proof))
+        self.gate.at_door(|door| {
+            // A lagging node of an open cluster admits a key before it knows the name that limits it.
+            let is_named_since = matches!(self.who(), Who::Key(key) if self.key.is_none() && door.state.access.grants.contains_key(&key));
+            door.is_valid(self.pass) && door.is_listed(self.pass, self.proof) && !is_named_since
+        })
     }
 
-    /// Checks a right against this node's applied state. A member has all rights.
+    /// Checks a right against this node's applied state. A member has all rights while it is admitted.
     ///
     /// # Errors
     /// The reason why the caller lacks the right.
     pub fn may(&self, right: Right, names: Names<'_>) -> Result<(), Denial> {
-        let Pass::Client(who) = self.pass else { return Ok(()) };
+        let Pass::Client(who) = self.pass else {
+            return if self.is_admitted() { Ok(()) } else { Err(Denial::Unknown) };
+        };
         match self.gate.at_door(|door| door.state.may(who, right, names)) {
             Err(Denial::Removed(node)) if who == Who::Operator(node) && node == self.gate.cluster.me() => Ok(()),
             checked => checked,
@@ -82,6 +88,11 @@ impl Caller {
     pub fn has_invited(&self, incarnation: Incarnation) -> bool {
         let kind = self.gate.at_door(|door| door.state.admits(self.who()).ok().flatten().map(|grant| grant.kind));
         kind == Some(KeyKind::Used(incarnation))
+    }
+
+    /// Whether the caller has one of the keys that `cairn key ls` lists.
+    pub fn has_named_key(&self) -> bool {
+        self.key.is_some()
     }
 
     /// Whether the caller has no key that the cluster knows, and does not use the Unix socket.
@@ -117,6 +128,14 @@ impl Caller {
     /// The caller uses its whole share.
     pub fn request_share(&self) -> Result<Share, Error> {
         self.try_share(&self.gate.requests, "requests")
+    }
+
+    /// Takes one of the caller's requests whose reply has not been sent yet.
+    ///
+    /// # Errors
+    /// The caller uses its whole share, because it does not read its replies.
+    pub fn reply_share(&self) -> Result<Share, Error> {
+        self.try_share(&self.gate.replies, "unsent replies")
     }
 
     /// Takes one of the caller's running or queued saves and loads.

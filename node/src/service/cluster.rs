@@ -116,7 +116,7 @@ impl Service {
         }
         reasons.extend(named_reason(with_names, "keys expire soon, see `cairn key renew`", expiring(state)));
         reasons.extend(core.agents.reasons(core.cluster.profile.name.as_str(), core.env.clock.wall(), with_names));
-        reasons.extend(self.tier_reasons(state).await);
+        reasons.extend(self.tier_reasons(state, with_names).await);
         let (state, after) = (view.state.clone(), core.limits.repair_after);
         match self
             .blocking(move || {

@@ -60,8 +60,8 @@ impl Service {
         })
     }
 
-    /// Returns the health problems of global storage that this node knows of.
-    pub(super) async fn tier_reasons(&self, state: &State) -> Vec<String> {
+    /// Returns the health problems of global storage that this node knows of. Its errors may name the bucket.
+    pub(super) async fn tier_reasons(&self, state: &State, with_names: bool) -> Vec<String> {
         let core = &self.core;
         if state.tiers.is_empty() {
             return Vec::new();
@@ -69,7 +69,7 @@ impl Service {
         let mut reasons = Vec::new();
         for (node, reach) in &state.tiers {
             if reach.tier().is_none() {
-                let own = core.tier.last_failure().filter(|_| *node == core.me());
+                let own = core.tier.last_failure().filter(|_| with_names && *node == core.me());
                 let why = own.map_or_else(String::new, |why| format!(": {why}"));
                 let what = if reach.readable().is_some() { "can only read" } else { "cannot reach" };
                 reasons.push(format!("node {} {what} global storage{why}", core.cluster.name_of(*node)));

@@ -11,6 +11,9 @@ use super::Service;
 use crate::cluster::propose::denied;
 use crate::gate::caller::Share;
 
+/// Maximum length of an error's message in a reply, in characters.
+const MESSAGE_CHARS_MAX: usize = 16 << 10;
+
 /// A request, as far as rights are concerned.
 #[derive(Clone)]
 pub(super) struct Asked {
@@ -83,6 +86,23 @@ impl Asked {
     }
 }
 
+/// A change that is in progress. If its caller cancels it, it may still take effect, so it gets its audit line on drop.
+struct Unfinished<'a>(Option<(&'a Service, &'a Asked)>);
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if let Some((service, asked)) = self.0 {
+            service.audit(asked, Err(&Error::unavailable("the caller left, and the outcome is unknown")));
+        }
+    }
+}
+
+/// Cuts the message of an error, which may quote the request, to [`MESSAGE_CHARS_MAX`].
+pub(super) fn shortened(mut error: Error) -> Error {
+    error.message = error.message.chars().take(MESSAGE_CHARS_MAX).collect();
+    error
+}
+
 impl Service {
     /// Runs `work` if the caller may make the request.
     pub(super) fn guard<T>(
@@ -94,7 +114,9 @@ impl Service {
         let work = Box::pin(work);
         async move {
             let _share = self.enter(&asked)?;
-            let result = work.await;
+            let mut unfinished = Unfinished(Some((self, &asked)).filter(|_| asked.effect == Effect::Change));
+            let result = work.await.map_err(shortened);
+            unfinished.0 = None;
             self.leave(&asked, result.as_ref().map(drop))?;
             result
         }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tarpc::context::Context;
 
 use super::Service;
-use super::guard::Asked;
+use super::guard::{Asked, shortened};
 
 /// The server side of [`CairnJson`].
 #[derive(Clone)]
@@ -83,7 +83,7 @@ impl CairnJson for JsonServer {
             _ => {
                 let (node, version) = (&service.core.cluster.profile.name, env!("CARGO_PKG_VERSION"));
                 let message = format!("node {node} runs cairnd {version}, which does not know the request {name:?}");
-                Err(Error::new(Code::Invalid, message).hint("use a node that runs a newer release"))
+                Err(shortened(Error::new(Code::Invalid, message)).hint("use a node that runs a newer release"))
             }
         }
     }
@@ -92,6 +92,7 @@ impl CairnJson for JsonServer {
 fn parse<C: Call>(request: Value) -> Result<C, Error> {
     serde_json::from_value(request)
         .map_err(|error| Error::new(Code::Invalid, format!("the request {:?} cannot be read: {error}", C::NAME)))
+        .map_err(shortened)
 }
 
 fn reply<C: Call>(reply: &C::Reply) -> Result<Value, Error> {

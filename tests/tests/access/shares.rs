@@ -2,7 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use cairn_client::wire::RefusalCode;
+use cairn_client::api::json::CairnJsonClient;
+use cairn_client::codec;
+use cairn_client::dial::Connect;
+use cairn_client::introduction::{First, Introduction};
+use cairn_client::wire::{self, RefusalCode, Welcome};
 use cairn_tests::wait::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -59,4 +63,29 @@ fn one_host_cannot_take_all_http_connections() {
         (is_served(Ipv4Addr::LOCALHOST, &n1.http) && !is_served(greedy, &n1.http)).then_some(())
     });
     until("the host is served again", || is_served(greedy, &n1.http).then_some(()));
+}
+
+#[test]
+fn idle_connections_of_several_hosts_do_not_block_the_probes() {
+    let n1 = Machine::new("n1", &[]).found();
+    let hosts = (2..6).map(|last| Ipv4Addr::new(127, 0, 0, last)).cycle();
+    let _held: Vec<_> = hosts.take(HTTP_CONNECTIONS + 4).map(|host| connect_from(host, &n1.http)).collect();
+    assert!(is_served(Ipv4Addr::LOCALHOST, &n1.http));
+}
+
+#[test]
+fn key_can_neither_send_a_huge_request_nor_have_a_long_one_quoted() {
+    let n1 = Machine::new("n1", &[]).found();
+    let eyes = User::issued(n1.cairn("key new eyes --may monitor"));
+    let call = |bytes| {
+        block_on(async {
+            let mut stream = eyes.connect(&n1.rpc).await.unwrap();
+            First::Introduction(Introduction::client()).send(&mut stream).await.unwrap();
+            assert_eq!(wire::receive::<Welcome>(&mut stream).await.unwrap().0, Ok(()));
+            let client = CairnJsonClient::new(Default::default(), codec::json(stream)).spawn();
+            client.call(codec::context(), "\x7f".repeat(bytes), Default::default()).await
+        })
+    };
+    assert_eq!(call(100_000).unwrap().unwrap_err().message.len(), 16 << 10);
+    assert!(call(1 << 20).is_err(), "the node closes the connection");
 }
