@@ -228,7 +228,8 @@ impl MemDisk {
     /// Returns the digest of a copy that would survive any crash at this moment, or `None` if a crash could lose its
     /// `.toc` or any of its bytes, and the journal would not bring them back.
     pub fn durable_digest(&self, copy: CopyId) -> Option<Digest> {
-        self.digest_in_files(copy).or_else(|| self.digest_in_journal(copy))
+        // A start replaces the files of every copy in the journal, so a crash may have torn them.
+        self.digest_in_journal(copy).or_else(|| self.digest_in_files(copy))
     }
 
     fn digest_in_journal(&self, copy: CopyId) -> Option<Digest> {
