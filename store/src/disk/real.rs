@@ -89,8 +89,11 @@ impl FileSystem for RealFileSystem {
         if let Some(file) = source.file()
             && link(file, path)?
         {
+            // A third name may be the original of a moved file, in a directory that other users can enter.
+            let linked = or_remove(path, file.metadata())?;
+            let mode = if linked.nlink() > 2 { READ_ONLY & (linked.mode() | 0o400) } else { READ_ONLY };
             // Another user's file cannot be made read-only. In that case, remove the link and copy the bytes.
-            if file.set_permissions(Permissions::from_mode(READ_ONLY)).is_ok() {
+            if file.set_permissions(Permissions::from_mode(mode)).is_ok() {
                 return Ok(None);
             }
             match fs::remove_file(path) {
