@@ -26,6 +26,8 @@ use crate::tier::Tier;
 
 /// Maximum number of concurrent requests that scan all segments. Each keeps one processor busy.
 const SCANS_MAX: usize = 2;
+/// Maximum number of concurrent pings of all callers. Each needs a descriptor.
+pub const PINGS_MAX: usize = 256;
 
 /// The parts of a running node. From `cluster` to `errands`, each part uses only those before it.
 pub struct Core {
@@ -71,6 +73,8 @@ pub struct Requests {
     pub names: Turns,
     /// Permits for requests that scan all segments.
     pub scanning: Arc<Semaphore>,
+    /// Permits for the connections that `cluster peers` opens.
+    pub pinging: Semaphore,
 }
 
 impl Core {
@@ -95,6 +99,7 @@ impl Core {
             loads: Arc::default(),
             names: Turns::default(),
             scanning: Arc::new(Semaphore::new(SCANS_MAX)),
+            pinging: Semaphore::new(PINGS_MAX),
         };
         Self {
             process: env.uuid(),

@@ -6,21 +6,20 @@ use cairn_client::api::PeerInfo;
 use cairn_store::id::NodeId;
 
 use super::Service;
+use crate::core::PINGS_MAX;
 use crate::raft::rpc;
 
 /// Time-out for pinging all members.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of members that are pinged concurrently. Each needs a connection.
-const CONCURRENT_PINGS: usize = 256;
 
 impl Service {
     /// Pings every member that this node knows. Needs no quorum.
     pub(super) async fn reach_peers(&self, wait: Duration) -> Vec<PeerInfo> {
         let members: Vec<_> = self.core.now().state.members.values().cloned().collect();
-        let rounds = members.len().div_ceil(CONCURRENT_PINGS).max(1);
+        let rounds = members.len().div_ceil(PINGS_MAX).max(1);
         let timeout = wait.min(PING_TIMEOUT) / u32::try_from(rounds).unwrap_or(u32::MAX);
         let mut peers = Vec::new();
-        for some in members.chunks(CONCURRENT_PINGS) {
+        for some in members.chunks(PINGS_MAX) {
             let asked = some.iter().map(|member| self.round_trip(member.id, timeout));
             let answers = futures::future::join_all(asked).await;
             peers.extend(some.iter().zip(answers).map(|(member, round_trip)| PeerInfo {
@@ -38,6 +37,7 @@ impl Service {
         if to == core.me() {
             return Some(Duration::ZERO);
         }
+        let _permit = core.requests.pinging.acquire().await.ok()?;
         let asked = async {
             let peer = core.cluster.links.open(to, None).await.ok()?;
             let start = core.env.clock.now();
