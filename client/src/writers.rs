@@ -34,7 +34,7 @@ pub enum Writers {
 /// Returns whether any process has this file open for writing. `file` must be open read-only.
 pub fn of(file: impl AsFd) -> Writers {
     let file = file.as_fd();
-    match take_lease(file) {
+    match take_lease(file, libc::F_RDLCK) {
         Ok(()) => {
             // This cannot fail for a held lease. If it did, the lease would end when the descriptor is closed.
             let _ = control(file, libc::F_SETLEASE, libc::F_UNLCK);
@@ -70,12 +70,20 @@ pub fn in_folder(folder: &Path, selection: &Selection, skip: &mut dyn FnMut(&Pat
     if walked.is_ok() { found } else { found.max(Writers::Unknown) }
 }
 
-/// Takes a read lease. A writer that opens the file breaks the lease, which by default sends SIGIO and would kill
+/// Returns whether the kernel knows that the file has also been opened separately, and is still open. It grants a write
+/// lease only otherwise.
+pub fn is_open_elsewhere(file: impl AsFd) -> bool {
+    let taken = take_lease(file.as_fd(), libc::F_WRLCK);
+    let released = taken.and_then(|()| control(file.as_fd(), libc::F_SETLEASE, libc::F_UNLCK));
+    released.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
+/// Takes a lease. A writer that opens the file breaks the lease, which by default sends SIGIO and would kill
 /// this process. SIGURG is used instead: it is ignored by default, and needs no handler that child processes would
 /// inherit. The choice of signal ends with the lease.
-fn take_lease(file: BorrowedFd<'_>) -> io::Result<()> {
+fn take_lease(file: BorrowedFd<'_>, kind: c_int) -> io::Result<()> {
     control(file, F_SETSIG, libc::SIGURG)?;
-    control(file, libc::F_SETLEASE, libc::F_RDLCK)
+    control(file, libc::F_SETLEASE, kind)
 }
 
 #[expect(unsafe_code, reason = "no safe crate offers F_SETLEASE")]
@@ -112,7 +120,7 @@ mod tests {
         fs::write(&path, "").unwrap();
         let file = File::open(&path).unwrap();
         assert_eq!(of(&file), Writers::Absent);
-        take_lease(file.as_fd()).unwrap();
+        take_lease(file.as_fd(), libc::F_RDLCK).unwrap();
         let writer = thread::spawn(move || File::options().append(true).open(path).map(drop));
         // The kernel signals the lease break before the writer's open returns.
         while lease_of(&file) != libc::F_UNLCK {

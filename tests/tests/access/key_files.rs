@@ -1,7 +1,7 @@
 //! Key files: how they are written and read, and what renewals and rotations do to them.
 
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::Command;
 
 use cairn_tests::wait::until;
@@ -52,6 +52,48 @@ fn damaged_key_file_is_refused_without_showing_the_secret() {
     let missing = User::with(&line);
     fs::remove_file(missing.key_file()).unwrap();
     assert_denied(&missing.run(&n1, "ls"), "cannot read the key file");
+}
+
+#[test]
+fn key_is_not_written_to_a_file_that_another_process_has_opened() {
+    let cluster = CLUSTER.get();
+    let user = User::with("");
+    let file = File::create(user.key_file()).unwrap();
+    file.set_permissions(Permissions::from_mode(0o644)).unwrap();
+    let _reader = File::open(user.key_file()).unwrap();
+    let refused = Run::of(cluster.command("n1", ["key", "new", "watched"]).stdout(file)).expect(2);
+    assert!(refused.stderr.contains("umask 077"), "{refused:?}");
+    assert_eq!(fs::metadata(user.key_file()).unwrap().len(), 0);
+}
+
+#[test]
+fn socket_and_copies_are_closed_to_users_outside_the_spools_group() {
+    let mut cluster = Cluster::start(1, 0);
+    cluster.kill("n1");
+    let dir = cluster.node("n1").dir;
+    if std::os::unix::fs::chown(dir.join("spool"), None, Some(54321)).is_err() {
+        return skipped("changing a group needs root");
+    }
+    for (part, mode) in [("spool", 0o770), ("segments", 0o775)] {
+        fs::set_permissions(dir.join(part), Permissions::from_mode(mode)).unwrap();
+    }
+    cluster.revive("n1");
+    let about = |part: &str| fs::metadata(dir.join(part)).map(|about| (about.gid(), about.mode() & 0o777)).ok();
+    until("the socket is protected", || {
+        about("cairnd.sock").filter(|(group, mode)| *group == 54321 && mode & 0o007 == 0)
+    });
+    assert_eq!(about("segments").unwrap().1, 0o700);
+}
+
+#[test]
+fn lax_umask_does_not_open_a_new_data_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, data) = (dir.path().join("cairnd.toml"), dir.path().join("data"));
+    fs::write(&config, "[node]\nname = \"n1\"\ndir = \"data\"\n").unwrap();
+    let mut init = Command::new("sh");
+    Run::of(init.args(["-c", r#"umask 0; exec "$0" init --config "$1""#]).arg(bins::cairnd()).arg(config)).expect(0);
+    let mode = |part: &str| fs::metadata(data.join(part)).unwrap().mode() & 0o777;
+    assert_eq!([".", "spool", "segments", "segments/7f", "lock"].map(mode), [0o755, 0o770, 0o750, 0o750, 0o600]);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::io;
 
 use cairn_client::dial::Client;
+use cairn_client::writers;
 use cairn_store::access::Rights;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 
@@ -20,12 +21,12 @@ pub(crate) async fn key(client: &Client, command: KeyCommand, output: &Output) -
         KeyCommand::New(KeyNewArgs { name, on, may, span }) => {
             let rights = Rights { may: may.into_iter().collect(), on: on.into_iter().collect() };
             rights.check().map_err(|rule| Report::invalid(rule, "see `cairn key new --help`"))?;
-            protect_stdout();
+            protect_stdout()?;
             let (key, info) = client.add_key(name, rights, span).await?;
             output.print(&views::NewKey::new(key.to_line(), &info))?;
         }
         KeyCommand::Renew(KeyRenewArgs { name, span, grace }) => {
-            protect_stdout();
+            protect_stdout()?;
             let (key, info) = client.renew_key(name, span, grace).await?;
             output.print(&views::NewKey::new(key.to_line(), &info))?;
         }
@@ -42,7 +43,7 @@ pub(crate) async fn key(client: &Client, command: KeyCommand, output: &Output) -
 }
 
 pub(crate) async fn invite(client: &Client, args: InviteArgs, output: &Output) -> Result<u8, Report> {
-    protect_stdout();
+    protect_stdout()?;
     let (mut key, info) = client.invite(args.span).await?;
     key.endpoints.truncate(INVITATION_SEEDS);
     output.note(format!("Run this on one new machine, within {}:", humantime::format_duration(args.span)));
@@ -76,7 +77,7 @@ async fn confirm_close(access: &views::Access) -> Result<(), Report> {
 }
 
 /// Takes access away from other users if the output goes to a file, which the shell has created with the umask.
-fn protect_stdout() {
+fn protect_stdout() -> Result<(), Report> {
     let stdout = io::stdout();
     if let Ok(about) = fstat(&stdout)
         && FileType::from_raw_mode(about.st_mode).is_file()
@@ -84,5 +85,11 @@ fn protect_stdout() {
     {
         // If this fails, the key's first use reports the file's mode.
         let _ = fchmod(&stdout, Mode::RUSR | Mode::WUSR);
+        // The new mode does not affect a process that was quicker.
+        if writers::is_open_elsewhere(&stdout) {
+            let message = "another process has the output file open, and could read the secret";
+            return Err(Report::invalid(message, "write it to a new file, after `umask 077`"));
+        }
     }
+    Ok(())
 }

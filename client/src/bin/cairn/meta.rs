@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use cairn_client::api::{Code, Error};
@@ -46,7 +47,8 @@ pub(crate) async fn write(
 
 /// Creates a temporary directory for a backup.
 pub(crate) fn temp_dir() -> Result<tempfile::TempDir, Report> {
-    tempfile::tempdir().map_err(Report::io("cannot create a temporary directory"))
+    let private = std::fs::Permissions::from_mode(0o700);
+    tempfile::Builder::new().permissions(private).tempdir().map_err(Report::io("cannot create a temporary directory"))
 }
 
 pub(crate) async fn inspect(args: &InspectArgs, output: &Output) -> Result<u8, Report> {

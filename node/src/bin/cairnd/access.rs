@@ -114,7 +114,7 @@ fn store(config: &Config, disk: &Disk, ring: &Keyring, incarnation: Incarnation)
     ring.write(disk)?;
     local_keys::write(config, ring, incarnation)?;
     if ring.is_closed {
-        local_keys::protect(&config.dir)?;
+        local_keys::protect(config)?;
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! `cairnd dev`: runs a local test cluster until Ctrl-C.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use cairn_store::node::Role;
@@ -46,7 +47,7 @@ pub(crate) fn run(args: DevArgs, format: Format) -> Result<u8, Failure> {
 }
 
 pub(crate) fn temporary_dir() -> Result<TempDir, Failure> {
-    let made = tempfile::Builder::new().prefix("cairnd-").tempdir();
+    let made = tempfile::Builder::new().prefix("cairnd-").permissions(PermissionsExt::from_mode(0o750)).tempdir();
     let failed = Failure::io("cannot create a temporary directory");
     made.map_err(|error| failed(error).hint("set TMPDIR to a writable directory"))
 }

@@ -8,6 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use cairn_client::backup::read_backup;
@@ -201,7 +202,8 @@ impl Former {
     }
 
     fn make_place(&self) -> io::Result<()> {
-        fs::create_dir_all(self.place())?;
+        // The metadata may be that of a closed cluster.
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(self.place())?;
         File::open(self.dir.join(FORMER))?.sync_all()?;
         File::open(&self.dir)?.sync_all()
     }

@@ -1,10 +1,10 @@
 //! The key files that a node leaves in its data directory for the users of its machine, and the links through which
 //! clients find them (see [`cairn_client::key::local`]).
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Write};
 use std::net::ToSocketAddrs;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,26 +16,55 @@ use cairn_node::core::Core;
 use cairn_node::keyring::{Keyring, Purpose};
 use cairn_store::disk::FORMER;
 use cairn_store::id::Incarnation;
+use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketType, sockopt};
+use rustix::process::{geteuid, umask};
 
 use crate::durable;
 
 /// Interval at which the files and links are checked. Members change, and programs clean up runtime directories.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The parts of a data directory that contain names or bytes of segments.
-const PRIVATE: [&str; 7] = ["catalogue", FORMER, "log", "quarantine", "segments", "snapshots", "spool"];
+/// The parts of a data directory that contain names or bytes of segments, besides the spool.
+const PRIVATE: [&str; 6] = ["catalogue", FORMER, "log", "quarantine", "segments", "snapshots"];
 
-/// Keeps other users from reading on the disk what the ports refuse them. A spool that they may write to was opened on
-/// purpose, and stays so.
-pub(crate) fn protect(dir: &Path) -> io::Result<()> {
-    for path in PRIVATE.map(|name| dir.join(name)) {
-        let Ok(mode) = fs::metadata(&path).map(|about| about.mode() & 0o7777) else { continue };
-        if mode & 0o007 != 0 && !(path.ends_with("spool") && mode & 0o002 != 0) {
-            fs::set_permissions(&path, Permissions::from_mode(mode & !0o007)).map_err(at(&path))?;
-        }
+/// Adds to the umask, so that only an explicit `chmod` can open a new spool to everyone.
+pub(crate) fn forbid_public_writes() {
+    umask(umask(Mode::WOTH) | Mode::WOTH);
+}
+
+/// Keeps users outside the spool's group away from the data and the socket. A spool that everyone may write to was
+/// opened on purpose, and stays so.
+pub(crate) fn protect(config: &Config) -> io::Result<()> {
+    let Ok(spool) = fs::metadata(config.dir.join("spool")) else { return Ok(()) };
+    let is_public = spool.mode() & 0o002 != 0;
+    // Whoever may write here could move a key file into the spool, and have it saved.
+    withdraw(&config.dir, |_| 0o022)?;
+    // Whoever may read the lock could hold it while the node restarts.
+    withdraw(&config.dir.join("lock"), |_| 0o077)?;
+    withdraw(&config.dir.join("spool"), |_| if is_public { 0 } else { 0o007 })?;
+    // The subdirectories of `segments` too, because another user may have opened them already.
+    let shards = fs::read_dir(config.dir.join("segments")).into_iter().flatten().flatten().map(|entry| entry.path());
+    for path in PRIVATE.map(|name| config.dir.join(name)).into_iter().chain(shards.filter(|path| path.is_dir())) {
+        withdraw(&path, |about| if about.gid() == spool.gid() { 0o027 } else { 0o077 })?;
     }
-    Ok(())
+    let Some(socket) = config.listen.unix.as_ref().filter(|_| !is_public) else { return Ok(()) };
+    // The socket gives the rights of the applications' key, so it follows the same rule.
+    let is_shared = spool.mode() & 0o020 != 0 && lchown(socket, None, Some(spool.gid())).is_ok();
+    withdraw(socket, |_| if is_shared { 0o007 } else { 0o077 })
+}
+
+/// Removes these bits from the mode of `path`, unless it is missing or belongs to another user, like the root of a
+/// Kubernetes volume.
+fn withdraw(path: &Path, bits: impl FnOnce(&Metadata) -> u32) -> io::Result<()> {
+    let is_ours = |about: &Metadata| geteuid().is_root() || about.uid() == geteuid().as_raw();
+    let Some(about) = fs::metadata(path).ok().filter(is_ours) else { return Ok(()) };
+    let (mode, bits) = (about.mode() & 0o7777, bits(&about));
+    if mode & bits == 0 {
+        Ok(())
+    } else {
+        fs::set_permissions(path, Permissions::from_mode(mode & !bits)).map_err(at(path))
+    }
 }
 
 fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
@@ -120,8 +149,8 @@ impl Publisher {
         while !core.stop.is_set() {
             let (publisher, current) = (publisher.clone(), keys.borrow_and_update().clone());
             if current.ring.is_closed && !std::mem::replace(&mut is_protected, true) {
-                let dir = publisher.config.dir.clone();
-                if let Err(error) = core.env.blocking(move || protect(&dir)).await.flatten() {
+                let config = publisher.config.clone();
+                if let Err(error) = core.env.blocking(move || protect(&config)).await.flatten() {
                     tracing::warn!(%error, "other users of this machine may be able to read the data directory");
                 }
             }

@@ -73,6 +73,9 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command, format: Format) -> Result<u8, Failure> {
+    if matches!(command, Command::Demo(_) | Command::Dev(_) | Command::Init(_) | Command::Join(_)) {
+        local_keys::forbid_public_writes();
+    }
     match command {
         Command::Demo(args) => demo::run(args, format),
         Command::Dev(args) => dev::run(args, format),
