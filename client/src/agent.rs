@@ -8,10 +8,14 @@
 //!    └◄──────(a cluster manager demoted it)────────── saving ──release──► done ◄─┘
 //! ```
 //!
+//! An operator's [`Task`] also stops the command and saves. A hand-over then releases the name. A rollback keeps it, and
+//! continues at `claimed`.
+//!
 //! A driver passes each [`Event`] and the current time to [`Machine::handle`], and executes the [`Action`]s that it
 //! returns. The machine has no IO, clock or randomness. `cairn run`, `cairn attend` and the simulation are drivers.
 //!
-//! - `standby`, `claimed`, `expecting`, `running`, `saving`, `leaving`: one phase each. No phase imports another.
+//! - `standby`, `claimed`, `expecting`, `running`, `saving`, `executing`, `leaving`: one phase each. No phase
+//!   imports another. `up`: the running command.
 //! - `transition`: the value with which a phase names its successor. `machine` starts that phase.
 //! - `context`: the time, settings and actions of one event. `own`: the state of one ownership. `memory`: the state
 //!   that outlives it.
@@ -23,6 +27,7 @@ mod action;
 mod claimed;
 mod context;
 mod event;
+mod executing;
 mod expecting;
 mod health;
 mod leaving;
@@ -41,9 +46,10 @@ mod standby;
 #[cfg(test)]
 mod tests;
 mod transition;
+mod up;
 
 pub use action::{Action, Exit, Note, Topic};
-pub use event::{Ended, Event, Here, Lease, Look, Order, Print, Seen, Unsaved, Writer};
+pub use event::{Ended, Event, Here, Lease, Look, Order, Print, Seen, Task, Unsaved, Writer};
 pub use machine::Machine;
 pub use mark::{Found, Held, Mark};
 pub use role::Role;

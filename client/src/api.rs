@@ -18,6 +18,7 @@ pub mod json;
 mod member;
 mod recovery;
 mod segment;
+pub mod steer;
 mod transfer;
 mod watch;
 

@@ -9,6 +9,7 @@ use cairn_store::meta::{Backup, BackupError, RestoreStep};
 use tokio::time::timeout;
 
 use crate::api::file::RestoreAttributes;
+use crate::api::steer::RestoreKept;
 use crate::api::{Code, Error};
 use crate::blocking::blocking;
 use crate::dial::{Client, Stream, dial, unreached};
@@ -118,7 +119,7 @@ impl Client {
             let segments = if let RestoreStep::Segments { segments, .. } = &step { segments.len() } else { 0 };
             if matches!(step, RestoreStep::End { .. }) {
                 self.restore_keys(backup).await.map_err(Error::unknown)?;
-                self.restore_attributes(backup).await.map_err(Error::unknown)?;
+                self.restore_details(backup).await.map_err(Error::unknown)?;
             }
             self.restore_step(step).await.map_err(|error| if begun { error.unknown() } else { error })?;
             begun = true;
@@ -128,10 +129,14 @@ impl Client {
         Ok(())
     }
 
-    async fn restore_attributes(&self, backup: &Backup) -> Result<(), Error> {
+    /// Restores what is stored beside the segments: attributes, rules and the labels of versions.
+    async fn restore_details(&self, backup: &Backup) -> Result<(), Error> {
         let Some(source) = backup.source() else { return Ok(()) };
         for versions in backup.attribute_batches() {
             self.call_new(true, &RestoreAttributes { source, versions, wait: self.wait_in_all() }).await?;
+        }
+        for kept in backup.kept_batches() {
+            self.call_new(true, &RestoreKept { source, kept, wait: self.wait_in_all() }).await?;
         }
         Ok(())
     }

@@ -40,12 +40,7 @@ impl Client {
     pub(crate) async fn call_new<C: Call>(&self, mutating: bool, request: &C) -> Result<C::Reply, Error> {
         match self.call_json(mutating, request).await? {
             Answer::Reply(reply) => Ok(reply),
-            Answer::Old(hello) => {
-                let message =
-                    format!("node {} runs cairnd {}, which does not support this request", hello.node, hello.version);
-                Err(Error::new(Code::Invalid, message)
-                    .hint("use --endpoint HOST:PORT to select a node with a newer version"))
-            }
+            Answer::Old(hello) => Err(too_old(&hello)),
         }
     }
 
@@ -85,6 +80,12 @@ impl Client {
             }
         }
     }
+}
+
+/// Returns the error for a node of release 0.1.0.
+pub(crate) fn too_old(hello: &Hello) -> Error {
+    let message = format!("node {} runs cairnd {}, which does not support this request", hello.node, hello.version);
+    Error::new(Code::Invalid, message).hint("use --endpoint HOST:PORT to select a node with a newer version")
 }
 
 async fn attempt<C: Call>(

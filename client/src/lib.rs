@@ -46,6 +46,7 @@
 // - `claim`, `lease`: ownership, and the lease holder's clock.
 // - `watch`: following committed changes. `standby`: keeping a node's copy up to date with them.
 // - `agent`: the state machine of the failover agent. `status`: the file in which it reports unsaved state.
+// - `steer`: rules, moves and rollbacks. `views`: the JSON documents and tables of `cairn` and of the HTTP port.
 // - `backup`: backing up a cluster's metadata and restoring it into another cluster.
 // - `part`: atomic creation of files and directories. `aside`: backup copies of what they replace.
 // - `temporary`: the names and the removal of temporary files.
@@ -114,11 +115,15 @@ pub mod spool;
 pub mod standby;
 #[doc(hidden)]
 pub mod status;
+#[doc(hidden)]
+pub mod steer;
 mod temporary;
 #[doc(hidden)]
 pub mod tls;
 #[doc(hidden)]
 pub mod tree;
+#[doc(hidden)]
+pub mod views;
 #[doc(hidden)]
 pub mod watch;
 #[doc(hidden)]

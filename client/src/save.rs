@@ -130,6 +130,8 @@ pub struct MoreOptions {
     pub keep_as_before: bool,
     /// The attributes to save with a single file. By default, a [`Source::File`] has its own, and other sources none.
     pub attributes: Option<Attributes>,
+    /// Pin the version with its commit, so that no other save can displace it first.
+    pub pin: bool,
 }
 
 impl Client {

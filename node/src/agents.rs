@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use cairn_client::status::AgentStatus;
+use cairn_store::name::Name;
 use cairn_store::time::WallTime;
 use uuid::Uuid;
 
@@ -71,6 +72,11 @@ impl Agents {
             reasons.push(format!("the state of {more} more applications on {node} has not been saved"));
         }
         reasons
+    }
+
+    /// Returns whether an agent for `name` is running, as the owner or as a standby.
+    pub fn runs(&self, name: &Name) -> bool {
+        self.lock().statuses.iter().flat_map(BTreeMap::values).any(|agent| agent.name == *name)
     }
 
     /// Returns the aggregate figures.

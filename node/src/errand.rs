@@ -1,5 +1,5 @@
 //! Tasks that one member runs for another: for the leader during a repair, or for a saving node that needs global
-//! storage. A task runs as a job: it outlives the call, and the requester polls for its result.
+//! storage, or for a rollback. A task runs as a job: it outlives the call, and the requester polls for its result.
 
 use std::sync::Arc;
 
@@ -20,6 +20,9 @@ use crate::storage::verify::verify_slowly;
 use crate::tier::TierError;
 use crate::tier::deposit::deposit;
 
+/// Maximum number of copies that are verified for rollbacks at the same time.
+const TWINS_MAX: usize = 16;
+
 /// The tasks that this node runs.
 pub struct Errands {
     env: Env,
@@ -32,6 +35,8 @@ pub struct Errands {
     /// Permits for verifying a copy before a surplus copy is deleted. They are separate from `repairing`, so that
     /// verification never delays a repair.
     verifying: Semaphore,
+    /// Permits for the twins of rollbacks. An application is stopped meanwhile, so they wait for no repair.
+    twinning: Semaphore,
 }
 
 impl Errands {
@@ -44,6 +49,7 @@ impl Errands {
             jobs: Arc::default(),
             repairing: Semaphore::new(limits.repair_transfers),
             verifying: Semaphore::new(limits.repair_transfers),
+            twinning: Semaphore::new(TWINS_MAX),
         }
     }
 
@@ -54,7 +60,7 @@ impl Errands {
     pub async fn run(self: &Arc<Self>, id: RequestId, errand: Errand) -> Result<Progress<Report>, Error> {
         let errands = self.clone();
         let begin = |meter: Arc<Meter>| async move {
-            let Self { env, limits, transfers, repairing, verifying, .. } = &*errands;
+            let Self { env, limits, transfers, repairing, verifying, twinning, .. } = &*errands;
             let Transfers { storage, tier, .. } = &**transfers;
             let permits = match errand {
                 Errand::Fetch { .. } => Some(repairing),
@@ -63,6 +69,7 @@ impl Errands {
                 Errand::Deposit { .. } | Errand::Archive { .. } => Some(&tier.foreground_uploads),
                 // The requester already holds a permit, and the permit holders here may be waiting for the requester.
                 Errand::Recall { .. } => None,
+                Errand::Twin { .. } => Some(twinning),
             };
             let permit = OptionFuture::from(permits.map(|permits| permits.acquire()));
             let _permit = meter.while_queued(env, permit).await;
@@ -83,6 +90,7 @@ impl Errands {
                 Errand::Recall { segment, version } => {
                     fetch(transfers, id, segment, version, Sources::Direct, &meter).await.map(|_| Report::Fetched)
                 }
+                Errand::Twin { copy, version, epoch } => storage.twin(copy, version, epoch, &meter).await,
                 Errand::Verify { copy } => {
                     let verdict = verify_slowly(storage, copy, limits.repair_payload(), &meter).await;
                     storage.act_on(copy, None, verdict).await;

@@ -2,6 +2,8 @@
 //!
 //! - [`probe`]: `/livez` (does this node need a restart?) and `/readyz` (can it serve now?);
 //! - `/health/cluster`: this node's view of `cairn cluster health`;
+//! - `/primary/NAME`: does this node's application hold the name?
+//! - `v1`: the status page, and the JSON under it; `shared`: the state of all handlers;
 //! - [`scrape`]: `/metrics`, from the counters ([`crate::metrics`]), the node's status and the replicated state
 //!   ([`census`]);
 //! - [`exposition`]: the two text formats of `/metrics`;
@@ -13,27 +15,28 @@ pub mod census;
 pub mod exposition;
 pub mod probe;
 pub mod scrape;
+mod shared;
 mod together;
+mod v1;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{RawQuery, State};
+use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{any, get};
 use axum::{Json, Router};
+use cairn_client::views::{Document, Health};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use tokio::sync::Mutex;
 
-use self::together::Together;
+use self::shared::Shared;
 use crate::core::Core;
 use crate::env::Listener;
 use crate::gate::caller::host_of;
-use crate::service::Service;
 use crate::shares::{Lobby, Shares};
 
 /// Maximum number of concurrent connections. A further one closes the oldest. One host may use half of them.
@@ -48,8 +51,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
     let lobby = Lobby::new(CONNECTIONS_MAX);
     let hosts = Shares::new(CONNECTIONS_MAX / 2);
-    let counting = Arc::default();
-    let [local, remote] = [true, false].map(|is_local| routes(&core, &counting, is_local));
+    let [local, remote] = Shared::pair(&core).map(routes);
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -84,24 +86,14 @@ pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
     }
 }
 
-/// State shared by the handlers.
-#[derive(Clone)]
-struct Shared {
-    core: Arc<Core>,
-    /// Lock that allows one census at a time.
-    counting: Arc<Mutex<()>>,
-    health: Arc<Together<Vec<String>>>,
-    /// Whether the client is on loopback.
-    is_local: bool,
-}
-
-fn routes(core: &Arc<Core>, counting: &Arc<Mutex<()>>, is_local: bool) -> Router {
-    let shared = Shared { core: core.clone(), counting: counting.clone(), health: Arc::default(), is_local };
+fn routes(shared: Shared) -> Router {
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/health/cluster", get(health))
         .route("/metrics", get(metrics))
+        .route("/primary/{*name}", any(primary))
+        .merge(v1::routes(&shared))
         .with_state(shared)
 }
 
@@ -125,14 +117,18 @@ async fn readyz(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Resp
     }
 }
 
+/// Takes any method, because HAProxy checks with OPTIONS by default. The reply is the same for an unknown name.
+async fn primary(State(shared): State<Shared>, Path(name): Path<String>) -> Response {
+    match probe::is_primary(&shared.core, &name).await {
+        true => "primary\n".into_response(),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "not primary\n").into_response(),
+    }
+}
+
 async fn health(State(shared): State<Shared>) -> Response {
-    let Shared { core, health, is_local, .. } = shared;
-    let with_names = is_local || core.limits.http_names || !core.cluster.links.is_closed();
-    let service = Service { caller: core.gate.internal().into(), core };
-    let reasons = health.get(async { service.cluster_health(with_names).await.reasons }).await;
-    let healthy = reasons.is_empty();
-    let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(serde_json::json!({ "healthy": healthy, "reasons": reasons }))).into_response()
+    let health = Health::new(shared.health().await);
+    let status = if health.healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(Document::new(&health))).into_response()
 }
 
 async fn metrics(State(shared): State<Shared>, headers: HeaderMap) -> Response {

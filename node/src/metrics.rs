@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use cairn_client::api::Code;
+use cairn_client::status::CODES;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -34,6 +36,7 @@ pub struct Metrics {
     /// Number of failed attempts to archive a version.
     pub archive_failures: Counter,
     transfers: Family<Direction, Counter>,
+    save_failures: Family<[(&'static str, String); 1], Counter>,
     saves: Histogram,
     loads: Histogram,
 }
@@ -50,6 +53,11 @@ impl Default for Metrics {
         let (archived, recalled) = (way("archived"), way("recalled"));
         let archive_failures = Counter::default();
         let (saves, loads) = (times(), times());
+        let save_failures = Family::<_, Counter>::default();
+        // A series that exists from the start shows its first failure as an increase.
+        for code in CODES.into_iter().filter(|code| *code != "io") {
+            save_failures.get_or_create(&[("code", code.to_owned())]).inc_by(0);
+        }
         Self {
             sent,
             received,
@@ -60,6 +68,7 @@ impl Default for Metrics {
             recalled,
             archive_failures,
             transfers,
+            save_failures,
             saves,
             loads,
         }
@@ -70,6 +79,11 @@ impl Metrics {
     /// Records the duration of a committed save.
     pub fn saved(&self, took: Duration) {
         self.saves.observe(took.as_secs_f64());
+    }
+
+    /// Counts a save that has failed.
+    pub fn save_failed(&self, code: Code) {
+        self.save_failures.get_or_create(&[("code", code.to_string())]).inc();
     }
 
     /// Records the duration of a successful load.
@@ -94,6 +108,8 @@ impl Metrics {
         registry.register("cairn_reused_bytes", help, self.reused.clone());
         let help = "Bytes of copies read by scrubbing";
         registry.register("cairn_scrub_bytes", help, self.scrubbed.clone());
+        let help = "Failed attempts to save through this node, by error code";
+        registry.register("cairn_save_failures", help, self.save_failures.clone());
         let help = "Duration of committed saves through this node";
         registry.register("cairn_save_duration_seconds", help, self.saves.clone());
         let help = "Duration of successful loads on this node";

@@ -12,7 +12,7 @@ use cairn_store::node::{Member, Role};
 use cairn_store::plan::place::Candidate;
 use cairn_store::plan::repair::Step;
 use cairn_store::plan::{archive, repair};
-use cairn_store::segment::{Segment, VersionRecord};
+use cairn_store::segment::{Copy, CopyState, Segment, Version, VersionRecord};
 
 /// Returns all members as placement candidates.
 pub fn candidates(state: &State) -> Vec<Candidate> {
@@ -76,17 +76,38 @@ pub fn is_still_planned(state: &State, after: Duration, step: &Step) -> bool {
     })
 }
 
-/// Returns the number of durable copies on nodes that are up and not draining. Unlike [`State::missing_copies`], it
-/// treats the owner's copy like any other.
-pub fn live_copies(state: &State, record: &VersionRecord) -> usize {
-    record.durable().filter(|copy| state.stays(copy.node)).count()
-}
-
 /// Returns whether a version has too few live copies, but gets no new one until a holder has been down for `after`.
-pub fn is_deferred(state: &State, after: Duration, record: &VersionRecord) -> bool {
+fn is_deferred(state: &State, after: Duration, record: &VersionRecord) -> bool {
     let counts = |node: NodeId| state.members.get(&node).is_some_and(|m| !m.draining) && !state.is_gone(node, after);
     let wanted = record.copies_wanted();
-    live_copies(state, record) < wanted && record.durable().filter(|copy| counts(copy.node)).count() >= wanted
+    state.live_copies(record) < wanted && record.durable().filter(|copy| counts(copy.node)).count() >= wanted
+}
+
+/// Explains why a version has too few live copies, and whether its repair has to wait. `show` and `repairs` print it.
+pub fn shortfall(state: &State, after: Duration, record: &VersionRecord) -> String {
+    let problem = |copy: &Copy| {
+        let name = state.name_of(copy.node).map_or_else(|| copy.node.to_string(), ToString::to_string);
+        match (copy.state, state.members.get(&copy.node)) {
+            (CopyState::Durable, Some(member)) if !member.up => Some(format!("{name} is down")),
+            (CopyState::Durable, Some(member)) => member.draining.then(|| format!("{name} is draining")),
+            (state, _) => Some(format!("the copy on {name} is {state}")),
+        }
+    };
+    let reasons: Vec<String> = record.copies.iter().filter_map(problem).collect();
+    let why = if reasons.is_empty() { "fewer copies were made".to_owned() } else { reasons.join(", ") };
+    if is_deferred(state, after, record) { format!("{why}; {}", deferral(after)) } else { why }
+}
+
+/// Returns the words for a repair that waits. `cairn cluster repairs` recognises them by their beginning.
+pub fn deferral(after: Duration) -> String {
+    format!("repair is deferred for repair.after ({})", humantime::format_duration(after))
+}
+
+/// Returns the versions whose repair is deferred.
+pub fn deferred(state: &State, after: Duration) -> impl Iterator<Item = (&Segment, Version, &VersionRecord)> {
+    let segments = state.segments.values().take(if state.down.is_empty() { 0 } else { usize::MAX });
+    let versions = segments.flat_map(|s| s.versions.iter().map(move |(version, record)| (&**s, *version, &**record)));
+    versions.filter(move |(.., record)| is_deferred(state, after, record))
 }
 
 /// Returns all members as the repair planner sees them.

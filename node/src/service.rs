@@ -4,6 +4,7 @@
 //! - [`save`], [`load`]: the two main operations;
 //! - [`global`]: the status of global storage, for operators;
 //! - [`names`]: claim, release, pin, remove;
+//! - `steer`: rules, and orders to agents; `rollback`: commits an older version's bytes again;
 //! - [`show`]: lists and describes segments;
 //! - [`watch`]: reports changes to segments as they are committed;
 //! - [`cluster`]: members and health;
@@ -33,8 +34,10 @@ pub mod peers;
 pub mod recovery;
 pub mod removal;
 pub mod repairs;
+mod rollback;
 pub mod save;
 pub mod show;
+mod steer;
 pub mod step;
 pub mod upgrade;
 pub mod watch;

@@ -2,10 +2,12 @@
 //!
 //! - [`journal`]: makes many small copies durable with one fsync;
 //! - [`verify`]: verifies a copy that is suspect or about to be relied on;
+//! - `twin`: makes a copy for a rollback from an existing one;
 //! - [`foreign`]: the copies of former clusters that are waiting for adoption.
 
 pub mod foreign;
 pub mod journal;
+mod twin;
 pub mod verify;
 
 use std::io;

@@ -3,7 +3,7 @@
 //! | level | since | new |
 //! |---|---|---|
 //! | 2 | 0.1.0 | all of that release |
-//! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers in ranges; the journal of small copies |
+//! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers in ranges; the journal of small copies; rules, orders and labels of versions |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
@@ -27,6 +27,8 @@ impl Level {
     pub const ATTRIBUTES: Self = Self(3);
     /// The level from which members transfer ranges of bytes, and keep small copies in a journal.
     pub const RANGES: Self = Self(3);
+    /// The level from which a segment has rules and orders, and a version has labels.
+    pub const STEERING: Self = Self(3);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(3);
 

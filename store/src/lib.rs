@@ -1,7 +1,7 @@
 //! Cairn's data model, state machine, planners and on-disk storage. No network, no async, no clock.
 //!
 //! - basic types, one per file: [`name`], [`id`], [`time`], [`digest`], [`segment`], [`attributes`], [`lease`],
-//!   [`archive`] (global storage), [`node`], [`access`] (keys and rights);
+//!   [`archive`] (global storage), [`node`], [`access`] (keys and rights), [`steering`] (rules and orders);
 //! - [`level`]: the commands, rules and formats that a cluster may use during an upgrade;
 //! - [`meta`]: the replicated state machine. Only its commands change the state;
 //! - [`plan`]: every decision (where to place copies, whether enough are durable, which holder to try first) as a
@@ -10,7 +10,7 @@
 //! - [`crash`]: crash points, where tests can end the process in builds that enable them;
 //! - [`disk`]: a node's data directory, on a replaceable file system.
 //!
-//! The rules R1 to R19 are defined in `ARCHITECTURE.md`.
+//! The rules R1 to R20 are defined in `ARCHITECTURE.md`.
 //!
 //! `meta` and `plan` import only the basic types, iterate only over ordered maps, and take time, liveness and
 //! randomness as arguments. As a result, every node that applies the same log reaches the same state, and any
@@ -31,4 +31,5 @@ pub mod node;
 pub mod plan;
 pub mod record;
 pub mod segment;
+pub mod steering;
 pub mod time;

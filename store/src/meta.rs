@@ -29,10 +29,13 @@ pub mod snapshot;
 pub mod state;
 
 pub use backup::{Backup, BackupError, RestoreStep};
-pub use command::{AccessCommand, Command, Commit, Entry, Finding, NewKey, Request, Scope, Source, Stamp};
+pub use command::{
+    AccessCommand, Command, Commit, Entry, Finding, Kept, NewKey, Request, RollBack, Scope, Source, Stamp,
+    SteerCommand,
+};
 pub use event::{Change, Event, Watched};
 pub use history::History;
-pub use reply::{KeyRejection, Outcome, Rejection, Reply};
+pub use reply::{KeyRejection, Outcome, Rejection, Reply, SteerRejection};
 pub use state::{Access, Answer, Origin, Phase, State, Usage};
 
 #[cfg(test)]

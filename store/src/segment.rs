@@ -221,7 +221,7 @@ pub struct VersionRecord {
     pub size: u64,
     /// BLAKE3 of the bytes.
     pub digest: Digest,
-    /// Time of the commit, for display only.
+    /// Time of the commit. Only [`Retention`](crate::steering::Retention) depends on it.
     pub created: WallTime,
     /// The epoch in which the version was committed.
     pub epoch: Epoch,

@@ -8,6 +8,7 @@
 //! - [`confined`]: runs a command in namespaces of its own, or under `strace`;
 //! - [`run`]: the exit code and output of a program; [`released`]: the interfaces of release 0.1.0;
 //! - [`agent`]: the failover agent and its events; [`follower`]: `cairn follow` and its output;
+//! - [`peer`]: other people's programs; [`browser`]: a page in Chromium; [`http`]: single requests;
 //! - [`files`]: realistic input, such as SQLite databases and random files;
 //! - [`site`]: a cluster with individually controlled nodes, for soaks; [`load`], [`recorder`]: the client workload and
 //!   its history; [`checker`]: invariant checks; [`chance`]: seeded random numbers;
@@ -23,15 +24,18 @@
 
 pub mod agent;
 pub mod bins;
+pub mod browser;
 pub mod chance;
 pub mod checker;
 pub mod cluster;
 pub mod confined;
 pub mod files;
 pub mod follower;
+pub mod http;
 pub mod killed;
 pub mod load;
 pub mod mounts;
+pub mod peer;
 pub mod ports;
 pub mod prepared;
 pub mod recorder;

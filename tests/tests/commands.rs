@@ -13,13 +13,21 @@ static CLUSTER: Shared = Shared::new(3, 1);
 static SERIAL: Mutex<()> = Mutex::new(());
 
 const SHOW: &str = "name segment kind owner epoch lease head versions holders replicas_wanted copies_wanted \
-                    holders_down copies_live under_replicated waiting_for labels archive revision";
+                    holders_down copies_live under_replicated waiting_for labels archive revision \
+                    prefer never maintenance retain";
 
 /// Asserts that the object has exactly these keys.
 #[track_caller]
 fn assert_keys(value: &Value, expected: &str) {
     let found: BTreeSet<&str> = value.as_object().unwrap().keys().map(String::as_str).collect();
     assert_eq!(found, expected.split_whitespace().collect(), "{value}");
+}
+
+/// Asserts that the document has its version, and otherwise exactly these keys.
+#[track_caller]
+fn assert_document(value: &Value, expected: &str) {
+    assert_eq!(value["schema_version"], 1, "{value}");
+    assert_keys(value, &format!("schema_version {expected}"));
 }
 
 fn first<'a>(value: &'a Value, key: &str) -> &'a Value {
@@ -88,7 +96,7 @@ fn healthy(cluster: &Cluster) -> Value {
 fn save_prints_its_keys() {
     let cluster = CLUSTER.get();
     let saved = saved(&cluster, "keys/save");
-    assert_keys(
+    assert_document(
         &saved,
         "name segment kind version epoch size digest owner replicas ack bytes_sent archived under_replicated elapsed_ms",
     );
@@ -116,7 +124,7 @@ fn load_prints_its_keys() {
     saved(&cluster, "keys/load");
     for more in [&[][..], &["--stale"], &["--on", "n3"], &["--version", "1"], &["--claim"]] {
         let loaded = success(cluster.cairn("n2", ["load", "keys/load"].iter().chain(more)));
-        assert_keys(&loaded, LOAD);
+        assert_document(&loaded, LOAD);
         assert_keys(first(&loaded, "sources"), "node bytes");
         assert_digest(&loaded["digest"]);
         assert_eq!(loaded["stale"], more == ["--stale"]);
@@ -127,7 +135,7 @@ fn load_prints_its_keys() {
     // When the bytes go to stdout, the JSON goes to stderr.
     let piped = cluster.cairn("n3", ["load", "keys/load", "--out", "-"]).expect(0);
     let report: Value = serde_json::from_str(&piped.stderr).unwrap();
-    assert_keys(&report, LOAD);
+    assert_document(&report, LOAD);
     assert_eq!(report["out"], "-");
     assert_eq!(report["digest"], blake3::hash(&piped.stdout).to_hex().as_str());
     let part = cluster.cairn("n3", ["load", "keys/load", "--range", "1048570:20", "--out", "-"]).expect(0);
@@ -147,7 +155,7 @@ fn ls_show_and_history_print_their_keys() {
     success(Run::of(command.arg(cluster.scratch().join("keys-show"))));
 
     let listed = success(cluster.cairn("n2", ["ls", "keys/show"]));
-    assert_keys(&listed, "segments");
+    assert_document(&listed, "segments");
     let listed = first(&listed, "segments");
     assert_keys(listed, "name kind owner epoch head size digest modified under_replicated");
     assert_utc(&listed["modified"]);
@@ -156,9 +164,9 @@ fn ls_show_and_history_print_their_keys() {
 
     for command in ["show", "history"] {
         let shown = success(cluster.cairn("n3", [command, "keys/show"]));
-        assert_keys(&shown, SHOW);
+        assert_document(&shown, SHOW);
         let version = first(&shown, "versions");
-        assert_keys(version, "version size digest created pinned holders global");
+        assert_keys(version, "version size digest created pinned labels holders global");
         assert_keys(first(version, "holders"), "node state");
         assert_keys(first(&shown, "holders"), "node state");
         assert_utc(&version["created"]);
@@ -174,13 +182,13 @@ fn claim_release_and_rm_print_their_keys() {
     let cluster = CLUSTER.get();
     saved(&cluster, "keys/names");
     let claimed = success(cluster.cairn("n2", ["claim", "keys/names"]));
-    assert_keys(&claimed, "name owner epoch head lease_ms");
+    assert_document(&claimed, "name owner epoch head lease_ms");
     let released = success(cluster.cairn("n2", ["release", "keys/names", "--epoch", "2"]));
-    assert_keys(&released, "name owner epoch");
+    assert_document(&released, "name owner epoch");
     assert!(released["owner"].is_null());
-    assert_keys(&success(cluster.cairn("n1", ["show", "keys/names"])), SHOW);
+    assert_document(&success(cluster.cairn("n1", ["show", "keys/names"])), SHOW);
     let removed = success(cluster.cairn("n2", ["rm", "keys/names", "--yes"]));
-    assert_keys(&removed, "name version removed");
+    assert_document(&removed, "name version removed");
     assert_eq!((&removed["version"], &removed["removed"]), (&Value::Null, &true.into()));
 }
 
@@ -191,7 +199,7 @@ fn pin_and_unpin_print_their_keys() {
     let pinned =
         |node: &str| first(&success(cluster.cairn(node, ["show", "keys/pin"])), "versions")["pinned"].clone();
     let fields = |pin: Value| {
-        assert_keys(&pin, "name version pinned");
+        assert_document(&pin, "name version pinned");
         (pin["name"].clone(), pin["version"].clone(), pin["pinned"].clone())
     };
     for _ in 0..2 {
@@ -215,7 +223,7 @@ fn nodes_and_cluster_print_their_keys() {
         cluster.until_state("s1", name, "up");
     }
     let nodes = success(cluster.cairn("n1", ["node", "ls"]));
-    assert_keys(&nodes, "nodes");
+    assert_document(&nodes, "nodes");
     let nodes = nodes["nodes"].as_array().unwrap();
     for node in nodes {
         assert_keys(
@@ -241,7 +249,7 @@ fn nodes_and_cluster_print_their_keys() {
     assert_eq!((&shown["name"], &shown["role"]), (&"s1".into(), &"storage".into()));
 
     let peers = success(cluster.cairn("s1", ["cluster", "peers"]));
-    assert_keys(&peers, "peers");
+    assert_document(&peers, "peers");
     let peers = peers["peers"].as_array().unwrap();
     assert_eq!(peers.iter().map(|peer| peer["node"].as_str().unwrap()).collect::<Vec<_>>(), ["n1", "n2", "n3", "s1"]);
     for peer in peers {
@@ -251,9 +259,9 @@ fn nodes_and_cluster_print_their_keys() {
     }
 
     let status = success(cluster.cairn("s1", ["cluster", "status"]));
-    assert_keys(&status, "cluster leader term nodes voters segments bytes under_replicated quorum_margin");
+    assert_document(&status, "cluster leader term nodes voters segments bytes under_replicated quorum_margin");
     assert_eq!((&status["nodes"], &status["voters"], &status["quorum_margin"]), (&4.into(), &3.into(), &1.into()));
-    assert_eq!(healthy(&cluster), serde_json::json!({ "healthy": true, "reasons": [] }));
+    assert_eq!(healthy(&cluster), serde_json::json!({ "schema_version": 1, "healthy": true, "reasons": [] }));
 }
 
 #[test]
@@ -465,7 +473,7 @@ fn down_node_is_listed_and_makes_the_cluster_unhealthy() {
     let health = cluster.cairn("n1", ["cluster", "health"]).expect(1);
     assert_eq!(health.stderr, "", "an unhealthy cluster is a result, not an error");
     let health = health.json();
-    assert_keys(&health, "healthy reasons");
+    assert_document(&health, "healthy reasons");
     assert_eq!(health["healthy"], false);
     let has_reason =
         |text: &str| health["reasons"].as_array().unwrap().iter().any(|r| r.as_str().unwrap().contains(text));

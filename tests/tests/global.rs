@@ -440,8 +440,18 @@ fn requests_for_global_storage_fail_when_none_is_configured() {
     );
     let mut keys: Vec<&str> = status.as_object().unwrap().keys().map(String::as_str).collect();
     keys.sort_unstable();
-    let all =
-        ["archive", "archived", "archived_bytes", "lost", "nodes", "oldest_ms", "tier", "waiting", "waiting_bytes"];
+    let all = [
+        "archive",
+        "archived",
+        "archived_bytes",
+        "lost",
+        "nodes",
+        "oldest_ms",
+        "schema_version",
+        "tier",
+        "waiting",
+        "waiting_bytes",
+    ];
     assert_eq!(keys, all);
     let run = cluster.cairn("n1", ["load", "app/state", "--from", "global", "--timeout", "3s"]);
     assert!(run.code == 3 && message(&run.error()).contains("is not in global storage"), "{run:?}");

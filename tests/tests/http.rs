@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use cairn_tests::wait::{WAIT_TIMEOUT, until};
-use cairn_tests::{Cluster, Run, Shared, bins, files, prepared};
+use cairn_tests::{Cluster, Run, Shared, bins, files, http, prepared};
 use serde_json::Value;
 
 static CLUSTER: Shared = Shared::new(3, 0);
@@ -23,14 +23,7 @@ fn request(cluster: &Cluster, node: &str, line: &str) -> io::Result<(u16, String
 
 /// Sends one request with `types` as its `Accept` header.
 fn request_accepting(cluster: &Cluster, node: &str, line: &str, types: &str) -> io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect(cluster.node(node).http)?;
-    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
-    write!(stream, "{line} HTTP/1.1\r\nHost: cairn\r\nAccept: {types}\r\n\r\n")?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let body = text.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
-    status.zip(body).ok_or_else(|| io::Error::other(format!("no response: {text:?}")))
+    http::request(&cluster.node(node).http, line, &["Host: cairn", &format!("Accept: {types}")])
 }
 
 #[track_caller]
@@ -76,8 +69,8 @@ fn healthy_cluster_passes_all_probes_on_every_node() {
         let verbose = until_status(&cluster, node, "/readyz?verbose", 200);
         assert_eq!(verbose, "node ok\nleader ok\nstate ok\ndisk ok\n");
         let health = until_status(&cluster, node, "/health/cluster", 200);
-        assert_eq!(json(&health), serde_json::json!({ "healthy": true, "reasons": [] }));
-        for path in ["/", "/livez/", "/health", "/metrics/cluster", "/%2e%2e/node.toml"] {
+        assert_eq!(json(&health), serde_json::json!({ "schema_version": 1, "healthy": true, "reasons": [] }));
+        for path in ["/v1", "/livez/", "/health", "/metrics/cluster", "/%2e%2e/node.toml"] {
             assert_eq!(get(&cluster, node, path).0, 404, "{path}");
         }
         assert_eq!(request(&cluster, node, "POST /livez").unwrap().0, 405);

@@ -18,7 +18,7 @@ fn lease_blocks_other_claims_until_it_expires_or_is_released() {
     let cluster = Cluster::start(3, 0);
     save(&cluster, "n1", "app/state", &[]).expect(0);
     let claimed = cluster.cairn("n2", ["claim", "app/state", "--lease", "1h"]).expect(0).json();
-    let expected = json!({"name": "app/state", "owner": "n2", "epoch": 2, "head": 1, "lease_ms": 3_600_000});
+    let expected = json!({"schema_version": 1, "name": "app/state", "owner": "n2", "epoch": 2, "head": 1, "lease_ms": 3_600_000});
     assert_eq!(claimed, expected);
     let lease = cluster.show("n3", "app/state")["lease"].clone();
     assert_eq!(lease["owner"], "n2");
@@ -40,7 +40,7 @@ fn lease_blocks_other_claims_until_it_expires_or_is_released() {
     assert_eq!(save(&cluster, "n2", "app/state", &["--epoch", "2"]).expect(0).json()["version"], 2);
 
     let renewed = cluster.cairn("n1", ["renew", "app/state", "--epoch", "2"]).expect(0).json();
-    assert_eq!(renewed, json!({"name": "app/state", "epoch": 2, "lease_ms": 3_600_000}));
+    assert_eq!(renewed, json!({"schema_version": 1, "name": "app/state", "epoch": 2, "lease_ms": 3_600_000}));
     cluster.cairn("n1", ["renew", "app/state", "--epoch", "1"]).expect(4);
 
     // Neither a new claim by the owner nor a removal ends the lease early.

@@ -80,6 +80,7 @@ fn command_line_loads_on_a_node_without_a_copy() {
     let mut keys: Vec<_> = loaded.as_object().unwrap().keys().map(String::as_str).collect();
     keys.sort_unstable();
     let mut expected = [
+        "schema_version",
         "name",
         "kind",
         "version",

@@ -54,6 +54,7 @@ fn drained_node_holds_nothing_and_its_removal_is_permanent() {
     let drained = cluster.cairn("n1", ["node", "drain", "n2", "--yes"]).expect(0).json();
     let empty = json!({
         "node": "n2", "draining": true, "drained": true, "copies": 0, "bytes": 0, "owned": 0, "blocking": [],
+        "schema_version": 1,
     });
     assert_eq!(drained, empty);
     for (name, copies) in [("app/state", 3), ("app/alone", 1)] {
@@ -87,7 +88,7 @@ fn drained_node_holds_nothing_and_its_removal_is_permanent() {
     let removed = cluster.cairn("n1", ["node", "remove", "n2", "--yes"]).expect(0).json();
     let all = json!({
         "node": "n2", "removed": true, "copies": 0, "bytes": 0, "owned": 0, "under_replicated": 0, "lost": 0,
-        "losses": [], "voters": 3, "refused": null,
+        "losses": [], "voters": 3, "refused": null, "schema_version": 1,
     });
     assert_eq!(removed, all);
     assert_eq!(names(&cluster, "n1"), ["n1", "n3", "s1", "s2"]);
@@ -212,7 +213,7 @@ fn impossible_node_operations_fail_with_a_reason() {
 
     // One of three voters may be stopped, unless another one is already down.
     let fine = cluster.cairn("n1", ["node", "check", "n2", "--maintenance"]).expect(0).json();
-    assert_eq!(fine, json!({"node": "n2", "ok": true, "reasons": []}));
+    assert_eq!(fine, json!({"schema_version": 1, "node": "n2", "ok": true, "reasons": []}));
     cluster.kill("n3");
     cluster.until_state("n1", "n3", "down");
     let check = cluster.cairn("n1", ["node", "check", "n2", "--maintenance"]).expect(1).json();

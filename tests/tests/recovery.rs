@@ -202,7 +202,18 @@ fn cluster_restored_from_a_backup_adopts_the_old_copies() {
     let kept = cluster.scratch().join("metadata");
     let kept_text = kept.to_str().unwrap();
     let report = cluster.cairn("n3", ["meta", "backup", kept_text]).expect(0).json();
-    let keys = ["path", "cluster", "revision", "taken", "segments", "versions", "bytes", "nodes", "ancestors"];
+    let keys = [
+        "schema_version",
+        "path",
+        "cluster",
+        "revision",
+        "taken",
+        "segments",
+        "versions",
+        "bytes",
+        "nodes",
+        "ancestors",
+    ];
     assert_eq!(report.as_object().unwrap().keys().collect::<Vec<_>>().len(), keys.len(), "{report}");
     assert!(keys.iter().all(|key| report.get(key).is_some()), "{report}");
     assert_eq!((&report["segments"], &report["versions"], &report["bytes"]), (&json!(2), &json!(2), &json!(600_000)));

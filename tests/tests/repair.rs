@@ -53,7 +53,8 @@ fn copies_of_a_lost_node_are_re_replicated_and_the_surplus_is_deleted_when_it_re
         assert_eq!(cluster.show("n1", name)["under_replicated"], false, "{name}");
     }
     until("no repair is pending", || {
-        let idle = json!({"repairs": [], "versions_lacking": 0, "bytes_lacking": 0, "deferred": false});
+        let idle =
+            json!({"schema_version": 1, "repairs": [], "versions_lacking": 0, "bytes_lacking": 0, "deferred": false});
         (repairs(&cluster, "n1") == idle).then_some(())
     });
 
@@ -107,7 +108,7 @@ fn repair_without_a_target_is_reported_as_stuck() {
         "name": "stuck", "version": 1, "action": "copy", "state": "stuck", "node": null, "size": 1000, "live": 2,
         "wanted": 3, "why": "every node without a copy is down, draining or full",
     });
-    let expected = json!({"repairs": [stuck], "versions_lacking": 1, "bytes_lacking": 1000, "deferred": false});
+    let expected = json!({"schema_version": 1, "repairs": [stuck], "versions_lacking": 1, "bytes_lacking": 1000, "deferred": false});
     until("the stuck repair is listed", || (repairs(&cluster, "n1") == expected).then_some(()));
     let mut command = Command::new(bins::cairn());
     let table =
@@ -120,12 +121,15 @@ fn copies_that_wait_for_repair_after_are_reported_as_deferred() {
     let cluster = prepared::start(3, 0, &["n1", "n2", "n3"].map(|node| (node, "repair.after", "1h")));
     save(&cluster, "deferred", 1000, 9);
     cluster.kill("n3");
-    let expected = json!({"repairs": [], "versions_lacking": 0, "bytes_lacking": 0, "deferred": true});
-    until("the repair is deferred", || (repairs(&cluster, "n1") == expected).then_some(()));
+    let listed = until("the repair is deferred", || {
+        Some(repairs(&cluster, "n1")).filter(|listed| listed["deferred"] == true && listed["bytes_lacking"] == 1000)
+    });
+    let repair = &listed["repairs"][0];
+    assert_eq!((&repair["state"], &repair["node"], &repair["live"]), (&json!("planned"), &Value::Null, &json!(2)));
     let mut command = Command::new(bins::cairn());
     let table =
         Run::of(command.args(["--endpoint", &cluster.node("n1").endpoint, "cluster", "repairs"])).expect(0).text();
-    assert!(table.contains("under-replicated: version 1 of deferred") && table.contains("repair.after"), "{table}");
+    assert!(table.contains("2 of 3") && table.contains("repair.after"), "{table}");
 }
 
 /// Kills the owner n1 of a version with three copies. Returns the tables of `show`, `cluster health` and
@@ -137,30 +141,29 @@ fn tables_without_owner(after: &str, is_ready: impl Fn(&Value) -> bool) -> [Stri
     cluster.until_state("n2", "n1", "down");
     until("the repair is reported", || is_ready(&repairs(&cluster, "n2")).then_some(()));
     let shown = cluster.show("n2", "app");
-    assert_eq!((&shown["copies_live"], &shown["under_replicated"]), (&json!(2), &json!(false)), "{shown}");
+    assert_eq!((&shown["copies_live"], &shown["under_replicated"]), (&json!(2), &json!(true)), "{shown}");
     assert_eq!(shown["holders_down"], json!(["n1"]), "{shown}");
     let endpoint = cluster.node("n2").endpoint;
     let tables = [["show", "app"], ["cluster", "health"], ["cluster", "repairs"]]
         .map(|words| Run::of(Command::new(bins::cairn()).args(["--endpoint", &endpoint]).args(words)).text());
     let [shown, health, _] = &tables;
-    for part in ["n1 (durable, node down)", "n1 (down)", "too few live copies: n1 is down"] {
+    for part in ["n1 (durable, node down)", "n1 (down)", "under-replicated"] {
         assert!(shown.contains(part), "{part} is missing from {shown}");
     }
-    assert!(health.contains("too few live copies: version 1 of app"), "{health}");
+    assert!(health.contains("under-replicated: version 1 of app"), "{health}");
     tables
 }
 
 #[test]
 fn show_health_and_repairs_agree_while_the_repair_of_the_owners_copy_is_deferred() {
     let [_, health, repairs] = tables_without_owner("1h", |repairs| repairs["deferred"] == true);
-    for table in [health, repairs] {
-        assert!(table.contains("repair is deferred for repair.after (1h): version 1 of app"), "{table}");
-    }
+    assert!(health.contains("repair is deferred for repair.after (1h): version 1 of app"), "{health}");
+    assert!(repairs.contains("2 of 3") && repairs.contains("repair.after"), "{repairs}");
 }
 
 #[test]
 fn show_health_and_repairs_agree_once_the_repair_of_the_owners_copy_is_due() {
-    let [_, health, repairs] = tables_without_owner("10s", |repairs| repairs["versions_lacking"] == 1);
+    let [_, health, repairs] = tables_without_owner("10s", |repairs| repairs["repairs"][0]["state"] == "stuck");
     assert!(repairs.contains("2 of 3") && repairs.contains("1 version has too few live copies"), "{repairs}");
     assert!(!health.contains("deferred") && !repairs.contains("deferred"), "{health}\n{repairs}");
 }

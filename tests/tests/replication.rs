@@ -27,6 +27,10 @@ fn same_keys(value: &Value, expected: &[&str]) {
     assert_eq!(sorted(&keys(value)), sorted(expected), "{value}");
 }
 
+fn same_document(value: &Value, expected: &[&str]) {
+    same_keys(value, &[expected, &["schema_version"]].concat());
+}
+
 /// Returns the nodes in a list of `{"node","state"}` objects, and asserts that all are durable.
 fn durable(list: &Value) -> BTreeSet<String> {
     let list = list.as_array().unwrap();
@@ -162,7 +166,7 @@ fn json_output_has_exactly_the_documented_keys() {
         "under_replicated",
         "elapsed_ms",
     ];
-    same_keys(&saved, &of_save);
+    same_document(&saved, &of_save);
     assert_eq!((&saved["name"], &saved["kind"]), (&"keys".into(), &"file".into()));
     assert_eq!((&saved["version"], &saved["epoch"], &saved["owner"]), (&1.into(), &1.into(), &"n1".into()));
 
@@ -186,13 +190,20 @@ fn json_output_has_exactly_the_documented_keys() {
         "labels",
         "archive",
         "revision",
+        "prefer",
+        "never",
+        "maintenance",
+        "retain",
     ];
-    same_keys(&shown, &of_show);
-    same_keys(&shown["versions"][0], &["version", "size", "digest", "created", "pinned", "holders", "global"]);
+    same_document(&shown, &of_show);
+    same_keys(
+        &shown["versions"][0],
+        &["version", "size", "digest", "created", "pinned", "labels", "holders", "global"],
+    );
     assert_eq!(shown["labels"], serde_json::json!({"team": "blue"}));
 
     let listed = cluster.cairn("n3", ["ls", "keys"]).expect(0).json();
-    same_keys(&listed, &["segments"]);
+    same_document(&listed, &["segments"]);
     let of_ls = ["name", "kind", "owner", "epoch", "head", "size", "digest", "modified", "under_replicated"];
     same_keys(&listed["segments"][0], &of_ls);
 
@@ -219,7 +230,7 @@ fn json_output_has_exactly_the_documented_keys() {
     let status = cluster.cairn("n2", ["cluster", "status"]).expect(0).json();
     let of_status =
         ["cluster", "leader", "term", "nodes", "voters", "segments", "bytes", "under_replicated", "quorum_margin"];
-    same_keys(&status, &of_status);
+    same_document(&status, &of_status);
 }
 
 #[test]

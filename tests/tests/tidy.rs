@@ -20,7 +20,7 @@ const EDGES: [(&str, &[&str]); 7] = [
 const SIM_MODULES: [&str; 4] = ["expect", "history", "invariants", "linear"];
 
 /// The modules of `store` that `store::meta` and `store::plan` may import: the basic types, and themselves.
-const BASIC_MODULES: [&str; 13] = [
+const BASIC_MODULES: [&str; 14] = [
     "access",
     "attributes",
     "name",
@@ -30,6 +30,7 @@ const BASIC_MODULES: [&str; 13] = [
     "time",
     "digest",
     "segment",
+    "steering",
     "archive",
     "node",
     "record",

@@ -54,6 +54,14 @@ pub enum Action {
     /// Move the state at the path aside and load the newest version that is older than this one. `None` loads the
     /// newest version. Reply: `WentBack` or `Failed`.
     GoBack(Option<Version>),
+    /// Commit the bytes of this version as the newest, for the operator's task. Reply: `RolledBack`.
+    RollBack(Version),
+    /// Report to the operator why the task was not done. There is no reply.
+    Decline(String),
+    /// Like `Decline`, and once the task can no longer take effect, like `Look` at the path. Reply: `Seen` or `Failed`.
+    Withdraw(String),
+    /// Check that the operator still waits for the task. Reply: `Confirmed`.
+    Confirm,
     /// Release the name, which is owned in this epoch. Reply: `Released`.
     Release(Epoch),
     /// Show the user a message.

@@ -11,7 +11,8 @@ use super::action::{Action, Exit, Topic};
 use super::context::{Context, RETRY_BACKOFF, STALLED_MAX};
 use super::event::{Event, Here, Lease, Order};
 use super::own::Own;
-use super::saves::{Goal, Progress};
+use super::pins::Good;
+use super::saves::{Goal, Progress, Saves};
 use super::transition::{Departure, LastSave, Next, Transition};
 use crate::backoff::Backoff;
 use crate::fault::Fault;
@@ -43,7 +44,17 @@ enum Step {
 
 impl Claimed {
     pub(super) fn start(context: &mut Context<'_>, epoch: Epoch, head: Option<Version>, here: Here) -> Next<Self> {
-        let mut own = Own::start(context, epoch, head);
+        let own = Own::start(context, epoch, head);
+        Self::with(context, own, here)
+    }
+
+    /// Starts again from `head` or from newer local state, after an operator's task.
+    pub(super) fn resume(context: &mut Context<'_>, mut own: Own, head: Option<Version>, here: Here) -> Next<Self> {
+        own.saves = Saves::new(head, Good::new(context.memory.mark.as_ref()), context.settings.every);
+        Self::with(context, own, here)
+    }
+
+    fn with(context: &mut Context<'_>, mut own: Own, here: Here) -> Next<Self> {
         if let Here::Ours { doubtful } = here {
             own.saves.set_doubtful(doubtful);
         }

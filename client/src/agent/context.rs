@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Note, Topic};
+use super::event::Task;
 use super::memory::Memory;
 use super::settings::Settings;
 use crate::api::Code;
@@ -60,6 +61,13 @@ impl<'a> Context<'a> {
             self.memory.trouble = Some(text.clone());
         }
         self.act(Action::Say(Note { topic, epoch: self.epoch, version, text, once }));
+    }
+
+    /// Gives up a task because the agent is exiting. The release at its exit still completes a hand-over.
+    pub(super) fn abandon(&mut self, task: Option<Task>) {
+        if let Some(Task::RollBack(_)) = task {
+            self.act(Action::Decline("its agent is exiting".into()));
+        }
     }
 
     /// Returns whether to retry after this error. A standby retries all transient errors, including local disk

@@ -44,6 +44,10 @@ pub enum Event {
     /// Reply to `GoBack`: the version that is now at the path, and its fingerprint. `None` if there is no older
     /// version.
     WentBack(Option<(Version, Print)>),
+    /// Reply to `RollBack`: the new version.
+    RolledBack(Result<Version, Fault>),
+    /// Reply to `Confirm`: whether the order is certainly still pending.
+    Confirmed(bool),
     /// Reply to `Release`. A lease that could not be released expires by itself.
     Released(Result<(), Fault>),
 
@@ -99,6 +103,18 @@ pub enum Order {
     Demote,
     /// Abandon the current order, which has timed out (from a cluster manager).
     Cancel,
+    /// Stop the command for an operator's task, which the driver has accepted. See
+    /// [`Machine::takes_tasks`](super::Machine::takes_tasks).
+    Execute(Task),
+}
+
+/// An operator's task for the agent that owns the name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Task {
+    /// Save, and release the name to another node.
+    HandOver,
+    /// Save, make the bytes of this version the newest, and start the command from them.
+    RollBack(Version),
 }
 
 /// A segment, as seen by a standby.

@@ -61,6 +61,11 @@ impl Leaving {
         Next::Stay(Self(After::Explain { epoch, message, hint }))
     }
 
+    /// Returns whether the agent exits afterwards.
+    pub(super) fn is_exiting(&self) -> bool {
+        matches!(self.0, After::Exit(_) | After::Explain { .. })
+    }
+
     /// Returns whether the ownership was lost, and the cluster manager has yet to demote the agent.
     pub(super) fn awaits_demotion(&self) -> bool {
         matches!(self.0, After::Demotion)
@@ -82,6 +87,7 @@ impl Leaving {
             }
             (After::Demotion, Event::Order(Order::Demote)) => Next::Enter(Transition::Standby),
             (After::Demotion, Event::Order(Order::End(_))) => Next::exit(Exit::Done),
+            (After::Standby, Event::Order(Order::End(_))) => Next::Stay(Self(After::Exit(Exit::Done))),
             (after @ (After::Standby | After::Exit(_)), Event::Released(released)) => {
                 let text = match released {
                     Ok(()) => "the lease was released".into(),

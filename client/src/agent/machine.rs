@@ -9,6 +9,7 @@ use super::action::Action;
 use super::claimed::Claimed;
 use super::context::Context;
 use super::event::{Event, Order};
+use super::executing::Executing;
 use super::expecting::Expecting;
 use super::leaving::Leaving;
 use super::mark::Mark;
@@ -42,6 +43,8 @@ enum Phase {
     Running(Box<Running>),
     /// The command has exited, and its last state is being saved.
     Saving(Saving),
+    /// The command has stopped, and an operator's task is being executed.
+    Executing(Executing),
     /// The name is being released, or was lost.
     Leaving(Leaving),
     /// The agent has exited.
@@ -82,6 +85,7 @@ impl Machine {
             Phase::Expecting(expecting) => expecting.wake_at(),
             Phase::Running(running) => running.wake_at(),
             Phase::Saving(saving) => saving.wake_at(),
+            Phase::Executing(executing) => executing.wake_at(),
             Phase::Leaving(_) | Phase::Done => None,
         }
     }
@@ -93,9 +97,25 @@ impl Machine {
             Phase::Claimed(_) => "claimed",
             Phase::Running(running) if running.is_stopping() => "stopping",
             Phase::Running(_) | Phase::Expecting(_) => "running",
-            Phase::Saving(_) | Phase::Leaving(_) => "saving",
+            Phase::Saving(_) | Phase::Executing(_) | Phase::Leaving(_) => "saving",
             Phase::Done => "done",
         }
+    }
+
+    /// Returns whether the agent is on its way to exit.
+    pub fn is_exiting(&self) -> bool {
+        match &self.phase {
+            Phase::Running(running) => running.is_exiting(),
+            Phase::Saving(saving) => saving.is_exiting(),
+            Phase::Leaving(leaving) => leaving.is_exiting(),
+            Phase::Done => true,
+            Phase::Standby(_) | Phase::Claimed(_) | Phase::Expecting(_) | Phase::Executing(_) => false,
+        }
+    }
+
+    /// Returns whether the driver may accept an operator's task now. Under a cluster manager it never may.
+    pub fn takes_tasks(&self) -> bool {
+        matches!(&self.phase, Phase::Running(running) if running.takes_tasks())
     }
 
     /// Returns the epoch and the newest version, or `None` if the agent does not own the name.
@@ -104,6 +124,7 @@ impl Machine {
             Phase::Claimed(claimed) => &claimed.own,
             Phase::Running(running) => &running.own,
             Phase::Saving(saving) => &saving.own,
+            Phase::Executing(executing) => &executing.own,
             _ => return None,
         };
         Some((own.epoch, own.saves.version))
@@ -114,7 +135,7 @@ impl Machine {
         match &self.phase {
             Phase::Standby(standby) if standby.is_promoted() => Role::Promoting,
             Phase::Standby(_) | Phase::Done => Role::Unpromoted,
-            Phase::Claimed(_) => Role::Promoting,
+            Phase::Claimed(_) | Phase::Executing(_) => Role::Promoting,
             Phase::Expecting(expecting) if expecting.is_leaving() => Role::Demoting,
             Phase::Expecting(_) | Phase::Running(_) => Role::Promoted,
             Phase::Leaving(leaving) if leaving.awaits_demotion() => Role::Lost,
@@ -153,6 +174,7 @@ impl Phase {
             Self::Expecting(expecting) => Self::resolve(expecting.handle(context, event), context, Self::Expecting),
             Self::Running(running) => Self::resolve(running.handle(context, event), context, Self::running),
             Self::Saving(saving) => Self::resolve(saving.handle(context, event), context, Self::Saving),
+            Self::Executing(executing) => Self::resolve(executing.handle(context, event), context, Self::Executing),
             Self::Leaving(leaving) => Self::resolve(leaving.handle(context, event), context, Self::Leaving),
             Self::Done => Self::Done,
         }
@@ -165,6 +187,10 @@ impl Phase {
             Transition::Claimed { epoch, head, here } => {
                 Self::resolve(Claimed::start(context, epoch, head, here), context, Self::Claimed)
             }
+            Transition::Resumed { own, head, here } => {
+                Self::resolve(Claimed::resume(context, own, head, here), context, Self::Claimed)
+            }
+            Transition::Executing(own, task) => Self::Executing(Executing::start(context, own, task)),
             Transition::Expecting => Self::Expecting(Expecting::start(context)),
             Transition::Running(own) => Self::running(Running::start(context, own)),
             Transition::Saving(own, last_save) => Self::Saving(Saving::start(context, own, last_save)),

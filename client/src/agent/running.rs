@@ -13,14 +13,13 @@ use rustix::process::Signal;
 
 use super::action::{Action, Exit, Topic};
 use super::context::{Context, RETRY_BACKOFF, STALLED_MAX};
-use super::event::{Ended, Event, Lease, Order, Print, Seen};
-use super::health::Health;
+use super::event::{Ended, Event, Lease, Order, Print, Seen, Task};
 use super::mark::Held;
 use super::own::Own;
-use super::pins::STEADY;
 use super::restarts::{From, Restarts};
 use super::saves::{Goal, Progress};
 use super::transition::{Departure, LastSave, Next};
+use super::up::Up;
 use crate::backoff::Backoff;
 
 /// The phase in which the agent supervises the command.
@@ -29,8 +28,10 @@ pub(super) struct Running {
     pub(super) own: Own,
     restarts: Restarts,
     command: Command,
-    /// The signal that asked this agent to exit.
+    /// The signal with which the command is being stopped for good, or for `task`.
     ending: Option<i32>,
+    /// The operator's task that follows the command's end. Without one, the agent exits then.
+    task: Option<Task>,
     /// The version to which this agent rolled back.
     older: Option<Version>,
     /// Time since which loading an older version has been failing.
@@ -52,25 +53,6 @@ enum Command {
     GoingBack(From),
     /// The command was stopped because the lease was not renewed in time. The name may soon have another owner.
     Uncertain(Finish),
-}
-
-/// A running command.
-#[derive(Debug)]
-struct Up {
-    since: Duration,
-    /// Whether the command has run for [`STEADY`].
-    steady: bool,
-    /// Time at which the command is killed, once it has been asked to stop.
-    kill_at: Option<Duration>,
-    /// Whether this agent has killed the command.
-    killed: bool,
-    /// Whether the guard asked the command to stop because the lease was not renewed in time.
-    late: bool,
-    /// The reason why the lease was lost, if it was.
-    lost: Option<String>,
-    /// The signal to send as soon as the last snapshot is saved.
-    snapshot_first: Option<i32>,
-    health: Health,
 }
 
 /// The result of a command's run.
@@ -99,6 +81,7 @@ impl Running {
             restarts,
             command: Command::Elsewhere,
             ending: None,
+            task: None,
             older: None,
             stalled_since: None,
             backoff: RETRY_BACKOFF,
@@ -118,21 +101,21 @@ impl Running {
         context.write();
         let exact = self.own.saves.is_at_path();
         self.own.saves.good.set_base(version, exact);
-        self.command = Command::Up(Up {
-            since: context.now,
-            steady: false,
-            kill_at: None,
-            killed: false,
-            late: false,
-            lost: None,
-            snapshot_first: None,
-            health: Health::new(context),
-        });
+        self.command = Command::Up(Up::new(context));
         context.act(Action::Start(version));
     }
 
     pub(super) fn is_stopping(&self) -> bool {
         self.ending.is_some()
+    }
+
+    pub(super) fn is_exiting(&self) -> bool {
+        self.ending.is_some() && self.task.is_none()
+    }
+
+    /// Returns whether the command is running undisturbed, or waiting for its restart.
+    pub(super) fn takes_tasks(&self) -> bool {
+        matches!(&self.command, Command::Down(..) | Command::Up(Up { kill_at: None, lost: None, .. }))
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
@@ -233,6 +216,9 @@ impl Running {
                         // The last snapshot was requested while another one was in progress.
                         return Next::Stay(self);
                     }
+                    if let Progress::Failed(fault) = progress {
+                        self.decline_unsaved_move(context, &format!("failed: {fault}"));
+                    }
                     self.send_postponed_signal(context);
                     return self.tick(context);
                 }
@@ -242,6 +228,9 @@ impl Running {
     }
 
     fn tick(mut self, context: &mut Context<'_>) -> Next<Self> {
+        if matches!(&self.command, Command::Up(up) if up.kill_at.is_some_and(|at| at <= context.now)) {
+            self.decline_unsaved_move(context, "timed out");
+        }
         let is_leased = self.is_leased(context.now);
         let is_over = self.own.lease.is_some_and(|lease| lease.kill_at <= context.now);
         match &mut self.command {
@@ -269,6 +258,10 @@ impl Running {
     }
 
     fn ordered(mut self, context: &mut Context<'_>, order: Order) -> Next<Self> {
+        let was_exiting = self.is_exiting();
+        if let Order::End(_) = order {
+            context.abandon(self.task.take());
+        }
         match (&mut self.command, order) {
             (Command::Elsewhere, Order::End(_)) => {
                 return Next::save(self.own, LastSave::Exit(Goal::Finished, Exit::Done));
@@ -277,20 +270,23 @@ impl Running {
             (Command::Up(_) | Command::Elsewhere, Order::Save) => self.own.saves.request(context),
             (Command::Up(_), Order::Pass(number)) => context.act(Action::Signal(number)),
             (Command::Up(up), Order::End(number)) => {
-                if self.ending.replace(number).is_none() {
+                if !was_exiting {
                     let text = format!("{} received: this agent is exiting", name_of(number));
                     context.say(Topic::Ending, self.own.saves.version, text);
-                    if context.settings.live_snapshot {
-                        up.snapshot_first = Some(number);
-                        up.kill_at = Some(context.now + context.settings.last_save);
-                        self.own.saves.request(context);
-                        return Next::Stay(self);
-                    }
                 }
-                if up.snapshot_first.is_none() {
-                    up.kill_at.get_or_insert(context.now + context.settings.grace);
-                    context.act(Action::Signal(number));
-                }
+                up.stop(context, &mut self.own, number, self.ending.replace(number).is_none());
+            }
+            (Command::Up(up), Order::Execute(task)) => {
+                context.say(
+                    Topic::Stopping,
+                    self.own.saves.version,
+                    format!("{}: stopping the command", purpose(task)),
+                );
+                (self.ending, self.task) = (Some(Signal::TERM.as_raw()), Some(task));
+                up.stop(context, &mut self.own, Signal::TERM.as_raw(), true);
+            }
+            (Command::Down(..), Order::Execute(task)) => {
+                return Next::save(self.own, LastSave::Task(Goal::Killed, task));
             }
             (Command::Uncertain(_), Order::End(_)) => {
                 let why = "the cluster was unreachable, and a signal asked this agent to exit";
@@ -301,6 +297,16 @@ impl Running {
             _ => {}
         }
         Next::Stay(self)
+    }
+
+    /// Keeps a healthy command running if the last snapshot before a move has not been saved.
+    fn decline_unsaved_move(&mut self, context: &mut Context<'_>, how: &str) {
+        if let (Command::Up(up), Some(Task::HandOver)) = (&mut self.command, self.task)
+            && up.resume()
+        {
+            (self.ending, self.task) = (None, None);
+            context.act(Action::Decline(format!("it stays where it is, because the last snapshot {how}")));
+        }
     }
 
     /// Asks the command to stop, once the last snapshot has been saved or has failed.
@@ -324,7 +330,7 @@ impl Running {
         if context.settings.managed {
             return Next::leave(Departure::LostUnderManager { why });
         }
-        Next::lost(self.own.epoch, &why, self.ending.is_some())
+        Next::lost(self.own.epoch, &why, self.is_exiting())
     }
 
     /// Decides the next step after the command has exited.
@@ -333,7 +339,7 @@ impl Running {
             return Next::Stay(self);
         };
         if let Some(why) = up.lost {
-            return Next::lost(self.own.epoch, &why, self.ending.is_some());
+            return Next::lost(self.own.epoch, &why, self.is_exiting());
         }
         let orderly = !up.killed && !up.health.failed() && !ended.is_crash();
         let finish = Finish { ended, orderly, print };
@@ -376,7 +382,8 @@ impl Running {
         context.say(Topic::Ended, version, format!("the command {how}"));
         if !finish.orderly {
             let why = format!("the command {how} and did not shut down cleanly");
-            return Next::save(self.own, LastSave::Exit(Goal::Killed, failed(1, why)));
+            self.own.saves.set_doubtful(finish.print);
+            return self.save_last(Goal::Killed, failed(1, why));
         }
         if finish.is_finished() {
             context.memory.set_held(self.own.epoch, Held::Finished);
@@ -390,7 +397,12 @@ impl Running {
         } else {
             failed(1, format!("the command {how}: it has to stay in the foreground"))
         };
-        Next::save(self.own, LastSave::Exit(Goal::Finished, exit))
+        self.save_last(Goal::Finished, exit)
+    }
+
+    /// Saves the state of a command that was stopped, and then executes the task or exits.
+    fn save_last(self, goal: Goal, exit: Exit) -> Next<Self> {
+        Next::save(self.own, self.task.map_or(LastSave::Exit(goal, exit), |task| LastSave::Task(goal, task)))
     }
 
     /// Decides the next step after the guard stopped the command, depending on whether the lease was renewed.
@@ -399,7 +411,7 @@ impl Running {
         let Lease { stop_at, kill_at, .. } = self.own.lease.unwrap_or_default();
         if kill_at <= context.now {
             // Another node may own it by now.
-            return Next::lost(self.own.epoch, "it could not be renewed in time", self.ending.is_some());
+            return Next::lost(self.own.epoch, "it could not be renewed in time", self.is_exiting());
         }
         if stop_at <= context.now {
             return Next::Stay(self);
@@ -450,36 +462,16 @@ impl Running {
     }
 }
 
-impl Up {
-    fn wake_at(&self) -> Option<Duration> {
-        let steady = (!self.steady).then_some(self.since + STEADY);
-        [steady, self.kill_at.filter(|_| !self.killed), self.health.wake_at()].into_iter().flatten().min()
-    }
-
-    fn tick(&mut self, context: &mut Context<'_>, own: &mut Own) {
-        if !self.steady && self.since + STEADY <= context.now {
-            self.steady = true;
-            own.saves.trust(context);
-        }
-        if self.kill_at.is_some_and(|at| at <= context.now)
-            && let Some(number) = self.snapshot_first.take()
-        {
-            // The last snapshot timed out. The application still gets its grace period.
-            self.kill_at = Some(context.now + context.settings.grace);
-            context.act(Action::Signal(number));
-        }
-        if !self.killed && self.kill_at.is_some_and(|at| at <= context.now) {
-            self.killed = true;
-            context.say(Topic::Ending, None, "the command did not stop in time and is being killed");
-            context.act(Action::Kill);
-        }
-        self.health.tick(context);
-    }
-}
-
 fn failed(code: u8, message: String) -> Exit {
     let hint = "check the command's output; a standby will take over if there is one";
     Exit::Failed { code, message, hint: hint.into() }
+}
+
+fn purpose(task: Task) -> String {
+    match task {
+        Task::HandOver => "an operator is moving the name to another node".into(),
+        Task::RollBack(version) => format!("an operator is rolling back to version {version}"),
+    }
 }
 
 fn name_of(number: i32) -> &'static str {

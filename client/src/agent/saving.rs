@@ -6,7 +6,7 @@ use cairn_store::segment::Ack;
 
 use super::action::{Exit, Topic};
 use super::context::Context;
-use super::event::{Event, Order};
+use super::event::{Event, Order, Task};
 use super::own::Own;
 use super::saves::{Goal, Progress};
 use super::transition::{Departure, LastSave, Next, Transition};
@@ -32,20 +32,29 @@ pub(super) struct Saving {
     demoted: bool,
     /// Whether the command failed too often. The newest version then takes precedence over unsaved state.
     gave_up: bool,
+    /// The operator's task that follows the save.
+    task: Option<Task>,
 }
 
 impl Saving {
     pub(super) fn start(context: &mut Context<'_>, mut own: Own, last_save: LastSave) -> Self {
         let demoted = matches!(last_save, LastSave::Demote);
         let gave_up = matches!(last_save, LastSave::GiveUp(_));
+        let task = if let LastSave::Task(_, task) = last_save { Some(task) } else { None };
         let (goal, exit) = match last_save {
             LastSave::Exit(goal, exit) => (goal, exit),
             LastSave::GiveUp(exit) => (Goal::Killed, exit),
             LastSave::Demote => (Goal::Finished, Exit::Done),
+            LastSave::Task(goal, _) => (goal, Exit::Done),
         };
         own.saves.begin(context, goal);
         let until = context.now + context.settings.last_save;
-        Self { own, goal, exit, until, retry_at: None, backoff: LAST_SAVE_BACKOFF, demoted, gave_up }
+        Self { own, goal, exit, until, retry_at: None, backoff: LAST_SAVE_BACKOFF, demoted, gave_up, task }
+    }
+
+    /// Returns whether the agent exits after this save.
+    pub(super) fn is_exiting(&self) -> bool {
+        !self.demoted && self.task.is_none()
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
@@ -56,7 +65,10 @@ impl Saving {
         match event {
             Event::Renewed(lease) => self.own.lease = Some(lease),
             Event::LeaseLost(fault) => return self.lost(&fault),
-            Event::Order(Order::End(_)) => self.demoted = false,
+            Event::Order(Order::End(_)) => {
+                self.demoted = false;
+                context.abandon(self.task.take());
+            }
             Event::Order(Order::Cancel) => return self.leave(context, Some("the order timed out".into())),
             Event::Tick if self.retry_at.is_some_and(|at| at <= context.now) => {
                 self.retry_at = None;
@@ -75,13 +87,13 @@ impl Saving {
 
     fn lost(self, fault: &Fault) -> Next<Self> {
         let why = format!("the last save was refused: {fault}");
-        Next::lost(self.own.epoch, &why, !self.demoted)
+        Next::lost(self.own.epoch, &why, self.is_exiting())
     }
 
     fn failed(mut self, context: &mut Context<'_>, fault: &Fault) -> Next<Self> {
         if self.accept_fewer_copies(context, fault) {
             self.own.saves.begin(context, self.goal);
-        } else if may_pass(fault) && context.now < self.until {
+        } else if may_pass(fault) && context.now < self.until && self.task.is_none() {
             self.retry_at = Some(context.now + self.backoff.next_delay());
         } else {
             return self.leave(context, Some(fault.to_string()));
@@ -106,6 +118,9 @@ impl Saving {
 
     /// Releases the name. `unsaved` is the reason why the last state was not saved, if it was not.
     fn leave(mut self, context: &mut Context<'_>, unsaved: Option<String>) -> Next<Self> {
+        if let Some(task) = self.task {
+            return self.execute(context, task, unsaved);
+        }
         let Some(why) = unsaved else {
             return Next::leave(if self.demoted { Departure::Standby } else { Departure::Exit(self.exit) });
         };
@@ -133,6 +148,17 @@ impl Saving {
             fault @ Exit::Fault(_) => fault,
         };
         Next::leave(Departure::Exit(exit))
+    }
+
+    /// Continues with an operator's task. A hand-over must lose nothing, whereas a rollback discards the state anyway.
+    fn execute(self, context: &mut Context<'_>, task: Task, unsaved: Option<String>) -> Next<Self> {
+        let unsaved = unsaved.map(|why| format!("the last state could not be saved: {why}"));
+        if let Some(unsaved) = &unsaved {
+            context.say(Topic::SaveFailed, self.own.saves.version, unsaved);
+        }
+        let refusal =
+            unsaved.filter(|_| task == Task::HandOver).map(|why| format!("it stays where it is, because {why}"));
+        Next::Enter(Transition::Executing(self.own, refusal.map_or(Ok(task), Err)))
     }
 }
 

@@ -23,8 +23,9 @@ const REGISTER_DELAY: Duration = Duration::from_secs(1);
 const DELAY_PER_MISSING_VERSION: Duration = Duration::from_millis(300);
 /// Missing versions beyond this number add no delay.
 const MISSING_VERSIONS_MAX: u64 = 5;
-/// Delay before retrying a claim that was refused although no other node holds the lease.
-const REFUSED_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(3));
+/// Delays before retrying a claim that was refused although no other node holds the lease. They start short, because a
+/// move to another node ends within moments.
+const REFUSED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(200), Duration::from_secs(3));
 /// Number of refused claims after which an agent without `--standby` gives up.
 const REFUSALS_MAX: u32 = 5;
 
@@ -187,7 +188,7 @@ impl Standby {
             }
             Order::Promote => self.leaving = self.leaving.filter(|order| *order != Order::Demote),
             Order::Demote | Order::Cancel => self.promoted = !context.settings.managed,
-            Order::Save | Order::Pass(_) => {}
+            Order::Save | Order::Pass(_) | Order::Execute(_) => {}
         }
         Next::Stay(self)
     }
@@ -344,6 +345,7 @@ impl Standby {
             context.say_once(Topic::Waiting, None, format!("cannot claim the name: {fault}"));
             self.step = Step::Pausing(context.now + self.refused_backoff.next_delay());
         } else {
+            self.refused_backoff.reset();
             self.look(context, false);
         }
         Next::Stay(self)

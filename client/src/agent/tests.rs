@@ -199,6 +199,10 @@ impl Words<'_> {
             "promote" => Event::Order(Order::Promote),
             "demote" => Event::Order(Order::Demote),
             "cancel" => Event::Order(Order::Cancel),
+            "hand-over" => Event::Order(Order::Execute(Task::HandOver)),
+            "roll-back" => Event::Order(Order::Execute(Task::RollBack(self.version("version").unwrap()))),
+            "confirmed" => Event::Confirmed(!self.has("no")),
+            "rolled-back" => Event::RolledBack(self.version("version").ok_or_else(|| self.fault())),
             "seen" => Event::Seen(self.seen(), self.here()),
             "received" => Event::Received {
                 version: self.version("version"),

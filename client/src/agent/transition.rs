@@ -3,7 +3,7 @@
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::Exit;
-use super::event::{Here, Order};
+use super::event::{Here, Order, Task};
 use super::own::Own;
 use super::saves::Goal;
 
@@ -22,7 +22,19 @@ pub(super) enum Next<P> {
 #[derive(Debug)]
 pub(super) enum Transition {
     Standby,
-    Claimed { epoch: Epoch, head: Option<Version>, here: Here },
+    Claimed {
+        epoch: Epoch,
+        head: Option<Version>,
+        here: Here,
+    },
+    /// Like `Claimed`, within the same ownership.
+    Resumed {
+        own: Own,
+        head: Option<Version>,
+        here: Here,
+    },
+    /// An operator's task, or the reason to decline it.
+    Executing(Own, Result<Task, String>),
     Expecting,
     Running(Own),
     Saving(Own, LastSave),
@@ -39,6 +51,8 @@ pub(super) enum LastSave {
     GiveUp(Exit),
     /// A cluster manager has demoted the agent.
     Demote,
+    /// The command has stopped for an operator's task.
+    Task(Goal, Task),
 }
 
 /// The way in which an ownership ends.

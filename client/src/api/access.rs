@@ -10,7 +10,7 @@ use cairn_store::node::NodeName;
 use cairn_store::time::LogTime;
 use serde::{Deserialize, Serialize};
 
-use super::json::Call;
+use super::json::calls;
 
 /// A request to add a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,15 +98,6 @@ pub struct RestoreKeys {
 /// Asks whether the node refuses callers without a key. Needs no right and no quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsClosed {}
-
-macro_rules! calls {
-    ($($request:ident: $name:literal -> $reply:ty),* $(,)?) => {
-        $(impl Call for $request {
-            const NAME: &'static str = $name;
-            type Reply = $reply;
-        })*
-    };
-}
 
 calls! {
     AddKey: "add_key" -> Issued,

@@ -37,6 +37,8 @@ pub struct SaveDetails {
     pub keep_as_before: bool,
     /// The attributes of a single file. They are dropped until the cluster's upgrade from 0.1.0 is finished.
     pub attributes: Option<Attributes>,
+    /// Pin the version with its commit.
+    pub pin: bool,
 }
 
 impl Call for Save {

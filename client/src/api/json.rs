@@ -34,6 +34,17 @@ pub trait Call: Serialize + DeserializeOwned {
     type Reply: Serialize + DeserializeOwned;
 }
 
+/// Implements [`Call`] for each `Request: "name" -> Reply`.
+macro_rules! calls {
+    ($($request:ident: $name:literal -> $reply:ty),* $(,)?) => {
+        $(impl $crate::api::json::Call for $request {
+            const NAME: &'static str = $name;
+            type Reply = $reply;
+        })*
+    };
+}
+pub(super) use calls;
+
 /// A request for the progress of an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -123,6 +123,7 @@ pub struct SaveOptions {
     request_id: Option<String>,
     exclude: Vec<String>,
     dereference: bool,
+    pin: bool,
 }
 
 impl SaveOptions {
@@ -162,10 +163,15 @@ impl SaveOptions {
         self.if_version(Version(segment::Version::NONE))
     }
 
-    /// Sets a label of the segment. An empty value removes it.
+    /// Sets a label of the new version and of the segment. An empty value removes it from the segment.
     pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.labels.insert(key.into(), value.into());
         self
+    }
+
+    /// Pins the version with its commit, so that it is kept until it is unpinned.
+    pub fn pin(self) -> Self {
+        Self { pin: true, ..self }
     }
 
     /// Selects the versions that are uploaded to global storage from now on.
@@ -208,6 +214,7 @@ impl SaveOptions {
             selection: Selection { exclude, dereference: self.dereference },
             keep_as_before: self.keep.is_none(),
             attributes: None,
+            pin: self.pin,
         })
     }
 

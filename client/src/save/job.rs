@@ -20,6 +20,7 @@ use crate::api::{Code, Error, Hello, Outcome, SaveRequest, Saved};
 use crate::blocking::{StopOnDrop, blocking};
 use crate::dial::{Client, Session};
 use crate::fault::{Fault, FileFault};
+use crate::json_calls::too_old;
 use crate::observe::{Observer, Phase, Step};
 use crate::poll::{Stop, follow};
 use crate::retry::{Failure, Retry};
@@ -58,7 +59,7 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) async fn open(options: SaveOptions, more: MoreOptions) -> Result<Self, Fault> {
-        let MoreOptions { selection, keep_as_before, mut attributes, .. } = more;
+        let MoreOptions { selection, keep_as_before, mut attributes, pin, .. } = more;
         let mut warnings = Vec::new();
         let (mut supply, mut file, mut missing, mut take, mut given) = (None, None, None, false, None);
         match options.source {
@@ -100,7 +101,7 @@ impl Job {
         };
         Ok(Self {
             request,
-            details: SaveDetails { keep_as_before, attributes },
+            details: SaveDetails { keep_as_before, attributes, pin },
             supply,
             file,
             missing,
@@ -180,6 +181,9 @@ impl Job {
         let session = client.session(retry.left()).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
+        if self.details.pin && !hello.has_json_service() {
+            return Err(too_old(&hello).into());
+        }
         let spool = match Spool::of(&hello) {
             Ok(Some(spool)) => spool,
             Ok(None) => return Err(self.skip(client, &session, &hello)),

@@ -4,7 +4,7 @@ use cairn_store::access::Denial;
 use cairn_store::crash_point;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
-use cairn_store::meta::{Command, Entry, Rejection, Stamp};
+use cairn_store::meta::{Command, Entry, Rejection, Stamp, SteerCommand};
 use openraft::error::{ClientWriteError, RaftError};
 
 use super::Cluster;
@@ -91,9 +91,10 @@ fn takes_space(command: &Command) -> bool {
         Command::As { command, .. } | Command::WhileOpen(command) => takes_space(command),
         // A commit without receipts only records the final result of a refused save.
         Command::Commit { commit, .. } => !commit.receipts.is_empty(),
+        Command::Steer(command) => !matches!(command, SteerCommand::Advance { .. }),
         Command::Register { .. }
         | Command::Save { .. }
-        | Command::SaveFile { .. }
+        | Command::SaveWith { .. }
         | Command::Reattach { .. }
         | Command::Deposited { .. }
         | Command::Refile { .. }

@@ -39,7 +39,7 @@ impl Census {
             self.empty += 1;
             return;
         };
-        let missing = u64::try_from(state.missing_copies(segment, head)).unwrap_or(u64::MAX);
+        let missing = u64::try_from(state.lacking_copies(segment, head)).unwrap_or(u64::MAX);
         if missing == 0 {
             self.replicated += 1;
             return;

@@ -63,6 +63,17 @@ pub async fn ready(core: &Core) -> Vec<Check> {
     ]
 }
 
+/// Returns whether this node owns `name` for a running application: under a lease, or under a cluster manager's agent
+/// that takes none. A node without a quorum cannot know that, so at most one node at a time says yes.
+pub async fn is_primary(core: &Core, name: &str) -> bool {
+    let Ok(view) = core.cluster.read(core.env.clock.now() + READY_TIMEOUT).await else { return false };
+    let segment = name.parse().ok().and_then(|name| view.state.by_name(&name));
+    segment.is_some_and(|segment| {
+        segment.owner == Some(core.me())
+            && (view.state.lease(segment.id).is_some() || core.agents.runs(&segment.name))
+    })
+}
+
 async fn caught_up(core: &Core, index: Option<crate::raft::types::LogId>, deadline: Duration) -> Result<(), String> {
     let Some(view) = core.cluster.applied(index, deadline).await else {
         let applied = core.cluster.raft_metrics.borrow_watched().last_applied.map_or(0, |log| log.index());

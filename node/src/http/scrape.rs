@@ -22,6 +22,8 @@ use crate::agents::Totals;
 use crate::core::Core;
 use crate::env::real::sendfile_bytes;
 use crate::planning::backlog;
+use crate::service::cluster::state_of;
+use crate::service::repairs;
 
 /// Time to wait for the leader's reply before reporting that there is no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,13 +42,16 @@ pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<S
     let (view, now) = (core.now(), core.env.clock.wall());
     let applied = view.applied.map_or(0, |log| log.index());
     let rule = core.tier.archive_rule(&view.state, false);
+    let nodes =
+        by_state(["up", "down", "draining"], view.state.members.values().map(|member| state_of(member).to_string()));
+    let (after, running) = (core.limits.repair_after, core.repair_jobs.at_work().into_iter().collect());
     let census = core.env.blocking(move || {
         // Hold the lock until the scan ends, even if the request is cancelled.
         let _alone = alone;
         let waiting = if view.state.tiers.is_empty() { Plan::default() } else { backlog(&view.state, &rule) };
-        (Census::of(&view.state, now), waiting)
+        (Census::of(&view.state, now), waiting, repairs::describe(&view.state, after, &running).repairs)
     });
-    let (census, waiting) = census.await?;
+    let (census, waiting, repairs) = census.await?;
     let known = core.cluster.raft_metrics.borrow_watched().last_log_index.unwrap_or(0);
     let newest = committed.flatten().map_or(0, |log| log.index()).max(known);
 
@@ -82,6 +87,9 @@ pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<S
     let help = "Highest age among the newest versions that lack copies; 0 if there is none";
     registry.register("cairn_replication_lag_seconds", help, lag);
     registry.register("cairn_segments", "Segments in the cluster, by replication state", segments(&census));
+    registry.register("cairn_nodes", "Members of the cluster, by state", nodes);
+    let repairs = by_state(["running", "planned", "stuck"], repairs.iter().map(|repair| repair.state.to_string()));
+    registry.register("cairn_repairs", "Listed repairs, by state. Only the leader knows which are running", repairs);
     core.metrics.register(&mut registry);
     register_agents(&mut registry, &core.agents.totals(now));
     let help = "Bytes of copies that this process sent with sendfile";
@@ -114,6 +122,18 @@ fn register_agents(registry: &mut Registry, totals: &Totals) {
         failed.get_or_create(&[("code", code)]).inc_by(count);
     }
     registry.register("cairn_agent_failed_saves", "Failed saves of agents on this machine, by error code", failed);
+}
+
+/// Counts how often each of the `states` occurs.
+fn by_state(
+    states: [&'static str; 3],
+    found: impl Iterator<Item = String>,
+) -> Family<[(&'static str, &'static str); 1], Whole> {
+    let (found, family): (Vec<_>, Family<_, Whole>) = (found.collect(), Family::default());
+    for state in states {
+        family.get_or_create(&[("state", state)]).set(found.iter().filter(|one| *one == state).count() as u64);
+    }
+    family
 }
 
 fn segments(census: &Census) -> Family<[(&'static str, &'static str); 1], Whole> {

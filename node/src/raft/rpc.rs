@@ -8,7 +8,8 @@ use cairn_store::access::Who;
 use cairn_store::archive::ObjectReceipt;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::{Command, Reply};
-use cairn_store::segment::{Receipt, Version};
+use cairn_store::name::Name;
+use cairn_store::segment::{Epoch, Receipt, Version};
 use cairn_store::time::LogTime;
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +86,8 @@ pub trait Peer {
     async fn cluster_secrets() -> Vec<Secret>;
     /// To any node: reports on its keys and its callers without one. Since level 3.
     async fn access_report() -> AccessReport;
+    /// To any node: returns whether a failover agent for this name runs on its machine. Since level 3.
+    async fn runs_agent(name: Name) -> bool;
 }
 
 /// A task for a member.
@@ -121,6 +124,15 @@ pub enum Errand {
         /// The version.
         version: Version,
     },
+    /// Verify a local copy, and make a copy of a new version from the same file. Since level 3.
+    Twin {
+        /// The existing copy.
+        copy: CopyId,
+        /// The new version.
+        version: Version,
+        /// The epoch in which it will be committed.
+        epoch: Epoch,
+    },
 }
 
 /// The result of a task.
@@ -134,6 +146,8 @@ pub enum Report {
     Deposited(ObjectReceipt),
     /// The object and its manifest are in global storage.
     Archived,
+    /// The new copy is durable. Since level 3.
+    Twinned(Receipt),
 }
 
 /// The result of verifying a copy.

@@ -7,20 +7,24 @@ use cairn_client::api::{ClusterStatus, Error, Health, NodeInfo, NodeState};
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::node::Member;
-use cairn_store::segment::{CopyState, Segment, VersionRecord};
+use cairn_store::segment::CopyState;
 
 use openraft::async_runtime::WatchReceiver;
 
 use super::Service;
 use super::access::expiring;
-use crate::planning::{is_deferred, live_copies};
+use crate::planning::{deferral, deferred};
 use crate::raft::{View, rpc};
 
 /// Time that a health check waits for the leader.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Service {
-    pub(super) async fn list_nodes(&self, wait: Duration) -> Result<Vec<NodeInfo>, Error> {
+    /// Describes the members.
+    ///
+    /// # Errors
+    /// There is no quorum.
+    pub async fn list_nodes(&self, wait: Duration) -> Result<Vec<NodeInfo>, Error> {
         let view = self.core.cluster.read(self.deadline(wait)).await?;
         let (leader, heard) = (self.core.cluster.leader(), self.last_contacts().await.unwrap_or_default());
         let voters = voters(&view);
@@ -45,7 +49,11 @@ impl Service {
         Ok(view.state.members.values().map(info).collect())
     }
 
-    pub(super) async fn cluster_status(&self, wait: Duration) -> Result<ClusterStatus, Error> {
+    /// Returns the cluster in numbers.
+    ///
+    /// # Errors
+    /// There is no quorum, or too many scans are running.
+    pub async fn cluster_status(&self, wait: Duration) -> Result<ClusterStatus, Error> {
         let view = self.core.cluster.read(self.deadline(wait)).await?;
         let state = &view.state;
         let Some(cluster) = state.cluster else {
@@ -54,7 +62,7 @@ impl Service {
         let leader = self.core.cluster.leader().and_then(|id| state.members.get(&id));
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         let scanned = state.clone();
-        let thin = move || scanned.segments.values().filter(|segment| scanned.under_replicated(segment)).count();
+        let thin = move || scanned.segments.values().filter(|segment| scanned.lacks_copies(segment)).count();
         let thin = self.blocking(thin).await?;
         Ok(ClusterStatus {
             cluster,
@@ -120,7 +128,8 @@ impl Service {
         let (state, after) = (view.state.clone(), core.limits.repair_after);
         match self
             .blocking(move || {
-                [segment_reasons(&state, with_names), outage_reasons(&state, after, with_names)].concat()
+                let deferral = deferral_reason(&state, after, with_names);
+                segment_reasons(&state, with_names).into_iter().chain(deferral).collect::<Vec<_>>()
             })
             .await
         {
@@ -149,7 +158,8 @@ const RECOVERING: &str = "the cluster is recovering: nothing is repaired or dele
 /// Percentage of its capacity at which a node counts as full.
 const FULL_PERCENT: u64 = 95;
 
-fn state_of(member: &Member) -> NodeState {
+/// Returns the state in which operators see a member.
+pub fn state_of(member: &Member) -> NodeState {
     match (member.up, member.draining) {
         (false, _) => NodeState::Down,
         (true, true) => NodeState::Draining,
@@ -194,7 +204,7 @@ fn segment_reasons(state: &State, with_names: bool) -> Vec<String> {
                 None if state.is_archived(segment.id, **version) => Left::Tier,
                 None => Left::Nothing,
             };
-            found == left && state.missing_copies(segment, record) > 0
+            found == left && state.lacking_copies(segment, record) > 0
         });
         some.map(|(segment, version, _)| format!("version {version} of {}", segment.name))
     };
@@ -215,27 +225,14 @@ fn segment_reasons(state: &State, with_names: bool) -> Vec<String> {
     reasons.into_iter().flatten().collect()
 }
 
-/// Returns the effects of down nodes that [`segment_reasons`] omits: a version whose owner is down lacks a live copy
-/// without being under-replicated (R9), and its repair may be deferred. `cairn cluster repairs` selects the second
-/// reason by its first words.
-fn outage_reasons(state: &State, after: Duration, with_names: bool) -> Vec<String> {
+/// Returns the versions whose repair waits for a node that is down.
+fn deferral_reason(state: &State, after: Duration, with_names: bool) -> Option<String> {
     if state.members.values().all(|member| member.up) {
-        return Vec::new();
+        return None;
     }
-    let named = |what: &str, applies: &dyn Fn(&Segment, &VersionRecord) -> bool| {
-        let versions = state.segments.values().flat_map(|s| s.versions.iter().map(move |(v, record)| (s, v, record)));
-        let found = versions.filter(|(segment, _, record)| applies(segment, record));
-        named_reason(
-            with_names,
-            what,
-            found.map(|(segment, version, _)| format!("version {version} of {}", segment.name)),
-        )
-    };
-    let short = named("too few live copies", &|segment, record| {
-        live_copies(state, record) < record.copies_wanted() && state.missing_copies(segment, record) == 0
-    });
-    let waits = format!("repair is deferred for repair.after ({})", humantime::format_duration(after));
-    short.into_iter().chain(named(&waits, &|_, record| is_deferred(state, after, record))).collect()
+    let waiting =
+        deferred(state, after).map(|(segment, version, _)| format!("version {version} of {}", segment.name));
+    named_reason(with_names, &deferral(after), waiting)
 }
 
 /// Formats `what` followed by the first items of `found`, or else only by their number. `None` if there are none.

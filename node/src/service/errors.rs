@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use cairn_client::api::{Code, Error};
-use cairn_store::meta::{Outcome, Rejection, Reply};
+use cairn_store::meta::{Outcome, Rejection, Reply, SteerRejection};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 
@@ -132,6 +132,7 @@ pub fn explain(core: &Core, name: &Name, rejection: &Rejection) -> Error {
             Error::new(Code::Durability, message).hint("save again; see `cairn global status`")
         }
         Rejection::Denied(denial) => denied(denial),
+        Rejection::Steer(rejection) => explain_steering(name, rejection),
         Rejection::NotFounded => Error::unavailable("the cluster has not been created yet"),
         Rejection::AlreadyFounded
         | Rejection::ReceiptExpired
@@ -152,6 +153,27 @@ pub fn explain(core: &Core, name: &Name, rejection: &Rejection) -> Error {
         | Rejection::Key(_)
         | Rejection::OwnersCopy => Error::new(Code::Internal, format!("{name}: {rejection}")),
     }
+}
+
+fn explain_steering(name: &Name, rejection: &SteerRejection) -> Error {
+    let (code, hint) = match rejection {
+        SteerRejection::NoSuchNode(node) => return no_such_node(node),
+        SteerRejection::Never(_) => {
+            (Code::Conflict, format!("choose another node, or change the rule with `cairn place {name}`"))
+        }
+        SteerRejection::Maintenance => (Code::Conflict, format!("end it with `cairn maintenance {name} --end`")),
+        SteerRejection::Preferred(_) | SteerRejection::Moving(_) | SteerRejection::RollingBack(_) => {
+            (Code::Conflict, "try again in a few seconds".into())
+        }
+        SteerRejection::Down(_) => (Code::Conflict, "choose another node; see `cairn node ls`".into()),
+        SteerRejection::NoCopy(version) => {
+            let hint = format!(
+                "see `cairn history {name}`; fetch a version in global storage with `cairn load {name} --version {version}`"
+            );
+            (Code::Corrupt, hint)
+        }
+    };
+    Error::new(code, format!("{name}: {rejection}")).hint(hint)
 }
 
 /// Returns the error for a successful reply of the wrong kind, which indicates a bug.

@@ -3,9 +3,11 @@
 use cairn_client::api::access::{AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess};
 use cairn_client::api::file::{RestoreAttributes, Save, ShowAttributes};
 use cairn_client::api::json::{CairnJson, Call, FinishUpgrade, Join, ShowUpgrade};
+use cairn_client::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RestoreKept, RollBack, SetRule, ShowSteering};
 use cairn_client::api::{Code, Error};
 use cairn_store::access::Right;
-use cairn_store::meta::Command;
+use cairn_store::meta::{Command, SteerCommand};
+use cairn_store::steering::{OrderStep, Rule, Task};
 use serde_json::Value;
 use tarpc::context::Context;
 
@@ -35,6 +37,57 @@ impl CairnJson for JsonServer {
                 let asked = Asked::operate("restore attributes", "").changing(None);
                 let restored = service.restore_by(Command::Reattach { source, versions }, wait);
                 reply::<RestoreAttributes>(&service.guard(asked, restored).await?)
+            }
+            ShowSteering::NAME => {
+                let request: ShowSteering = parse(request)?;
+                let asked = Asked::new("show rules", &[Right::Watch]).on(&request.name);
+                reply::<ShowSteering>(&service.guard(asked, service.show_steering(request)).await?)
+            }
+            SetRule::NAME => {
+                let mut request: SetRule = parse(request)?;
+                let (what, right): (_, &[Right]) = match request.rule {
+                    Rule::Placement(_) => ("place", &[Right::Claim]),
+                    Rule::Maintenance(_) => ("maintenance", &[Right::Claim]),
+                    Rule::Retention(_) => ("retain", &[Right::Save]),
+                };
+                let asked = service.change_of(what, right, &request.name, &mut request.request);
+                reply::<SetRule>(&service.guard(asked, service.set_rule(request)).await?)
+            }
+            PostOrder::NAME => {
+                let mut request: PostOrder = parse(request)?;
+                let is_rollback = matches!(request.task, Task::RollBack(_));
+                let what = if is_rollback { "order rollback" } else { "order move" };
+                let asked = service.change_of(what, &[Right::Claim], &request.name, &mut request.request);
+                if is_rollback {
+                    service.check(&asked.clone().needing(&[Right::Save]))?;
+                }
+                let asked = if request.dry_run { asked.reading() } else { asked };
+                reply::<PostOrder>(&service.guard(asked, service.post_order(request)).await?)
+            }
+            AdvanceOrder::NAME => {
+                let request: AdvanceOrder = parse(request)?;
+                let asked =
+                    Asked::new("answer order", &[Right::Claim]).on(&request.name).changing(Some(request.order));
+                let asked = if request.step == OrderStep::Extend { asked.polled() } else { asked };
+                reply::<AdvanceOrder>(&service.guard(asked, service.advance_order(request)).await?)
+            }
+            AwaitOrder::NAME => {
+                let request: AwaitOrder = parse(request)?;
+                let asked = Asked::new("await order", &[Right::Claim]).on(&request.name);
+                reply::<AwaitOrder>(&service.guard(asked, service.await_order(request)).await?)
+            }
+            RollBack::NAME => {
+                let mut request: RollBack = parse(request)?;
+                let asked =
+                    service.change_of("rollback", &[Right::Save], &request.name, &mut request.request).polled();
+                service.check(&asked.clone().needing(&[Right::Claim]))?;
+                reply::<RollBack>(&service.guard(asked, service.roll_back(request)).await?)
+            }
+            RestoreKept::NAME => {
+                let RestoreKept { source, kept, wait } = parse(request)?;
+                let asked = Asked::operate("restore rules", "").changing(None);
+                let restored = service.restore_by(Command::Steer(SteerCommand::Restore { source, kept }), wait);
+                reply::<RestoreKept>(&service.guard(asked, restored).await?)
             }
             ShowUpgrade::NAME => {
                 let ShowUpgrade { wait, .. } = parse(request)?;

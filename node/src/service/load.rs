@@ -340,8 +340,8 @@ impl Loading<'_> {
             return Ok(path);
         }
         // Each load gets its own link, which its caller removes. The same copy may already be linked.
-        let file = format!("stale-{}", core.env.uuid());
-        let exposed = core.env.on_disk(move |disk| disk.expose(copy, &file)).await;
+        let (file, spare) = (format!("stale-{}", core.env.uuid()), core.storage.space.reserve());
+        let exposed = core.env.on_disk(move |disk| disk.expose(copy, &file, spare)).await;
         exposed.map_err(|e| Error::new(Code::Internal, format!("cannot write to the spool: {e}")))
     }
 }

@@ -6,6 +6,7 @@ use cairn_client::key::Secret;
 use cairn_store::access::Who;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::Command;
+use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use cairn_store::time::LogTime;
 use tarpc::context::Context;
@@ -134,5 +135,9 @@ impl Peer for PeerServer {
 
     async fn access_report(self, _: Context) -> AccessReport {
         self.0.core.gate.report().await
+    }
+
+    async fn runs_agent(self, _: Context, name: Name) -> bool {
+        self.0.core.agents.runs(&name)
     }
 }

@@ -159,7 +159,7 @@ impl Service {
     /// Looks up a name and proposes a command about its segment.
     ///
     /// A retry gets the original reply, even if the name has since been removed or registered again.
-    async fn change(
+    pub(super) async fn change(
         &self,
         name: &Name,
         request: RequestId,

@@ -7,27 +7,28 @@ use cairn_client::api::{Error, REPAIRS_MAX, Repair, RepairKind, RepairState, Rep
 use cairn_store::id::SegmentId;
 use cairn_store::meta::State;
 use cairn_store::node::NodeName;
-use cairn_store::plan::repair::{Case, Plan, Rule, Step, Why};
+use cairn_store::plan::repair::{Case, Rule, Step, Why};
 use cairn_store::segment::Version;
 
 use super::Service;
-use crate::planning::survey;
+use crate::planning::{deferred, shortfall, survey};
 use crate::raft::rpc;
 
 /// Time-out for the leader's list of running repairs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Service {
-    pub(super) async fn list_repairs(&self, wait: Duration) -> Result<Repairs, Error> {
+    /// Lists the repairs.
+    ///
+    /// # Errors
+    /// There is no quorum, or too many scans are running.
+    pub async fn list_repairs(&self, wait: Duration) -> Result<Repairs, Error> {
         let core = &self.core;
         let state = core.cluster.read(self.deadline(wait)).await?.state;
         // If the leader does not reply, no repair is shown as running.
         let running = self.running().await.unwrap_or_default();
         let after = core.limits.repair_after;
-        let repairs = self.blocking(move || {
-            let rule = Rule { most: REPAIRS_MAX, ..Rule::default() };
-            describe(&state, &survey(&state, after, &rule), &running)
-        });
+        let repairs = self.blocking(move || describe(&state, after, &running));
         repairs.await
     }
 
@@ -42,7 +43,9 @@ impl Service {
     }
 }
 
-fn describe(state: &State, plan: &Plan, running: &BTreeSet<(SegmentId, Version)>) -> Repairs {
+/// Lists the repairs that `state` calls for. One that waits for `repair.after` is planned, without a node.
+pub fn describe(state: &State, after: Duration, running: &BTreeSet<(SegmentId, Version)>) -> Repairs {
+    let plan = survey(state, after, &Rule { most: REPAIRS_MAX, ..Rule::default() });
     let node = |id| state.name_of(id).cloned();
     let steps = plan.steps.iter().filter_map(|step| {
         let of = step.case();
@@ -57,7 +60,18 @@ fn describe(state: &State, plan: &Plan, running: &BTreeSet<(SegmentId, Version)>
     let stuck = plan.stuck.iter().filter_map(|stuck| {
         repair(state, &stuck.of, RepairKind::Copy, RepairState::Stuck, None, Some(why(stuck.why).into()))
     });
-    Repairs { repairs: steps.chain(stuck).collect(), lacking: plan.lacking, bytes: plan.bytes }
+    let mut all = Repairs { repairs: steps.chain(stuck).collect(), lacking: plan.lacking, bytes: plan.bytes };
+    for (segment, version, record) in deferred(state, after) {
+        let (live, wanted, size) = (state.live_copies(record), record.copies_wanted(), record.size);
+        all.lacking += 1;
+        all.bytes = all.bytes.saturating_add(size.saturating_mul((wanted - live) as u64));
+        if all.repairs.len() < REPAIRS_MAX {
+            let (of, why) =
+                (Case { segment: segment.id, version, size, live, wanted }, shortfall(state, after, record));
+            all.repairs.extend(repair(state, &of, RepairKind::Copy, RepairState::Planned, None, Some(why)));
+        }
+    }
+    all
 }
 
 /// Returns the reason why a repair is stuck, as text.
@@ -77,7 +91,9 @@ fn repair(
     why: Option<String>,
 ) -> Option<Repair> {
     let name = state.segments.get(&of.segment)?.name.clone();
+    // The planner still counts the copies on a node that has only just gone down.
+    let live = state.live_copies(state.version(of.segment, of.version)?);
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    let (live, wanted) = (count(of.live), count(of.wanted));
+    let (live, wanted) = (count(live), count(of.wanted));
     Some(Repair { name, version: of.version, kind, state: how, node, size: of.size, live, wanted, why })
 }

@@ -44,7 +44,7 @@ use crate::gate::caller::{Caller, Share};
 use crate::jobs::Meter;
 use crate::planning::candidates;
 use crate::storage::free_for_copies;
-use checks::{check, check_new, check_segment, check_tier};
+use checks::{check, check_new, check_pin, check_segment, check_tier};
 use transfer::{Order, Source, Transfer, source_failed};
 
 impl Service {
@@ -84,8 +84,9 @@ impl Service {
             let save = Save { core: core.clone(), caller: caller.clone(), request: request.into(), details, meter };
             let saved = save.run().await;
             caller.audit("save", save.request.name.as_str(), Some(id), saved.as_ref().err());
-            if saved.is_ok() {
-                core.metrics.saved(core.env.clock.now().saturating_sub(begun));
+            match &saved {
+                Ok(_) => core.metrics.saved(core.env.clock.now().saturating_sub(begun)),
+                Err(error) => core.metrics.save_failed(error.code),
             }
             saved
         };
@@ -158,6 +159,8 @@ impl Save {
             None => check_new(request),
         };
         let checked = checked.and_then(|()| check_tier(core, &state, request));
+        let checked =
+            checked.and_then(|()| if self.details.pin { check_pin(core, &state, &request.name) } else { Ok(()) });
         // Make the refusal final, even if its cause goes away later.
         if let Err(error) = checked {
             return self.rule_out(error).await;

@@ -8,14 +8,15 @@ use cairn_client::api::file::{Recorded, ShowAttributes};
 use cairn_client::api::{
     Error, ListRequest, ObjectDetail, PAGE_MAX, Replica, SegmentDetail, SegmentSummary, VersionDetail,
 };
+use cairn_client::views::Listing;
 use cairn_store::archive::key::Part;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
-use cairn_store::segment::{CopyState, Segment, Version, VersionRecord};
+use cairn_store::segment::{Segment, Version, VersionRecord};
 
 use super::Service;
 use super::errors::{no_such_name, no_such_node};
-use crate::planning::live_copies;
+use crate::planning::shortfall;
 
 impl Service {
     pub(super) async fn list_segments(&self, request: ListRequest) -> Result<Vec<SegmentSummary>, Error> {
@@ -41,7 +42,28 @@ impl Service {
         if owner.is_some() { self.blocking(list).await } else { Ok(list()) }
     }
 
-    pub(super) async fn show_segment(&self, name: Name, wait: Duration) -> Result<SegmentDetail, Error> {
+    /// Returns the segments with this prefix that `listing` selects.
+    ///
+    /// # Errors
+    /// There is no quorum, or too many scans are running.
+    pub async fn select_segments(
+        &self,
+        prefix: String,
+        listing: Listing,
+        wait: Duration,
+    ) -> Result<Vec<SegmentSummary>, Error> {
+        let state = self.core.cluster.read(self.deadline(wait)).await?.state;
+        self.blocking(move || {
+            listing.select(state.with_prefix(&prefix, None).map(|segment| summary(&state, segment)))
+        })
+        .await
+    }
+
+    /// Describes one segment.
+    ///
+    /// # Errors
+    /// There is no quorum, or no such name.
+    pub async fn show_segment(&self, name: Name, wait: Duration) -> Result<SegmentDetail, Error> {
         let state = self.core.cluster.read(self.deadline(wait)).await?.state;
         let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
         let head = segment.versions.get(&segment.head);
@@ -55,7 +77,7 @@ impl Service {
                 .map(|(version, record)| detail(&state, segment, *version, record))
                 .collect(),
             replicas_wanted: head.map(|record| record.wanted),
-            waiting_for: head.and_then(|record| waiting_for(&state, segment, record)),
+            waiting_for: head.and_then(|record| waiting_for(&state, self.core.limits.repair_after, segment, record)),
             labels: segment.labels.clone(),
             lease: state.lease(segment.id).map(|lease| lease.remaining(state.time)),
             archive: (!state.tiers.is_empty() || state.archive(segment.id).is_some()).then_some(policy),
@@ -109,7 +131,7 @@ fn summary(state: &State, segment: &Segment) -> SegmentSummary {
         size: head.map(|record| record.size),
         digest: head.map(|record| record.digest),
         modified: segment.modified,
-        under_replicated: state.under_replicated(segment),
+        under_replicated: state.lacks_copies(segment),
     }
 }
 
@@ -132,22 +154,14 @@ fn detail(state: &State, segment: &Segment, version: Version, record: &VersionRe
     }
 }
 
-/// Explains why the newest version is under-replicated. `None` if it is not.
-fn waiting_for(state: &State, segment: &Segment, record: &VersionRecord) -> Option<String> {
-    if state.missing_copies(segment, record) == 0 {
-        return None;
-    }
-    let missing = record.copies_wanted().saturating_sub(live_copies(state, record));
-    let mut reasons = Vec::new();
-    for copy in &record.copies {
-        let name = state.name_of(copy.node).map_or_else(|| copy.node.to_string(), ToString::to_string);
-        match (copy.state, state.members.get(&copy.node)) {
-            (CopyState::Durable, Some(member)) if !member.up => reasons.push(format!("{name} is down")),
-            (CopyState::Durable, Some(member)) if member.draining => reasons.push(format!("{name} is draining")),
-            (CopyState::Durable, Some(_)) => {}
-            (state, _) => reasons.push(format!("the copy on {name} is {state}")),
-        }
-    }
-    let why = if reasons.is_empty() { "fewer copies were made".to_owned() } else { reasons.join(", ") };
-    Some(format!("{missing} more of {} durable copies: {why}", record.copies_wanted()))
+/// Explains why the newest version lacks copies. `None` if it does not.
+fn waiting_for(state: &State, after: Duration, segment: &Segment, record: &VersionRecord) -> Option<String> {
+    let (wanted, live) = (record.copies_wanted(), state.live_copies(record));
+    (state.lacking_copies(segment, record) > 0).then(|| {
+        format!(
+            "{} more of {wanted} durable copies: {}",
+            wanted.saturating_sub(live),
+            shortfall(state, after, record)
+        )
+    })
 }

@@ -56,6 +56,15 @@ impl Service {
         }
     }
 
+    /// Returns the newest `count` changes that this node has applied, oldest first.
+    pub fn latest_events(&self, count: usize) -> Vec<Event> {
+        let view = self.core.now();
+        let mut events: Vec<_> =
+            view.history.newest_first().take(count).map(|event| api_event(&view, event)).collect();
+        events.reverse();
+        events
+    }
+
     fn relist(&self, next: u64) -> Watched {
         Watched { cluster: self.core.cluster.id(), events: Vec::new(), next, relist: true }
     }

@@ -76,7 +76,7 @@ fn config_print_shows_each_value_with_its_origin() {
         String::from_utf8(output.stdout).unwrap()
     };
     let document: Value = serde_json::from_str(&print(&["-o", "json"])).unwrap();
-    assert_eq!(document.as_object().unwrap().keys().collect::<Vec<_>>(), ["keys"]);
+    assert_eq!(document.as_object().unwrap().keys().collect::<Vec<_>>(), ["keys", "schema_version"]);
     let keys = document["keys"].as_array().unwrap();
     for (key, value, origin) in [
         ("node.zone", "z1", format!("{config_path}:4")),

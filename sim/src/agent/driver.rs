@@ -130,6 +130,12 @@ impl Driver {
                     self.saving.begin(async move { agent.saver.save(&agent.site, epoch, ack, look).await });
                 }
             }
+            Action::RollBack(_) | Action::Decline(_) | Action::Withdraw(_) | Action::Confirm => {
+                agent.site.ledger.add_violation(format!(
+                    "the agent on {} executes a task that it never got",
+                    agent.site.machine.name
+                ));
+            }
             Action::CheckHealth => self.check_health(),
             Action::Write(mark) => {
                 if let Err(fault) = agent.site.home.write_mark(&mark) {

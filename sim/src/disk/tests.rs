@@ -154,6 +154,20 @@ fn file_that_was_handed_out_is_not_torn_by_a_power_failure() {
 }
 
 #[test]
+fn copy_in_the_journal_is_durable_however_a_power_failure_leaves_its_files() {
+    for seed in 0..200 {
+        let disk = MemDisk::new("n1", CAPACITY);
+        let small = SmallCopy { toc: toc(copy(1), &bytes(1)), holes: Holes::default(), bytes: bytes(1) };
+        disk.begin_part(copy(1)).unwrap().append(&[&small]).unwrap();
+        disk.write_unsynced(&small).unwrap();
+        disk.crash(&SplitMix::new(seed));
+        assert_eq!(disk.durable_digest(copy(1)), Some(small.toc.digest), "seed {seed}");
+        assert_eq!(scanned(&disk).unwrap(), [small.toc], "seed {seed}");
+        assert_eq!(disk.digest_in_files(copy(1)), Some(Digest::of(&small.bytes)), "seed {seed}");
+    }
+}
+
+#[test]
 fn interrupted_deletion_never_leaves_a_partial_copy() {
     let (id, bytes) = (copy(1), bytes(1));
     for aside in [false, true] {
@@ -235,7 +249,7 @@ fn adopt_and_expose_create_hard_links() {
     disk.adopt("f", source.as_ref(), copy(1), 0).unwrap();
     disk.publish(&toc(copy(1), &bytes)).unwrap();
     assert_eq!(read(&disk, copy(1)), bytes);
-    let path = disk.expose(copy(1), "g").unwrap();
+    let path = disk.expose(copy(1), "g", 0).unwrap();
     disk.rot(copy(1), Part::Bytes, 7).unwrap();
     assert_eq!(MemDisk::read(&disk, &path).unwrap(), read(&disk, copy(1)), "both paths name the same file");
     assert!(free - disk.space().unwrap().free < 500, "a link takes no space");

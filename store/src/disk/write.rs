@@ -48,6 +48,15 @@ impl Disk {
     /// writing can still change it. Such a change is detected, because every read of a copy is verified.
     pub fn adopt(&self, file: &str, source: &dyn ReadAt, copy: CopyId, spare: u64) -> io::Result<()> {
         check_plain(file)?;
+        self.share_as(source, copy, spare)
+    }
+
+    /// Durably gives the bytes of the copy `of` to the new copy `twin`, as [`Disk::adopt`] does for a spool file.
+    pub fn twin(&self, of: CopyId, twin: CopyId, spare: u64) -> io::Result<()> {
+        self.share_as(self.open_copy(of)?.as_ref(), twin, spare)
+    }
+
+    fn share_as(&self, source: &dyn ReadAt, copy: CopyId, spare: u64) -> io::Result<()> {
         self.check_unused(copy)?;
         let path = self.seg(copy);
         let shared = self.files.share(source, &path, spare).map_err(at(&path))?;
@@ -67,11 +76,12 @@ impl Disk {
     }
 
     /// Makes `copy` available to an application as `file` in the spool, without copying if the file system allows.
-    pub fn expose(&self, copy: CopyId, file: &str) -> io::Result<PathBuf> {
+    /// Copying leaves `spare` bytes free.
+    pub fn expose(&self, copy: CopyId, file: &str, spare: u64) -> io::Result<PathBuf> {
         check_plain(file)?;
         let path = self.spool().join(file);
         let source = self.open_copy(copy)?;
-        self.files.share(source.as_ref(), &path, 0).map_err(at(&path))?;
+        self.files.share(source.as_ref(), &path, spare).map_err(at(&path))?;
         Ok(path)
     }
 

@@ -9,12 +9,16 @@ mod owner;
 mod pin;
 mod request;
 mod restore;
+mod rollback;
+mod steer;
 mod version;
 
+pub use self::pin::check_room_for_pin;
 use crate::access::Denial;
 use crate::level::Level;
 use crate::meta::apply::archive::Filing;
 use crate::meta::apply::owner::Seen;
+use crate::meta::apply::version::Details;
 use crate::meta::command::{AccessCommand, Command, Entry, Rejection, Reply};
 use crate::meta::state::State;
 use crate::time::WallTime;
@@ -88,12 +92,15 @@ impl State {
             Command::Register { request, name, segment, owner, kind } => {
                 self.register(request, name, *segment, *owner, *kind, now)
             }
-            Command::Commit { request, commit } => self.commit(request, commit, Filing::default(), None, now),
-            Command::Save { request, commit, policy, object } => {
-                self.commit(request, commit, Filing { policy: *policy, object: *object }, None, now)
+            Command::Commit { request, commit } => {
+                self.commit(request, commit, Filing::default(), Details::default(), now)
             }
-            Command::SaveFile { request, commit, policy, object, attributes } => {
-                self.commit(request, commit, Filing { policy: *policy, object: *object }, Some(attributes), now)
+            Command::Save { request, commit, policy, object } => {
+                self.commit(request, commit, Filing { policy: *policy, object: *object }, Details::default(), now)
+            }
+            Command::SaveWith { request, commit, policy, object, attributes, pin } => {
+                let details = Details { attributes: attributes.as_ref(), pin: *pin };
+                self.commit(request, commit, Filing { policy: *policy, object: *object }, details, now)
             }
             Command::Confirm { segment, version, digest, receipt } => {
                 self.confirm(*segment, *version, *digest, receipt)
@@ -134,6 +141,7 @@ impl State {
                 Err(Rejection::OutOfBounds("the number of a command's wrappers".into()))
             }
             Command::Access(command) => self.change_access(command),
+            Command::Steer(command) => self.steer(command, now),
         }
     }
 }

@@ -14,11 +14,12 @@ use crate::archive::Archive;
 use crate::attributes::Attributes;
 use crate::id::{ClusterId, SegmentId};
 use crate::level::Level;
-use crate::meta::command::{Command, Rejection, Source};
+use crate::meta::command::{Command, Kept, Rejection, Source};
 use crate::meta::snapshot::SnapshotError;
 use crate::meta::state::{Access, Forgettable, State};
 use crate::record::{self, RecordError};
 use crate::segment::{Epoch, Segment, Version};
+use crate::steering::Rules;
 use crate::time::WallTime;
 
 /// The kind of a backup's first record.
@@ -136,17 +137,20 @@ impl Backup {
     /// Returns whether [`Backup::at_first_level`] keeps everything that a restore uses.
     pub fn fits_first_level(&self) -> bool {
         let Access { is_closed, grants, .. } = &self.state.access;
-        !is_closed && grants.is_empty() && self.state.attributes.is_empty()
+        !is_closed && grants.is_empty() && self.state.attributes.is_empty() && self.kept_batches().next().is_none()
     }
 
-    /// Returns the backup in a form that every release can read: without keys and attributes.
+    /// Returns the backup in a form that every release can read: without keys, attributes, rules and the labels of
+    /// versions.
     #[must_use]
     pub fn at_first_level(&self) -> Self {
         let mut state = State { level: Level::FIRST, access: Access::default(), ..self.state.clone() };
         state.attributes.clear();
+        state.labels.clear();
+        state.steering.clear();
         for (id, answer) in &self.state.answers {
             // Release 0.1.0 cannot decode this reply.
-            if let Err(Rejection::Key(_)) = answer.reply {
+            if let Err(Rejection::Key(_) | Rejection::Steer(_)) = answer.reply {
                 state.answers.remove(id);
                 state.forgettable.remove(&(answer.until, Forgettable::Answer(*id)));
             }
@@ -173,6 +177,19 @@ impl Backup {
     pub fn attribute_batches(&self) -> impl Iterator<Item = Vec<(SegmentId, Version, Attributes)>> + Send + use<> {
         let all = self.state.attributes.clone().into_iter();
         batches(all.map(|((id, version), attributes)| (id, version, Arc::unwrap_or_clone(attributes))))
+    }
+
+    /// Returns the rules and the labels of versions to restore, in batches. Maintenance is left out: the restored
+    /// segments have no owner, so nobody could claim them.
+    pub fn kept_batches(&self) -> impl Iterator<Item = Vec<(SegmentId, Kept)>> + Send + use<> {
+        let State { steering, labels, .. } = self.state.clone();
+        let rules =
+            steering.into_iter().map(|(id, steering)| (id, Rules { maintenance: false, ..steering.rules.clone() }));
+        let rules = rules.filter(|(_, rules)| *rules != Rules::default()).map(|(id, rules)| (id, Kept::Rules(rules)));
+        let labels = labels
+            .into_iter()
+            .map(|((id, version), labels)| (id, Kept::Labels(version, Arc::unwrap_or_clone(labels))));
+        batches(rules.chain(labels))
     }
 
     /// Reads a whole backup, to the end of `source`.

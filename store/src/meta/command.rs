@@ -4,6 +4,8 @@
 //! only checks. The enums are written to the log, so new variants must be added at the end.
 
 mod access;
+mod level;
+mod steer;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::{AccessCommand, NewKey};
+pub use self::steer::{Kept, RollBack, SteerCommand};
 use crate::access::{NodeKeys, Who};
 use crate::archive::{Archive, ObjectReceipt, Policy, Reach};
 use crate::attributes::Attributes;
@@ -28,7 +31,7 @@ use crate::time::{LogTime, WallTime};
 pub struct Entry {
     /// The clock of the leader that appended the entry.
     pub stamp: Stamp,
-    /// Time of the proposal, for display only.
+    /// Time of the proposal, for display and for retention by age.
     pub at: WallTime,
     /// The command.
     pub command: Command,
@@ -357,8 +360,8 @@ pub enum Command {
     },
     /// Changes keys. Since level 3.
     Access(AccessCommand),
-    /// Commits a version like [`Command::Save`], and records the attributes of its file. Since level 3.
-    SaveFile {
+    /// Commits a version like [`Command::Save`], with the details that were added since. Since level 3.
+    SaveWith {
         /// The client's request.
         request: Request,
         /// The new version.
@@ -367,8 +370,10 @@ pub enum Command {
         policy: Option<Policy>,
         /// The receipt for the version's object, if it has already been uploaded.
         object: Option<ObjectReceipt>,
-        /// The file's attributes.
-        attributes: Attributes,
+        /// The attributes of a single file.
+        attributes: Option<Attributes>,
+        /// Whether the version is pinned from the start.
+        pin: bool,
     },
     /// Restores the attributes of versions that [`Command::Readmit`] restored. Since level 3.
     Reattach {
@@ -380,52 +385,8 @@ pub enum Command {
     /// Applies a command only if the cluster is still open. The leader adds this outermost wrapper to what other hosts
     /// propose while it cannot tell members from strangers (R19). Since level 3.
     WhileOpen(#[serde(deserialize_with = "access::decode_while_open")] Box<Command>),
-}
-
-impl Command {
-    /// Returns the lowest level at which the command may appear in the log (R18).
-    pub fn level(&self) -> Level {
-        match self {
-            Self::As { command, .. } | Self::WhileOpen(command) => command.level().max(Level::KEYS),
-            Self::Access(_) => Level::KEYS,
-            Self::SaveFile { .. } | Self::Reattach { .. } => Level::ATTRIBUTES,
-            Self::Admit { .. } => Level(3),
-            // The proposer of `Raise` has confirmed that all members support it.
-            Self::Raise { .. }
-            | Self::Tick
-            | Self::Found { .. }
-            | Self::Join { .. }
-            | Self::Describe { .. }
-            | Self::Mark { .. }
-            | Self::Drain { .. }
-            | Self::Register { .. }
-            | Self::Commit { .. }
-            | Self::Confirm { .. }
-            | Self::Lose { .. }
-            | Self::Claim { .. }
-            | Self::Release { .. }
-            | Self::Unregister { .. }
-            | Self::Expire { .. }
-            | Self::Pin { .. }
-            | Self::Unpin { .. }
-            | Self::Retire { .. }
-            | Self::Disown { .. }
-            | Self::Abandon { .. }
-            | Self::Remove { .. }
-            | Self::Restore { .. }
-            | Self::Readmit { .. }
-            | Self::Restored { .. }
-            | Self::Resume
-            | Self::Lease { .. }
-            | Self::Renew { .. }
-            | Self::Lapse { .. }
-            | Self::Save { .. }
-            | Self::Reach { .. }
-            | Self::Deposited { .. }
-            | Self::LoseObject { .. }
-            | Self::Refile { .. } => Level::FIRST,
-        }
-    }
+    /// Changes a segment's rules or its order, or rolls it back. Since level 3.
+    Steer(SteerCommand),
 }
 
 /// Identifies the state from which a cluster is restored.

@@ -57,6 +57,11 @@ impl History {
         }
     }
 
+    /// Returns all events, the newest first.
+    pub fn newest_first(&self) -> impl Iterator<Item = &Event> {
+        self.entries.values().rev().flat_map(|events| events.iter().rev())
+    }
+
     /// Returns the events from `revision` on, grouped by entry, or `None` if some of them are no longer kept.
     pub fn since(&self, revision: u64) -> Option<impl Iterator<Item = &Arc<[Event]>>> {
         (revision >= self.first).then(|| self.entries.range(revision..).map(|(_, events)| events))

@@ -40,10 +40,13 @@ pub fn violations(state: &State) -> Vec<String> {
     if state.access.is_closed && state.can_close().is_err() {
         wrong.push("the cluster is closed, but it or one of its members has no key".into());
     }
-    for (id, version) in state.attributes.keys() {
+    for (id, version) in state.attributes.keys().chain(state.labels.keys()) {
         if state.segments.get(id).is_none_or(|segment| !segment.versions.contains_key(version)) {
-            wrong.push(format!("version {version} of segment {id} has attributes but does not exist"));
+            wrong.push(format!("version {version} of segment {id} has attributes or labels but does not exist"));
         }
+    }
+    if let Some(id) = state.steering.keys().find(|id| !state.segments.contains_key(*id)) {
+        wrong.push(format!("segment {id} has rules or an order but is not registered"));
     }
     check_archives(state, &mut wrong);
     check_derived(state, &mut wrong);
@@ -247,7 +250,10 @@ fn check_step(old: &Segment, new: &Segment, after: &State, wrong: &mut Vec<Strin
     for (version, record) in new.versions.iter().filter(|(version, _)| !old.versions.contains_key(version)) {
         must(*version == old.head.next(), "a version does not follow the head");
         must(record.epoch == old.epoch, "a version was committed in another epoch");
-        must(Some(record.owner) == old.owner, "a version was committed by a node that was not the owner");
+        // A released name can be rolled back: old bytes, and a new epoch.
+        let is_rollback = new.epoch > old.epoch && old.versions.values().any(|older| older.digest == record.digest);
+        let owner = if is_rollback { old.last_owner() } else { old.owner };
+        must(Some(record.owner) == owner, "a version was committed by a node that was not the owner");
     }
 }
 

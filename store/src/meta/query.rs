@@ -13,6 +13,7 @@ use crate::meta::state::{State, Usage};
 use crate::name::Name;
 use crate::node::{Member, NodeName};
 use crate::segment::{CopyState, Segment, Standing, Version, VersionRecord};
+use crate::steering::Labels;
 
 impl State {
     /// Returns the segment with this name.
@@ -95,6 +96,22 @@ impl State {
         missing.max(all.saturating_sub(version.durable().count())).max(alone)
     }
 
+    /// Returns the number of durable copies on nodes that are up and not draining.
+    pub fn live_copies(&self, version: &VersionRecord) -> usize {
+        version.durable().filter(|copy| self.stays(copy.node)).count()
+    }
+
+    /// Returns the number of copies that a version lacks right now, as operators are shown it. Unlike
+    /// [`State::missing_copies`], it also counts the copy of an owner that is down.
+    pub fn lacking_copies(&self, segment: &Segment, version: &VersionRecord) -> usize {
+        self.missing_copies(segment, version).max(version.copies_wanted().saturating_sub(self.live_copies(version)))
+    }
+
+    /// Returns whether the newest version [lacks copies](State::lacking_copies).
+    pub fn lacks_copies(&self, segment: &Segment) -> bool {
+        segment.versions.get(&segment.head).is_some_and(|version| self.lacking_copies(segment, version) > 0)
+    }
+
     /// Returns whether the newest version has too few copies.
     pub fn under_replicated(&self, segment: &Segment) -> bool {
         segment.versions.get(&segment.head).is_some_and(|version| self.missing_copies(segment, version) > 0)
@@ -122,6 +139,11 @@ impl State {
     /// Returns the attributes of the file from which a version was saved.
     pub fn attributes_of(&self, segment: SegmentId, version: Version) -> Option<&Attributes> {
         self.attributes.get(&(segment, version)).map(Arc::as_ref)
+    }
+
+    /// Returns the labels with which a version was saved.
+    pub fn labels_of(&self, segment: SegmentId, version: Version) -> Option<&Labels> {
+        self.labels.get(&(segment, version)).map(Arc::as_ref)
     }
 
     /// Returns a version's object in global storage, in any state.

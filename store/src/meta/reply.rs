@@ -10,6 +10,7 @@ use crate::digest::Digest;
 use crate::id::{ClusterId, NodeId, SegmentId};
 use crate::level::Level;
 use crate::meta::command::Source;
+use crate::node::NodeName;
 use crate::segment::{Epoch, Version};
 use crate::time::LogTime;
 
@@ -247,6 +248,38 @@ pub enum Rejection {
     /// A change of keys is not possible.
     #[error(transparent)]
     Key(#[from] KeyRejection),
+    /// A rule or an order of the segment prevents the command.
+    #[error(transparent)]
+    Steer(#[from] SteerRejection),
+}
+
+/// Reason why a segment's rules or its order do not allow a command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum SteerRejection {
+    /// The placement excludes this node.
+    #[error("it must never run on node {0}")]
+    Never(NodeName),
+    /// Only the last owner may claim the name.
+    #[error("it is in maintenance, so no other node can take it over")]
+    Maintenance,
+    /// This node has a head start.
+    #[error("the preferred node {0} goes first")]
+    Preferred(NodeName),
+    /// The name is being handed to this node.
+    #[error("it is being moved to node {0}")]
+    Moving(NodeName),
+    /// A rollback to this version is in progress.
+    #[error("it is being rolled back to version {0}")]
+    RollingBack(Version),
+    /// No member has this name.
+    #[error("no node has the name {0}")]
+    NoSuchNode(NodeName),
+    /// The node is down.
+    #[error("node {0} is down")]
+    Down(NodeName),
+    /// No node that is up has a good copy of the version.
+    #[error("no node that is up has a good copy of version {0}")]
+    NoCopy(Version),
 }
 
 /// Reason why a command that changes keys was rejected.

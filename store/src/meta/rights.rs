@@ -3,9 +3,10 @@
 
 use crate::access::{Denial, Grant, KeyKind, KeyName, Names, PublicKey, Right, Who};
 use crate::id::SegmentId;
-use crate::meta::command::{AccessCommand, Command, Scope};
+use crate::meta::command::{AccessCommand, Command, Scope, SteerCommand};
 use crate::meta::state::State;
 use crate::name::Name;
+use crate::steering::{Rule, Task};
 
 /// The right that a command needs.
 enum Need<'a> {
@@ -15,6 +16,8 @@ enum Need<'a> {
     Cluster(Right),
     /// A right on a segment.
     Segment(Right, SegmentId),
+    /// The rights to save and to claim a segment.
+    RollBack(SegmentId),
     /// The right to save or to claim a new name.
     Register(&'a Name),
 }
@@ -90,14 +93,15 @@ impl State {
             // The join is a retry.
             return Ok(());
         }
+        // A command about a segment that does not exist is rejected anyway.
+        let names = |id| self.segments.get(&id).map_or(Names::Some(""), |segment| Names::One(&segment.name));
         match need(command) {
             Need::Nothing if who == Who::Anonymous => Ok(()),
             Need::Nothing => self.may(who, Right::Operate, Names::All),
             Need::Cluster(right) => self.may(who, right, Names::All),
-            Need::Segment(right, id) => {
-                // A command about a segment that does not exist is rejected anyway.
-                let names = self.segments.get(&id).map_or(Names::Some(""), |segment| Names::One(&segment.name));
-                self.may(who, right, names)
+            Need::Segment(right, id) => self.may(who, right, names(id)),
+            Need::RollBack(id) => {
+                self.may(who, Right::Save, names(id)).and_then(|()| self.may(who, Right::Claim, names(id)))
             }
             Need::Register(name) => self
                 .may(who, Right::Claim, Names::One(name))
@@ -114,7 +118,7 @@ fn need(command: &Command) -> Need<'_> {
         Command::Unregister { scope: Scope::IfEmpty, .. } => Need::Nothing,
 
         Command::Register { name, .. } => Need::Register(name),
-        Command::Commit { commit, .. } | Command::Save { commit, .. } | Command::SaveFile { commit, .. } => {
+        Command::Commit { commit, .. } | Command::Save { commit, .. } | Command::SaveWith { commit, .. } => {
             Need::Segment(Right::Save, commit.segment)
         }
         Command::Pin { segment, .. } | Command::Unpin { segment, .. } => Need::Segment(Right::Save, *segment),
@@ -123,6 +127,15 @@ fn need(command: &Command) -> Need<'_> {
         | Command::Renew { segment, .. }
         | Command::Release { segment, .. } => Need::Segment(Right::Claim, *segment),
         Command::Unregister { segment, .. } => Need::Segment(Right::Rm, *segment),
+        Command::Steer(command) => match command {
+            SteerCommand::Set { segment, rule: Rule::Retention(_), .. } => Need::Segment(Right::Save, *segment),
+            SteerCommand::Set { segment, rule: Rule::Placement(_) | Rule::Maintenance(_), .. }
+            | SteerCommand::Post { segment, task: Task::Move(_), .. }
+            | SteerCommand::Advance { segment, .. } => Need::Segment(Right::Claim, *segment),
+            SteerCommand::Post { segment, task: Task::RollBack(_), .. } => Need::RollBack(*segment),
+            SteerCommand::RollBack { rollback, .. } => Need::RollBack(rollback.segment),
+            SteerCommand::Restore { .. } => Need::Cluster(Right::Operate),
+        },
 
         Command::Join { .. } | Command::Admit { .. } => Need::Cluster(Right::Join),
         Command::Drain { .. }

@@ -53,8 +53,7 @@ pub fn salvage(
             }
             Entry::Occupied(mut taken) => {
                 let (_, older) = taken.insert(key);
-                state.archives.remove(&older);
-                state.forget_attributes(older, |_| false);
+                state.forget_beside(older);
                 let older = state.take(older);
                 left.extend(older.iter().flat_map(|old| old.versions.keys().map(|v| (old.name.clone(), *v))));
             }
@@ -91,8 +90,7 @@ impl Salvage {
                     continue;
                 }
                 state.take(older);
-                state.archives.remove(&older);
-                state.forget_attributes(older, |_| false);
+                state.forget_beside(older);
             }
             let mut merged = match state.segments.get(&segment.id) {
                 Some(known) => Segment::clone(known),

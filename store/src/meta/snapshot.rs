@@ -19,6 +19,7 @@ use crate::name::Name;
 use crate::node::Member;
 use crate::record::{self, RecordError};
 use crate::segment::{Epoch, Segment, Version};
+use crate::steering::{Labels, Steering};
 use crate::time::LogTime;
 
 /// The kind of a snapshot's records.
@@ -29,7 +30,7 @@ const FIRST_KIND: record::Kind = record::Kind { version: 7, ..SNAPSHOT_KIND };
 
 /// Older versions that can be read. Version 1 has no [`Item::Down`], version 2 no [`Item::Removed`], version 3 no
 /// [`Item::Origin`], version 4 no [`Item::Lease`], version 5 neither [`Item::Archive`] nor [`Item::Tier`], version 6
-/// no [`Item::Floor`], and version 7 no [`Item::Level`], keys or attributes.
+/// no [`Item::Floor`], and version 7 no [`Item::Level`], keys, attributes, labels or steering.
 const OLDER: std::ops::RangeInclusive<u16> = 1..=7;
 
 /// One record. New variants must be added at the end.
@@ -78,6 +79,10 @@ enum Item {
     KeyExposed,
     /// Since version 8.
     Attributes(SegmentId, Version, Arc<Attributes>),
+    /// Since version 8.
+    Labels(SegmentId, Version, Arc<Labels>),
+    /// Since version 8.
+    Steering(SegmentId, Arc<Steering>),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -106,16 +111,17 @@ impl State {
         let Self { cluster, time, revision, next_node, floor, level, .. } = *self;
         let Self { members, down, removed, origin, segments, leases, archives, tiers, epochs, gone, answers, .. } =
             self.clone();
-        let attributes = self.attributes.clone();
+        let Self { attributes, labels, steering, .. } = self.clone();
         let head = Item::Head { cluster, time, revision, next_node };
         let nodes = members.len() + down.len() + removed.len() + tiers.len();
-        let names = segments.len() + leases.len() + archives.len() + attributes.len() + epochs.len() + gone.len();
+        let names = segments.len() + epochs.len() + gone.len();
+        let beside = leases.len() + archives.len() + attributes.len() + labels.len() + steering.len();
         let floor = (floor != Epoch::default()).then_some(floor);
         let (kind, level) = if level > Level::FIRST { (SNAPSHOT_KIND, Some(level)) } else { (FIRST_KIND, None) };
         let Access { is_closed, cluster_key, is_key_exposed, nodes: node_keys, grants } = self.access.clone();
         let single = [origin.is_some(), floor.is_some(), level.is_some(), cluster_key.is_some()].map(usize::from);
         let keys = node_keys.len() + grants.len() + usize::from(is_key_exposed);
-        let items = 1 + single.iter().sum::<usize>() + nodes + keys + names + answers.len();
+        let items = 1 + single.iter().sum::<usize>() + nodes + keys + names + beside + answers.len();
         let end = Item::End { items: items as u64 };
         std::iter::once(head)
             .chain(level.map(Item::Level))
@@ -132,6 +138,8 @@ impl State {
             .chain(leases.into_iter().map(|(id, lease)| Item::Lease(id, lease)))
             .chain(archives.into_iter().map(|(id, archive)| Item::Archive(id, archive)))
             .chain(attributes.into_iter().map(|((id, version), file)| Item::Attributes(id, version, file)))
+            .chain(labels.into_iter().map(|((id, version), labels)| Item::Labels(id, version, labels)))
+            .chain(steering.into_iter().map(|(id, steering)| Item::Steering(id, steering)))
             .chain(tiers.into_iter().map(|(id, reach)| Item::Tier(id, reach)))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
@@ -230,6 +238,8 @@ impl Loader {
             Item::Lease(id, lease) => drop(self.state.leases.insert(id, lease)),
             Item::Archive(id, archive) => drop(self.state.archives.insert(id, archive)),
             Item::Attributes(id, version, file) => drop(self.state.attributes.insert((id, version), file)),
+            Item::Labels(id, version, labels) => drop(self.state.labels.insert((id, version), labels)),
+            Item::Steering(id, steering) => drop(self.state.steering.insert(id, steering)),
             Item::Tier(id, reach) => drop(self.state.tiers.insert(id, reach)),
             Item::Epoch(name, epoch) => drop(self.state.epochs.insert(name, epoch)),
             Item::Gone(id, until) => self.state.remember_gone(id, until),
@@ -265,6 +275,8 @@ impl Loader {
             Item::Gone(id, _) => gone.contains_key(id),
             Item::Archive(id, _) => archives.contains_key(id),
             Item::Attributes(id, version, _) => self.state.attributes_of(*id, *version).is_some(),
+            Item::Labels(id, version, _) => self.state.labels_of(*id, *version).is_some(),
+            Item::Steering(id, _) => self.state.steering.contains_key(id),
             Item::Tier(id, _) => tiers.contains_key(id),
             Item::Answer(id, _) => self.state.answers.contains_key(id),
             Item::Head { .. } | Item::End { .. } => false,

@@ -17,6 +17,7 @@ use crate::meta::command::{Reply, Source};
 use crate::name::Name;
 use crate::node::Member;
 use crate::segment::{Epoch, KEEP_MAX, PINS_MAX, Segment, Version};
+use crate::steering::{Labels, Steering};
 use crate::time::LogTime;
 
 /// Time after its receipt during which a copy can still become referenced, in log time (R1).
@@ -82,6 +83,10 @@ pub struct State {
     pub archives: OrdMap<SegmentId, Arc<Archive>>,
     /// The attributes of each version that was saved from a single file.
     pub attributes: OrdMap<(SegmentId, Version), Arc<Attributes>>,
+    /// The labels of each version that was saved with some.
+    pub labels: OrdMap<(SegmentId, Version), Arc<Labels>>,
+    /// The rules and the order of each segment that ever had either.
+    pub steering: OrdMap<SegmentId, Arc<Steering>>,
     /// The reported access of each member that has global storage configured.
     pub tiers: OrdMap<NodeId, Reach>,
     /// The registered segments by name. Derived from `segments`.
@@ -184,7 +189,7 @@ impl State {
             self.take(segment.id);
             self.derive(&segment);
             self.forget_objects(&segment);
-            self.forget_attributes(segment.id, |version| segment.versions.contains_key(&version));
+            self.forget_details(segment.id, |version| segment.versions.contains_key(&version));
         }
         self.segments.insert(segment.id, Arc::new(segment));
     }
@@ -200,13 +205,23 @@ impl State {
         }
     }
 
-    /// Drops the attributes of a segment's versions, except of those that `is_kept` accepts.
-    pub(super) fn forget_attributes(&mut self, id: SegmentId, is_kept: impl Fn(Version) -> bool) {
-        let known = self.attributes.range((id, Version::NONE)..=(id, Version(u64::MAX)));
-        let dropped: Vec<_> = known.map(|(key, _)| *key).filter(|(_, version)| !is_kept(*version)).collect();
-        for key in dropped {
+    /// Drops the attributes and labels of a segment's versions, except of those that `is_kept` accepts.
+    fn forget_details(&mut self, id: SegmentId, is_kept: impl Fn(Version) -> bool) {
+        let all = (id, Version::NONE)..=(id, Version(u64::MAX));
+        let known = self.attributes.range(all.clone()).map(|(key, _)| *key);
+        let known = known.chain(self.labels.range(all).map(|(key, _)| *key));
+        for key in known.filter(|(_, version)| !is_kept(*version)).collect::<Vec<_>>() {
             self.attributes.remove(&key);
+            self.labels.remove(&key);
         }
+    }
+
+    /// Drops everything that is stored beside a segment that has been removed.
+    pub(super) fn forget_beside(&mut self, id: SegmentId) {
+        self.leases.remove(&id);
+        self.archives.remove(&id);
+        self.steering.remove(&id);
+        self.forget_details(id, |_| false);
     }
 
     fn derive(&mut self, segment: &Segment) {

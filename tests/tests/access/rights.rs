@@ -17,8 +17,17 @@ use super::{CLUSTER, NO_KEY, assert_denied, operate};
 const ON_NAMES: [(Right, &[&str]); 5] = [
     (Right::Watch, &["ls NAME", "show NAME", "history NAME"]),
     (Right::Load, &["load NAME", "load NAME --out loaded", "load NAME --on n2"]),
-    (Right::Save, &["save NAME state", "pin NAME --version 1", "unpin NAME"]),
-    (Right::Claim, &["claim NAME --lease 10m", "renew NAME --epoch 2", "release NAME --epoch 2"]),
+    (Right::Save, &["save NAME state", "pin NAME --version 1", "unpin NAME", "retain NAME --daily 7"]),
+    (
+        Right::Claim,
+        &[
+            "claim NAME --lease 10m",
+            "renew NAME --epoch 2",
+            "release NAME --epoch 2",
+            "place NAME --anywhere",
+            "maintenance NAME --end",
+        ],
+    ),
     (Right::Rm, &["rm NAME --dry-run", "rm NAME --version 1 --yes", "rm NAME --yes"]),
 ];
 /// The commands that keep running, and begin by watching.
@@ -146,6 +155,24 @@ fn load_on_a_third_node_claims_only_with_the_right_to_claim() {
     assert_eq!(cluster.show("n1", "third/state")["owner"], "n1");
     mover.run(&n2, line).expect(0);
     assert_eq!(cluster.show("n1", "third/state")["owner"], "n3");
+}
+
+#[test]
+fn move_and_rollback_need_all_their_rights() {
+    let cluster = CLUSTER.get();
+    let n1 = cluster.node("n1").endpoint;
+    let key = |line: &str| User::issued(operate(&cluster, &format!("key new steer-{line}")));
+    let all = key("all --on steer/state");
+    all.run(&n1, "save steer/state state").expect(0);
+    let (saver, claimer) = (key("saver --may watch,load,save"), key("claimer --may watch,load,claim"));
+    let (back, away) = ("rollback steer/state --version 1", "move steer/state --to n2");
+    assert_denied(&saver.run(&n1, back), &lacks(Right::Claim));
+    assert_denied(&claimer.run(&n1, back), &lacks(Right::Save));
+    assert_denied(&saver.run(&n1, away), &lacks(Right::Claim));
+    assert_denied(&key("neighbour --on steer/other").run(&n1, back), "on steer/state");
+    assert_eq!(cluster.show("n1", "steer/state")["epoch"], 1);
+    all.run(&n1, back).expect(0);
+    claimer.run(&n1, away).expect(0);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! - `agent`: `run` and `follow`; `attend`: the agent under a cluster manager;
 //! - `ownership`: claims and leases; `save`: saves and their replication options;
+//! - `segment`: loads, lists, removals and pins; `steer`: rules, moves and rollbacks;
 //! - `global`: global storage; `member`: nodes; `recovery`: metadata backups and restores;
 //! - `access`: keys and invitations;
 //! - `suggest`: suggestions for mistyped command lines.
@@ -14,21 +15,17 @@ mod member;
 mod ownership;
 mod recovery;
 mod save;
+mod segment;
+mod steer;
 mod suggest;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::str::FromStr;
 use std::time::Duration;
 
 use cairn_client::dial::Client;
-use cairn_client::fetch::Range;
-use cairn_client::tree::Owner;
-use cairn_client::{key, request};
-use cairn_store::id::RequestId;
-use cairn_store::name::Name;
-use cairn_store::node::NodeName;
+use cairn_client::key;
 use cairn_store::segment::{Epoch, Version};
 use clap::builder::{Resettable, StyledStr};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -46,10 +43,13 @@ pub(crate) use agent::{FollowArgs, GuardArgs, RunArgs, WardArgs};
 pub(crate) use attend::{AttendArgs, OrderArg, OrderArgs};
 pub(crate) use global::{AdoptArgs, GlobalCommand, StoredArgs};
 pub(crate) use member::{DrainArgs, NodeCheckArgs, NodeCommand, NodeLsArgs, NodeNameArgs, NodeRemoveArgs};
-use ownership::lease;
 pub(crate) use ownership::{ClaimArgs, ReleaseArgs, RenewArgs};
 pub(crate) use recovery::{BackupArgs, InspectArgs, MetaCommand, RecoverArgs, RecoveryArgs, RestoreArgs};
 pub(crate) use save::{CopiesArgs, SaveArgs, SelectionArgs};
+pub(crate) use segment::{
+    FromArg, HistoryArgs, LoadArgs, LsArgs, NamesArgs, PinArgs, RmArgs, UnpinArgs, WatchArgs, WhichArgs,
+};
+pub(crate) use steer::{MaintenanceArgs, MoveArgs, PlaceArgs, RetainArgs, RollbackArgs};
 
 /// Default of `--timeout`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -122,20 +122,40 @@ impl Globals {
 pub(crate) enum Command {
     /// Save a file or a directory under a name, with copies on other nodes.
     Save(Box<SaveArgs>),
-    /// Load a version onto a node, and optionally write it to a file or a directory.
+    /// Load a version, by default the newest, onto a node, and optionally to a path.
     Load(Box<LoadArgs>),
     /// List segments.
     Ls(LsArgs),
     /// Show the details of a segment.
-    Show(NameArgs),
+    Show(NamesArgs),
     /// List the versions of a segment.
-    History(NameArgs),
+    History(HistoryArgs),
     /// Remove a segment with all its versions, or one version that is not pinned.
     Rm(RmArgs),
     /// Protect a version from retention.
     Pin(PinArgs),
     /// Unpin versions of a segment. Versions that were kept only by their pin are removed.
     Unpin(UnpinArgs),
+    /// Keep older versions by age, hour, day or number, beside the newest ones.
+    ///
+    /// The options replace the segment's earlier ones, and apply from its next save.
+    Retain(RetainArgs),
+    /// Make the bytes of an older version the newest, under a new version number.
+    ///
+    /// If `cairn run` holds the lease, it stops its command, saves, and starts it again from those bytes. Without a
+    /// lease, the epoch rises.
+    Rollback(RollbackArgs),
+    /// Move an application to another node.
+    ///
+    /// If `cairn run` holds the lease, it stops its command and saves, and the standby on that node starts it. Without
+    /// a lease, that node loads and claims the name.
+    Move(MoveArgs),
+    /// Choose a preferred node for a segment, and nodes that never own it.
+    ///
+    /// The options replace the segment's earlier ones. A running application stays where it is.
+    Place(PlaceArgs),
+    /// Keep every other node from taking a segment over, until --end.
+    Maintenance(MaintenanceArgs),
     /// Print each committed change to a segment as one line of JSON.
     ///
     /// Changes are printed in order and at least once. If some changes since --from are no longer available, the
@@ -265,114 +285,6 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum FromArg {
-    Global,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct LoadArgs {
-    /// Segment to load.
-    pub(crate) name: Name,
-    /// Version to load. Default: the newest.
-    #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
-    pub(crate) version: Option<Version>,
-    /// Load on another node. The printed path is on that node.
-    #[arg(long, value_name = "NODE")]
-    pub(crate) on: Option<NodeName>,
-    /// Also write the version to PATH, or to standard output if PATH is -. A saved directory is unpacked at PATH, or
-    /// written to standard output as a tar stream. An empty directory at PATH is replaced. With /dev/null, the
-    /// version is only verified.
-    #[arg(long, value_name = "PATH")]
-    pub(crate) out: Option<PathBuf>,
-    /// Also make the node the owner.
-    #[arg(long)]
-    pub(crate) claim: bool,
-    /// With --claim: lease duration, 1s to 1h. Other nodes cannot claim the name until the lease expires.
-    #[arg(long, value_name = "TIME", requires = "claim", value_parser = lease)]
-    pub(crate) lease: Option<Duration>,
-    /// Request id: a UUID or a text of at most 255 bytes. A retry with the same id returns the same result.
-    #[arg(long, value_name = "ID", value_parser = request::id_of)]
-    pub(crate) request_id: Option<RequestId>,
-    /// Load without a quorum. The version may be out of date, and the node does not become the owner. Without --out,
-    /// the file at the printed path is deleted after an hour.
-    #[arg(long, conflicts_with = "claim")]
-    pub(crate) stale: bool,
-    /// Load only from global storage, not from other nodes.
-    #[arg(long, value_enum, value_name = "SOURCE", conflicts_with = "stale")]
-    pub(crate) from: Option<FromArg>,
-    /// Write only this byte range. Not supported when a directory is unpacked.
-    #[arg(long, value_name = "OFFSET:LEN", value_parser = range, requires = "out")]
-    pub(crate) range: Option<Range>,
-    /// Replace PATH without asking. A file is overwritten. A directory is kept as PATH.replaced, unless it was loaded
-    /// there and has not changed since.
-    #[arg(long, requires = "out")]
-    pub(crate) force: bool,
-    /// Make PATH a read-only hard link to the node's copy, with that copy's mode and owner. Not for directories.
-    #[arg(long, requires = "out", conflicts_with = "range")]
-    pub(crate) link: bool,
-    /// Give the loaded files to this user and group. Default: the saved ones if run as root.
-    #[arg(long, value_name = "USER[:GROUP]", requires = "out", conflicts_with = "link")]
-    pub(crate) owner: Option<Owner>,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct LsArgs {
-    /// List only names that start with PREFIX.
-    pub(crate) prefix: Option<String>,
-    /// List only segments that NODE owns.
-    #[arg(long, value_name = "NODE")]
-    pub(crate) owner: Option<NodeName>,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct NameArgs {
-    /// Name of the segment.
-    pub(crate) name: Name,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct RmArgs {
-    /// Name of the segment.
-    pub(crate) name: Name,
-    /// Remove only this version.
-    #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
-    pub(crate) version: Option<Version>,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    pub(crate) yes: bool,
-    /// Show what would be removed, and change nothing.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct PinArgs {
-    /// Name of the segment.
-    pub(crate) name: Name,
-    /// Version to protect.
-    #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
-    pub(crate) version: Version,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct UnpinArgs {
-    /// Name of the segment.
-    pub(crate) name: Name,
-    /// Unpin only this version.
-    #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
-    pub(crate) version: Option<Version>,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct WatchArgs {
-    /// Print only changes to names that start with PREFIX.
-    pub(crate) prefix: Option<String>,
-    /// Start at this revision. Default: only new changes.
-    #[arg(long, allow_negative_numbers = true, value_name = "REVISION")]
-    pub(crate) from: Option<u64>,
-}
-
 fn endpoint(text: &str) -> Result<String, &'static str> {
     match text.trim() {
         "" => Err("expected HOST:PORT or unix:PATH; omit --endpoint to use CAIRN_ENDPOINTS or the default"),
@@ -386,14 +298,6 @@ fn version(text: &str) -> Result<Version, std::num::ParseIntError> {
 
 fn epoch(text: &str) -> Result<Epoch, std::num::ParseIntError> {
     text.parse().map(Epoch)
-}
-
-fn range(text: &str) -> Result<Range, &'static str> {
-    let parsed = text.split_once(':').and_then(|(offset, length)| {
-        let (offset, length) = (u64::from_str(offset).ok()?, u64::from_str(length).ok()?);
-        offset.checked_add(length).map(|_| Range { offset, length })
-    });
-    parsed.ok_or("expected OFFSET:LEN, both in bytes")
 }
 
 /// Parses the command line. For help or a usage error, prints it and returns the exit code.

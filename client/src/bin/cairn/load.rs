@@ -9,10 +9,14 @@ use std::time::Instant;
 use cairn_client::aside::Replaced;
 use cairn_client::deliver;
 use cairn_client::dial::Client;
+use cairn_client::fault::{Fault, FileFault};
 use cairn_client::load::LoadOptions;
 use cairn_client::request;
+use cairn_store::name::Name;
+use cairn_store::segment::Version;
 
 use crate::args::{FromArg, LoadArgs};
+use crate::names::for_each;
 use crate::output::Output;
 use crate::progress::Progress;
 use crate::report::Report;
@@ -41,6 +45,44 @@ impl Write for Stdout {
 }
 
 pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Result<u8, Report> {
+    let is_set = args.names.is_set();
+    if is_set && args.out.as_deref().is_some_and(destination::is_stdout) {
+        return Err(Report::invalid("several names cannot be written to standard output", "give --out a directory"));
+    }
+    let each = async |(name, version): (Name, Option<Version>)| {
+        let mut args = args.clone();
+        if is_set {
+            args.request_id = args.request_id.map(|id| id.step(name.as_str()));
+            args.out = args.out.map(|out| place_in(out, &name)).transpose()?;
+        }
+        load(client, name, version, args, output).await
+    };
+    for_each(args.names.resolve_versions(client, &args.which, output).await?, output, each).await
+}
+
+/// Returns the path for one of several names, and creates the directories above it.
+fn place_in(dir: PathBuf, name: &Name) -> Result<PathBuf, Report> {
+    if destination::is_null(&dir) {
+        return Ok(dir);
+    }
+    let path = dir.join(name.as_str());
+    let parent = path.parent().unwrap_or(&dir);
+    // An earlier name of the set may have been a directory with a link in it.
+    if let Some(link) = parent.ancestors().take_while(|above| *above != dir).find(|above| above.is_symlink()) {
+        let message = format!("cannot load {name}: {} is a symbolic link", link.display());
+        return Err(Report::invalid(message, "load this name by itself"));
+    }
+    std::fs::create_dir_all(parent).map_err(|error| Fault::from(FileFault::new("create", parent, &error)))?;
+    Ok(path)
+}
+
+async fn load(
+    client: &Client,
+    name: Name,
+    version: Option<Version>,
+    args: LoadArgs,
+    output: &Output,
+) -> Result<(), Report> {
     let start = Instant::now();
     let to_stdout = args.out.as_deref().is_some_and(destination::is_stdout);
     let to_null = args.out.as_deref().is_some_and(destination::is_null);
@@ -68,7 +110,7 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
     let (claims, stale) = (args.claim, args.stale);
     let progress = Progress::new();
     let options = LoadOptions {
-        version: args.version,
+        version,
         on: args.on,
         claim: args.claim,
         lease: args.lease,
@@ -78,7 +120,7 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
         range: args.range,
         request: args.request_id.unwrap_or_else(request::new_id),
         observer: progress.observer(),
-        ..LoadOptions::new(args.name)
+        ..LoadOptions::new(name)
     };
     let replaced = Replaced::default();
     let loaded = client.clone().loading_as(args.owner.unwrap_or_default()).load_over(options, &replaced).await;
@@ -93,7 +135,7 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
     let loaded = match loaded {
         // A closed pipe is not an error, except with `--claim`: the caller must learn that ownership may have
         // changed.
-        Err(_) if closed.load(Ordering::Relaxed) && !claims => return Ok(0),
+        Err(_) if closed.load(Ordering::Relaxed) && !claims => return Ok(()),
         loaded => loaded?,
     };
     if let Some(around) = around {
@@ -110,8 +152,8 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
     } else {
         output.print(&view)?
     }
-    if out.is_none() {
+    if out.is_none() && !args.names.is_set() {
         destination::note_redirected_report(&loaded.name, output);
     }
-    Ok(0)
+    Ok(())
 }

@@ -9,9 +9,10 @@ use crate::report::Report;
 use crate::views;
 
 pub(crate) async fn run(client: &Client, args: LsArgs, output: &Output) -> Result<u8, Report> {
-    let prefix = args.prefix.unwrap_or_default();
+    let prefix = args.prefix.or(args.prefix_flag).unwrap_or_default();
     Name::check_prefix(&prefix).map_err(|error| Report::no_such_prefix(&prefix, &error))?;
-    let segments = client.list_all(&prefix, args.owner).await?;
+    let listing = views::Listing { order: args.order, lacking: args.lacking, since: args.since, limit: args.limit };
+    let segments = listing.select(client.list_all(&prefix, args.owner).await?.into_iter());
     output.print(&views::Segments::new(&segments))?;
     Ok(0)
 }

@@ -1,11 +1,11 @@
 //! `cairn`, the command-line client.
 //!
 //! - `args`: command-line arguments;
-//! - one module per command: `save`, `load`, `ls`, `show`, `history`, `rm`, `pin`, `watch`, `claim`, `renew`,
+//! - one module per command: `save`, `load`, `ls`, `show`, `rm`, `pin`, `steer`, `watch`, `claim`, `renew`,
 //!   `release`, `follow`, `node`, `drain`, `cluster`, `access`, `global`, `recover`, `recovery`, `meta`, `bench`,
 //!   `completions`, `man`;
 //! - `run/`: the failover agent;
-//! - `views`: each command's result, as JSON and as a table; `output`: writes it to stdout or stderr;
+//! - `names`: commands on several segments; `output`: writes a result to stdout or stderr;
 //! - `destination`: checks output paths; `daemon`: locates `cairnd`; `confirm`: asks before irreversible actions;
 //! - `report`: errors; `progress`: the progress bar; `waiting`: the notice shown while no node replies;
 //! - `outage`: the time-out of `watch` and `follow`.
@@ -22,11 +22,11 @@ mod destination;
 mod drain;
 mod follow;
 mod global;
-mod history;
 mod load;
 mod ls;
 mod man;
 mod meta;
+mod names;
 mod node;
 mod outage;
 mod output;
@@ -41,7 +41,7 @@ mod rm;
 mod run;
 mod save;
 mod show;
-mod views;
+mod steer;
 mod waiting;
 mod watch;
 
@@ -50,6 +50,7 @@ use std::time::Duration;
 
 use cairn_client::api::Outcome;
 use cairn_client::hangup::Hangup;
+use cairn_client::views;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::args::{
@@ -183,11 +184,16 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Save(args) => save::run(&client, *args, output).await,
         Command::Load(args) => load::run(&client, *args, output).await,
         Command::Ls(args) => ls::run(&client, args, output).await,
-        Command::Show(args) => show::run(&client, args, output).await,
-        Command::History(args) => history::run(&client, args, output).await,
+        Command::Show(args) => show::show(&client, args, output).await,
+        Command::History(args) => show::history(&client, args, output).await,
         Command::Rm(args) => rm::run(&client, args, output).await,
         Command::Pin(args) => pin::pin(&client, args, output).await,
         Command::Unpin(args) => pin::unpin(&client, args, output).await,
+        Command::Retain(args) => steer::retain(&client, args, output).await,
+        Command::Rollback(args) => steer::rollback(&client, args, output).await,
+        Command::Move(args) => steer::move_to(&client, args, output).await,
+        Command::Place(args) => steer::place(&client, args, output).await,
+        Command::Maintenance(args) => steer::maintenance(&client, args, output).await,
         Command::Watch(args) => watch::run(&client, &globals, args, output).await,
         Command::Claim(args) => claim::run(&client, args, output).await,
         Command::Renew(args) => renew::run(&client, args, output).await,

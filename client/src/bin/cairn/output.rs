@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use cairn_client::api::Outcome;
 use cairn_client::fault::Cause;
+use cairn_client::views::{Document, View};
 use clap::ValueEnum;
-use comfy_table::{Table, presets};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
@@ -23,22 +23,6 @@ pub(crate) enum Format {
     Table,
     Json,
     Jsonl,
-}
-
-/// The printable result of a command.
-pub(crate) trait View: Serialize {
-    /// Renders the result for `-o table`.
-    fn table(&self) -> String;
-
-    /// Renders the result for `-o jsonl`: one line per item of a list, otherwise a single line.
-    fn lines(&self) -> serde_json::Result<Vec<String>> {
-        Ok(vec![serde_json::to_string(self)?])
-    }
-}
-
-/// Serialises each item of `list` as one line of JSON.
-pub(crate) fn lines_of<T: Serialize>(list: &[T]) -> serde_json::Result<Vec<String>> {
-    list.iter().map(serde_json::to_string).collect()
 }
 
 pub(crate) struct Output {
@@ -101,7 +85,7 @@ impl Output {
     fn render(&self, view: &impl View) -> serde_json::Result<String> {
         let mut text = match self.format {
             Format::Table => view.table(),
-            Format::Json => serde_json::to_string_pretty(view)?,
+            Format::Json => serde_json::to_string_pretty(&Document::new(view))?,
             Format::Jsonl => view.lines()?.join("\n"),
         };
         if !text.is_empty() {
@@ -173,43 +157,4 @@ pub(crate) async fn stdout_closed() {
             return;
         }
     }
-}
-
-/// Renders a table with a header and no borders.
-pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(header);
-    for row in rows {
-        table.add_row(row);
-    }
-    trimmed(&table)
-}
-
-/// Renders one key and its value per row.
-pub(crate) fn facts(rows: impl IntoIterator<Item = (&'static str, String)>) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    for (key, value) in rows {
-        table.add_row([key.to_owned(), value]);
-    }
-    trimmed(&table)
-}
-
-/// Breaks `text` at spaces into lines of at most `width` characters. A longer word stays whole.
-pub(crate) fn wrapped(text: &str, width: usize) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ') {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < width => line.extend([" ", word]),
-            _ => lines.push(word.into()),
-        }
-    }
-    lines.join("\n")
-}
-
-/// Renders `table` without the padding at both ends of each line.
-fn trimmed(table: &Table) -> String {
-    let lines: Vec<String> =
-        table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().into()).collect();
-    lines.join("\n")
 }

@@ -2,20 +2,27 @@
 
 use cairn_client::dial::Client;
 use cairn_client::request;
+use cairn_store::name::Name;
+use cairn_store::segment::Version;
 
 use crate::args::{PinArgs, UnpinArgs};
+use crate::names::for_each;
 use crate::output::Output;
 use crate::report::Report;
 use crate::views;
 
 pub(crate) async fn pin(client: &Client, args: PinArgs, output: &Output) -> Result<u8, Report> {
-    client.pin(request::new_id(), &args.name, args.version).await?;
-    output.print(&views::Pinned { name: &args.name, version: Some(args.version), pinned: true })?;
-    Ok(0)
+    let pin = async |(name, version): (Name, Option<Version>)| {
+        client.pin(request::new_id(), &name, version.unwrap_or_default()).await?;
+        output.print(&views::Pinned { name: &name, version, pinned: true })
+    };
+    for_each(args.names.resolve_versions(client, &args.which, output).await?, output, pin).await
 }
 
 pub(crate) async fn unpin(client: &Client, args: UnpinArgs, output: &Output) -> Result<u8, Report> {
-    client.unpin(request::new_id(), &args.name, args.version).await?;
-    output.print(&views::Pinned { name: &args.name, version: args.version, pinned: false })?;
-    Ok(0)
+    let unpin = async |(name, version): (Name, Option<Version>)| {
+        client.unpin(request::new_id(), &name, version).await?;
+        output.print(&views::Pinned { name: &name, version, pinned: false })
+    };
+    for_each(args.names.resolve_versions(client, &args.which, output).await?, output, unpin).await
 }

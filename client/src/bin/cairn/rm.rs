@@ -11,12 +11,40 @@ use cairn_store::segment::{CopyState, Version};
 
 use crate::args::RmArgs;
 use crate::confirm::{self, confirm};
+use crate::names::for_each;
 use crate::output::Output;
 use crate::report::Report;
 use crate::views;
 
+/// Maximum number of names in the question before a removal.
+const NAMED_MAX: usize = 10;
+
 pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Result<u8, Report> {
-    let RmArgs { name, version, yes, dry_run } = args;
+    let RmArgs { names, version, yes, dry_run } = args;
+    let (is_set, names) = (names.is_set(), names.resolve(client).await?);
+    if is_set && !yes && !dry_run {
+        let what =
+            version.map_or_else(|| "all versions, even pinned ones,".into(), |version| format!("version {version}"));
+        let named: Vec<_> = names.iter().take(NAMED_MAX).map(Name::as_str).collect();
+        let (count, more) =
+            (views::counted(names.len() as u64, "name", "names"), if names.len() > NAMED_MAX { ", …" } else { "" });
+        confirm(
+            format!("Remove {what} of {count} ({}{more})?", named.join(", ")),
+            format!("nothing of {count} was removed"),
+        )
+        .await?;
+    }
+    for_each(names, output, async |name| remove(client, name, version, yes || is_set, dry_run, output).await).await
+}
+
+async fn remove(
+    client: &Client,
+    name: Name,
+    version: Option<Version>,
+    yes: bool,
+    dry_run: bool,
+    output: &Output,
+) -> Result<(), Report> {
     let must_confirm = !yes && !dry_run;
     let can_warn = if must_confirm { confirm::is_possible() } else { output.has_notes() };
     if dry_run || (must_confirm && can_warn) {
@@ -37,8 +65,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
     if let Some(warning) = warning {
         output.note(warning);
     }
-    output.print(&views::Removed { name: &name, version, removed: !dry_run })?;
-    Ok(0)
+    output.print(&views::Removed { name: &name, version, removed: !dry_run })
 }
 
 async fn look_for_warning(client: &Client, name: &Name, version: Option<Version>) -> Result<Option<String>, Report> {

@@ -7,6 +7,7 @@
 //! - `agent`: the driver; `signals`: turns signals into orders; `note`, `status`: reports to the user and the node;
 //! - `attend`: the agent under a cluster manager, which sends orders through a socket;
 //! - `name`: looks up and claims the name, and loads its versions; `renewal`: renews the lease;
+//! - `task`: moves and rollbacks that operators order;
 //! - `saver`: saves the state; `stage`: copies it into the spool; `database`: SQLite snapshots; `hook`: user-supplied
 //!   commands;
 //! - `state`: the state path and its marker file;
@@ -32,6 +33,7 @@ mod signals;
 mod stage;
 mod state;
 mod status;
+mod task;
 mod ward;
 
 use std::ffi::OsStr;
@@ -96,7 +98,8 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         // The command must be able to write its first state into the empty directory.
         owner.give_folder(state.path()).map_err(Fault::from)?;
     }
-    let hooks = Hooks { before_save: args.before_save, after_save: args.after_save, snapshot: args.snapshot };
+    let RunArgs { on_claim, on_release, before_save, after_save, snapshot, .. } = args;
+    let hooks = Hooks { on_claim, on_release, before_save, after_save, snapshot };
     let settings = Settings {
         standby: args.standby,
         state: state.path().into(),

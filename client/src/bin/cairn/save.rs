@@ -43,6 +43,7 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         selection: args.selection.into(),
         keep_as_before: args.copies.keep_as_before,
         attributes: None,
+        pin: args.pin,
     };
     let Degraded { saved, under_replicated, down, warnings, .. } = client.save_with(options, more).await?;
     drop(progress);

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cairn_client::views;
 use cairn_node::config::{Config, EXAMPLE, KEYS, Key};
 use cairn_store::node::NodeName;
 use serde::Serialize;
@@ -32,7 +33,9 @@ fn print_default(format: Format) {
     let keys: Vec<_> = KEYS.iter().map(row).collect();
     match format {
         Format::Table => output::text(EXAMPLE),
-        Format::Json => output::line(&format!("{:#}", json!({"keys": keys, "toml": EXAMPLE}))),
+        Format::Json => {
+            output::line(&format!("{:#}", json!(views::Document::new(&json!({"keys": keys, "toml": EXAMPLE})))))
+        }
         Format::Jsonl => keys.iter().for_each(|key| output::line(&key.to_string())),
     }
 }
@@ -60,7 +63,7 @@ fn check(args: &NodeArgs, format: Format) -> Result<(), Failure> {
     let Config { name, dir, warnings, .. } = &config;
     if format != Format::Table {
         let usable = Usable { file: &args.config, node: name, dir, warnings };
-        output::line(&serde_json::to_string(&usable).map_err(cannot_print)?);
+        output::line(&serde_json::to_string(&views::Document::new(&usable)).map_err(cannot_print)?);
         return Ok(());
     }
     output::warn(&config.warnings, format);
@@ -94,7 +97,9 @@ fn print(args: &NodeArgs, format: Format) -> Result<(), Failure> {
     let document = Document { keys: rows.collect() };
     match format {
         Format::Table => output::line(&table(document)),
-        Format::Json => output::line(&serde_json::to_string_pretty(&document).map_err(cannot_print)?),
+        Format::Json => {
+            output::line(&serde_json::to_string_pretty(&views::Document::new(&document)).map_err(cannot_print)?)
+        }
         Format::Jsonl => {
             let lines: Result<Vec<_>, _> = document.keys.iter().map(serde_json::to_string).collect();
             output::line(&lines.map_err(cannot_print)?.join("\n"));

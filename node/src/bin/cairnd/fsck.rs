@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Instant;
 
+use cairn_client::views;
 use cairn_node::config::Config;
 use cairn_node::env::real::StoredObjects;
 use cairn_node::fsck::{self, Finding, Summary, TierSummary};
@@ -77,7 +78,7 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
     match format {
         Format::Table => table(&document, bad),
         Format::Json => {
-            let text = serde_json::to_string_pretty(&document);
+            let text = serde_json::to_string_pretty(&views::Document::new(&document));
             output::line(&text.map_err(|error| Failure::new(format!("cannot print: {error}")))?);
         }
         Format::Jsonl => {}

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::sync::OnceLock;
 
+use cairn_client::views;
 use cairn_node::config::Config;
 use cairn_node::identity::Identity;
 use clap::ValueEnum;
@@ -73,7 +74,7 @@ pub(crate) fn made(
         "node": config.name, "id": node, "cluster": cluster, "dir": dir.to_string(), "warnings": config.warnings,
         "former": former,
     });
-    line(&made.to_string());
+    line(&json!(views::Document::new(&made)).to_string());
 }
 
 /// Prints an error and its hint to stderr.

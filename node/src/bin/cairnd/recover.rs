@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
+use cairn_client::views;
 use cairn_node::config::Config;
 use cairn_store::id::{ClusterId, NodeId};
 use cairn_store::meta::{Phase, State};
@@ -158,8 +159,8 @@ fn time(at: WallTime) -> Option<String> {
 fn print(document: &Document, format: Format, next: &[String]) -> Result<(), Failure> {
     let failed = |error| Failure::new(format!("cannot print: {error}"));
     match format {
-        Format::Json => output::line(&serde_json::to_string_pretty(document).map_err(failed)?),
-        Format::Jsonl => output::line(&serde_json::to_string(document).map_err(failed)?),
+        Format::Json => output::line(&serde_json::to_string_pretty(&views::Document::new(document)).map_err(failed)?),
+        Format::Jsonl => output::line(&serde_json::to_string(&views::Document::new(document)).map_err(failed)?),
         Format::Table => table(document).iter().chain(next).for_each(|line| output::line(line)),
     }
     Ok(())

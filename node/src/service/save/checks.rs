@@ -2,9 +2,13 @@
 
 use cairn_client::api::{Code, Error, SaveRequest};
 use cairn_store::archive::Policy;
+use cairn_store::level::Level;
+use cairn_store::meta::apply::check_room_for_pin;
 use cairn_store::meta::{Outcome, Rejection, State};
+use cairn_store::name::Name;
 use cairn_store::segment::{Ack, KEEP_MAX, LABEL_BYTES_MAX, LABELS_MAX, REPLICAS_MAX, Segment, Version};
 
+use crate::cluster::propose::needs_upgrade;
 use crate::core::Core;
 use crate::service::errors::{self, unexpected};
 
@@ -93,6 +97,14 @@ pub(super) fn check_tier(core: &Core, state: &State, request: &SaveRequest) -> R
     let code = if request.ack == Ack::Global { Code::Durability } else { Code::Invalid };
     Err(Error::new(code, message)
         .hint("set global.url on a node, or omit --archive and --ack global (docs/global-storage.md)"))
+}
+
+pub(super) fn check_pin(core: &Core, state: &State, name: &Name) -> Result<(), Error> {
+    if state.level < Level::STEERING {
+        return Err(needs_upgrade(Level::STEERING));
+    }
+    let room = state.by_name(name).map_or(Ok(()), |segment| check_room_for_pin(segment));
+    room.map_err(|rejection| errors::explain(core, name, &rejection))
 }
 
 pub(super) fn check_new(request: &SaveRequest) -> Result<(), Error> {

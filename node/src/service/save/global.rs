@@ -74,7 +74,7 @@ impl Save {
         }
     }
 
-    /// Builds the commit command, including the object's receipt, a changed archive policy and the file's attributes.
+    /// Builds the commit command, including the object's receipt, a changed archive policy and the details.
     pub(super) fn command(
         &self,
         request: Request,
@@ -84,10 +84,14 @@ impl Save {
     ) -> Command {
         let known: Option<Policy> = state.archive(commit.segment).and_then(|archive| archive.policy);
         let policy = self.request.archive.filter(|wanted| Some(*wanted) != known);
-        match self.details.attributes.clone().filter(|_| state.level >= Level::ATTRIBUTES) {
-            Some(attributes) => Command::SaveFile { request, commit, policy, object, attributes },
-            None if policy.is_none() && object.is_none() => Command::Commit { request, commit },
-            None => Command::Save { request, commit, policy, object },
+        let (attributes, pin) =
+            (self.details.attributes.clone().filter(|_| state.level >= Level::ATTRIBUTES), self.details.pin);
+        if attributes.is_some() || pin {
+            Command::SaveWith { request, commit, policy, object, attributes, pin }
+        } else if policy.is_some() || object.is_some() {
+            Command::Save { request, commit, policy, object }
+        } else {
+            Command::Commit { request, commit }
         }
     }
 

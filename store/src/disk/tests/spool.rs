@@ -29,7 +29,7 @@ fn spool_accepts_only_regular_files_with_plain_names() {
         assert_eq!(kind_of(disk.open_spool(file)), ErrorKind::InvalidInput, "{file:?}");
     }
     for file in ["", "..", "../secret", SPOOL_MARK] {
-        assert_eq!(kind_of(disk.expose(copy(1), file)), ErrorKind::InvalidInput, "{file:?}");
+        assert_eq!(kind_of(disk.expose(copy(1), file, 0)), ErrorKind::InvalidInput, "{file:?}");
     }
     assert_eq!(kind_of(disk.open_spool("none")), ErrorKind::NotFound);
 }
@@ -101,13 +101,13 @@ fn adopting_by_copy_keeps_the_holes() {
 fn a_copy_is_exposed_read_only_and_exclusively() {
     let (_dir, disk) = disk();
     put(&disk, copy(1), b"state");
-    let path = disk.expose(copy(1), "out").unwrap();
+    let path = disk.expose(copy(1), "out", 0).unwrap();
     assert_eq!(path, disk.spool().join("out"));
     assert_eq!(fs::read(&path).unwrap(), b"state");
     assert_eq!(fs::metadata(&path).unwrap().ino(), fs::metadata(disk.seg(copy(1))).unwrap().ino());
     assert_eq!(fs::metadata(&path).unwrap().mode() & 0o222, 0);
-    assert_eq!(kind_of(disk.expose(copy(1), "out")), ErrorKind::AlreadyExists);
-    assert_eq!(kind_of(disk.expose(copy(2), "none")), ErrorKind::NotFound);
+    assert_eq!(kind_of(disk.expose(copy(1), "out", 0)), ErrorKind::AlreadyExists);
+    assert_eq!(kind_of(disk.expose(copy(2), "none", 0)), ErrorKind::NotFound);
     fs::remove_file(disk.spool().join("out")).unwrap();
     assert_eq!(bytes_of(&*disk.open_copy(copy(1)).unwrap()), b"state");
 }
@@ -222,4 +222,15 @@ fn files_of_applications_stay_in_the_spool() {
     mkfifoat(CWD, disk.spool().join(part(BEGUN + 3)), Mode::from_raw_mode(0o600)).unwrap();
     assert_eq!(disk.tidy_spool(WallTime(BEGUN + 100 * HOUR)).unwrap(), 0);
     assert!(disk.spool().join(SPOOL_MARK).exists());
+}
+
+#[test]
+fn moved_file_does_not_become_readable_under_its_original_name() {
+    let (dir, disk) = disk();
+    let original = dir.path().join("private");
+    fs::write(&original, "state").unwrap();
+    fs::set_permissions(&original, fs::Permissions::from_mode(0o660)).unwrap();
+    fs::hard_link(&original, disk.spool().join("moved")).unwrap();
+    disk.adopt("moved", &*disk.open_spool("moved").unwrap(), copy(1), 0).unwrap();
+    assert_eq!(fs::metadata(&original).unwrap().mode() & 0o777, 0o440);
 }

@@ -1,4 +1,4 @@
-//! The attributes of versions: recorded with a commit, or restored from a backup.
+//! The attributes and labels of versions: recorded with a commit, or restored from a backup.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use crate::id::SegmentId;
 use crate::meta::command::{Outcome, Reply, Source};
 use crate::meta::state::{Phase, State};
 use crate::segment::Version;
+use crate::steering::Labels;
 
 impl State {
     /// Records a version's attributes, unless the version does not exist or already has some.
@@ -14,6 +15,15 @@ impl State {
         let exists = self.segments.get(&id).is_some_and(|segment| segment.versions.contains_key(&version));
         if exists && self.attributes_of(id, version).is_none() {
             self.attributes.insert((id, version), Arc::new(attributes.clone()));
+        }
+    }
+
+    /// Records the labels of a version, if it exists. An empty value is no label.
+    pub(super) fn label(&mut self, id: SegmentId, version: Version, labels: &Labels) {
+        let mut labels = labels.clone();
+        labels.retain(|_, value| !value.is_empty());
+        if !labels.is_empty() && self.version(id, version).is_some() {
+            self.labels.insert((id, version), Arc::new(labels));
         }
     }
 

@@ -99,6 +99,7 @@ impl State {
         if segment.owner != Some(node) {
             self.check_unleased(segment)?;
         }
+        self.check_turn(segment, node, lease.is_some())?;
         // An update that was acknowledged after the load would be lost (R3).
         if segment.head != head {
             return Err(Rejection::HeadMoved { head: segment.head });
@@ -121,6 +122,7 @@ impl State {
             Some(lease) => drop(self.leases.insert(id, lease)),
             None => drop(self.leases.remove(&id)),
         }
+        self.note_claim(id, node, epoch, head);
         Ok(Outcome::Claimed { epoch, head })
     }
 
@@ -139,6 +141,9 @@ impl State {
         if self.lease(id).is_some() {
             return Err(Rejection::NotLapsed);
         }
+        if let Some(until) = self.leases.get(&id).map(|lease| lease.until) {
+            self.note_left(id, until);
+        }
         self.leases.remove(&id);
         Ok(Outcome::Done)
     }
@@ -155,6 +160,7 @@ impl State {
         segment.owner = None;
         segment.modified = now;
         segment.revision = self.revision;
+        self.note_left(id, self.time);
         self.put(segment);
         self.leases.remove(&id);
         Ok(Outcome::Done)
@@ -225,9 +231,7 @@ impl State {
                 self.epochs = OrdMap::new();
             }
             self.remember_gone(id, self.time.after(COMMIT_WINDOW));
-            self.leases.remove(&id);
-            self.archives.remove(&id);
-            self.forget_attributes(id, |_| false);
+            self.forget_beside(id);
         }
     }
 
@@ -238,7 +242,7 @@ impl State {
     }
 
     /// Checks that the segment has no live lease (R5).
-    fn check_unleased(&self, segment: &Segment) -> Result<(), Rejection> {
+    pub(super) fn check_unleased(&self, segment: &Segment) -> Result<(), Rejection> {
         match (segment.owner, self.lease(segment.id)) {
             (Some(owner), Some(lease)) => Err(Rejection::Leased { owner, until: lease.until }),
             _ => Ok(()),
@@ -250,7 +254,7 @@ impl State {
     }
 
     /// Checks that a node may become an owner.
-    fn check_new_owner(&self, node: NodeId) -> Result<(), Rejection> {
+    pub(super) fn check_new_owner(&self, node: NodeId) -> Result<(), Rejection> {
         self.check_executor(node)?;
         if self.member(node)?.draining { Err(Rejection::Draining(node)) } else { Ok(()) }
     }

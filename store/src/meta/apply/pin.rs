@@ -14,9 +14,7 @@ impl State {
         if record.pinned {
             return Ok(Outcome::Done);
         }
-        if segment.versions.values().filter(|record| record.pinned).count() >= PINS_MAX {
-            return Err(Rejection::TooManyPins(u32::try_from(PINS_MAX).unwrap_or(u32::MAX)));
-        }
+        check_room_for_pin(segment)?;
         let mut segment = Segment::clone(segment);
         segment.versions.entry(version).and_modify(|record| Arc::make_mut(record).pinned = true);
         segment.revision = self.revision;
@@ -42,4 +40,15 @@ impl State {
         self.put(segment);
         Ok(Outcome::Done)
     }
+}
+
+/// Checks that one more version of the segment can be pinned.
+///
+/// # Errors
+/// The segment has reached its limit.
+pub fn check_room_for_pin(segment: &Segment) -> Result<(), Rejection> {
+    if segment.versions.values().filter(|record| record.pinned).count() >= PINS_MAX {
+        return Err(Rejection::TooManyPins(u32::try_from(PINS_MAX).unwrap_or(u32::MAX)));
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use crate::digest::Digest;
 use crate::id::{NodeId, RequestId, SegmentId};
-use crate::meta::command::{AccessCommand, Command, Outcome, Rejection, Reply, Request};
+use crate::meta::command::{AccessCommand, Command, Outcome, Rejection, Reply, Request, SteerCommand};
 use crate::meta::state::{Answer, KEYS_MAX, Phase, REQUEST_WINDOW_MAX, REQUESTS_MAX, REQUESTS_RESERVED, State};
 
 /// Returns the request of a client's command, or `None` for a worker's command, which is idempotent anyway.
@@ -11,7 +11,7 @@ pub(super) fn of(command: &Command) -> Option<Request> {
         Command::Register { request, .. }
         | Command::Commit { request, .. }
         | Command::Save { request, .. }
-        | Command::SaveFile { request, .. }
+        | Command::SaveWith { request, .. }
         | Command::Claim { request, .. }
         | Command::Lease { request, .. }
         | Command::Renew { request, .. }
@@ -24,6 +24,11 @@ pub(super) fn of(command: &Command) -> Option<Request> {
             | AccessCommand::Grant { request, .. }
             | AccessCommand::Renew { request, .. }
             | AccessCommand::Revoke { request, .. },
+        )
+        | Command::Steer(
+            SteerCommand::Set { request, .. }
+            | SteerCommand::Post { request, .. }
+            | SteerCommand::RollBack { request, .. },
         ) => Some(*request),
         Command::Tick
         | Command::Found { .. }
@@ -52,6 +57,7 @@ pub(super) fn of(command: &Command) -> Option<Request> {
         | Command::Raise { .. }
         | Command::As { .. }
         | Command::WhileOpen(_)
+        | Command::Steer(_)
         | Command::Access(_) => None,
     }
 }
@@ -74,7 +80,7 @@ pub(super) fn fingerprint(command: &Command) -> u64 {
         Command::Register { name, owner, kind, .. } => format!("register {name} {owner} {kind:?}"),
         // These hash alike: a save may be retried after its node has gained access to global storage, or after an
         // upgrade.
-        Command::Commit { commit, .. } | Command::Save { commit, .. } | Command::SaveFile { commit, .. } => {
+        Command::Commit { commit, .. } | Command::Save { commit, .. } | Command::SaveWith { commit, .. } => {
             commit_text(commit.segment, commit.owner, commit.digest, commit.size)
         }
         // The head and the epoch are left out, because a retry uses the values that it sees then.
@@ -89,6 +95,11 @@ pub(super) fn fingerprint(command: &Command) -> u64 {
             format!("key {} {}", key.name, key.public)
         }
         Command::Access(AccessCommand::Revoke { name, .. }) => format!("revoke {name}"),
+        Command::Steer(SteerCommand::Set { segment, .. }) => format!("set {segment}"),
+        Command::Steer(SteerCommand::Post { segment, order, .. }) => format!("post {segment} {order}"),
+        Command::Steer(SteerCommand::RollBack { rollback, .. }) => {
+            format!("roll back {} {}", rollback.segment, rollback.version)
+        }
         _ => return 0,
     };
     short_hash(&text)

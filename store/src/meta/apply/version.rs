@@ -5,13 +5,23 @@ use std::sync::Arc;
 
 use crate::attributes::Attributes;
 use crate::id::{NodeId, SegmentId};
+use crate::level::Level;
 use crate::meta::apply::archive::Filing;
+use crate::meta::apply::pin::check_room_for_pin;
 use crate::meta::command::{Commit, Outcome, Rejection, Reply, Request};
 use crate::meta::state::{State, VERSIONS_MAX};
 use crate::segment::{
-    Copy, CopyState, KEEP_MAX, LABEL_BYTES_MAX, LABELS_MAX, REPLICAS_MAX, SIZE_MAX, Segment, Version, VersionRecord,
+    Copy, CopyState, KEEP_MAX, LABEL_BYTES_MAX, LABELS_MAX, REPLICAS_MAX, Receipt, SIZE_MAX, Segment, Version,
+    VersionRecord,
 };
 use crate::time::WallTime;
+
+/// The parts of a new version that release 0.1.0 did not have.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Details<'a> {
+    pub(super) attributes: Option<&'a Attributes>,
+    pub(super) pin: bool,
+}
 
 impl State {
     pub(super) fn commit(
@@ -19,14 +29,12 @@ impl State {
         request: &Request,
         commit: &Commit,
         filing: Filing,
-        attributes: Option<&Attributes>,
+        details: Details<'_>,
         now: WallTime,
     ) -> Reply {
         let segment = self.segment(commit.segment)?;
-        if let Some((version, record)) = segment.versions.iter().find(|(_, v)| v.request == request.id) {
-            let (segment, version) = (commit.segment, *version);
-            let (epoch, digest, size) = (record.epoch, record.digest, record.size);
-            return Ok(Outcome::Committed { segment, version, epoch, digest, size });
+        if let Some(earlier) = committed_by(segment, request) {
+            return Ok(earlier);
         }
         self.check_executor(commit.owner)?;
         if segment.owner != Some(commit.owner) {
@@ -40,7 +48,10 @@ impl State {
         }
         let labels = segment.labelled(&commit.labels);
         check_bounds(commit, &labels)?;
-        let copies = self.countable(commit);
+        if details.pin {
+            check_room_for_pin(segment)?;
+        }
+        let copies = self.countable(&commit.receipts);
         check_enough(commit, &copies)?;
         let filing = self.check_filing(commit.ack, filing)?;
 
@@ -61,14 +72,17 @@ impl State {
             wanted: commit.wanted,
             copies,
             ended: Vec::new(),
-            pinned: false,
+            pinned: details.pin,
         };
         segment.versions.insert(version, Arc::new(record));
         self.retain(&mut segment);
         self.put(segment);
         self.file(commit.segment, version, filing);
-        if let Some(attributes) = attributes {
+        if let Some(attributes) = details.attributes {
             self.attach(commit.segment, version, attributes);
+        }
+        if self.level >= Level::STEERING {
+            self.label(commit.segment, version, &commit.labels);
         }
         let Commit { segment, epoch, digest, size, .. } = *commit;
         Ok(Outcome::Committed { segment, version, epoch, digest, size })
@@ -84,7 +98,8 @@ impl State {
     }
 
     /// Applies retention (R7). Keeps the newest K versions, the newest of those that lack the fewest copies, the
-    /// newest with a copy on another node, the newest in global storage, and pinned versions.
+    /// newest with a copy on another node, the newest in global storage, pinned versions, and those that the
+    /// segment's order and rules ask for.
     pub(super) fn retain(&self, segment: &mut Segment) {
         let keep = usize::try_from(segment.keep).unwrap_or(usize::MAX);
         let mut kept: BTreeSet<Version> = segment.versions.keys().rev().take(keep).copied().collect();
@@ -102,6 +117,11 @@ impl State {
         let restored = restored.map(|(version, _)| *version).filter(|version| !kept.contains(version));
         let restored: Vec<Version> = restored.take(VERSIONS_MAX.saturating_sub(kept.len())).collect();
         kept.extend(restored);
+        for version in self.steered_versions(segment) {
+            if kept.len() < VERSIONS_MAX {
+                kept.insert(version);
+            }
+        }
         segment.versions.retain(|version, _| kept.contains(version));
     }
 
@@ -127,18 +147,25 @@ impl State {
     }
 
     /// Returns the valid copies of a commit: unexpired receipts from members, at most one per node (R1).
-    fn countable(&self, commit: &Commit) -> Vec<Copy> {
+    pub(super) fn countable(&self, receipts: &[Receipt]) -> Vec<Copy> {
         let (mut nodes, mut ids) = (BTreeSet::new(), BTreeSet::new());
-        let counts = |receipt: &&crate::segment::Receipt| {
+        let counts = |receipt: &&Receipt| {
             receipt.until >= self.time
                 && self.members.contains_key(&receipt.node)
                 && !nodes.contains(&receipt.node)
                 && ids.insert(receipt.copy)
                 && nodes.insert(receipt.node)
         };
-        let copy = |r: &crate::segment::Receipt| Copy { id: r.copy, node: r.node, state: CopyState::Durable };
-        commit.receipts.iter().filter(counts).map(copy).collect()
+        let copy = |r: &Receipt| Copy { id: r.copy, node: r.node, state: CopyState::Durable };
+        receipts.iter().filter(counts).map(copy).collect()
     }
+}
+
+/// Returns the reply to an earlier try of a request, if its version still exists.
+pub(super) fn committed_by(segment: &Segment, request: &Request) -> Option<Outcome> {
+    let (version, record) = segment.versions.iter().find(|(_, record)| record.request == request.id)?;
+    let VersionRecord { epoch, digest, size, .. } = **record;
+    Some(Outcome::Committed { segment: segment.id, version: *version, epoch, digest, size })
 }
 
 /// Checks that the version exists and is protected neither by a pin nor by retention (R7).

@@ -8,7 +8,7 @@ use super::ids;
 use crate::digest::Digest;
 use crate::level::Level;
 use crate::meta::command::{Outcome, Rejection, Reply, Source};
-use crate::meta::reply::KeyRejection;
+use crate::meta::reply::{KeyRejection, SteerRejection};
 use crate::meta::state::{Answer, State};
 use crate::segment::{Epoch, Version};
 use crate::time::LogTime;
@@ -47,6 +47,22 @@ fn rejections_of_key_commands_match_the_fixture_of_version_8() {
         KeyRejection::OtherKeys(ids::node(3)),
     ];
     assert_written_as("answers-v8.bin", &storing(Level(3), refused.map(|why| Err(why.into())).into()));
+}
+
+#[test]
+fn rejections_by_rules_and_orders_match_the_fixture_of_version_8() {
+    let node = || "n2".parse().unwrap();
+    let refused = [
+        SteerRejection::Never(node()),
+        SteerRejection::Maintenance,
+        SteerRejection::Preferred(node()),
+        SteerRejection::Moving(node()),
+        SteerRejection::RollingBack(Version(5)),
+        SteerRejection::NoSuchNode(node()),
+        SteerRejection::Down(node()),
+        SteerRejection::NoCopy(Version(5)),
+    ];
+    assert_written_as("answers-steer-v8.bin", &storing(Level(3), refused.map(|why| Err(why.into())).into()));
 }
 
 fn storing(level: Level, replies: Vec<Reply>) -> State {
@@ -198,5 +214,6 @@ fn rejection(rejection: &Rejection) -> usize {
         Rejection::Denied(_) => 48,
         // Since version 8, which has a fixture of its own.
         Rejection::Key(_) => 49,
+        Rejection::Steer(_) => 50,
     }
 }

@@ -15,8 +15,10 @@ use crate::meta::command::{Command, Commit, Entry, Finding, Request, Scope, Sour
 use crate::meta::invariant::violations;
 use crate::meta::snapshot::SnapshotError;
 use crate::meta::state::{Access, Origin, Phase, State};
+use crate::node::NodeName;
 use crate::node::Role;
 use crate::segment::{Ack, CopyState, Epoch, Kind, Receipt, Version};
+use crate::steering::{Order, Placement, Retention, Rules, Stage, Steering, Task};
 use crate::time::{LogTime, WallTime};
 
 /// `UPDATE_FIXTURE=1` rewrites the fixture. After a release, a change needs a new format version and a migration
@@ -148,7 +150,22 @@ pub(super) fn with_keys() -> State {
         nodes: (1..=4).map(|number| (ids::node(number), ids::node_keys(number))).collect(),
         grants: (1..).zip(grants).map(|(number, grant)| (ids::key('p', number), Arc::new(grant))).collect(),
     };
-    State { level: Level(3), access, ..state() }
+    let mut state = State { level: Level(3), access, ..state() };
+    let node: NodeName = "node-1".parse().unwrap();
+    let placement = Placement { prefer: Some(node.clone()), never: ["node-2".parse().unwrap()].into() };
+    let retention = Retention { within: Some(Duration::from_secs(1)), hourly: 2, daily: 3, every: 4 };
+    let stage = Stage::Done { epoch: Epoch(5), head: Version(6) };
+    let order = Some(Order { id: ids::request(7), task: Task::Move(node), stage, until: LogTime(8) });
+    let steering = Steering {
+        rules: Rules { placement, maintenance: true, retention },
+        order,
+        left: Some((ids::node(1), LogTime(9))),
+    };
+    let (id, head) =
+        state.segments.values().map(|segment| (segment.id, segment.head)).max_by_key(|(_, head)| *head).unwrap();
+    state.steering.insert(id, Arc::new(steering));
+    state.labels.insert((id, head), Arc::new([("step".into(), "100".into())].into()));
+    state
 }
 
 /// Returns a state with every kind of record of version 7 and most of their possible contents.

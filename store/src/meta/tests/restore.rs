@@ -74,7 +74,8 @@ fn the_backup_of_version_1_is_written_and_read() {
 fn backup_of_an_open_cluster_without_keys_of_clients_is_written_as_version_7() {
     let closed = fixture::with_keys();
     let access = Access { is_closed: false, grants: Default::default(), ..closed.access.clone() };
-    let mut backup = Backup { taken: WallTime(1_700_000_000_000), state: State { access, ..closed } };
+    let state = State { access, labels: Default::default(), steering: Default::default(), ..closed };
+    let mut backup = Backup { taken: WallTime(1_700_000_000_000), state };
     let reply = Err(KeyRejection::NoSuchKey("web".parse().unwrap()).into());
     backup.state.remember_answer(ids::request(99), Answer { until: LogTime(60_000), fingerprint: 0, reply });
     assert_eq!(backup.at_first_level().state, fixture::state());

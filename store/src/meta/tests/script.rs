@@ -3,6 +3,7 @@
 mod keys;
 mod parse;
 mod print;
+mod steer;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -49,6 +49,13 @@ pub(crate) struct RunArgs {
     /// Number of consecutive restarts of a failing command before the agent releases the lease.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(..=i64::from(RESTARTS_MAX)))]
     pub(crate) restarts: u32,
+    /// Command to run when this node has become the owner, before the application starts. If it fails, the agent
+    /// releases the name and exits.
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) on_claim: Option<String>,
+    /// Command to run when the ownership ends, after the application has stopped.
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) on_release: Option<String>,
     /// Command to run before each save. If it fails, nothing is saved.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) before_save: Option<String>,

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::{Action, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Topic};
+use cairn_client::agent::{Action, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Task, Topic};
 use cairn_client::dial::Client;
 use cairn_client::lease::Moment;
 use cairn_client::tree::Owner;
+use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use futures::FutureExt;
@@ -24,7 +25,7 @@ use super::saver::{self, Saver, Terms};
 use super::state::StatePath;
 use super::status::Status;
 use super::ward::Ward;
-use super::{hook, orders::Word};
+use super::{hook, orders::Word, task};
 use crate::report::Report;
 
 /// Longest time-out of one request. When it expires, the user is informed that the cluster does not reply.
@@ -139,6 +140,13 @@ pub(super) struct Driver {
     asking: Slot<Claim>,
     saving: Slot<Event>,
     checking: Slot<Event>,
+    /// The wait for an operator's order, and the id of the last one.
+    tasks: Slot<(RequestId, Task)>,
+    order: Option<RequestId>,
+    /// The epoch for which `--on-claim` has run, until `--on-release` has.
+    hooked: Option<Epoch>,
+    /// The failure of `--on-claim`, which is the next event.
+    unstarted: Option<String>,
     /// Result of the last inspection of the state path.
     look: Option<Look>,
     /// Whether the application was running at that inspection.
@@ -162,7 +170,7 @@ impl Driver {
     /// Runs an agent until it ends. Must be called on the main thread: the guard dies with the thread that started it.
     pub(super) async fn run(agent: Agent, settings: Settings, orders: &mut impl Orders) -> Result<u8, Report> {
         let (mark, name, standby) = (agent.mark(), agent.job.name.clone(), settings.standby);
-        let (machine, mut actions) = Machine::start(Moment::now().since_boot(), settings, name, mark);
+        let (machine, actions) = Machine::start(Moment::now().since_boot(), settings, name, mark);
         let (name, status) = (Arc::new(NameWork::new(&agent)), Status::new(&agent));
         let mut driver = Self {
             agent: Arc::new(agent),
@@ -173,38 +181,94 @@ impl Driver {
             asking: Slot::default(),
             saving: Slot::default(),
             checking: Slot::default(),
+            tasks: Slot::default(),
+            order: None,
+            hooked: None,
+            unstarted: None,
             look: None,
             live: false,
             keeper: None,
             ward: None,
             phase: "",
         };
+        // A killed agent could not run its hook.
+        driver.hooked = hook::unreleased(&driver.agent);
+        driver.unhook().await;
+        let ended = driver.drive(actions, standby, orders).await;
+        driver.unhook().await;
+        ended
+    }
+
+    async fn drive(
+        &mut self,
+        mut actions: Vec<Action>,
+        standby: bool,
+        orders: &mut impl Orders,
+    ) -> Result<u8, Report> {
         loop {
-            orders.observe(&driver.machine);
-            driver.notify(standby);
+            orders.observe(&self.machine);
+            self.notify(standby);
             for action in actions {
                 if let Action::Exit(exit) = action {
                     return report(exit);
                 }
-                driver.act(action).await?;
+                self.act(action).await?;
             }
-            let event = driver.next(orders).await;
-            actions = driver.machine.handle(Moment::now().since_boot(), event);
-            if driver.machine.owned().is_none() {
-                (driver.keeper, driver.saving) = (None, Slot::default());
+            self.listen_for_tasks();
+            let event = self.next(orders).await;
+            actions = self.machine.handle(Moment::now().since_boot(), event);
+            if self.machine.owned().is_none() {
+                self.saving = Slot::default();
+                // The lease is still renewed meanwhile, so the next owner's hook runs after this one.
+                self.unhook().await;
+                self.keeper = None;
             }
-            driver.status.update(&driver.machine);
+            self.status.update(&self.machine);
         }
     }
 
-    /// Starts an action. Only starting the command, signalling it and writing the marker are awaited here.
+    /// Runs the `--on-release` command, if an ownership has begun since it last ran.
+    async fn unhook(&mut self) {
+        if let Some(epoch) = self.hooked.take() {
+            self.agent.job.terms.hooks.on_release(&self.agent, epoch).await;
+        }
+    }
+
+    /// Waits for an operator's task in the background, for as long as the machine would take one.
+    fn listen_for_tasks(&mut self) {
+        match self.machine.owned().filter(|_| self.machine.takes_tasks()) {
+            Some((epoch, _)) if self.tasks.0.is_none() => {
+                let agent = Arc::clone(&self.agent);
+                self.tasks.begin(async move { task::next(&agent, epoch).await });
+            }
+            Some(_) => {}
+            None => self.tasks = Slot::default(),
+        }
+    }
+
+    /// Starts an action. Only starting the command, signalling it, writing the marker and declining a task are
+    /// awaited here.
     async fn act(&mut self, action: Action) -> Result<(), Report> {
         let (agent, name, saver) = (Arc::clone(&self.agent), Arc::clone(&self.name), Arc::clone(&self.saver));
         let epoch = self.machine.owned().map(|(epoch, _)| epoch).unwrap_or_default();
+        let order = self.order;
         match action {
             Action::Look { wait, path } => self.ask(async move { name.look(&agent, wait, path).await }),
             Action::Receive { to_path } => self.ask(async move { name.receive(&agent, to_path).await }),
             Action::GoBack(below) => self.ask(async move { name::go_back(&agent, below).await }),
+            Action::RollBack(version) => self.ask(async move { task::roll_back(&agent, version, order).await }),
+            Action::Decline(why) => {
+                if let Err(error) = task::decline(&agent, order, why).await {
+                    tracing::warn!("cannot report to the operator: {error}");
+                }
+            }
+            Action::Withdraw(why) => self.ask(async move {
+                match task::decline(&agent, order, why).await {
+                    Ok(()) => name.look(&agent, false, true).await,
+                    Err(error) => Event::Failed(error.into()),
+                }
+            }),
+            Action::Confirm => self.ask(async move { task::confirm(&agent, order, epoch).await }),
             Action::Release(epoch) => self.ask(async move { name::release(&agent, epoch).await }),
             Action::Claim { if_epoch } => self.asking.begin(async move { name::claim(&agent, if_epoch).await }),
             Action::Inspect { live } => {
@@ -240,7 +304,7 @@ impl Driver {
 
     /// Reports a new phase to systemd. A standby is ready at once, and other agents once they own the name.
     fn notify(&mut self, standby: bool) {
-        let phase = self.machine.phase();
+        let phase = if self.machine.is_exiting() { "exiting" } else { self.machine.phase() };
         if phase == self.phase {
             return;
         }
@@ -248,7 +312,7 @@ impl Driver {
         match phase {
             "running" => self.agent.notes.notify(NotifyState::Ready),
             "standby" if standby => self.agent.notes.notify(NotifyState::Ready),
-            "stopping" | "saving" | "done" => self.agent.notes.notify(NotifyState::Stopping),
+            "exiting" => self.agent.notes.notify(NotifyState::Stopping),
             _ => {}
         }
     }
@@ -259,6 +323,12 @@ impl Driver {
 
     async fn start(&mut self, epoch: Epoch, version: Option<Version>) -> Result<(), Report> {
         let agent = &self.agent;
+        if self.hooked.replace(epoch).is_none()
+            && let Err(why) = agent.job.terms.hooks.on_claim(agent, epoch).await
+        {
+            self.unstarted = Some(why);
+            return Ok(());
+        }
         // If the lease is already lost, the keeper reports that as the next event.
         let Some(term) = self.keeper.as_ref().and_then(Keeper::term) else { return Ok(()) };
         self.name.set_used().await;
@@ -276,6 +346,9 @@ impl Driver {
 
     /// Waits for the next event.
     async fn next(&mut self, orders: &mut impl Orders) -> Event {
+        if let Some(why) = self.unstarted.take() {
+            return Event::NotStarted(why);
+        }
         let wake_at = self.machine.wake_at();
         let wake = async {
             match wake_at {
@@ -325,6 +398,10 @@ impl Driver {
                 event
             }
             event = self.checking.next() => event,
+            (order, task) = self.tasks.next() => {
+                self.order = Some(order);
+                Event::Order(Order::Execute(task))
+            }
             () = wake => Event::Tick,
         }
     }

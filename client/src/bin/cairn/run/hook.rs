@@ -1,7 +1,8 @@
-//! User-supplied commands: the hooks before and after a save, the snapshot command and the health check. Each runs
-//! under `sh -c` with the application's environment variables.
+//! User-supplied commands: the hooks around an ownership and around a save, the snapshot command and the health
+//! check. Each runs under `sh -c` with the application's environment variables.
 
 use std::fs;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use cairn_client::agent::{Event, Topic};
 use cairn_client::fault::{Fault, FileFault};
 use cairn_client::tree;
-use cairn_store::segment::Version;
+use cairn_store::segment::{Epoch, Version};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
@@ -20,16 +21,28 @@ use super::agent::Agent;
 
 /// Time-out of the snapshot command.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(3600);
-/// Time-out of the commands before and after a save.
+/// Time-out of the commands around an ownership and around a save.
 const HOOK_MAX: Duration = Duration::from_secs(60);
 /// How long to keep reading a command's stderr after it has exited.
 const LAST_ERRORS_MAX: Duration = Duration::from_millis(50);
 /// Maximum number of bytes of a command's stderr that are kept for the error message.
 const ERROR_BYTES_MAX: u64 = 4096;
 
-/// The commands that run as part of a save.
+/// Suffix of a hidden link beside the state. Its text is the epoch for which `--on-release` has yet to run.
+const UNRELEASED: &str = ".cairn-unreleased";
+
+/// Returns the epoch of an ownership whose agent was killed before it had run `--on-release`.
+pub(super) fn unreleased(agent: &Agent) -> Option<Epoch> {
+    fs::read_link(agent.state.hidden(UNRELEASED)).ok()?.to_str()?.parse().ok().map(Epoch)
+}
+
+/// The commands that run as part of an ownership or a save.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Hooks {
+    /// Runs before the application first starts in an ownership. If it fails, the application does not start.
+    pub(super) on_claim: Option<String>,
+    /// Runs when that ownership ends, after the application has stopped.
+    pub(super) on_release: Option<String>,
     /// Runs before each save. If it fails, nothing is saved.
     pub(super) before_save: Option<String>,
     /// Runs after each save, even a failed one.
@@ -41,6 +54,24 @@ pub(super) struct Hooks {
 impl Hooks {
     pub(super) fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()
+    }
+
+    pub(super) async fn on_claim(&self, agent: &Agent, epoch: Epoch) -> Result<(), String> {
+        if self.on_release.is_some() {
+            // A link is created with its text in one step, and never through another link.
+            let _ = symlink(epoch.to_string(), agent.state.hidden(UNRELEASED));
+        }
+        let Some(command) = &self.on_claim else { return Ok(()) };
+        let done = run(agent, command, &[("CAIRN_EPOCH", Path::new(&epoch.to_string()))], HOOK_MAX).await;
+        done.map_err(|why| format!("the --on-claim command failed: {why}"))
+    }
+
+    pub(super) async fn on_release(&self, agent: &Agent, epoch: Epoch) {
+        let Some(command) = &self.on_release else { return };
+        if let Err(why) = run(agent, command, &[("CAIRN_EPOCH", Path::new(&epoch.to_string()))], HOOK_MAX).await {
+            tracing::warn!("the --on-release command failed: {why}");
+        }
+        let _ = fs::remove_file(agent.state.hidden(UNRELEASED));
     }
 
     pub(super) async fn before_save(&self, agent: &Agent) -> Result<(), Fault> {
@@ -110,7 +141,10 @@ impl Snapshot {
         let folder = agent.state.hidden(".snapshot");
         // A killed agent may have left the directory behind.
         let _ = tree::remove(&folder);
-        fs::create_dir(&folder).map_err(|error| FileFault::new("create", &folder, &error))?;
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(&folder)
+            .map_err(|error| FileFault::new("create", &folder, &error))?;
         let path = folder.join(agent.state.path().file_name().unwrap_or_default());
         Ok(Self { folder, path })
     }

@@ -134,7 +134,7 @@ fn put_aside(agent: &Agent, here: Here, head: Option<Version>) -> Result<(), Fau
     if let Some(aside) = moved {
         let (path, aside) = (path.display(), aside.display());
         let message =
-            format!("the state at {path} is not a saved version and has been superseded: moved it to {aside}");
+            format!("the state at {path} has been superseded, and may have unsaved changes: moved it to {aside}");
         agent.notes.say(Topic::Replaced, None, head, &message);
     }
     Ok(())
@@ -149,7 +149,8 @@ async fn classify(agent: &Agent, known: Option<&Standing>, seen: Option<&Seen>) 
     let size = known.and_then(|known| known.size);
     let can_be = agent.state.size().is_none_or(|here| Some(here) == size)
         || mark.as_ref().is_some_and(|mark| mark.held == Held::Copy);
-    let digest = if newest.is_some() && can_be { agent.state.digest(print).await } else { None };
+    let digest =
+        if newest.is_some() && can_be && !agent.state.has_log() { agent.state.digest(print).await } else { None };
     let here = Mark::judge(mark.as_ref(), Found::State { digest, print }, seen, newest);
     // A loaded directory does not pack to the digest of its version if its owners differ from the saved ones.
     let may_be_copy = here == Here::Outdated && mark.is_some_and(|mark| mark.held == Held::Copy);

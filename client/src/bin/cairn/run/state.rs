@@ -143,6 +143,11 @@ impl StatePath {
         fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file).map(|there| there.len())
     }
 
+    /// Returns whether the state is a database with changes beside its file, which the file's digest does not cover.
+    pub(super) fn has_log(&self) -> bool {
+        sidecars(&self.path).iter().any(|log| fs::metadata(log).is_ok_and(|there| there.len() > 0))
+    }
+
     /// Returns the output that loads a version to this path.
     pub(super) fn output(&self) -> Output {
         Output::File { path: self.path.clone(), force: true, link: false }

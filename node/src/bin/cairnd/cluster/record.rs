@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use cairn_client::views;
 use cairn_store::node::Role;
 use serde::Serialize;
 
@@ -49,13 +50,14 @@ impl Record {
 
     /// Atomically replaces the file in `dir`.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Failure> {
-        let text = serde_json::to_string_pretty(self).map_err(|e| Failure::new(e.to_string()))?;
+        let text =
+            serde_json::to_string_pretty(&views::Document::new(self)).map_err(|e| Failure::new(e.to_string()))?;
         Ok(durable::write(&dir.join(RECORD), &format!("{text}\n"))?)
     }
 
     /// Returns the record as one line of JSON.
     pub(crate) fn json(&self) -> Result<String, Failure> {
-        serde_json::to_string(self).map_err(|e| Failure::new(e.to_string()))
+        serde_json::to_string(&views::Document::new(self)).map_err(|e| Failure::new(e.to_string()))
     }
 
     /// Returns a short table, for the demo.

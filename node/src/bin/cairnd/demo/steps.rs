@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_client::views;
 use cairn_store::name::Name;
 use cairn_store::node::Role;
 use serde_json::{Value, json};
@@ -98,6 +99,7 @@ pub(super) async fn run(cluster: &mut Cluster, file: &Path, format: Format) -> R
         "killed": {"node": owner.name, "pid": pid},
         "loaded": loaded_summary,
         "identical": true,
+        "schema_version": views::SCHEMA_VERSION,
     }))
 }
 

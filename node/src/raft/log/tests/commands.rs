@@ -10,8 +10,11 @@ use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId, TierId};
 use cairn_store::level::Level;
 use cairn_store::meta::{AccessCommand, Commit, Finding, NewKey, Request, Scope, Source};
+use cairn_store::meta::{Kept, RollBack, SteerCommand};
+use cairn_store::node::NodeName;
 use cairn_store::node::{Profile, Role};
 use cairn_store::segment::{Ack, CopyState, Epoch, Kind, Receipt, Registration, Segment, Version, VersionRecord};
+use cairn_store::steering::{OrderStep, Placement, Retention, Rule, Rules, Task};
 use codeq::{Decode, Encode};
 use uuid::Uuid;
 
@@ -42,6 +45,7 @@ fn commands_since_0_2_0_match_their_fixture() {
     all.push(Command::Access(AccessCommand::Close).by(Who::Operator(NodeId(1))));
     all.extend(attribute_commands());
     all.push(Command::Tick.by(Who::Operator(NodeId(1))).while_open());
+    all.extend(steer_commands().into_iter().map(Command::Steer));
     assert_written_as("log-commands-0.2.0.bin", all);
 }
 
@@ -54,7 +58,41 @@ fn attribute_commands() -> [Command; 2] {
     };
     let source = Source { cluster: ClusterId(Uuid::from_u128(1)), revision: 70 };
     let versions = vec![(commit.segment, Version(7), attributes.clone())];
-    [Command::SaveFile { request, commit, policy, object, attributes }, Command::Reattach { source, versions }]
+    let attributes = Some(attributes);
+    [
+        Command::SaveWith { request, commit, policy, object, attributes, pin: true },
+        Command::Reattach { source, versions },
+    ]
+}
+
+fn steer_commands() -> Vec<SteerCommand> {
+    let (segment, order) = (SegmentId(Uuid::from_u128(1)), RequestId(Uuid::from_u128(2)));
+    let (request, node) = (Request { id: order, until: LogTime(3) }, "n1".parse::<NodeName>().unwrap());
+    let placement = Placement { prefer: Some(node.clone()), never: [node.clone()].into() };
+    let retention = Retention { within: Some(Duration::from_secs(4)), hourly: 5, daily: 6, every: 7 };
+    let rules = [Rule::Placement(placement.clone()), Rule::Maintenance(true), Rule::Retention(retention)];
+    let tasks = [Task::Move(node), Task::RollBack(Version(8))];
+    let steps = [OrderStep::Extend, OrderStep::Accept(Epoch(9)), OrderStep::Fail("why".into())];
+    let receipts = vec![Receipt { copy: CopyId(Uuid::from_u128(10)), node: NodeId(11), until: LogTime(12) }];
+    let rollback = RollBack {
+        segment,
+        epoch: Epoch(13),
+        after: Version(15),
+        version: Version(14),
+        receipts,
+        order: Some(order),
+    };
+    let kept = [
+        Kept::Rules(Rules { placement, maintenance: true, retention }),
+        Kept::Labels(Version(16), [("k".into(), "v".into())].into()),
+    ];
+    let source = Source { cluster: ClusterId(Uuid::from_u128(17)), revision: 18 };
+    let mut all = Vec::from(rules.map(|rule| SteerCommand::Set { request, segment, rule }));
+    all.extend(tasks.map(|task| SteerCommand::Post { request, segment, order, task }));
+    all.extend(steps.map(|step| SteerCommand::Advance { segment, order, step }));
+    all.push(SteerCommand::RollBack { request, rollback });
+    all.push(SteerCommand::Restore { source, kept: kept.map(|part| (segment, part)).into() });
+    all
 }
 
 const NODE_KEYS: NodeKeys =
@@ -311,8 +349,9 @@ fn number(command: &Command) -> usize {
         Command::Raise { .. } => 33,
         Command::As { .. } => 34,
         Command::Access(_) => 35,
-        Command::SaveFile { .. } => 36,
+        Command::SaveWith { .. } => 36,
         Command::Reattach { .. } => 37,
         Command::WhileOpen(_) => 38,
+        Command::Steer(_) => 39,
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::super::ids;
-use super::keys;
 use super::print::Printer;
+use super::{keys, steer};
 use crate::archive::{ObjectReceipt, Policy, Reach};
 use crate::digest::Digest;
 use crate::level::Level;
@@ -131,10 +131,13 @@ pub(super) fn command(
                 policy => policy.parse().unwrap(),
             });
             let object = words.named.remove("object").map(|text| object(text, now));
+            let pin = words.optional("pin").is_some();
             match words.named.remove("attributes").map(|text| text.to_owned().try_into().unwrap()) {
-                Some(attributes) => Command::SaveFile { request, commit, policy, object, attributes },
-                None if policy.is_none() && object.is_none() => Command::Commit { request, commit },
-                None => Command::Save { request, commit, policy, object },
+                attributes if pin || attributes.is_some() => {
+                    Command::SaveWith { request, commit, policy, object, attributes, pin }
+                }
+                _ if policy.is_none() && object.is_none() => Command::Commit { request, commit },
+                _ => Command::Save { request, commit, policy, object },
             }
         }
         "reach" => {
@@ -193,6 +196,7 @@ pub(super) fn command(
             segment: ids::segment(words.id("segment", 'S')),
             epoch: Epoch(words.number("epoch", "1")),
         },
+        "steer" => Command::Steer(steer::command(words, now, backup)),
         "lapse" => Command::Lapse { segment: ids::segment(words.id("segment", 'S')) },
         "release" => Command::Release {
             request: words.request(now),
@@ -315,7 +319,7 @@ fn commit(words: &mut Words<'_>, now: LogTime, printer: &mut Printer) -> Commit 
 }
 
 /// Parses `c1/n1` (an unexpired receipt) or `c1/n1@TIME`.
-fn receipt(text: &str, now: LogTime) -> Receipt {
+pub(super) fn receipt(text: &str, now: LogTime) -> Receipt {
     let (copy, until) = text.split_once('@').map_or((text, now.after(COMMIT_WINDOW)), |(c, until)| (c, time(until)));
     let (copy, holder) = copy.split_once('/').unwrap_or_else(|| panic!("{text:?} should be a copy, c1/n1"));
     Receipt { copy: ids::copy(ids::number('c', copy)), node: node(holder), until }

@@ -91,6 +91,7 @@ impl Printer {
                 let all = state.attributes.iter();
                 all.map(|((id, version), file)| format!("{} v{version} {}", short(id.0), file.as_str())).collect()
             }
+            "steering" => super::steer::show(state),
             "keys" => keys::show_grants(state),
             "origin" => match &state.origin {
                 Some(origin) => {

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use cairn_client::api;
+use crate::api;
 use cairn_store::id::{ClusterId, NodeId};
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::Version;
 use serde::Serialize;
 
+use super::text::{View, facts, lines_of, table};
 use super::{bytes, counted, millis, or_dash, yes_or};
-use crate::output::{View, facts, lines_of, table};
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Node<'a> {
+pub(super) struct Node<'a> {
     id: NodeId,
     name: &'a NodeName,
     role: Role,
@@ -65,12 +65,12 @@ impl<'a> Node<'a> {
 
 /// A single node. Its JSON has the same shape as [`Nodes`]; its table has one field per row.
 #[derive(Debug, Serialize)]
-pub(crate) struct OneNode<'a> {
+pub struct OneNode<'a> {
     nodes: [Node<'a>; 1],
 }
 
 impl<'a> OneNode<'a> {
-    pub(crate) fn new(node: &'a api::NodeInfo, draining: Option<bool>) -> Self {
+    pub fn new(node: &'a api::NodeInfo, draining: Option<bool>) -> Self {
         Self { nodes: [Node::new(node, draining)] }
     }
 }
@@ -101,13 +101,13 @@ impl View for OneNode<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Nodes<'a> {
+pub struct Nodes<'a> {
     nodes: Vec<Node<'a>>,
 }
 
 impl<'a> Nodes<'a> {
     /// Creates the view. `draining` has one element for each node.
-    pub(crate) fn new(nodes: &'a [api::NodeInfo], draining: &[Option<bool>]) -> Self {
+    pub fn new(nodes: &'a [api::NodeInfo], draining: &[Option<bool>]) -> Self {
         Self { nodes: nodes.iter().zip(draining).map(|(node, draining)| Node::new(node, *draining)).collect() }
     }
 }
@@ -162,12 +162,12 @@ struct Peer<'a> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Peers<'a> {
+pub struct Peers<'a> {
     peers: Vec<Peer<'a>>,
 }
 
 impl<'a> Peers<'a> {
-    pub(crate) fn new(peers: &'a [api::PeerInfo]) -> Self {
+    pub fn new(peers: &'a [api::PeerInfo]) -> Self {
         let peer = |p: &'a api::PeerInfo| Peer {
             node: &p.node,
             endpoint: &p.endpoint,
@@ -210,10 +210,10 @@ struct Repair<'a> {
 const DEFERRED: &str = "a node's copies are replaced once it has been down for repair.after, and not\n\
                         during a recovery; see `cairn cluster health`";
 /// Explanation of the column LIVE.
-const LIVE: &str = "LIVE includes the owner's copy, and copies on a down node until repair.after";
+const LIVE: &str = "LIVE counts the good copies on nodes that are up, including the owner's";
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Repairs<'a> {
+pub struct Repairs<'a> {
     repairs: Vec<Repair<'a>>,
     versions_lacking: u64,
     bytes_lacking: u64,
@@ -225,7 +225,7 @@ pub(crate) struct Repairs<'a> {
 
 impl<'a> Repairs<'a> {
     /// Creates the view. `health` holds the reasons of `cluster health`.
-    pub(crate) fn new(reply: &'a api::Repairs, health: &'a [String]) -> Self {
+    pub fn new(reply: &'a api::Repairs, health: &'a [String]) -> Self {
         let repair = |r: &'a api::Repair| Repair {
             name: &r.name,
             version: r.version,
@@ -284,7 +284,7 @@ impl View for Repairs<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Status<'a> {
+pub struct Status<'a> {
     cluster: ClusterId,
     leader: Option<&'a NodeName>,
     term: u64,
@@ -297,7 +297,7 @@ pub(crate) struct Status<'a> {
 }
 
 impl<'a> Status<'a> {
-    pub(crate) fn new(status: &'a api::ClusterStatus) -> Self {
+    pub fn new(status: &'a api::ClusterStatus) -> Self {
         Self {
             cluster: status.cluster,
             leader: status.leader.as_ref(),
@@ -329,13 +329,13 @@ impl View for Status<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Health {
-    pub(crate) healthy: bool,
+pub struct Health {
+    pub healthy: bool,
     reasons: Vec<String>,
 }
 
 impl Health {
-    pub(crate) fn new(reasons: Vec<String>) -> Self {
+    pub fn new(reasons: Vec<String>) -> Self {
         Self { healthy: reasons.is_empty(), reasons }
     }
 }

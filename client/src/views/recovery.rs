@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cairn_client::api;
+use crate::api;
 use cairn_store::id::ClusterId;
 use cairn_store::meta::{self, Phase};
 use cairn_store::name::Name;
@@ -10,8 +10,8 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
 use serde::Serialize;
 
+use super::text::{View, facts, table};
 use super::{bytes, counted, or_dash, time};
-use crate::output::{View, facts, table};
 
 /// The cluster and revision that a backup was taken from.
 #[derive(Debug, Serialize)]
@@ -27,7 +27,7 @@ impl From<meta::Source> for Source {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Backup<'a> {
+pub struct Backup<'a> {
     path: String,
     cluster: Option<ClusterId>,
     revision: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Backup<'a> {
 }
 
 impl<'a> Backup<'a> {
-    pub(crate) fn new(path: &Path, backup: &'a meta::Backup) -> Self {
+    pub fn new(path: &Path, backup: &'a meta::Backup) -> Self {
         let state = &backup.state;
         let records = || state.segments.values().flat_map(|segment| segment.versions.values());
         Self {
@@ -74,7 +74,7 @@ impl View for Backup<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Restored {
+pub struct Restored {
     cluster: ClusterId,
     source: Option<Source>,
     segments: u64,
@@ -84,7 +84,7 @@ pub(crate) struct Restored {
 }
 
 impl Restored {
-    pub(crate) fn new(cluster: ClusterId, backup: &meta::Backup, restored: bool) -> Self {
+    pub fn new(cluster: ClusterId, backup: &meta::Backup, restored: bool) -> Self {
         let all = backup.state.segments.values();
         let empty = all.filter(|segment| segment.versions.is_empty()).count();
         Self {
@@ -140,7 +140,7 @@ struct Brought<'a> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Recovery<'a> {
+pub struct Recovery<'a> {
     recovering: bool,
     phase: Option<&'static str>,
     /// Explanation of the phase, for the table.
@@ -155,7 +155,7 @@ pub(crate) struct Recovery<'a> {
 }
 
 impl<'a> Recovery<'a> {
-    pub(crate) fn new(reply: Option<&'a api::Recovery>) -> Self {
+    pub fn new(reply: Option<&'a api::Recovery>) -> Self {
         let Some(reply) = reply else {
             return Self {
                 recovering: false,

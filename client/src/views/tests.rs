@@ -11,8 +11,8 @@ use cairn_store::segment::{Ack, Epoch, Kind, Version};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::text::View;
 use super::*;
-use crate::output::View;
 
 const ID: &str = "00000000-0000-0000-0000-000000000001";
 
@@ -155,7 +155,7 @@ fn show_prints_every_key_and_history_its_versions() {
     let detail = detail();
     let version = json!({
         "version": 3, "size": 5, "digest": hex(), "created": "2026-01-01T00:00:00.123Z", "pinned": false,
-        "holders": [{"node": "n2", "state": "durable"}],
+        "labels": {}, "holders": [{"node": "n2", "state": "durable"}],
         "global": {"key": "k", "state": "durable", "published": true},
     });
     let expected = json!({
@@ -163,10 +163,13 @@ fn show_prints_every_key_and_history_its_versions() {
         "versions": [version], "holders": version["holders"], "holders_down": null, "replicas_wanted": 2,
         "copies_wanted": 3, "copies_live": null, "under_replicated": false, "waiting_for": null,
         "labels": {"a": "b"}, "archive": "every:5", "revision": 9,
+        "prefer": null, "never": [], "maintenance": false,
+        "retain": {"within_ms": null, "hourly": 0, "daily": 0, "every": null},
     });
     assert_eq!(json(&Detail::new(&detail, &[])), expected);
-    assert_eq!(json(&History::new(&detail, &[])), expected);
-    let line: Value = serde_json::from_str(&History::new(&detail, &[]).lines().unwrap()[0]).unwrap();
+    assert_eq!(json(&History::new(Detail::new(&detail, &[]), None)), expected);
+    let line: Value =
+        serde_json::from_str(&History::new(Detail::new(&detail, &[]), None).lines().unwrap()[0]).unwrap();
     assert_eq!(line, version);
     assert_eq!(Detail::new(&detail, &[]).lines().unwrap().len(), 1);
     let leased = api::SegmentDetail { lease: Some(Duration::from_millis(1500)), ..detail };
@@ -185,7 +188,7 @@ fn show_and_history_fit_80_columns() {
     version.holders =
         (1..=4).map(|n| api::Replica { node: node(&format!("storage-node-{n}")), ..replica() }).collect();
     version.holders[3].state = CopyState::Corrupt;
-    let (shown, history) = (Detail::new(&detail, &[]).table(), History::new(&detail, &[]).table());
+    let (shown, history) = (Detail::new(&detail, &[]).table(), History::new(Detail::new(&detail, &[]), None).table());
     assert!(shown.ends_with(&history) && shown.lines().all(|line| line.len() <= 80), "{shown}");
     for part in ["3*", "2026-01-01T00:00:00Z", "storage-node-4", "(corrupt)", "global", "* pinned"] {
         assert!(history.contains(part), "{part} is missing from {history}");
@@ -388,11 +391,11 @@ fn watch_event_and_relist_print_every_key() {
     };
     let line = |news| serde_json::to_string(&News::new(&news)).unwrap();
     assert_eq!(
-        line(cairn_client::watch::News::Event(event)),
+        line(crate::watch::News::Event(event)),
         r#"{"revision":7,"type":"version","name":"db/main","version":3,"epoch":1,"owner":"n1","at":"2026-01-01T00:00:00.123Z"}"#
     );
     assert_eq!(
-        line(cairn_client::watch::News::Relist(9)),
+        line(crate::watch::News::Relist(9)),
         r#"{"revision":9,"type":"relist","name":null,"version":null,"epoch":null,"owner":null,"at":null}"#
     );
 }

@@ -1,16 +1,16 @@
 //! Output of `cairn node drain`, `undrain`, `remove` and `check`.
 
-use cairn_client::api;
+use crate::api;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
 use serde::Serialize;
 
+use super::text::{View, table};
 use super::{bytes, counted, or_dash};
-use crate::output::{View, table};
 
 /// Describes the copies and names that remain on a node.
-pub(crate) fn left_on(drain: &api::Drain) -> String {
+pub fn left_on(drain: &api::Drain) -> String {
     let (copies, names) = (counted(drain.copies, "copy", "copies"), counted(drain.owned, "name", "names"));
     format!("{copies} ({}) and {names}", bytes(drain.bytes))
 }
@@ -25,7 +25,7 @@ struct Block<'a> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Drain<'a> {
+pub struct Drain<'a> {
     node: &'a NodeName,
     draining: bool,
     drained: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Drain<'a> {
 
 impl<'a> Drain<'a> {
     /// Creates the view. `foretold` is set for a dry run.
-    pub(crate) fn new(reply: &'a api::Drain, foretold: bool) -> Self {
+    pub fn new(reply: &'a api::Drain, foretold: bool) -> Self {
         let block = |b: &'a api::Block| Block {
             name: &b.name,
             version: b.version,
@@ -98,10 +98,10 @@ struct Loss<'a> {
 }
 
 /// Warning for a removal that leaves a single voter.
-pub(crate) const ONE_VOTER: &str = "only one voter remains: while it is down, the cluster cannot commit any change";
+pub const ONE_VOTER: &str = "only one voter remains: while it is down, the cluster cannot commit any change";
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Removal<'a> {
+pub struct Removal<'a> {
     node: &'a NodeName,
     removed: bool,
     copies: u64,
@@ -115,7 +115,7 @@ pub(crate) struct Removal<'a> {
 }
 
 impl<'a> Removal<'a> {
-    pub(crate) fn new(reply: &'a api::Removal, removed: bool) -> Self {
+    pub fn new(reply: &'a api::Removal, removed: bool) -> Self {
         let loss = |l: &'a api::Loss| Loss { name: &l.name, version: l.version, size: l.size };
         Self {
             node: &reply.node,
@@ -167,14 +167,14 @@ impl View for Removal<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Check<'a> {
+pub struct Check<'a> {
     node: &'a NodeName,
-    pub(crate) ok: bool,
+    pub ok: bool,
     reasons: &'a [String],
 }
 
 impl<'a> Check<'a> {
-    pub(crate) fn new(node: &'a NodeName, reasons: &'a [String]) -> Self {
+    pub fn new(node: &'a NodeName, reasons: &'a [String]) -> Self {
         Self { node, ok: reasons.is_empty(), reasons }
     }
 }

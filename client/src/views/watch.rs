@@ -3,19 +3,19 @@
 use std::borrow::Cow;
 use std::path::Path;
 
-use cairn_client::standby::Standing;
-use cairn_client::{api, watch};
+use crate::standby::Standing;
+use crate::{api, watch};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
 use serde::Serialize;
 
+use super::text::View;
 use super::{now, or_dash, time};
-use crate::output::View;
 
 /// One line of `cairn watch`.
 #[derive(Debug, Serialize)]
-pub(crate) struct News<'a> {
+pub struct News<'a> {
     revision: u64,
     #[serde(rename = "type")]
     kind: Kind,
@@ -40,7 +40,7 @@ enum Gap {
 }
 
 impl<'a> News<'a> {
-    pub(crate) fn new(news: &'a watch::News) -> Self {
+    pub fn new(news: &'a watch::News) -> Self {
         match news {
             watch::News::Event(event) => {
                 let api::Event { revision, at, change, name, version, epoch, owner } = event;
@@ -68,9 +68,21 @@ impl<'a> News<'a> {
     }
 }
 
+/// The latest changes, oldest first, for the HTTP port.
+#[derive(Debug, Serialize)]
+pub struct Events<'a> {
+    events: Vec<News<'a>>,
+}
+
+impl<'a> Events<'a> {
+    pub fn new(news: &'a [watch::News]) -> Self {
+        Self { events: news.iter().map(News::new).collect() }
+    }
+}
+
 /// One line of `cairn follow`: a version that the node has received.
 #[derive(Debug, Serialize)]
-pub(crate) struct Followed<'a> {
+pub struct Followed<'a> {
     name: &'a Name,
     version: Option<Version>,
     epoch: Epoch,
@@ -84,7 +96,7 @@ pub(crate) struct Followed<'a> {
 }
 
 impl<'a> Followed<'a> {
-    pub(crate) fn new(name: &'a Name, known: &'a Standing, node: &'a NodeName, path: Option<&'a Path>) -> Self {
+    pub fn new(name: &'a Name, known: &'a Standing, node: &'a NodeName, path: Option<&'a Path>) -> Self {
         let Standing { received, applied, head, epoch, ref owner, .. } = *known;
         let (version, owner, at) = (received, owner.as_ref(), now());
         let path = path.map(Path::to_string_lossy);

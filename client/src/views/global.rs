@@ -1,12 +1,12 @@
 //! Output of `cairn global status`.
 
-use cairn_client::api;
+use crate::api;
 use cairn_store::id::TierId;
 use cairn_store::node::NodeName;
 use serde::Serialize;
 
+use super::text::{View, facts, table};
 use super::{bytes, counted, millis, or_dash};
-use crate::output::{View, facts, table};
 
 #[derive(Debug, Serialize)]
 struct TierNode<'a> {
@@ -18,7 +18,7 @@ struct TierNode<'a> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct GlobalStatus<'a> {
+pub struct GlobalStatus<'a> {
     tier: Option<TierId>,
     archive: String,
     archived: u64,
@@ -31,7 +31,7 @@ pub(crate) struct GlobalStatus<'a> {
 }
 
 impl<'a> GlobalStatus<'a> {
-    pub(crate) fn new(status: &'a api::GlobalStatus) -> Self {
+    pub fn new(status: &'a api::GlobalStatus) -> Self {
         let node = |node: &'a api::TierNode| TierNode {
             node: &node.node,
             reached: node.tier.is_some(),

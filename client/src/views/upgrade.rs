@@ -1,15 +1,15 @@
 //! Output of `cairn cluster upgrade`.
 
-use cairn_client::api::json;
+use crate::api::json;
 use cairn_store::level::Level;
 use cairn_store::node::NodeName;
 use serde::Serialize;
 
 use super::or_dash;
-use crate::output::{View, table};
+use super::text::{View, table};
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Upgrade<'a> {
+pub struct Upgrade<'a> {
     level: Level,
     newest: Level,
     finished: bool,
@@ -27,7 +27,7 @@ struct Program<'a> {
 }
 
 impl<'a> Upgrade<'a> {
-    pub(crate) fn new(upgrade: &'a json::Upgrade) -> Self {
+    pub fn new(upgrade: &'a json::Upgrade) -> Self {
         let program = |program: &'a json::Program| Program {
             node: &program.node,
             version: program.version.as_deref(),

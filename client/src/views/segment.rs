@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_client::api::{self, NodeState};
+use super::steer::Rules;
+use crate::api::steer::Steered;
+use crate::api::{self, NodeState};
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{CopyState, Epoch, Kind, Version};
+use cairn_store::steering::Labels;
+use cairn_store::time::WallTime;
 use serde::Serialize;
 
+use super::text::{View, facts, lines_of, table, wrapped};
 use super::{bytes, counted, millis, or_dash, span, time, yes_or};
-use crate::output::{View, facts, lines_of, table, wrapped};
 
 /// Width of the output of `show` and `history`, in columns. Only a single long word, such as a name, exceeds it.
 const LINE_WIDTH: usize = 80;
@@ -50,12 +54,12 @@ impl<'a> Summary<'a> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Segments<'a> {
+pub struct Segments<'a> {
     segments: Vec<Summary<'a>>,
 }
 
 impl<'a> Segments<'a> {
-    pub(crate) fn new(segments: &'a [api::SegmentSummary]) -> Self {
+    pub fn new(segments: &'a [api::SegmentSummary]) -> Self {
         Self { segments: segments.iter().map(Summary::new).collect() }
     }
 }
@@ -121,6 +125,7 @@ struct VersionView<'a> {
     digest: String,
     created: Option<String>,
     pinned: bool,
+    labels: Labels,
     holders: Vec<Holder<'a>>,
     global: Option<Object<'a>>,
 }
@@ -133,7 +138,7 @@ struct Object<'a> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Detail<'a> {
+pub struct Detail<'a> {
     name: &'a Name,
     segment: SegmentId,
     kind: Kind,
@@ -154,12 +159,14 @@ pub(crate) struct Detail<'a> {
     waiting_for: Option<&'a str>,
     labels: &'a BTreeMap<String, String>,
     archive: Option<String>,
+    #[serde(flatten)]
+    rules: Rules,
     revision: u64,
 }
 
 impl<'a> Detail<'a> {
     /// Creates the view. A holder that is not in `nodes` has an unknown state.
-    pub(crate) fn new(detail: &'a api::SegmentDetail, nodes: &[api::NodeInfo]) -> Self {
+    pub fn new(detail: &'a api::SegmentDetail, nodes: &[api::NodeInfo]) -> Self {
         let summary = &detail.summary;
         let states: BTreeMap<&NodeName, NodeState> = nodes.iter().map(|node| (&node.name, node.state)).collect();
         let holders = |version: &'a api::VersionDetail| -> Vec<Holder<'a>> {
@@ -181,6 +188,7 @@ impl<'a> Detail<'a> {
             digest: v.digest.to_string(),
             created: time(v.created),
             pinned: v.pinned,
+            labels: Labels::new(),
             holders: holders(v),
             global: v.object.as_ref().map(|o| Object { key: &o.key, state: o.state, published: o.published }),
         };
@@ -206,8 +214,19 @@ impl<'a> Detail<'a> {
             waiting_for: detail.waiting_for.as_deref(),
             labels: &detail.labels,
             archive: detail.archive.map(|policy| policy.to_string()),
+            rules: Rules::default(),
             revision: detail.revision,
         }
+    }
+
+    /// Adds the segment's rules and the labels of its versions.
+    #[must_use]
+    pub fn steered(mut self, steered: &Steered) -> Self {
+        self.rules = Rules::new(&steered.rules);
+        for version in &mut self.versions {
+            version.labels = steered.labels.get(&version.version).cloned().unwrap_or_default();
+        }
+        self
     }
 
     /// Renders the versions, newest first. The list of copies wraps to fit [`LINE_WIDTH`].
@@ -222,7 +241,11 @@ impl<'a> Detail<'a> {
             table(["VERSION", "SIZE", "CREATED", "DIGEST", "COPIES"], rows)
         };
         let used = render(&|_| String::new()).find("COPIES").unwrap_or_default();
-        let rows = render(&|version| wrapped(&version.copies_text(), LINE_WIDTH.saturating_sub(used)));
+        let rows = render(&|version| {
+            let labels = (!version.labels.is_empty()).then(|| format!("labels {}", labels_text(&version.labels)));
+            let lines = [version.copies_text()].into_iter().chain(labels);
+            lines.map(|line| wrapped(&line, LINE_WIDTH.saturating_sub(used))).collect::<Vec<_>>().join("\n")
+        });
         if self.versions.iter().any(|v| v.pinned) { format!("{rows}\n\n* pinned") } else { rows }
     }
 
@@ -230,7 +253,7 @@ impl<'a> Detail<'a> {
         let is_short = self.copies_live.zip(self.copies_wanted).is_some_and(|(live, wanted)| live < wanted);
         match (self.head, self.under_replicated, self.waiting_for) {
             (None, ..) => "-".into(),
-            // All replicas exist, so the version is not under-replicated (R9), but repair also counts the owner's copy.
+            // A node of 0.1.0 does not report the copy of an owner that is down.
             (_, false, _) if is_short => {
                 let why = |holder: &Holder<'_>| Some(format!("{} is {}", holder.node, holder.node_problem()?));
                 format!("too few live copies: {}", listed(self.holders.iter().filter_map(why)))
@@ -261,6 +284,10 @@ impl VersionView<'_> {
     }
 }
 
+fn labels_text(labels: &Labels) -> String {
+    listed(labels.iter().map(|(key, value)| format!("{key}={value}")))
+}
+
 /// Joins `items` with commas. Returns a dash if there are none.
 fn listed(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
@@ -287,9 +314,10 @@ impl View for Detail<'_> {
             ("copies live", or_dash(self.copies_live)),
             ("replication", self.replication_text()),
             ("archive", or_dash(self.archive.as_ref())),
-            ("labels", listed(self.labels.iter().map(|(k, v)| format!("{k}={v}")))),
+            ("labels", labels_text(self.labels)),
             ("revision", self.revision.to_string()),
         ];
+        let rows = rows.into_iter().chain(self.rules.rows().into_iter().filter(|(_, value)| value != "-"));
         let above = facts(rows.map(|(key, value)| (key, wrapped(&value, LINE_WIDTH - KEY_WIDTH))));
         format!("{above}\n\n{}", self.versions_table())
     }
@@ -298,11 +326,14 @@ impl View for Detail<'_> {
 /// The same JSON as [`Detail`]. The table and `jsonl` show only the versions.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-pub(crate) struct History<'a>(Detail<'a>);
+pub struct History<'a>(Detail<'a>);
 
 impl<'a> History<'a> {
-    pub(crate) fn new(detail: &'a api::SegmentDetail, nodes: &[api::NodeInfo]) -> Self {
-        Self(Detail::new(detail, nodes))
+    /// Creates the view of the versions that were created at or after `since`.
+    pub fn new(mut detail: Detail<'a>, since: Option<WallTime>) -> Self {
+        let since = since.and_then(time);
+        detail.versions.retain(|version| version.created >= since);
+        Self(detail)
     }
 }
 
@@ -317,10 +348,10 @@ impl View for History<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Removed<'a> {
-    pub(crate) name: &'a Name,
-    pub(crate) version: Option<Version>,
-    pub(crate) removed: bool,
+pub struct Removed<'a> {
+    pub name: &'a Name,
+    pub version: Option<Version>,
+    pub removed: bool,
 }
 
 impl View for Removed<'_> {
@@ -331,11 +362,11 @@ impl View for Removed<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Pinned<'a> {
-    pub(crate) name: &'a Name,
+pub struct Pinned<'a> {
+    pub name: &'a Name,
     /// The affected version, or `None` for all versions.
-    pub(crate) version: Option<Version>,
-    pub(crate) pinned: bool,
+    pub version: Option<Version>,
+    pub pinned: bool,
 }
 
 impl View for Pinned<'_> {
@@ -347,7 +378,7 @@ impl View for Pinned<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Claimed<'a> {
+pub struct Claimed<'a> {
     name: &'a Name,
     owner: &'a NodeName,
     epoch: Epoch,
@@ -356,21 +387,21 @@ pub(crate) struct Claimed<'a> {
 }
 
 impl<'a> Claimed<'a> {
-    pub(crate) fn new(claimed: &'a api::Claimed) -> Self {
+    pub fn new(claimed: &'a api::Claimed) -> Self {
         let api::Claimed { name, owner, epoch, head, lease } = claimed;
         Self { name, owner, epoch: *epoch, head: *head, lease_ms: lease.map(millis) }
     }
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Renewed<'a> {
+pub struct Renewed<'a> {
     name: &'a Name,
     epoch: Epoch,
     lease_ms: u64,
 }
 
 impl<'a> Renewed<'a> {
-    pub(crate) fn new(name: &'a Name, epoch: Epoch, span: Duration) -> Self {
+    pub fn new(name: &'a Name, epoch: Epoch, span: Duration) -> Self {
         Self { name, epoch, lease_ms: millis(span) }
     }
 }
@@ -395,10 +426,10 @@ impl View for Claimed<'_> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Released<'a> {
-    pub(crate) name: &'a Name,
-    pub(crate) owner: Option<&'a NodeName>,
-    pub(crate) epoch: Epoch,
+pub struct Released<'a> {
+    pub name: &'a Name,
+    pub owner: Option<&'a NodeName>,
+    pub epoch: Epoch,
 }
 
 impl View for Released<'_> {

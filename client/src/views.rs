@@ -5,35 +5,41 @@
 mod access;
 mod cluster;
 mod global;
+mod listing;
 mod member;
 mod recovery;
 mod segment;
+mod steer;
+mod text;
 mod transfer;
 mod upgrade;
 mod watch;
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use cairn_client::api;
+use crate::api;
 use cairn_store::node::NodeName;
 use cairn_store::segment::CopyState;
 use cairn_store::time::WallTime;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-pub(crate) use access::{Access, Invitation, Keys, NewKey, RemovedKey};
-pub(crate) use cluster::{Health, Nodes, OneNode, Peers, Repairs, Status};
-pub(crate) use global::GlobalStatus;
-pub(crate) use member::{Check, Drain, ONE_VOTER, Removal, left_on};
-pub(crate) use recovery::{Backup, Recovery, Restored};
-pub(crate) use segment::{Claimed, Detail, History, Pinned, Released, Removed, Renewed, Segments};
-pub(crate) use transfer::{Loaded, Saved};
-pub(crate) use upgrade::Upgrade;
-pub(crate) use watch::{Followed, News};
+pub use access::{Access, Invitation, Keys, NewKey, RemovedKey};
+pub use cluster::{Health, Nodes, OneNode, Peers, Repairs, Status};
+pub use global::GlobalStatus;
+pub use listing::{Listing, Order};
+pub use member::{Check, Drain, ONE_VOTER, Removal, left_on};
+pub use recovery::{Backup, Recovery, Restored};
+pub use segment::{Claimed, Detail, History, Pinned, Released, Removed, Renewed, Segments};
+pub use steer::{Moved, RolledBack, SegmentRules};
+pub use text::{Document, SCHEMA_VERSION, View, table};
+pub use transfer::{Loaded, Saved};
+pub use upgrade::Upgrade;
+pub use watch::{Events, Followed, News};
 
 /// A copy on a node.
 #[derive(Debug, Serialize)]
-pub(crate) struct Replica<'a> {
+pub struct Replica<'a> {
     node: &'a NodeName,
     state: CopyState,
 }
@@ -55,12 +61,12 @@ fn time(at: WallTime) -> Option<String> {
 }
 
 /// Returns the current wall-clock time.
-pub(crate) fn wall_now() -> WallTime {
+pub fn wall_now() -> WallTime {
     WallTime(UNIX_EPOCH.elapsed().map_or(0, millis))
 }
 
 /// Returns the current time in the format of [`time`].
-pub(crate) fn now() -> String {
+pub fn now() -> String {
     time(wall_now()).unwrap_or_default()
 }
 
@@ -78,7 +84,7 @@ fn bytes(count: u64) -> String {
 }
 
 /// Formats a count with its noun: `1 copy`, `2 copies`.
-pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
+pub fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use cairn_client::api::access as api;
+use crate::api::access as api;
 use cairn_store::access::{KeyKind, KeyName, Right};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use serde::Serialize;
 
+use super::text::{View, lines_of, table};
 use super::{counted, millis, or_dash};
-use crate::output::{View, lines_of, table};
 
 /// A key without its secret.
 #[derive(Debug, Serialize)]
@@ -34,7 +34,7 @@ impl Key {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct NewKey {
+pub struct NewKey {
     #[serde(flatten)]
     about: Key,
     /// The contents of the key file.
@@ -42,7 +42,7 @@ pub(crate) struct NewKey {
 }
 
 impl NewKey {
-    pub(crate) fn new(line: String, key: &api::KeyInfo) -> Self {
+    pub fn new(line: String, key: &api::KeyInfo) -> Self {
         Self { about: Key::new(key), key: line }
     }
 }
@@ -57,14 +57,14 @@ impl View for NewKey {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Invitation {
+pub struct Invitation {
     name: KeyName,
     token: String,
     expires_in_ms: Option<u64>,
 }
 
 impl Invitation {
-    pub(crate) fn new(token: String, key: &api::KeyInfo) -> Self {
+    pub fn new(token: String, key: &api::KeyInfo) -> Self {
         Self { name: key.grant.name.clone(), token, expires_in_ms: key.remaining.map(millis) }
     }
 }
@@ -78,9 +78,9 @@ impl View for Invitation {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct RemovedKey {
-    pub(crate) name: KeyName,
-    pub(crate) removed: bool,
+pub struct RemovedKey {
+    pub name: KeyName,
+    pub removed: bool,
 }
 
 impl View for RemovedKey {
@@ -90,7 +90,7 @@ impl View for RemovedKey {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Keys {
+pub struct Keys {
     keys: Vec<ListedKey>,
 }
 
@@ -102,7 +102,7 @@ struct ListedKey {
 }
 
 impl Keys {
-    pub(crate) fn new(access: &api::Access) -> Self {
+    pub fn new(access: &api::Access) -> Self {
         let row = |key| ListedKey { about: Key::new(key), state: state_of(key, access) };
         Self { keys: access.keys.iter().map(row).collect() }
     }
@@ -136,7 +136,7 @@ impl View for Keys {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Access {
+pub struct Access {
     closed: bool,
     cluster_key: Option<String>,
     nodes: Vec<Node>,
@@ -161,7 +161,7 @@ struct Keyless {
 }
 
 impl Access {
-    pub(crate) fn new(access: &api::Access) -> Self {
+    pub fn new(access: &api::Access) -> Self {
         let (mut nodes, mut keyless) = (Vec::new(), Vec::new());
         for api::NodeAccess { node, key, report } in &access.nodes {
             let has_newest =
@@ -178,7 +178,7 @@ impl Access {
     }
 
     /// Describes whom closing the cluster may lock out. `None` if nobody is known.
-    pub(crate) fn risk_of_closing(&self) -> Option<String> {
+    pub fn risk_of_closing(&self) -> Option<String> {
         let Keyless { host, last_seen_ms, .. } = self.keyless.iter().min_by_key(|host| host.last_seen_ms)?;
         Some(format!("{host} made a request without a key {} ago", roughly(*last_seen_ms)))
     }

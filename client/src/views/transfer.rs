@@ -3,18 +3,18 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client::api;
+use crate::api;
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Ack, Epoch, Kind, Version};
 use serde::Serialize;
 
+use super::text::{View, facts};
 use super::{Replica, bytes, millis, or_dash, replicas, replicas_text, yes_or};
-use crate::output::{View, facts};
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Saved<'a> {
+pub struct Saved<'a> {
     name: &'a Name,
     segment: SegmentId,
     kind: Kind,
@@ -34,7 +34,7 @@ pub(crate) struct Saved<'a> {
 impl<'a> Saved<'a> {
     /// Creates the view. `under_replicated` means that the version has fewer copies than requested, because a node is
     /// down.
-    pub(crate) fn new(saved: &'a api::Saved, under_replicated: bool, elapsed: Duration) -> Self {
+    pub fn new(saved: &'a api::Saved, under_replicated: bool, elapsed: Duration) -> Self {
         Self {
             name: &saved.name,
             segment: saved.segment,
@@ -86,7 +86,7 @@ struct Source<'a> {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Loaded<'a> {
+pub struct Loaded<'a> {
     name: &'a Name,
     kind: Kind,
     version: Version,
@@ -105,7 +105,7 @@ pub(crate) struct Loaded<'a> {
 impl<'a> Loaded<'a> {
     /// Creates the view. `path` is the location of the loaded data, or `None` if it was not kept. `out` is
     /// the destination given with `--out`.
-    pub(crate) fn new(loaded: &'a api::Loaded, path: Option<&Path>, out: Option<&Path>, elapsed: Duration) -> Self {
+    pub fn new(loaded: &'a api::Loaded, path: Option<&Path>, out: Option<&Path>, elapsed: Duration) -> Self {
         Self {
             name: &loaded.name,
             kind: loaded.kind,

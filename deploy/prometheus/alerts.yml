@@ -1,0 +1,82 @@
+# Alert rules for Cairn. Scrape all nodes of a cluster in one job. docs/operations.md says what to do.
+groups:
+  - name: cairn
+    rules:
+      - alert: CairnNodeDown
+        expr: max by (job) (cairn_nodes{state="down"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes that are down: {{ $value }}. See `cairn node ls`."
+
+      - alert: CairnUnreachable
+        # No node is left to report the others.
+        expr: max by (job) (up) == 0 and on (job) last_over_time(cairn_build_info[1d])
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: No node of the cluster answers.
+
+      - alert: CairnNoLeader
+        expr: cairn_raft_has_leader == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reaches no leader, so saves through it fail."
+
+      - alert: CairnSegmentLost
+        # Copies on nodes that are down still count as good.
+        expr: max by (job) (cairn_segments{state="lost"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Names whose newest version has no good copy: {{ $value }}. See `cairn cluster health`."
+
+      - alert: CairnUnderReplicated
+        # Repair begins after repair.after, by default 10 minutes.
+        expr: max by (job) (cairn_segments_under_replicated) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Names that lack copies: {{ $value }}. See `cairn ls --lacking`."
+
+      - alert: CairnRepairStuck
+        expr: max by (job) (cairn_repairs{state="stuck"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A repair cannot proceed. `cairn cluster repairs` says why.
+
+      - alert: CairnSavesFailing
+        # Conflicts and refused input are the caller's business.
+        expr: sum by (job, instance) (increase(cairn_save_failures_total{code=~"durability|unavailable|corrupt|internal"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Saves through {{ $labels.instance }} keep failing."
+
+      - alert: CairnAgentCannotSave
+        expr: cairn_agents_overdue > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "An agent on {{ $labels.instance }} cannot save. `cairn cluster health` there gives the error."
+
+      - alert: CairnCorruption
+        expr: increase(cairn_checksum_failures_total[1d]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} found data that a disk, the network or global storage has corrupted."
+
+      - alert: CairnDiskFilling
+        # A node already refuses copies at limits.reserve.
+        expr: predict_linear(cairn_store_free_bytes[6h], 24 * 3600) < 0 or cairn_store_free_bytes < 2 * 2^30
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has less than 2 GiB for copies, or will be full within a day."
+
+      - alert: CairnUploadsBehind
+        expr: max by (job) (cairn_global_backlog_seconds) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Uploads to global storage are behind. See `cairn global status`.

@@ -1,0 +1,44 @@
+//! The state that the handlers of HTTP requests share.
+
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+
+use super::together::Together;
+use crate::core::Core;
+use crate::service::Service;
+
+/// The handlers' state, for the clients on loopback or for all others.
+#[derive(Clone)]
+pub(super) struct Shared {
+    pub(super) core: Arc<Core>,
+    /// Locks that each allow one scan of all segments at a time: for `/metrics`, and for `/v1`. A request of the latter
+    /// holds its lock while it waits for a quorum.
+    pub(super) counting: Arc<Mutex<()>>,
+    pub(super) browsing: Arc<Mutex<()>>,
+    health: Arc<Together<Vec<String>>>,
+    is_local: bool,
+}
+
+impl Shared {
+    /// Returns the states for the clients on loopback and for all others.
+    pub(super) fn pair(core: &Arc<Core>) -> [Self; 2] {
+        let (counting, browsing) = (Arc::default(), Arc::default());
+        let local = Self { core: core.clone(), counting, browsing, health: Arc::default(), is_local: true };
+        [local.clone(), Self { health: Arc::default(), is_local: false, ..local }]
+    }
+
+    pub(super) fn service(&self) -> Service {
+        Service { core: self.core.clone(), caller: self.core.gate.internal().into() }
+    }
+
+    /// Whether the client may see the names of segments.
+    pub(super) fn sees_names(&self) -> bool {
+        self.is_local || self.core.limits.http_names || !self.core.cluster.links.is_closed()
+    }
+
+    /// Returns the reasons of `cairn cluster health`.
+    pub(super) async fn health(&self) -> Vec<String> {
+        self.health.get(async { self.service().cluster_health(self.sees_names()).await.reasons }).await
+    }
+}

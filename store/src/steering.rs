@@ -1,0 +1,175 @@
+//! An operator's wishes for a segment: where it runs, which versions it keeps, and the order that its agent executes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, RequestId};
+use crate::node::NodeName;
+use crate::segment::{Epoch, Segment, Version};
+use crate::time::{LogTime, WallTime};
+
+/// Log time for which only the preferred node can take over a name that has become free.
+pub const HEAD_START: Duration = Duration::from_secs(2);
+/// Log time after which an order ends, unless the operator who waits for it extends it.
+pub const ORDER_TTL: Duration = Duration::from_secs(10);
+/// Log time for which a name that has become free is reserved for the target of its move.
+pub const RESERVED_FOR: Duration = Duration::from_secs(10);
+/// Maximum number of nodes that a placement excludes.
+pub const NEVER_MAX: usize = 256;
+/// Maximum length of the reason why an order failed, in characters.
+pub const REASON_CHARS_MAX: usize = 1024;
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// The labels of one version.
+pub type Labels = BTreeMap<String, String>;
+
+/// Returns the epoch after a rollback without an agent. It skips one, which an agent with an unanswered claim would
+/// take for its own.
+pub fn epoch_after_rollback(epoch: Epoch) -> Epoch {
+    epoch.next().next()
+}
+
+/// The nodes that may own a segment. They are named, so the rule also holds for a replacement and after a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placement {
+    /// The node that goes first in a takeover.
+    pub prefer: Option<NodeName>,
+    /// The nodes that cannot claim the name.
+    pub never: BTreeSet<NodeName>,
+}
+
+/// The versions to keep in addition to the newest K (R7). A count of 0 keeps none.
+///
+/// Ages are measured from the newest version, so nothing is dropped while nothing is saved. Hours and days are in UTC.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// Keep every version that is at most this much older than the newest.
+    pub within: Option<Duration>,
+    /// Keep the last version of this many hours that have one.
+    pub hourly: u32,
+    /// Keep the last version of this many days that have one.
+    pub daily: u32,
+    /// Keep every version whose number is a multiple of this.
+    pub every: u64,
+}
+
+impl Retention {
+    /// Returns the versions to keep, the most valuable first. A version may appear more than once.
+    pub fn kept(&self, segment: &Segment) -> Vec<Version> {
+        let newest_first = || segment.versions.iter().rev().map(|(version, record)| (*version, record.created));
+        let last_of_each = |period_ms: u64, count: u32| {
+            let mut periods = BTreeSet::new();
+            let last = newest_first().filter(move |(_, created)| periods.insert(created.0 / period_ms));
+            last.take(usize::try_from(count).unwrap_or(usize::MAX))
+        };
+        let newest = newest_first().next().map_or(0, |(_, created)| created.0);
+        let is_recent = |(_, created): &(Version, WallTime)| {
+            self.within.is_some_and(|within| Duration::from_millis(newest.saturating_sub(created.0)) <= within)
+        };
+        last_of_each(DAY_MS, self.daily)
+            .chain(last_of_each(HOUR_MS, self.hourly))
+            .chain(newest_first().filter(|(version, _)| version.0.is_multiple_of(self.every)))
+            .chain(newest_first().filter(is_recent))
+            .map(|(version, _)| version)
+            .collect()
+    }
+}
+
+/// The lasting wishes for a segment. A backup restores them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rules {
+    /// The nodes that may own it.
+    pub placement: Placement,
+    /// Whether only its last owner may claim it.
+    pub maintenance: bool,
+    /// The older versions that it keeps.
+    pub retention: Retention,
+}
+
+/// A replacement for one part of the [`Rules`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Rule {
+    /// See [`Rules::placement`].
+    Placement(Placement),
+    /// See [`Rules::maintenance`].
+    Maintenance(bool),
+    /// See [`Rules::retention`].
+    Retention(Retention),
+}
+
+/// The task of an [`Order`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Task {
+    /// Stop the command, save, and release the name to this node.
+    Move(NodeName),
+    /// Stop the command, make this version's bytes the newest, and start it again.
+    RollBack(Version),
+}
+
+/// An operator's request to the agent that holds a segment's lease (R20).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// The operator's request.
+    pub id: RequestId,
+    /// The work to do.
+    pub task: Task,
+    /// The progress so far.
+    pub stage: Stage,
+    /// Log time at which an unfinished order has no more effect.
+    pub until: LogTime,
+}
+
+impl Order {
+    /// Returns whether the order has neither ended nor expired.
+    pub fn is_pending(&self, now: LogTime) -> bool {
+        matches!(self.stage, Stage::Posted | Stage::Accepted) && now < self.until
+    }
+}
+
+/// The progress of an [`Order`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    /// No agent has answered yet.
+    Posted,
+    /// The agent is executing it.
+    Accepted,
+    /// The task is done.
+    Done {
+        /// The segment's epoch afterwards.
+        epoch: Epoch,
+        /// The newest version afterwards.
+        head: Version,
+    },
+    /// The task was not done, for this reason, and never will be.
+    Failed(String),
+}
+
+/// A change of a pending [`Order`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OrderStep {
+    /// The operator is still waiting.
+    Extend,
+    /// The agent that owns the name in this epoch begins.
+    Accept(Epoch),
+    /// The agent or the operator gives up, for this reason.
+    Fail(String),
+}
+
+/// The replicated state of a segment that has ever had a rule or an order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Steering {
+    /// The lasting wishes.
+    pub rules: Rules,
+    /// The newest order, which may have ended.
+    pub order: Option<Order>,
+    /// The node whose lease or ownership ended last, and when. `None` after the next claim.
+    pub left: Option<(NodeId, LogTime)>,
+}
