@@ -65,7 +65,7 @@ pub fn wall_now() -> WallTime {
     WallTime(UNIX_EPOCH.elapsed().map_or(0, millis))
 }
 
-/// Returns the current time in the format of [`time`].
+/// Returns the current time as documents print it.
 pub fn now() -> String {
     time(wall_now()).unwrap_or_default()
 }
