@@ -1,7 +1,7 @@
 //! Snapshots of SQLite databases, through SQLite's own backup interface.
 //!
 //! ```text
-//! agent ──starts──► cairn database PARENT SOURCE TARGET
+//! agent ──starts──► cairn database PARENT SOURCE, with the target in its environment
 //!       ◄──reply───
 //! ```
 //!
@@ -47,6 +47,10 @@ const TICK: Duration = Duration::from_millis(50);
 const VERSIONS_OFFSET: u64 = 18;
 const WITH_LOG: [u8; 2] = [2, 2];
 
+/// The variable that names the target. Every user can read a command line, and a key that knows the name of a spool
+/// file can save it as its own.
+const TARGET: &str = "CAIRN_DATABASE_TARGET";
+
 /// Arguments of `cairn database`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DatabaseArgs {
@@ -55,6 +59,7 @@ pub(crate) struct DatabaseArgs {
     /// Database to take a snapshot of.
     source: PathBuf,
     /// File to write the snapshot to.
+    #[arg(env = TARGET)]
     target: PathBuf,
 }
 
@@ -99,7 +104,7 @@ pub(super) async fn snapshot(database: &Path, target: &Path) -> Result<bool, Fau
 
 async fn ask(database: &Path, target: &Path) -> io::Result<Answer> {
     let mut command = helper();
-    command.arg(getpid().as_raw_nonzero().to_string()).arg(database).arg(target);
+    command.arg(getpid().as_raw_nonzero().to_string()).arg(database).env(TARGET, target);
     // Use a separate process group, so that Ctrl-C reaches only the agent, which may still want a final save.
     command.stdin(Stdio::null()).stderr(Stdio::inherit()).process_group(0).kill_on_drop(true);
     let ended = command.output().await?;

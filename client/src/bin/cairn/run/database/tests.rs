@@ -40,7 +40,8 @@ fn helper_process() {
     let Some(at) = words.iter().position(|word| word == "--nocapture") else { return };
     println!();
     match words.get(at + 1..).unwrap_or_default() {
-        [part, parent, source, target] if part == "snapshot" => {
+        [part, parent, source] if part == "snapshot" => {
+            let target = std::env::var_os(TARGET).unwrap();
             run(&DatabaseArgs { parent: parent.parse().unwrap(), source: source.into(), target: target.into() });
         }
         [part, path, mode, rows] if part == "write" => write(path, mode, rows.parse().unwrap()),
