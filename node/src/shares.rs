@@ -46,7 +46,7 @@ impl<K: Ord> Shares<K> {
 }
 
 /// A limited number of places for connections whose peers have shown no key. A further one displaces the oldest, so
-/// that nobody can keep others out by holding connections open.
+/// that no caller can keep others out by holding connections open.
 #[derive(Debug)]
 pub struct Lobby {
     places: usize,

@@ -119,7 +119,7 @@ pub struct Order {
     pub id: RequestId,
     /// The work to do.
     pub task: Task,
-    /// The progress so far.
+    /// The current stage.
     pub stage: Stage,
     /// Log time at which an unfinished order has no more effect.
     pub until: LogTime,

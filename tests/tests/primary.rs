@@ -38,7 +38,7 @@ fn haproxy_sends_clients_to_the_node_that_runs_the_application() {
     let (front, file) = (format!("127.0.0.1:{}", ports::reserve(1).start), cluster.scratch().join("haproxy.cfg"));
     fs::write(&file, configuration(&cluster, &front).replace("/primary/db/main", "/primary/app")).unwrap();
     let _haproxy = Peer::start(haproxy.arg("-db").arg("-f").arg(file));
-    // A node serves its page only under its own name, which tells the nodes apart.
+    // A node serves its page only under its own name, which identifies the node.
     let until_routed_to = |node: &str| {
         let is_there =
             |_| http::request(&front, "GET /", &[&format!("Host: {node}")]).is_ok_and(|reply| reply.0 == 200);

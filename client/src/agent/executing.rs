@@ -122,7 +122,7 @@ impl Executing {
         Next::Enter(Transition::Resumed { own: self.own, head: seen.head, here })
     }
 
-    /// Retries for a while. Other nodes may still renew the lease, which would keep every standby waiting.
+    /// Retries for [`STALLED_MAX`]. Other nodes may still renew the lease, which would keep every standby waiting.
     fn failed(mut self, context: &mut Context<'_>, fault: Fault) -> Next<Self> {
         if self.ending || context.now.saturating_sub(*self.stalled_since.get_or_insert(context.now)) >= STALLED_MAX {
             return self.leave(context, Exit::Fault(fault));

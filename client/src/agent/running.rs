@@ -28,7 +28,7 @@ pub(super) struct Running {
     pub(super) own: Own,
     restarts: Restarts,
     command: Command,
-    /// The signal with which the command is being stopped for good, or for `task`.
+    /// The signal with which the command is being stopped before the agent's exit, or for `task`.
     ending: Option<i32>,
     /// The operator's task that follows the command's end. Without one, the agent exits then.
     task: Option<Task>,

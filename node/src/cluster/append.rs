@@ -18,7 +18,7 @@ impl Cluster {
     }
 
     /// Works like [`Cluster::propose_here`], for a member that may lose its rights while the command is queued. It is
-    /// then told to look for the leader again, so it repeats the command on a new connection.
+    /// then asked to look for the leader again, so it repeats the command on a new connection.
     pub async fn propose_for(&self, command: Command, is_admitted: impl FnOnce() -> bool) -> Result<Decided, NotNow> {
         let (reconnect, mut was_open) = (|| NotNow::NotLeader(self.leader()), false);
         let admit = |command: Command| {

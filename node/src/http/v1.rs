@@ -157,7 +157,7 @@ fn reply(view: &impl Serialize) -> Reply {
     Ok(Json(Document::new(view)).into_response())
 }
 
-/// Like [`reply`]. In a closed cluster, it leaves out what would tell a caller without a key about the content.
+/// Like [`reply`]. In a closed cluster, it leaves out the keys that reveal content.
 fn reply_concealing(shared: &Shared, view: &impl Serialize) -> Reply {
     let mut document = json!(Document::new(view));
     if shared.core.cluster.links.is_closed() {

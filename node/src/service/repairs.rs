@@ -43,7 +43,7 @@ impl Service {
     }
 }
 
-/// Lists the repairs that `state` calls for. One that waits for `repair.after` is planned, without a node.
+/// Lists the repairs that `state` calls for. A repair that waits for `repair.after` is planned, without a node.
 pub fn describe(state: &State, after: Duration, running: &BTreeSet<(SegmentId, Version)>) -> Repairs {
     let plan = survey(state, after, &Rule { most: REPAIRS_MAX, ..Rule::default() });
     let node = |id| state.name_of(id).cloned();

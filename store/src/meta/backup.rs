@@ -180,7 +180,7 @@ impl Backup {
     }
 
     /// Returns the rules and the labels of versions to restore, in batches. Maintenance is left out: the restored
-    /// segments have no owner, so nobody could claim them.
+    /// segments have no owner, so no node could claim them.
     pub fn kept_batches(&self) -> impl Iterator<Item = Vec<(SegmentId, Kept)>> + Send + use<> {
         let State { steering, labels, .. } = self.state.clone();
         let rules =

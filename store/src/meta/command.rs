@@ -383,7 +383,7 @@ pub enum Command {
         versions: Vec<(SegmentId, Version, Attributes)>,
     },
     /// Applies a command only if the cluster is still open. The leader adds this outermost wrapper to what other hosts
-    /// propose while it cannot tell members from strangers (R19). Since level 3.
+    /// propose while it cannot distinguish members from strangers (R19). Since level 3.
     WhileOpen(#[serde(deserialize_with = "access::decode_while_open")] Box<Command>),
     /// Changes a segment's rules or its order, or rolls it back. Since level 3.
     Steer(SteerCommand),

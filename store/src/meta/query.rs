@@ -112,11 +112,6 @@ impl State {
         segment.versions.get(&segment.head).is_some_and(|version| self.lacking_copies(segment, version) > 0)
     }
 
-    /// Returns whether the newest version has too few copies.
-    pub fn under_replicated(&self, segment: &Segment) -> bool {
-        segment.versions.get(&segment.head).is_some_and(|version| self.missing_copies(segment, version) > 0)
-    }
-
     /// Returns the referenced copies on a node, in any state. Scans all segments.
     pub fn copies_on(&self, node: NodeId) -> BTreeSet<CopyId> {
         let versions = self.segments.values().flat_map(|segment| segment.versions.values());

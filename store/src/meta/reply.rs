@@ -260,7 +260,7 @@ pub enum SteerRejection {
     #[error("it must never run on node {0}")]
     Never(NodeName),
     /// Only the last owner may claim the name.
-    #[error("it is in maintenance, so no other node can take it over")]
+    #[error("it is in maintenance, so no other node can claim it")]
     Maintenance,
     /// This node has a head start.
     #[error("the preferred node {0} goes first")]

@@ -38,9 +38,9 @@ pub(crate) fn forbid_public_writes() {
 pub(crate) fn protect(config: &Config) -> io::Result<()> {
     let Ok(spool) = fs::metadata(config.dir.join("spool")) else { return Ok(()) };
     let is_public = spool.mode() & 0o002 != 0;
-    // Whoever may write here could move a key file into the spool, and have it saved.
+    // A user who may write here could move a key file into the spool, and have it saved.
     withdraw(&config.dir, |_| 0o022)?;
-    // Whoever may read the lock could hold it while the node restarts.
+    // A user who may read the lock could hold it while the node restarts.
     withdraw(&config.dir.join("lock"), |_| 0o077)?;
     withdraw(&config.dir.join("spool"), |_| if is_public { 0 } else { 0o007 })?;
     // The subdirectories of `segments` too, because another user may have opened them already.
