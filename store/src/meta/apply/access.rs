@@ -115,9 +115,13 @@ impl State {
         let (public, old) = regular.ok_or_else(|| KeyRejection::NoSuchKey(key.name.clone()))?;
         let old = old.clone();
         self.check_room_for(key.public)?;
+        self.access.grants.insert(public, Arc::new(Grant { kind: KeyKind::Replaced, ..old.clone() }));
+        // The grace period also limits the keys that earlier renewals have replaced. One of them may be the leaked one.
         let end = self.time.after(grace);
-        let expires = Some(old.expires.map_or(end, |expires| expires.min(end)));
-        self.access.grants.insert(public, Arc::new(Grant { expires, kind: KeyKind::Replaced, ..old.clone() }));
+        let outlives = |grant: &Grant| grant.name == key.name && grant.expires.is_none_or(|expires| expires > end);
+        for (public, grant) in self.access.grants.clone().into_iter().filter(|(_, grant)| outlives(grant)) {
+            self.access.grants.insert(public, Arc::new(Grant { expires: Some(end), ..Grant::clone(&grant) }));
+        }
         self.insert_key(&NewKey { span: key.span.or(old.span), ..key.clone() }, old.rights, KeyKind::Regular);
         Ok(Outcome::Done)
     }

@@ -1,0 +1,208 @@
+"""The client, with one method for each operation."""
+
+from __future__ import annotations
+
+import builtins
+import os
+import tempfile
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from typing import TYPE_CHECKING, BinaryIO, Literal, TypedDict
+
+from . import _spool
+from ._error import Error
+from ._lease import Lease
+from ._program import Program, command, file_operand, pairs
+from ._results import Claimed, Event, Loaded, Saved, Segment, Summary, Version, parse
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+
+Ack = Literal["all", "quorum", "one", "local", "global"]
+
+
+class SaveOptions(TypedDict, total=False):
+    """The keyword arguments of `save` and `create`. `None` selects the default of `cairn save`."""
+
+    #: Number of other nodes that must hold a durable copy, 0 to 16.
+    replicas: int | None
+    #: The durable copies to wait for.
+    ack: Ack | None
+    #: Number of versions to keep from now on, 1 to 1024.
+    keep: int | None
+    #: The versions to upload to global storage: `always`, `background`, `every:K` or `never`.
+    archive: str | None
+    #: Save only if this is the newest version. 0 requires a new name.
+    if_version: int | None
+    #: Save only in this epoch.
+    epoch: int | None
+    #: A retry with the same id returns the first result.
+    request_id: str | None
+    #: Labels of the version. Values are converted with `str`.
+    labels: Mapping[str, object] | None
+    #: Protect the version from retention.
+    pin: bool
+
+
+def _save_flags(options: SaveOptions) -> dict[str, object]:
+    if unknown := options.keys() - SaveOptions.__annotations__.keys():
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    return {**options, "labels": None, "label": pairs(options.get("labels"))}
+
+
+class Client:
+    """A way to reach a cluster. It holds no connection, and can be shared among threads and processes.
+
+    Args:
+        endpoints: The nodes to try in order, as `HOST:PORT` or `unix:PATH`. Default: `CAIRN_ENDPOINTS`, those in the
+            key file, or the node on this machine.
+        key: The path of a key file. Default: `CAIRN_KEY`, or the local key of the node on this machine.
+        timeout: Seconds to keep retrying; for saves and loads, the longest time without progress. Default: 30.
+        program: The path of `cairn`, or a name to find on PATH.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        key: str | os.PathLike[str] | None = None,
+        timeout: float | None = None,
+        program: str | os.PathLike[str] = "cairn",
+    ) -> None:
+        if endpoints is not None and not isinstance(endpoints, str):
+            endpoints = ",".join(endpoints)
+        self._program = Program(os.fspath(program), endpoints, None if key is None else os.fspath(key), timeout)
+
+    @contextmanager
+    def create(self, name: str, **options: Unpack[SaveOptions]) -> Iterator[BinaryIO]:
+        """Yields an empty binary file, and saves it when the block ends. Nothing is saved if the block raises.
+
+        The file is in the spool of the local node, and becomes that node's copy. Without access to a spool, it is a
+        temporary file.
+        """
+        flags = _save_flags(options)
+        # The caller gets a file object of its own, because it may close it.
+        if spool := _spool.find(self._program.endpoints):
+            with _spool.new_file(spool) as (descriptor, path):
+                with builtins.open(descriptor, "r+b", closefd=False) as file:
+                    yield file
+                self._program.run(command("save", name, str(path), move=True, **flags))
+        else:
+            with tempfile.TemporaryFile(buffering=0) as unnamed:
+                with builtins.open(unnamed.fileno(), "r+b", closefd=False) as file:
+                    yield file
+                unnamed.seek(0)
+                self._program.run(command("save", name, "-", allow_empty=True, **flags), stdin=unnamed)
+
+    def open(self, name: str, *, version: int | None = None, labels: Mapping[str, object] | None = None) -> BinaryIO:
+        """Opens a version for reading: the newest one, this `version`, or the newest with all these `labels`.
+
+        The file is seekable, and stays readable if the version is removed. A directory reads as a tar stream.
+        """
+        (loaded,) = self._program.run(command("load", name, version=version, label=pairs(labels)))
+        # The node's copy is out of reach if it is on another machine, or this user is not in the spool's group.
+        with suppress(OSError):
+            return builtins.open(loaded["path"], "rb")
+        with tempfile.TemporaryFile() as download:
+            self._program.run(command("load", name, version=loaded["version"], out="-"), stdout=download)
+            download.seek(0)
+            return builtins.open(os.dup(download.fileno()), "rb")
+
+    def save(
+        self,
+        name: str,
+        path: str | os.PathLike[str],
+        *,
+        exclude: Sequence[str] = (),
+        move: bool = False,
+        **options: Unpack[SaveOptions],
+    ) -> Saved:
+        """Saves a file or a directory as a new version.
+
+        Args:
+            exclude: Patterns of a directory's entries to leave out, such as `*.log`.
+            move: Take the file instead of copying it.
+        """
+        patterns = [exclude] if isinstance(exclude, str) else list(exclude)
+        flags = _save_flags(options)
+        (saved,) = self._program.run(command("save", name, file_operand(path), exclude=patterns, move=move, **flags))
+        return parse(Saved, saved)
+
+    def load(
+        self,
+        name: str,
+        path: str | os.PathLike[str],
+        *,
+        version: int | None = None,
+        labels: Mapping[str, object] | None = None,
+        force: bool = False,
+    ) -> Loaded:
+        """Writes a file or a directory to `path`, which must not exist unless `force` is set. See `open`."""
+        arguments = command("load", name, out=file_operand(path), version=version, label=pairs(labels), force=force)
+        (loaded,) = self._program.run(arguments)
+        return parse(Loaded, loaded)
+
+    def show(self, name: str) -> Segment:
+        """Returns a segment with its versions."""
+        (segment,) = self._program.run(command("show", name))
+        return parse(Segment, segment)
+
+    def ls(self, prefix: str = "") -> list[Summary]:
+        """Returns the segments whose names start with `prefix`, ordered by name."""
+        return [parse(Summary, segment) for segment in self._program.run(command("ls", prefix))]
+
+    def history(self, name: str) -> list[Version]:
+        """Returns the versions that a segment keeps, oldest first."""
+        return self.show(name).versions
+
+    def rm(self, *names: str, version: int | None = None) -> None:
+        """Removes segments with all their versions, even pinned ones, or only one `version` of each."""
+        if names:
+            self._program.run(command("rm", *names, version=version, yes=True))
+
+    def pin(self, name: str, version: int) -> None:
+        """Protects a version from retention."""
+        self._program.run(command("pin", name, version=version))
+
+    def unpin(self, name: str, version: int | None = None) -> None:
+        """Removes the pin of a version, or by default all pins."""
+        self._program.run(command("unpin", name, version=version))
+
+    def claim(self, name: str, *, if_epoch: int | None = None) -> Claimed:
+        """Makes this client's node the owner of an existing name, in a new epoch.
+
+        Of several claims with the same `if_epoch`, only the first succeeds.
+        """
+        (claimed,) = self._program.run(command("claim", name, if_epoch=if_epoch))
+        return parse(Claimed, claimed)
+
+    def release(self, name: str, epoch: int) -> None:
+        """Gives up the ownership that was claimed in this epoch."""
+        self._program.run(command("release", name, epoch=epoch))
+
+    def lease(self, name: str, seconds: float = 10, *, on_lost: Callable[[Error], object] | None = None) -> Lease:
+        """Returns a context manager that claims an existing name under a lease, renews it, and releases it at the end.
+
+        No other node can claim the name meanwhile. The lease is lost when a renewal is refused, or none has succeeded
+        for two thirds of `seconds`. Then `Lease.check` and the end of the block raise `Error`.
+
+        Args:
+            seconds: The duration of the lease, 1 to 3600.
+            on_lost: Called once with the error, in the renewing thread.
+        """
+        return Lease(self._program, name, seconds, on_lost)
+
+    def watch(self, prefix: str = "", *, start: int | None = None) -> Generator[Event, None, None]:
+        """Yields the changes to names that start with `prefix`, in order and at least once, until it is closed.
+
+        `start` is the first revision to report. Without it, the watch begins some time after the first `next`, so pass
+        `show(name).revision` to miss no change.
+        """
+        while True:
+            with closing(self._program.stream(command("watch", prefix, **{"from": start}))) as lines:
+                for line in lines:
+                    event = parse(Event, line)
+                    # The program exits after a `relist`, and is started again from here.
+                    start = event.revision
+                    yield event

@@ -1,0 +1,229 @@
+"""One checkpoint that many processes save in parts. This module needs no framework.
+
+    NAME                         a version for each checkpoint: the manifest, which lists its parts
+    NAME/<epoch>-<version>-<id>/ one attempt to save that version in that epoch
+        0, 1, 2, ...             the part of each rank, saved through the node on its own machine
+
+1. One process, the coordinator, claims NAME. The new epoch fences every earlier job.
+2. The coordinator begins an attempt, and sends it to all ranks.
+3. Each rank saves its part under a new name, so no part is ever overwritten.
+4. The coordinator saves the manifest, on condition that the epoch and the head are still those of step 2. This one save
+   is the commit: until then, readers get the previous checkpoint.
+5. The coordinator removes the parts that are no longer needed.
+
+The condition of step 4 makes step 5 safe without a lock. Once NAME has reached the version of an attempt, or a later
+epoch, that attempt can never be committed. Its parts are then needed only if a kept version lists them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+from collections.abc import Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, BinaryIO
+
+from ._client import Ack, Client, SaveOptions
+from ._error import Error, ignoring
+from ._program import log
+from ._results import Segment, Version
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+__all__ = ["Attempt", "Manifest", "ShardedCheckpoint"]
+
+#: The first line of a manifest. A line of JSON follows, and then the application's metadata.
+_MAGIC = b"cairnstore checkpoint 1\n"
+#: Names that one `cairn rm` receives.
+_REMOVED_NAMES_MAX = 256
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """One attempt to save a checkpoint. It can be committed only as this version, and only in this epoch."""
+
+    epoch: int
+    version: int
+    id: str
+
+    def __str__(self) -> str:
+        return f"{self.epoch}-{self.version}-{self.id}"
+
+    def is_open(self, segment: Segment) -> bool:
+        """Returns whether the attempt may still be committed after this state of the checkpoint's name."""
+        return (self.epoch, self.version) > (segment.epoch, segment.head)
+
+    @classmethod
+    def of(cls, part: str) -> Attempt | None:
+        """Returns the attempt of a part, given the name below the checkpoint's. `None` for any other name."""
+        found = re.fullmatch(r"(\d+)-(\d+)-([0-9a-f]{16})/\d+", part)
+        return cls(int(found[1]), int(found[2]), found[3]) if found else None
+
+
+@dataclass(frozen=True)
+class Manifest:
+    """A committed checkpoint: the names of its parts below the checkpoint's, by rank, and the job's metadata."""
+
+    version: int
+    parts: list[str]
+    metadata: bytes
+
+
+class ShardedCheckpoint:
+    """The checkpoints under one name. Each rank has an instance, with a client for the node on its machine.
+
+    `replicas` and `ack` apply to the parts and the manifest. `keep` is the number of checkpoints to keep.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        client: Client | None = None,
+        replicas: int | None = None,
+        ack: Ack | None = None,
+        keep: int | None = None,
+    ) -> None:
+        self.name = name
+        self._client = client or Client()
+        self._replicas = replicas
+        self._ack = ack
+        self._keep = keep
+        self._epoch: int | None = None
+        #: The parts that the kept manifests list, by the manifest's digest.
+        self._listed: dict[str, list[str]] = {}
+
+    # The coordinator's steps.
+
+    def claim(self) -> bool:
+        """Takes the name from any earlier job, and returns whether it has a checkpoint."""
+        try:
+            # Refuse a name that holds other data before its owner is fenced.
+            self._read(self._client.show(self.name).head)
+        except Error as error:
+            if error.code != "not_found":
+                raise
+            # Only an existing name can be claimed, so a new one starts with a manifest without parts.
+            with ignoring("conflict"):
+                self._write([], b"", if_version=0)
+        claimed = self._client.claim(self.name)
+        self._epoch = claimed.epoch
+        self._try_to_collect()
+        return bool(self._read(claimed.head).parts)
+
+    def begin(self) -> Attempt:
+        """Begins the next checkpoint. Of several attempts that overlap, only the first to commit succeeds."""
+        segment = self._owned()
+        return Attempt(segment.epoch, segment.head + 1, secrets.token_hex(8))
+
+    def commit(
+        self, attempt: Attempt, ranks: int, metadata: bytes = b"", labels: Mapping[str, object] | None = None
+    ) -> None:
+        """Makes the parts of ranks 0 to `ranks - 1` the newest checkpoint, and then runs `collect`."""
+        if not attempt.is_open(self._owned()):
+            message = f"another save of {self.name} has committed version {attempt.version} first"
+            raise Error("conflict", message, "wait for each save to finish before you start the next")
+        parts = [f"{attempt}/{rank}" for rank in range(ranks)]
+        if missing := self._first_missing(parts):
+            message = f"version {attempt.version} of {self.name} was not committed: its part {missing} was not saved"
+            raise Error("durability", message, "check that rank and its node, and save again")
+        self._write(parts, metadata, epoch=attempt.epoch, if_version=attempt.version - 1, labels=labels)
+        self._try_to_collect()
+
+    # The steps of every rank.
+
+    def create_part(self, attempt: Attempt, rank: int) -> AbstractContextManager[BinaryIO]:
+        """Returns the file for this rank's part, as `cairnstore.create` does."""
+        name = f"{self.name}/{attempt}/{rank}"
+        return self._client.create(name, replicas=self._replicas, ack=self._ack, if_version=0)
+
+    def open_part(self, manifest: Manifest, rank: int) -> BinaryIO:
+        """Opens the part that this rank has saved. Any process can open any part."""
+        try:
+            return self._client.open(f"{self.name}/{manifest.parts[rank]}", version=1)
+        except Error as error:
+            if error.code == "not_found":
+                raise self._incomplete(manifest, manifest.parts[rank]) from error
+            raise
+
+    # These need no claim.
+
+    def manifest(self, version: int | None = None, labels: Mapping[str, object] | None = None) -> Manifest:
+        """Returns the newest checkpoint, or the newest with this version and these labels. All its parts exist."""
+        wanted = {key: str(value) for key, value in (labels or {}).items()}
+        found = [
+            kept.version
+            for kept in self._client.history(self.name)
+            if version in (None, kept.version) and wanted.items() <= kept.labels.items()
+        ]
+        manifest = self._read(found[-1]) if found else None
+        if manifest is None or not manifest.parts:
+            which = "" if version is None and not wanted else f" with version={version} and labels={wanted}"
+            raise Error("not_found", f"{self.name} has no checkpoint{which}", f"see `cairn history {self.name}`")
+        if missing := self._first_missing(manifest.parts):
+            raise self._incomplete(manifest, missing)
+        return manifest
+
+    def collect(self) -> None:
+        """Removes the parts that no kept checkpoint lists and no open attempt needs. It is safe at any time."""
+        # The segment is read once. A later commit lists parts of an attempt that is open now, and a later rollback
+        # those of a version that is kept now.
+        segment = self._client.show(self.name)
+        self._listed = {kept.digest: self._parts_of(kept) for kept in segment.versions}
+        listed = {part for parts in self._listed.values() for part in parts}
+        unused = [
+            f"{self.name}/{part}"
+            for part in self._below()
+            if part not in listed and (attempt := Attempt.of(part)) and not attempt.is_open(segment)
+        ]
+        for start in range(0, len(unused), _REMOVED_NAMES_MAX):
+            with ignoring("not_found"):
+                self._client.rm(*unused[start : start + _REMOVED_NAMES_MAX])
+
+    def _try_to_collect(self) -> None:
+        try:
+            self.collect()
+        except Error as error:
+            log.warning("cannot remove old parts of %s; the next save tries again: %s", self.name, error.message)
+
+    def _owned(self) -> Segment:
+        """Returns the checkpoint's segment, if this coordinator still owns it."""
+        if self._epoch is None:
+            raise Error("invalid", f"{self.name} was not claimed", "call claim() before the first save")
+        segment = self._client.show(self.name)
+        if segment.epoch != self._epoch:
+            message = f"{self.name} was claimed by another job, or rolled back: epoch {self._epoch} has ended"
+            raise Error("conflict", message, "stop this job, or give each job its own name")
+        return segment
+
+    def _write(self, parts: list[str], metadata: bytes, **options: Unpack[SaveOptions]) -> None:
+        options.update({"replicas": self._replicas, "ack": self._ack, "keep": self._keep})
+        with self._client.create(self.name, **options) as file:
+            file.writelines([_MAGIC, json.dumps({"parts": parts}).encode(), b"\n", metadata])
+
+    def _read(self, version: int) -> Manifest:
+        with self._client.open(self.name, version=version) as file:
+            if file.read(len(_MAGIC)) != _MAGIC:
+                message = f"version {version} of {self.name} is not a checkpoint of cairnstore"
+                raise Error("invalid", message, "choose another name for the checkpoint")
+            return Manifest(version, json.loads(file.readline())["parts"], file.read())
+
+    def _parts_of(self, kept: Version) -> list[str]:
+        return self._listed[kept.digest] if kept.digest in self._listed else self._read(kept.version).parts
+
+    def _below(self) -> list[str]:
+        """Lists the names below the checkpoint's, without that prefix."""
+        return [found.name.removeprefix(f"{self.name}/") for found in self._client.ls(f"{self.name}/")]
+
+    def _first_missing(self, parts: list[str]) -> str | None:
+        existing = set(self._below())
+        return next((part for part in parts if part not in existing), None)
+
+    def _incomplete(self, manifest: Manifest, part: str) -> Error:
+        # The code is not `not_found`, which a caller would take for a job without a checkpoint.
+        message = f"version {manifest.version} of {self.name} lacks its part {part}"
+        hint = f"load an older version from `cairn history {self.name}`, or make it the newest with `cairn rollback`"
+        return Error("corrupt", message, hint)
