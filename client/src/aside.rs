@@ -70,7 +70,7 @@ pub fn keep_aside(path: &Path) -> Result<Option<PathBuf>, FileFault> {
     move_aside(path, |path| {
         let free = free_name(path)?;
         // Create the marker first, so that the copy is never unprotected.
-        File::create(protection(&free)?)?.sync_all()?;
+        File::create_new(protection(&free)?)?.sync_all()?;
         Ok(free)
     })
 }

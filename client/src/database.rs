@@ -2,11 +2,11 @@
 //! other database that it is applied to.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::OFlags;
+use cairn_store::disk::open_regular;
 
 /// Magic bytes of a database, and of its rollback journal once the database file is being modified.
 const MAGIC: [u8; 16] = *b"SQLite format 3\0";
@@ -18,6 +18,8 @@ pub(crate) const INDEX: &str = "-shm";
 /// Suffix of a super-journal, which several databases share during a commit. Nine more characters follow it.
 const SUPER_JOURNAL: &[u8] = b"-mj";
 const SUPER_JOURNAL_CHARS: usize = 9;
+/// Maximum length of a path, in bytes. SQLite ignores the name of a super-journal beyond 512.
+const PATH_BYTES_MAX: u32 = 4096;
 
 /// Returns whether a file is an SQLite database, or one that is being created.
 ///
@@ -34,10 +36,7 @@ pub fn is_database(path: &Path, file: &File) -> bool {
 /// Returns whether `path` is a database, even if it cannot be snapshotted. Returns false for symbolic links and
 /// unreadable files.
 pub(crate) fn is_database_at(path: &Path) -> bool {
-    // Opening a FIFO must not block.
-    let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
-    let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
-    opened.is_ok_and(|file| has_header(&file))
+    open_regular(path).is_ok_and(|file| has_header(&file))
 }
 
 /// Returns whether an open file begins like a database.
@@ -49,8 +48,34 @@ pub(crate) fn has_header(file: &File) -> bool {
 /// name.
 fn has_journal(path: &Path) -> bool {
     let [journal, ..] = sidecars(path);
-    let is_file = journal.symlink_metadata().is_ok_and(|there| there.is_file());
-    is_file && File::open(journal).is_ok_and(|file| begins_with(&file, JOURNAL_MAGIC))
+    open_regular(&journal).is_ok_and(|file| begins_with(&file, JOURNAL_MAGIC))
+}
+
+/// Returns whether the database's journal names a super-journal that SQLite would not have created. SQLite deletes
+/// that file when it opens the database, whatever it is, and the journal may come from any key that can save.
+pub fn has_forged_journal(database: &Path) -> bool {
+    let [journal, ..] = sidecars(database);
+    let named = open_regular(&journal).ok().and_then(|file| super_journal_of(&file));
+    named.is_some_and(|name| name.contains(&0) || owner_of_super_journal(&name).is_none())
+}
+
+/// Returns the path at the end of a journal. Its length, its checksum and the magic bytes follow it.
+fn super_journal_of(journal: &File) -> Option<Vec<u8>> {
+    let mut trailer = [0; 8 + JOURNAL_MAGIC.len()];
+    let end = journal.metadata().ok()?.len().checked_sub(trailer.len() as u64)?;
+    journal.read_exact_at(&mut trailer, end).ok()?;
+    let length = u32::from_be_bytes(*trailer.first_chunk()?);
+    if !trailer.ends_with(&JOURNAL_MAGIC) || !(1..=PATH_BYTES_MAX).contains(&length) {
+        return None;
+    }
+    let mut name = vec![0; length as usize];
+    journal.read_exact_at(&mut name, end.checked_sub(length.into())?).ok()?;
+    Some(name)
+}
+
+/// Returns the path of the database after which a super-journal is named.
+fn owner_of_super_journal(path: &[u8]) -> Option<&[u8]> {
+    path.get(..path.len().checked_sub(SUPER_JOURNAL_CHARS)?)?.strip_suffix(SUPER_JOURNAL)
 }
 
 fn begins_with<const N: usize>(file: &File, magic: [u8; N]) -> bool {
@@ -96,8 +121,7 @@ impl Databases {
     /// Returns whether a file is a sidecar of a known database. In name order, databases come before their sidecars.
     pub fn own(&self, path: &[u8]) -> bool {
         let mut owners = SIDECARS.iter().filter_map(|end| path.strip_suffix(end.as_bytes()));
-        let shared = path.len().checked_sub(SUPER_JOURNAL_CHARS).and_then(|end| path.get(..end));
-        let shared = shared.and_then(|start| start.strip_suffix(SUPER_JOURNAL));
+        let shared = owner_of_super_journal(path);
         owners.any(|owner| self.contains(owner)) || shared.is_some_and(|owner| self.contains(owner))
     }
 }
@@ -128,6 +152,19 @@ mod tests {
         fs::hard_link(&path, dir.path().join("other")).unwrap();
         assert!(!is(b"SQLite format 3\0"));
         assert!(!is_database(dir.path(), &File::open(dir.path()).unwrap()));
+    }
+
+    #[test]
+    fn journal_may_name_only_a_super_journal() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_forged = |name: &[u8]| {
+            let length = u32::try_from(name.len()).unwrap().to_be_bytes();
+            let journal = [&JOURNAL_MAGIC[..], &[0; 512], name, &length, &[0; 4], &JOURNAL_MAGIC].concat();
+            fs::write(dir.path().join("one.db-journal"), journal).unwrap();
+            has_forged_journal(&dir.path().join("one.db"))
+        };
+        assert!(!is_forged(b"") && !is_forged(b"/srv/other.db-mj0A1B2C9D4"));
+        assert!(is_forged(b"/srv/precious") && is_forged(b"/srv/precious\0-mj0A1B2C9D4"));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, TableBuilder};
+use cairn_store::disk::open_regular;
 use cairn_store::id::{Incarnation, RequestId};
 use cairn_store::name::Name;
 use cairn_store::segment::{Kind, Version};
@@ -32,6 +33,7 @@ use crate::blocking::{StopOnDrop, blocking};
 use crate::dial::Client;
 use crate::fault::{Fault, FileFault};
 use crate::fetch::{Earlier, Fetch, FetchError, Range, Wanted};
+use crate::files::folder_of;
 use crate::observe::{Observer, Phase, Step};
 use crate::part::Part;
 use crate::retry::{Failure, Retry};
@@ -154,8 +156,8 @@ impl Delivery {
     fn deliver_local(&self, stop: &AtomicBool) -> Result<bool, Undelivered> {
         let here = is_storage_of(&self.path, self.incarnation);
         // After a stale load, the caller must remove the file from the spool whether or not the delivery succeeds.
-        let _leftover = (here && self.stale).then(|| Leftover(&self.path));
-        let source = if here { File::open(&self.path).ok() } else { None };
+        let _leftover = (self.stale && is_exposed(&self.path, self.incarnation)).then(|| Leftover(&self.path));
+        let source = if here { open_regular(&self.path).ok() } else { None };
         if let Some(source) = source.as_ref().filter(|_| self.stale) {
             // The node removes spool files that are not locked.
             let _ = source.try_lock_shared();
@@ -195,8 +197,7 @@ impl Delivery {
         let cloned = !self.ranged && self.wanted.size > 0 && ioctl_ficlone(part.file()?, &source).is_ok();
         if cloned {
             // Verify the clone rather than its source.
-            let file = File::open(part.path()).map_err(|error| part.failed(&error))?;
-            self.copy(&file, &mut io::sink(), part.path(), stop, self.observer.as_ref())?;
+            self.copy(part.file()?, &mut io::sink(), part.path(), stop, self.observer.as_ref())?;
         } else {
             let mut file = Shape::of(&source, self.wanted.size, self.range).open(part)?;
             self.copy(&source, &mut file, part.path(), stop, self.observer.as_ref())?;
@@ -393,6 +394,12 @@ fn read_block(source: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
 fn is_storage_of(path: &Path, incarnation: Incarnation) -> bool {
     let marked = |dir: &Path| matches!(Spool::recognise(dir, incarnation), Ok(Some(_)));
     path.ancestors().skip(1).take(LEVELS_MAX).any(|dir| marked(dir) || marked(&dir.join("spool")))
+}
+
+/// Returns whether `path` is a file that this incarnation has put into its spool for a stale load.
+fn is_exposed(path: &Path, incarnation: Incarnation) -> bool {
+    let is_named = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"stale-"));
+    is_named && matches!(Spool::recognise(folder_of(path), incarnation), Ok(Some(_)))
 }
 
 /// Removes a file when dropped.

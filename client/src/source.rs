@@ -101,8 +101,12 @@ impl SourceFile {
 
     /// Returns whether `path` is this inode, even if it was modified. Does not follow symbolic links.
     pub(crate) fn is_named(&self, path: &Path) -> bool {
-        let same = |there: Stamp| (there.device, there.inode) == (self.stamp.device, self.stamp.inode);
-        std::fs::symlink_metadata(path).is_ok_and(|metadata| same(Stamp::of(&metadata)))
+        std::fs::symlink_metadata(path).is_ok_and(|metadata| self.is_same_inode(&metadata))
+    }
+
+    /// Returns whether `metadata` describes this file.
+    pub(crate) fn is_same_inode(&self, metadata: &Metadata) -> bool {
+        (metadata.dev(), metadata.ino()) == (self.stamp.device, self.stamp.inode)
     }
 
     /// Returns whether `path` is this inode and is unchanged since it was opened. Does not follow symbolic links.

@@ -12,8 +12,7 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use cairn_store::disk::SPOOL_MARK;
-use cairn_store::disk::spool_name;
+use cairn_store::disk::{SPOOL_MARK, Ticket};
 use cairn_store::id::Incarnation;
 use cairn_store::segment::Kind;
 use rustix::fs::OFlags;
@@ -71,8 +70,8 @@ impl Spool {
 
     /// Creates a file in the spool for the application to write its content to.
     pub fn writer(&self) -> Result<SpoolFile, Fault> {
-        let name = spool_name(Uuid::now_v7());
-        let path = self.dir.join(&name);
+        let ticket = Ticket(Uuid::now_v7());
+        let path = self.dir.join(ticket.file());
         // NFS grants a shared lock only on a file that is open for reading.
         let file = OpenOptions::new()
             .read(true)
@@ -82,7 +81,7 @@ impl Spool {
             .open(&path)
             .map_err(|error| refused(&error, self.denied(&error, FileFault::new("create", &path, &error))))?;
         let used = in_use(file.try_clone());
-        let spooled = self.spooled(name, None, used);
+        let spooled = self.spooled(ticket, None, used);
         share(&file, &self.dir).map_err(|error| FileFault::new("set the permissions of", &spooled.path, &error))?;
         Ok(SpoolFile { file, spooled })
     }
@@ -119,8 +118,8 @@ impl Spool {
             // The original name could not be removed later, and writes to it would change the node's copy.
             return Ok(None);
         }
-        let name = spool_name(Uuid::now_v7());
-        let path = self.dir.join(&name);
+        let ticket = Ticket(Uuid::now_v7());
+        let path = self.dir.join(ticket.file());
         // Link instead of renaming, so that nothing is lost if the process is killed.
         match fs::hard_link(home.path(), &path) {
             Ok(()) => {}
@@ -129,7 +128,7 @@ impl Spool {
             Err(error) => return Err(fault(&error).into()),
         }
         let (used, home) = (in_use(source.file().try_clone()), Some(Box::new(home)));
-        let spooled = self.spooled(name, home, used);
+        let spooled = self.spooled(ticket, home, used);
         // On an error, dropping `spooled` restores the file.
         share(source.file(), &self.dir).map_err(|error| fault(&error))?;
         if !source.is_at(&spooled.path) {
@@ -138,9 +137,10 @@ impl Spool {
         Ok(Some(spooled))
     }
 
-    fn spooled(&self, name: String, home: Option<Box<Home>>, used: Option<File>) -> Spooled {
+    fn spooled(&self, ticket: Ticket, home: Option<Box<Home>>, used: Option<File>) -> Spooled {
+        let name = ticket.file();
         let (incarnation, path) = (self.incarnation, self.dir.join(&name));
-        Spooled { kind: Kind::File, incarnation, path, name, home, handed_over: false, _used: used }
+        Spooled { kind: Kind::File, incarnation, path, name, ticket, home, handed_over: false, _used: used }
     }
 
     fn denied(&self, error: &io::Error, fault: FileFault) -> FileFault {
@@ -284,6 +284,7 @@ pub struct Spooled {
     incarnation: Incarnation,
     path: PathBuf,
     name: String,
+    ticket: Ticket,
     home: Option<Box<Home>>,
     /// Whether a node has been asked to save the file, and may have kept it as its copy.
     handed_over: bool,
@@ -305,6 +306,12 @@ impl Spooled {
     /// Returns the file's name within the spool.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns the text by which a save on this node refers to the file: the name for a node of 0.1.0, and otherwise
+    /// the [`Ticket`]. A named key cannot save a file by its name.
+    pub fn reference_for(&self, node: &Hello) -> String {
+        if node.has_json_service() { self.ticket.to_text() } else { self.name.clone() }
     }
 
     /// Returns whether the content is a file or a packed tree.

@@ -72,12 +72,15 @@ impl Folder {
     }
 }
 
-/// Fails unless the directory is empty and has the owner of the file that was `created` beside it. A user who may write
+/// Fails unless the directory is empty, and has the owner and no more writers than the file that was `created` beside it. A user who may write
 /// to the parent can put another directory in its place before it is opened, which root would then give away.
 fn check_is_new(folder: &File, created: &File) -> io::Result<()> {
     let is_dot = |entry: &DirEntry| [c".", c".."].contains(&entry.file_name());
     let is_empty = Dir::read_from(folder)?.all(|entry| entry.as_ref().is_ok_and(is_dot));
-    if is_empty && folder.metadata()?.uid() == created.metadata()?.uid() {
+    let (folder, created) = (folder.metadata()?, created.metadata()?);
+    // Some file systems give every file the same mode.
+    let is_private = folder.mode() & !created.mode() & 0o022 == 0;
+    if is_empty && is_private && folder.uid() == created.uid() {
         return Ok(());
     }
     Err(io::Error::other("another process has replaced the temporary directory"))

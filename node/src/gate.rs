@@ -18,7 +18,7 @@ use cairn_client::introduction::First;
 use cairn_client::wire::Refusal;
 use cairn_store::access::Who;
 
-use self::caller::Caller;
+use self::caller::{Caller, Holder};
 use self::keyless::Keyless;
 use self::verdict::{Door, Pass, Proof, Verdict};
 use crate::admit::{Speaker, admit_first};
@@ -43,11 +43,11 @@ pub struct Gate {
     /// The time at which this node last failed to catch up.
     behind_since: Mutex<Option<Duration>>,
     keyless: Keyless,
-    connections: Shares<Who>,
-    requests: Shares<Who>,
-    replies: Shares<Who>,
-    jobs: Shares<Who>,
-    transfers: Shares<Who>,
+    connections: Shares<Holder>,
+    requests: Shares<Holder>,
+    replies: Shares<Holder>,
+    jobs: Shares<Holder>,
+    transfers: Shares<Holder>,
 }
 
 impl Gate {

@@ -15,7 +15,7 @@ use cairn_client::api::{Error, LoadRequest, Loaded, Progress, SaveRequest, Saved
 use cairn_client::dial::Client;
 use cairn_client::key::Key;
 use cairn_store::digest::Digest;
-use cairn_store::disk::spool_name;
+use cairn_store::disk::Ticket;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
@@ -119,7 +119,7 @@ impl Cluster {
             request,
             wait: TIMEOUT * self.pace,
             name: name.parse()?,
-            file: spool_name(request.0),
+            file: Ticket(request.0).to_text(),
             kind: Kind::File,
             replicas: 2,
             ack: Ack::All,

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_store::digest::Digest;
-use cairn_store::disk::{Disk, FORMER, SmallCopy, TOC_KIND, Toc};
+use cairn_store::disk::{Disk, FORMER, SmallCopy, TOC_KIND, Ticket, Toc};
 use cairn_store::id::CopyId;
 use cairn_store::record;
 
@@ -145,18 +145,19 @@ impl MemDisk {
 
     /// Writes a file to the spool durably, as an application would. A simulated application outlives its machine and
     /// retries. The write succeeds even on a full disk.
-    pub fn write_spool(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.write_spool_unsynced(name, bytes)?;
+    pub fn write_spool(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
+        self.write_spool_unsynced(file, bytes)?;
         let mut state = self.system.state();
-        state.files.open(&format!("spool/{name}"))?.sync();
+        state.files.open(&spool_path(file))?.sync();
         state.files.sync_folder("spool");
         Ok(())
     }
 
     /// Like [`Self::write_spool`], but without an fsync, as most applications write. A crash may lose or tear the
     /// file until the node has adopted it as a copy, so a retry after a crash must write it again.
-    pub fn write_spool_unsynced(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let (draft, path) = (format!("spool/{name}.tmp"), format!("spool/{name}"));
+    pub fn write_spool_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
+        let path = spool_path(file);
+        let draft = format!("{path}.tmp");
         let mut state = self.system.state();
         state.files.remove(&draft);
         let file = state.files.create(&draft, 0)?;
@@ -165,9 +166,9 @@ impl MemDisk {
     }
 
     /// Removes a file from the spool durably, as an application would.
-    pub fn remove_spool(&self, name: &str) {
+    pub fn remove_spool(&self, file: &str) {
         let mut state = self.system.state();
-        state.files.remove(&format!("spool/{name}"));
+        state.files.remove(&spool_path(file));
         state.files.sync_folder("spool");
     }
 
@@ -272,4 +273,9 @@ fn is_toc_of(file: &File, copy: CopyId) -> bool {
     file.with(|bytes| {
         record::decode::<Toc>(TOC_KIND, bytes).is_ok_and(|(toc, rest)| toc.copy == copy && rest.is_empty())
     })
+}
+
+/// Returns the path of the `file` of a save.
+fn spool_path(file: &str) -> String {
+    format!("spool/{}", Ticket::resolve(file))
 }

@@ -21,7 +21,8 @@ pub struct SaveRequest {
     pub wait: Duration,
     /// The name to save under. A new name is registered.
     pub name: Name,
-    /// Name of the file in the node's spool, without a directory.
+    /// Name of the file in the node's spool, without a directory, or its [ticket](cairn_store::disk::Ticket). A named
+    /// key must present the ticket.
     pub file: String,
     /// Whether the content is a file or a tree.
     pub kind: Kind,

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::Path;
 
+use cairn_store::disk::open_regular;
 use rustix::fs::{Access, AtFlags, CWD, XattrFlags, accessat, lgetxattr, llistxattr, lsetxattr};
 use rustix::process::geteuid;
 
@@ -78,7 +79,10 @@ fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     if !about.is_file() {
         return Err(refused);
     }
-    io::copy(&mut File::open(from)?, &mut File::options().write(true).create_new(true).mode(0o600).open(to)?)?;
+    // Another user may have replaced the file meanwhile. The copy gets the owner of the one that is read.
+    let mut file = open_regular(from)?;
+    let about = file.metadata()?;
+    io::copy(&mut file, &mut File::options().write(true).create_new(true).mode(0o600).open(to)?)?;
     copy_metadata(from, to, &about);
     Ok(())
 }

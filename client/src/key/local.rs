@@ -151,7 +151,7 @@ impl RuntimeDir {
         for link in links.filter(|link| link.is_symlink()) {
             let read = match open(&link) {
                 // Another user may have re-created the path of a data directory that was deleted.
-                Ok((_, about)) if about.uid() != self.owner => continue,
+                Ok((_, about)) if about.uid() != self.owner => Ok(None),
                 Ok((file, about)) => Key::read_open(&link, file, &about).map(Some),
                 Err(error) if is_absent(&error) => Ok(None),
                 Err(error) => Err(super::unreadable(&link, &error)),

@@ -194,7 +194,7 @@ impl Job {
             }
         };
         let (begun, first) = (Instant::now(), self.spooled.is_empty());
-        self.put(spool, hello.process).await?;
+        self.put(spool, &hello).await?;
         if first && !self.spooled.is_empty() {
             // Spooling a large file takes time and counts as progress.
             retry.progress();
@@ -237,16 +237,17 @@ impl Job {
     }
 
     /// Ensures that the content is in this node's spool.
-    async fn put(&mut self, spool: Spool, process: Uuid) -> Result<(), Fault> {
+    async fn put(&mut self, spool: Spool, hello: &Hello) -> Result<(), Fault> {
         if self.missing.is_some() {
             // Without a file, the node can only return an earlier result.
             return Ok(());
         }
         let again = !self.handed.is_empty();
         // A restarted node reads the file again, and the disk may have lost unsynced data in the meantime.
-        let stale = self.handed.insert(spool.incarnation(), process).is_some_and(|known| known != process);
+        let stale =
+            self.handed.insert(spool.incarnation(), hello.process).is_some_and(|known| known != hello.process);
         if let Some(supply) = self.supply.take() {
-            return self.fill(spool, supply).await;
+            return self.fill(spool, hello, supply).await;
         }
         if let Some(file) = self.linked().filter(|_| again) {
             // If the disk lost data during one node's sync, the next node would see no error. Sync here to detect the
@@ -255,7 +256,7 @@ impl Job {
         }
         let mut known = self.spooled.iter().rev().chain(&self.given).filter(|_| !stale || !self.copied);
         if let Some(here) = known.find(|spooled| spooled.incarnation() == spool.incarnation()) {
-            self.request.file = here.name().to_owned();
+            self.request.file = here.reference_for(hello);
             return Ok(());
         }
         let file = self.file.clone().ok_or_else(|| FileFault::other("there is no file to save"))?;
@@ -271,7 +272,7 @@ impl Job {
         })
         .await??;
         self.copied = copied;
-        self.request.file = spooled.name().into();
+        self.request.file = spooled.reference_for(hello);
         self.spooled.push(spooled);
         Ok(())
     }
@@ -283,7 +284,7 @@ impl Job {
     }
 
     /// Writes a read-once source into a spool. Other spools get a copy of that file.
-    async fn fill(&mut self, spool: Spool, supply: Supply) -> Result<(), Fault> {
+    async fn fill(&mut self, spool: Spool, hello: &Hello, supply: Supply) -> Result<(), Fault> {
         // Keep the handle in this future, so that dropping it removes the file even while a read is blocked.
         let (file, spooled) = blocking(move || spool.writer()).await??.into_parts();
         let path = spooled.path().to_owned();
@@ -294,7 +295,7 @@ impl Job {
             SourceFile::open_spooled(&path).map(|file| (Some(Arc::new(file)), warnings))
         });
         (self.file, self.warnings) = filled.await??;
-        self.request.file = spooled.name().into();
+        self.request.file = spooled.reference_for(hello);
         self.spooled.push(spooled);
         Ok(())
     }

@@ -94,6 +94,9 @@ impl Home {
 
     fn copy(&self, from: &Path, in_place: bool) -> Result<(), Fault> {
         let source = SourceFile::open_spooled(from)?;
+        if !source.is_same_inode(&self.was) {
+            return Err(FileFault::other(format!("another process has replaced {}", from.display())).into());
+        }
         let part = Part::private(&self.path)?;
         source.copy_to(part.file()?, &self.path, &mut |_| Ok(()))?;
         let file = part.file()?;

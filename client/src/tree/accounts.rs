@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of look-ups whose result is cached, in each direction.
 const CACHED_MAX: usize = 4096;
+/// Maximum length of a name that is looked up, in bytes. It is the limit of Linux.
+const NAME_BYTES_MAX: usize = 256;
 /// The number that system calls use for "no user" or "no group".
 pub(super) const NO_ID: u32 = u32::MAX;
 
@@ -47,6 +49,9 @@ impl Accounts {
 
     /// Returns the number that a name has here.
     pub(super) fn find(&mut self, class: Class, name: &str) -> Option<u32> {
+        if name.len() > NAME_BYTES_MAX {
+            return None;
+        }
         cached(&mut self.ids, (class, name.to_owned()), || match class {
             Class::User => Some(User::from_name(name).ok()??.uid.as_raw()),
             Class::Group => Some(Group::from_name(name).ok()??.gid.as_raw()),

@@ -12,6 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::Gate;
 use super::verdict::{Pass, Proof};
 use crate::admit::Speaker;
+use crate::cluster::propose::denied;
 use crate::shares::Shares;
 
 /// The log target of the audit log.
@@ -19,6 +20,15 @@ pub const AUDIT: &str = "audit";
 
 /// A permit within a caller's fair share. `None` for a caller whose share is not limited.
 pub type Share = Option<OwnedSemaphorePermit>;
+
+/// The holder of a fair share.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Holder {
+    /// All keys of this name: the current one, and those in their grace period.
+    Key(KeyName),
+    /// The local applications of a node.
+    Applications(NodeId),
+}
 
 /// The peer of one connection.
 pub struct Caller {
@@ -82,6 +92,14 @@ impl Caller {
             Err(Denial::Removed(node)) if who == Who::Operator(node) && node == self.gate.cluster.me() => Ok(()),
             checked => checked,
         }
+    }
+
+    /// Works like [`Caller::may`], with an error for the client.
+    ///
+    /// # Errors
+    /// The caller lacks the right.
+    pub fn check(&self, right: Right, names: Names<'_>) -> Result<(), Error> {
+        self.may(right, names).map_err(|denial| denied(&denial))
     }
 
     /// Whether the caller holds the invitation with which `incarnation` has joined.
@@ -151,19 +169,22 @@ impl Caller {
         self.gate.transfers.acquire(self.limited()?).await
     }
 
-    fn try_share(&self, shares: &Shares<Who>, what: &str) -> Result<Share, Error> {
-        let Some(who) = self.limited() else { return Ok(None) };
-        shares.try_acquire(who).map(Some).ok_or_else(|| {
-            Error::unavailable(format!("this key has reached its limit of {} concurrent {what}", shares.each()))
+    fn try_share(&self, shares: &Shares<Holder>, what: &str) -> Result<Share, Error> {
+        let Some(holder) = self.limited() else { return Ok(None) };
+        shares.try_acquire(holder).map(Some).ok_or_else(|| {
+            let limit = shares.each();
+            let error = Error::unavailable(format!("this key has reached its limit of {limit} concurrent {what}"));
+            self.audit("share", "", None, Some(&error));
+            error
         })
     }
 
     /// Returns the caller if its share is limited. An operator's is not, nor is anyone's without a key in an open
     /// cluster.
-    fn limited(&self) -> Option<Who> {
+    fn limited(&self) -> Option<Holder> {
         match self.who() {
-            who @ Who::Key(_) if self.key.is_some() => Some(who),
-            who @ Who::Application(_) if self.gate.cluster.links.is_closed() => Some(who),
+            Who::Key(_) => self.key.clone().map(Holder::Key),
+            Who::Application(node) if self.gate.cluster.links.is_closed() => Some(Holder::Applications(node)),
             _ => None,
         }
     }

@@ -101,6 +101,8 @@ impl<'a> Door<'a> {
             Proof::Socket => Who::Application(self.me),
             Proof::Key(key) if key == self.keys.public.operator => Who::Operator(self.me),
             Proof::Key(key) if key == self.keys.public.application => Who::Application(self.me),
+            // A replay passes through states whose keys have long been revoked.
+            Proof::Key(_) if self.keys.ring.is_closed && self.is_replaying() => return Verdict::Unknown,
             Proof::Key(key) => self.state.identify(key),
         };
         match self.admits(who) {

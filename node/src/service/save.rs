@@ -22,8 +22,9 @@ use std::time::Duration;
 
 use cairn_client::api::file::SaveDetails;
 use cairn_client::api::{self, Code, Error, Progress, SaveRequest, Saved};
+use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
-use cairn_store::disk::is_spool_name;
+use cairn_store::disk::Ticket;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::state::REGISTRATION_TTL;
 use cairn_store::meta::{Command, Commit, Outcome, Scope, State};
@@ -69,10 +70,12 @@ impl Service {
     ) -> Result<Progress<Saved>, Error> {
         check(&request)?;
         // Without a file, the request only asks for the result of an earlier save.
-        if self.caller.has_named_key() && !request.file.is_empty() && !is_spool_name(&request.file) {
-            // The holder may have no access to the spool, and be guessing the name of another application's file.
-            return Err(Error::new(Code::Denied, format!("this key may not save the spool file {:?}", request.file))
-                .hint("name the file cairn-<a random UUID as 32 hex digits>.part"));
+        if self.caller.has_named_key() && !request.file.is_empty() && Ticket::parse(&request.file).is_none() {
+            // The holder may have no access to the spool, and have seen the name of another application's file.
+            let error = Error::new(Code::Denied, format!("this key may not save the spool file {:?}", request.file))
+                .hint("create the file with `Spool::writer`, and pass its `reference_for` in place of its name");
+            self.caller.audit("save", request.name.as_str(), Some(request.request), Some(&error));
+            return Err(error);
         }
         let request = SaveRequest { wait: request.wait.min(WAIT_MAX), ..request };
         // A retry may differ in the name of the spool file, in its time-out and in its details.
@@ -153,6 +156,8 @@ impl Save {
         if let Some(refusal) = self.refused(&state) {
             return Err(refusal);
         }
+        // The key may have been revoked while the save was queued.
+        self.caller.check(Right::Save, Names::One(&request.name))?;
         let state = self.inherit(state, deadline).await?;
         let checked = match state.by_name(&request.name) {
             Some(segment) => check_segment(core, &state, segment, request),
@@ -224,7 +229,7 @@ impl Save {
     }
 
     async fn open(&self) -> Result<Source, Error> {
-        let (core, file) = (&self.core, self.request.file.clone());
+        let (core, file) = (&self.core, Ticket::resolve(&self.request.file));
         let (name, transfers) = (file.clone(), core.transfers.clone());
         let open = move |disk: &Disk| {
             let opened: Arc<dyn ReadAt> = disk.open_spool(&name)?.into();

@@ -6,7 +6,7 @@ use cairn_client::agent::{Event, Look, Unsaved, Writer};
 use cairn_client::api::{Code, Error, Progress, SaveRequest, Saved, SegmentDetail};
 use cairn_client::fault::{Fault, FileFault};
 use cairn_store::digest::Digest;
-use cairn_store::disk::spool_name;
+use cairn_store::disk::Ticket;
 use cairn_store::segment::{Ack, Epoch, Kind, Version};
 use tokio::time::{Duration, Instant, sleep};
 
@@ -130,7 +130,7 @@ async fn save(
         request,
         wait: client.wait_in_all(),
         name: site.name.clone(),
-        file: spool_name(request.0),
+        file: Ticket(request.0).to_text(),
         kind: Kind::File,
         replicas: site.options.replicas,
         ack: ack.unwrap_or(site.options.settings.ack),

@@ -11,7 +11,7 @@ use cairn_client::api::{
 };
 use cairn_client::dial::Client;
 use cairn_store::digest::Digest;
-use cairn_store::disk::spool_name;
+use cairn_store::disk::Ticket;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -393,7 +393,7 @@ fn lease_of(request: RequestId) -> Option<Duration> {
 }
 
 pub(super) fn file_of(request: RequestId) -> String {
-    spool_name(request.0)
+    Ticket(request.0).to_text()
 }
 
 fn kind_of(ask: &Ask) -> &'static str {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use cairn_client::api::{Code, SaveRequest};
 use cairn_store::access::{Right, Rights, Who};
-use cairn_store::disk::spool_name;
+use cairn_store::disk::Ticket;
 use cairn_store::meta::State;
 use futures::future::try_join_all;
 use tokio::time::sleep;
@@ -157,7 +157,7 @@ async fn revoke_during_save(cluster: &Cluster) -> anyhow::Result<()> {
 async fn share_request_id(cluster: &Cluster, one: &Holder, other: &Holder) -> anyhow::Result<()> {
     let (node, request) = (cluster.rng.one_of(FIRST), cluster.save_request("app/web/shared")?);
     for (holder, version) in [(one, 1), (other, 2), (one, 1), (other, 2)] {
-        let request = SaveRequest { file: spool_name(cluster.new_request().0), ..request.clone() };
+        let request = SaveRequest { file: Ticket(cluster.new_request().0).to_text(), ..request.clone() };
         let what = || format!("R19: the key {} did not get its own reply to a shared request id", holder.name);
         let saved = holder.cluster.save_with(node, &request, holder.name.as_bytes()).await;
         let saved = saved.with_context(what)?.with_context(what)?;

@@ -61,6 +61,12 @@ pub(super) fn text(bytes: Vec<u8>) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|error| io::Error::new(ErrorKind::InvalidData, error.utf8_error()))
 }
 
+/// Opens a regular file for reading. Fails with `InvalidInput` for anything else, such as a link or a FIFO that another
+/// user has put there.
+pub fn open_regular(path: &Path) -> io::Result<File> {
+    try_open(path, OFlags::RDONLY)
+}
+
 /// Opens or creates a lock file. NFS needs write access for an exclusive lock, and read access for a shared one.
 pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
     open(path, OFlags::RDWR | OFlags::CREATE)

@@ -1,4 +1,4 @@
-//! Removal of files that dead clients left in the spool.
+//! The names of clients' files in the spool, and the removal of those that dead clients left.
 //!
 //! | name | created for | unlocked while in use |
 //! |---|---|---|
@@ -9,6 +9,7 @@
 //! A lock ends with the process that holds it, so an unlocked file is abandoned. Files with other names belong to
 //! applications and are never removed.
 
+use std::fmt;
 use std::fs::{self, Metadata, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -63,15 +64,51 @@ impl Disk {
     }
 }
 
-/// Returns the name of a spool file for a save.
-pub fn spool_name(id: Uuid) -> String {
-    format!("cairn-{}.part", id.simple())
+/// The secret from which the name of a spool file is derived.
+///
+/// A save may present the ticket in place of the name. That proves that its client created the file, whereas a name
+/// can leak, for example on a command line.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Ticket(pub Uuid);
+
+impl Ticket {
+    /// No file name contains a colon.
+    const PREFIX: &str = "ticket:";
+
+    /// Parses the text form. Returns `None` for any other text, such as a file name.
+    pub fn parse(text: &str) -> Option<Self> {
+        Uuid::try_parse(text.strip_prefix(Self::PREFIX)?).ok().map(Self)
+    }
+
+    /// Returns the text form, for the `file` of a save.
+    pub fn to_text(self) -> String {
+        format!("{}{}", Self::PREFIX, self.0.simple())
+    }
+
+    /// Returns the name of the file. It has the ticket's timestamp, and a hash in place of the random bits.
+    pub fn file(self) -> String {
+        let mut hash = [0; 10];
+        blake3::Hasher::new_derive_key("cairn spool file").update(self.0.as_bytes()).finalize_xof().fill(&mut hash);
+        let id = uuid::Builder::from_unix_timestamp_millis(millis_of(self.0).unwrap_or(0), &hash).into_uuid();
+        format!("cairn-{}.part", id.simple())
+    }
+
+    /// Returns the name of the file that the `file` of a save refers to: a ticket or a name.
+    pub fn resolve(text: &str) -> String {
+        Self::parse(text).map_or_else(|| text.to_owned(), Self::file)
+    }
 }
 
-/// Whether [`spool_name`] has made this name, so that only its creator and the spool's group know it.
-pub fn is_spool_name(name: &str) -> bool {
-    let id = name.strip_prefix("cairn-").and_then(|rest| rest.strip_suffix(".part"));
-    id.and_then(|id| Uuid::try_parse(id).ok()).is_some_and(|id| spool_name(id) == name)
+impl fmt::Debug for Ticket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Ticket").field(&self.file()).finish()
+    }
+}
+
+/// Returns the timestamp in an id, in milliseconds since 1970.
+fn millis_of(id: Uuid) -> Option<u64> {
+    let (seconds, nanos) = id.get_timestamp()?.to_unix();
+    Some(seconds.saturating_mul(1000).saturating_add(u64::from(nanos) / 1_000_000))
 }
 
 /// A client's file, as its name describes it.
@@ -92,10 +129,7 @@ impl ClientFile {
         let id = Uuid::try_parse(text).ok()?;
         // Clients and nodes use one spelling each.
         let spelt = if saved.is_some() { id.simple().to_string() } else { id.hyphenated().to_string() };
-        let created = id.get_timestamp().map(|at| {
-            let (seconds, nanos) = at.to_unix();
-            seconds.saturating_mul(1000).saturating_add(u64::from(nanos) / 1_000_000)
-        });
+        let created = millis_of(id);
         (spelt == text).then_some(Self { created, locked_at_once: saved.is_some() && created.is_some() })
     }
 
@@ -119,4 +153,19 @@ impl ClientFile {
 fn modified(found: &Metadata) -> u64 {
     let millis = found.mtime().saturating_mul(1000).saturating_add(found.mtime_nsec() / 1_000_000);
     u64::try_from(millis).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_of_a_file_has_the_time_of_its_ticket_but_is_no_ticket_for_it() {
+        let ticket = Ticket(uuid::Builder::from_unix_timestamp_millis(1234, &[7; 10]).into_uuid());
+        let file = Ticket::resolve(&ticket.to_text());
+        assert_eq!(ClientFile::parse(&file), Some(ClientFile { created: Some(1234), locked_at_once: true }));
+        assert_eq!((Ticket::parse(&file), Ticket::resolve(&file)), (None, ticket.file()));
+        let copied = file.replace("cairn-", Ticket::PREFIX).replace(".part", "");
+        assert_ne!(Ticket::parse(&copied).unwrap().file(), file);
+    }
 }

@@ -1,11 +1,14 @@
 //! With `log.audit`, a node logs each change and each refusal with its caller.
 
+use cairn_client::api::{Code, SaveRequest};
+use cairn_client::request;
 use cairn_client::tls::KeyPair;
+use cairn_store::segment::{Ack, Kind};
 use cairn_tests::Cluster;
 use cairn_tests::wait::until;
 use serde_json::Value;
 
-use super::user::User;
+use super::user::{User, block_on};
 use super::{CLUSTER, DENIED, UNKNOWN_KEY, logged, operate};
 
 fn audit_log(cluster: &Cluster, node: &str) -> Vec<Value> {
@@ -59,4 +62,33 @@ fn caller_on_the_socket_is_logged_with_its_user() {
     let saved = line_with(&cluster, "n1", &[("key", "application@n1"), ("what", "save"), ("name", "on-the-socket")]);
     let user = format!("uid {}", rustix::process::geteuid().as_raw());
     assert!(saved["address"].as_str().unwrap().contains(&user), "{saved}");
+}
+
+#[test]
+fn name_of_a_spool_file_does_not_let_a_key_save_it() {
+    let cluster = CLUSTER.get();
+    let user = User::issued(operate(&cluster, "key new curious --on curious"));
+    let client = user.client(&cluster.node("n1").endpoint);
+    let spooled = block_on(client.spool()).unwrap().writer().unwrap().commit();
+    let request = SaveRequest {
+        request: request::new_id(),
+        wait: client.wait(),
+        name: "curious/stolen".parse().unwrap(),
+        file: spooled.name().into(),
+        kind: Kind::File,
+        replicas: 0,
+        ack: Ack::All,
+        keep: 1,
+        if_version: None,
+        epoch: None,
+        labels: Default::default(),
+        archive: None,
+    };
+    let refused = block_on(client.call(true, |rpc, context| {
+        let request = request.clone();
+        async move { rpc.save(context, request).await }
+    }));
+    assert_eq!(refused.unwrap_err().code, Code::Denied);
+    let line = line_with(&cluster, "n1", &[("key", "curious"), ("what", "save")]);
+    assert!(line["result"].as_str().unwrap().contains("may not save the spool file"), "{line}");
 }

@@ -1,5 +1,6 @@
 //! `cairn load`
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{PathBuf, absolute};
 use std::sync::Arc;
@@ -49,25 +50,32 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
     if is_set && args.out.as_deref().is_some_and(destination::is_stdout) {
         return Err(Report::invalid("several names cannot be written to standard output", "give --out a directory"));
     }
+    let versions = args.names.resolve_versions(client, &args.which, output).await?;
+    let names: BTreeSet<Name> = versions.iter().map(|(name, _)| name.clone()).collect();
     let each = async |(name, version): (Name, Option<Version>)| {
         let mut args = args.clone();
         if is_set {
             args.request_id = args.request_id.map(|id| id.step(name.as_str()));
-            args.out = args.out.map(|out| place_in(out, &name)).transpose()?;
+            args.out = args.out.map(|out| place_in(out, &name, &names)).transpose()?;
         }
         load(client, name, version, args, output).await
     };
-    for_each(args.names.resolve_versions(client, &args.which, output).await?, output, each).await
+    for_each(versions, output, each).await
 }
 
 /// Returns the path for one of several names, and creates the directories above it.
-fn place_in(dir: PathBuf, name: &Name) -> Result<PathBuf, Report> {
+fn place_in(dir: PathBuf, name: &Name, all: &BTreeSet<Name>) -> Result<PathBuf, Report> {
     if destination::is_null(&dir) {
         return Ok(dir);
     }
+    // The other name's saver has chosen who may write to its directories, and so where this path leads.
+    let mut above = name.as_str().match_indices('/').filter_map(|(at, _)| name.as_str().get(..at)?.parse().ok());
+    if let Some(outer) = above.find(|outer: &Name| all.contains(outer)) {
+        return Err(Report::invalid(format!("cannot load {name} into {outer}"), "load this name by itself"));
+    }
     let path = dir.join(name.as_str());
     let parent = path.parent().unwrap_or(&dir);
-    // An earlier name of the set may have been a directory with a link in it.
+    // An earlier load may have left a directory with a link in it.
     if let Some(link) = parent.ancestors().take_while(|above| *above != dir).find(|above| above.is_symlink()) {
         let message = format!("cannot load {name}: {} is a symbolic link", link.display());
         return Err(Report::invalid(message, "load this name by itself"));

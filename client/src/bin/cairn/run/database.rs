@@ -1,7 +1,7 @@
 //! Snapshots of SQLite databases, through SQLite's own backup interface.
 //!
 //! ```text
-//! agent ──starts──► cairn database PARENT SOURCE, with the target in its environment
+//! agent ──starts──► cairn database PARENT SOURCE TARGET
 //!       ◄──reply───
 //! ```
 //!
@@ -14,7 +14,7 @@
 //! write-ahead log it does not.
 
 use std::fmt::Write as _;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -24,8 +24,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_client::backoff::Backoff;
-use cairn_client::database::sidecars;
+use cairn_client::database::{has_forged_journal, sidecars};
 use cairn_client::fault::{Cause, Fault, FileFault};
+use cairn_store::disk::open_regular;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use rustix::fs::{Gid, Mode, OFlags, Uid};
@@ -47,10 +48,6 @@ const TICK: Duration = Duration::from_millis(50);
 const VERSIONS_OFFSET: u64 = 18;
 const WITH_LOG: [u8; 2] = [2, 2];
 
-/// The variable that names the target. Every user can read a command line, and a key that knows the name of a spool
-/// file can save it as its own.
-const TARGET: &str = "CAIRN_DATABASE_TARGET";
-
 /// Arguments of `cairn database`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DatabaseArgs {
@@ -59,7 +56,6 @@ pub(crate) struct DatabaseArgs {
     /// Database to take a snapshot of.
     source: PathBuf,
     /// File to write the snapshot to.
-    #[arg(env = TARGET)]
     target: PathBuf,
 }
 
@@ -104,7 +100,7 @@ pub(super) async fn snapshot(database: &Path, target: &Path) -> Result<bool, Fau
 
 async fn ask(database: &Path, target: &Path) -> io::Result<Answer> {
     let mut command = helper();
-    command.arg(getpid().as_raw_nonzero().to_string()).arg(database).env(TARGET, target);
+    command.arg(getpid().as_raw_nonzero().to_string()).arg(database).arg(target);
     // Use a separate process group, so that Ctrl-C reaches only the agent, which may still want a final save.
     command.stdin(Stdio::null()).stderr(Stdio::inherit()).process_group(0).kill_on_drop(true);
     let ended = command.output().await?;
@@ -138,6 +134,9 @@ fn copy(args: &DatabaseArgs) -> rusqlite::Result<Answer> {
     let mut target = open_target(&args.target)?;
     if let Err(error) = become_owner(args) {
         return Ok(Answer::Failed(Cause(&error).to_string()));
+    }
+    if has_forged_journal(&args.source) {
+        return Ok(Answer::Failed("its journal would make SQLite delete another file; remove the journal".into()));
     }
     let Some(idle) = idle(&args.source) else {
         return back_up(&Connection::open_with_flags(&args.source, OpenFlags::SQLITE_OPEN_READ_WRITE)?, &mut target);
@@ -182,7 +181,7 @@ fn back_up(source: &Connection, target: &mut Connection) -> rusqlite::Result<Ans
 /// Returns the device, inode, size and change time of a closed database in write-ahead-log mode, whose log has been
 /// merged and removed. Returns `None` if it is in use, is in another mode, or was written within the last [`TICK`].
 fn idle(path: &Path) -> Option<(u64, u64, u64, Duration)> {
-    let file = File::open(path).ok()?;
+    let file = open_regular(path).ok()?;
     let mut mode = [0; WITH_LOG.len()];
     file.read_exact_at(&mut mode, VERSIONS_OFFSET).ok()?;
     let there = file.metadata().ok()?;

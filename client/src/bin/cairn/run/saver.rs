@@ -5,7 +5,6 @@
 //! supersedes a version that the application saved.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use cairn_client::writers::Writers;
 use cairn_store::archive::Policy;
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
+use cairn_store::disk::open_regular;
 use cairn_store::segment::{Ack, Epoch, Kind, Version};
 use tokio::sync::Mutex;
 
@@ -218,7 +218,7 @@ async fn is_version(staged: &Staged, newest: &Newest) -> bool {
     let path = staged.spooled.path().to_owned();
     let hashed = tokio::task::spawn_blocking(move || {
         let mut hasher = blake3::Hasher::new();
-        hasher.update_reader(File::open(path)?)?;
+        hasher.update_reader(open_regular(&path)?)?;
         Ok::<_, io::Error>(Digest(hasher.finalize().into()))
     });
     matches!(hashed.await, Ok(Ok(found)) if found == digest)

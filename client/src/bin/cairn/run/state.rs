@@ -20,7 +20,7 @@ use cairn_client::durable::sync_tree;
 use cairn_client::fault::{Fault, FileFault};
 use cairn_client::tree::{self, Selection, pack_with};
 use cairn_store::digest::Digest;
-use cairn_store::disk::read_text;
+use cairn_store::disk::{open_regular, read_text};
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 
@@ -202,7 +202,7 @@ impl StatePath {
     fn read_digest(&self) -> Option<Digest> {
         let mut hasher = blake3::Hasher::new();
         match self.kind()? {
-            Kind::File => drop(hasher.update_reader(fs::File::open(&self.path).ok()?).ok()?),
+            Kind::File => drop(hasher.update_reader(open_regular(&self.path).ok()?).ok()?),
             Kind::Tree => {
                 let (stream, target) = io::pipe().ok()?;
                 let target = fs::File::from(OwnedFd::from(target));
@@ -280,7 +280,7 @@ fn sync_content(path: &Path) -> io::Result<()> {
     }
     file.sync_all()?;
     // A log that no longer exists has been merged into the database.
-    sidecars(path).iter().filter_map(|path| fs::File::open(path).ok()).try_for_each(|file| file.sync_all())
+    sidecars(path).iter().filter_map(|path| open_regular(path).ok()).try_for_each(|file| file.sync_all())
 }
 
 /// Computes a fingerprint from the sizes, timestamps and inodes of everything under `root`.
@@ -322,7 +322,7 @@ fn print(root: &Path, selection: &Selection) -> io::Result<Print> {
 /// of its own.
 fn is_index(path: &Path) -> bool {
     let database = path.to_str().and_then(|path| path.strip_suffix("-shm")).map(Path::new);
-    database.is_some_and(|database| fs::File::open(database).is_ok_and(|file| is_database(database, &file)))
+    database.is_some_and(|database| open_regular(database).is_ok_and(|file| is_database(database, &file)))
 }
 
 fn add(hasher: &mut blake3::Hasher, path: &Path, there: &Metadata) {

@@ -2,6 +2,7 @@
 //!
 //! The test binary also serves as those processes: [`helper_process`] runs the role named in its arguments.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -40,8 +41,7 @@ fn helper_process() {
     let Some(at) = words.iter().position(|word| word == "--nocapture") else { return };
     println!();
     match words.get(at + 1..).unwrap_or_default() {
-        [part, parent, source] if part == "snapshot" => {
-            let target = std::env::var_os(TARGET).unwrap();
+        [part, parent, source, target] if part == "snapshot" => {
             run(&DatabaseArgs { parent: parent.parse().unwrap(), source: source.into(), target: target.into() });
         }
         [part, path, mode, rows] if part == "write" => write(path, mode, rows.parse().unwrap()),
