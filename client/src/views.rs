@@ -32,7 +32,7 @@ pub use member::{Check, Drain, ONE_VOTER, Removal, left_on};
 pub use recovery::{Backup, Recovery, Restored};
 pub use segment::{Claimed, Detail, History, Pinned, Released, Removed, Renewed, Segments};
 pub use steer::{Moved, RolledBack, SegmentRules};
-pub use text::{Document, SCHEMA_VERSION, View, table};
+pub use text::{Document, SCHEMA_VERSION, View, escaped, table};
 pub use transfer::{Loaded, Saved};
 pub use upgrade::Upgrade;
 pub use watch::{Events, Followed, News};

@@ -285,7 +285,7 @@ impl VersionView<'_> {
 }
 
 fn labels_text(labels: &Labels) -> String {
-    listed(labels.iter().map(|(key, value)| format!("{key}={value}")))
+    listed(labels.iter().map(|(key, value)| super::escaped(&format!("{key}={value}"))))
 }
 
 /// Joins `items` with commas. Returns a dash if there are none.

@@ -57,6 +57,16 @@ pub(super) fn facts(rows: impl IntoIterator<Item = (&'static str, String)>) -> S
     trimmed(&table)
 }
 
+/// Escapes the control characters in a text that another user may have chosen, such as a label or a file name. They
+/// could forge a line, or affect a terminal.
+pub fn escaped(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() { shown.extend(character.escape_default()) } else { shown.push(character) }
+    }
+    shown
+}
+
 /// Breaks `text` at spaces into lines of at most `width` characters. A longer word stays whole.
 pub(super) fn wrapped(text: &str, width: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
@@ -74,4 +84,14 @@ fn trimmed(table: &Table) -> String {
     let lines: Vec<String> =
         table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().into()).collect();
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_control_characters_are_escaped() {
+        assert_eq!(escaped("größe=\"1\"\n\x1b[2J"), r#"größe="1"\n\u{1b}[2J"#);
+    }
 }

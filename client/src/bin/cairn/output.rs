@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_client::api::Outcome;
 use cairn_client::fault::Cause;
-use cairn_client::views::{Document, View};
+use cairn_client::views::{Document, View, escaped};
 use clap::ValueEnum;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
@@ -108,12 +108,12 @@ impl Output {
         }
         let error = Fields { report, transient: report.is_transient() };
         let mut text = match self.format {
-            Format::Table => format!("error: {}", report.message),
+            Format::Table => format!("error: {}", escaped(&report.message)),
             _ => serde_json::to_string(&Wrapped { error }).unwrap_or_else(|error| error.to_string()),
         };
         if let (Format::Table, Some(hint)) = (self.format, &report.hint) {
             text.push_str("\nhint: ");
-            text.push_str(hint);
+            text.push_str(&escaped(hint));
         }
         if self.format == Format::Table && report.outcome == Outcome::Unknown {
             text.push_str("\noutcome: unknown, the request may have taken effect");

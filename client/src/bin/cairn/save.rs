@@ -49,7 +49,7 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
     drop(progress);
     for warning in warnings {
         // A failed write to stderr cannot be reported.
-        let _ = writeln!(io::stderr().lock(), "warning: {warning}");
+        let _ = writeln!(io::stderr().lock(), "warning: {}", views::escaped(&warning));
     }
     if under_replicated {
         warn(&saved, args.copies.replicas, &down);

@@ -111,13 +111,13 @@ impl Notes {
     }
 
     fn show_status(text: &str) {
-        let _ = sd_notify::notify(&[NotifyState::Status(text)]);
+        let _ = sd_notify::notify(&[NotifyState::Status(&views::escaped(text))]);
     }
 
     fn write(&self, event: Topic, epoch: Option<Epoch>, version: Option<Version>, message: &str) {
         Self::show_status(message);
         let text = match self.format {
-            Format::Table => format!("cairn run {}: {message}", self.name),
+            Format::Table => format!("cairn run {}: {}", self.name, views::escaped(message)),
             _ => serde_json::to_string(&Line { at: views::now(), event, name: &self.name, epoch, version, message })
                 .unwrap_or_else(|error| error.to_string()),
         };
