@@ -15,6 +15,8 @@ use crate::wire::{self, Body, Greeting, WireError};
 
 /// The frame kind of an introduction. See [`wire::Kind`] for the other kinds.
 pub const KIND: u16 = 15;
+/// Maximum size of the body of a first frame, in bytes. Its sender has not been admitted yet.
+const BODY_BYTES_MAX: usize = 16 << 10;
 
 /// A description of the sender, sent as the first frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +90,7 @@ impl First {
     /// # Errors
     /// The connection broke, or the frame is not a valid first frame.
     pub async fn receive(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -> Result<Self, WireError> {
-        let (kind, body) = wire::receive_bytes(stream).await?;
+        let (kind, body) = wire::receive_at_most(stream, BODY_BYTES_MAX).await?;
         Self::decode(kind, &body)
     }
 
@@ -127,6 +129,13 @@ mod tests {
             panic!("expected an introduction")
         };
         assert_eq!((read.program.as_str(), read.supports, read.member), ("0.9.0", Level(9), None));
+    }
+
+    #[tokio::test]
+    async fn long_first_frame_is_refused_by_its_header_alone() {
+        let frame = wire::encode_as(KIND, &[b' '; BODY_BYTES_MAX + 1]).unwrap();
+        let refused = First::receive(&mut &frame[..wire::HEADER_BYTES]).await.unwrap_err();
+        assert!(refused.to_string().contains("more than the 16384"), "{refused}");
     }
 
     #[tokio::test]

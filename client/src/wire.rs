@@ -376,9 +376,23 @@ pub async fn receive<B: Frame>(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -
 
 /// Receives a frame of any kind and verifies its checksum. Returns the numeric kind and the body.
 pub async fn receive_bytes(stream: &mut (impl AsyncRead + Unpin + ?Sized)) -> Result<(u16, Vec<u8>), WireError> {
+    receive_at_most(stream, BODY_BYTES_MAX).await
+}
+
+/// Works like [`receive_bytes`], but refuses a body of more than `bytes_max` before it allocates.
+pub(crate) async fn receive_at_most(
+    stream: &mut (impl AsyncRead + Unpin + ?Sized),
+    bytes_max: usize,
+) -> Result<(u16, Vec<u8>), WireError> {
     let mut header = [0; HEADER_BYTES];
     stream.read_exact(&mut header).await?;
     let header = Header::decode(&header)?;
+    if header.length > bytes_max {
+        return Err(WireError::Body(format!(
+            "it has {} bytes, more than the {bytes_max} allowed here",
+            header.length
+        )));
+    }
     let mut body = vec![0; header.length];
     stream.read_exact(&mut body).await?;
     header.check(&body)?;

@@ -55,6 +55,9 @@ use crate::versions::Versions;
 /// Error text for a quarantined copy.
 pub(crate) const QUARANTINED: &str = "its copy is in quarantine: its bytes failed verification";
 
+/// A place among the caller's concurrent transfers, and one among those that this node serves.
+type ServePermit = (Share, OwnedSemaphorePermit);
+
 /// This node's transfers of payloads: their permits, and the parts of the node between which they run.
 pub struct Transfers {
     pub(crate) env: Env,
@@ -135,7 +138,7 @@ impl Transfers {
     }
 
     /// Acquires a permit to serve a transfer, within the fair share of `caller`.
-    async fn acquire_serve_permit_for(&self, caller: &Caller) -> Option<(Share, OwnedSemaphorePermit)> {
+    async fn acquire_serve_permit_for(&self, caller: &Caller) -> Option<ServePermit> {
         let permits =
             async { Some((caller.transfer_share().await, self.serving.clone().acquire_owned().await.ok()?)) };
         self.env.timeout(self.limits.idle / 2, permits).await?

@@ -37,7 +37,7 @@ use self::shared::Shared;
 use crate::core::Core;
 use crate::env::Listener;
 use crate::gate::caller::host_of;
-use crate::shares::{Lobby, Shares};
+use crate::shares::Lobby;
 
 /// Maximum number of concurrent connections. A further one closes the oldest. One host may use half of them.
 const CONNECTIONS_MAX: usize = 256;
@@ -49,8 +49,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// Serves until the process exits, so that a failed node can still report its fault.
 pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
-    let lobby = Lobby::new(CONNECTIONS_MAX);
-    let hosts = Shares::new(CONNECTIONS_MAX / 2);
+    let lobby = Lobby::new(CONNECTIONS_MAX, CONNECTIONS_MAX / 2);
     let [local, remote] = Shared::pair(&core).map(routes);
     loop {
         let (stream, from) = match listener.accept().await {
@@ -64,11 +63,9 @@ pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
         };
         let host = host_of(&from);
         let routes = if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) { &local } else { &remote };
-        let Some(share) = hosts.try_acquire(host) else { continue };
-        let displaced = lobby.enter();
+        let displaced = lobby.enter(host);
         let (env, service) = (core.env.clone(), TowerToHyperService::new(routes.clone()));
         core.env.spawn(async move {
-            let _share = share;
             let mut http = http1::Builder::new();
             http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
             let conversation = http.serve_connection(TokioIo::new(stream), service);

@@ -17,7 +17,7 @@ use crate::core::Core;
 use crate::data::port;
 use crate::encrypted::{self, Port};
 use crate::env::{Listener, Stream};
-use crate::gate::caller::{AUDIT, Caller, Share};
+use crate::gate::caller::{AUDIT, Caller, Share, host_of};
 use crate::gate::verdict::Proof;
 use crate::service::Service;
 use crate::shares::Lobby;
@@ -31,8 +31,6 @@ const MEMBER_CONNECTIONS_MAX: usize = 4 * NODES_MAX as usize;
 /// limit on file descriptors.
 const HANDSHAKES_MIN: usize = 32;
 const HANDSHAKES_MAX: usize = 1024;
-/// Maximum size of a connection's first frame, in bytes. Its sender has not been admitted yet.
-const FIRST_FRAME_BYTES_MAX: u64 = 16 << 10;
 
 /// Minimum interval between log lines about refused connections. A node of another cluster retries constantly.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -67,12 +65,13 @@ struct Entrance {
 /// Accepts connections until the node stops.
 pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, port: Port) {
     let permits = Arc::new(Semaphore::new(core.limits.connections + MEMBER_CONNECTIONS_MAX));
+    let handshakes = core.limits.connections.clamp(HANDSHAKES_MIN, HANDSHAKES_MAX);
     let entrance = Arc::new(Entrance {
         core: core.clone(),
         port,
         proof: if listener.address().starts_with("unix:") { Proof::Socket } else { Proof::None },
         clients: Semaphore::new(core.limits.connections),
-        handshakes: Lobby::new(core.limits.connections.clamp(HANDSHAKES_MIN, HANDSHAKES_MAX)),
+        handshakes: Lobby::new(handshakes, handshakes),
         refusals: LogLimiter::default(),
     });
     loop {
@@ -112,7 +111,7 @@ impl Entrance {
         let core = &self.core;
         let greeted = tokio::select! {
             biased;
-            _ = self.handshakes.enter() => None,
+            _ = self.handshakes.enter(host_of(from)) => None,
             greeted = core.env.timeout(core.limits.handshake, self.greet(stream, from)) => greeted,
         };
         let timed_out = || Err(WireError::Io(std::io::ErrorKind::TimedOut.into()));
@@ -135,7 +134,7 @@ impl Entrance {
             (stream, key) = encrypted::accept(stream, self.port, &core.cluster.links.keys.now().acceptor).await?;
             (start, proof) = (Vec::new(), key.map_or(proof, Proof::Key));
         }
-        let first = First::receive(&mut start.as_slice().chain(&mut stream).take(FIRST_FRAME_BYTES_MAX)).await;
+        let first = First::receive(&mut start.as_slice().chain(&mut stream)).await;
         let first = match first {
             Ok(first) => first,
             Err(WireError::Protocol(theirs)) => {

@@ -46,29 +46,35 @@ impl<K: Ord> Shares<K> {
 }
 
 /// A limited number of places for connections whose peers have shown no key. A further one displaces the oldest, so
-/// that no caller can keep others out by holding connections open.
+/// that no caller can keep others out by holding connections open, even those with the same address.
 #[derive(Debug)]
 pub struct Lobby {
     places: usize,
-    /// Oldest first. Dropping a sender displaces its connection.
-    taken: Mutex<VecDeque<oneshot::Sender<()>>>,
+    /// Number of places that one host may take. Beyond it, the host displaces its own connections.
+    each: usize,
+    /// The host of each place, oldest first. Dropping a sender displaces its connection.
+    taken: Mutex<VecDeque<(String, oneshot::Sender<()>)>>,
 }
 
 impl Lobby {
-    /// Creates an empty lobby.
-    pub fn new(places: usize) -> Self {
-        Self { places, taken: Mutex::default() }
+    /// Creates an empty lobby with `places` in all, and `each` for one host.
+    pub fn new(places: usize, each: usize) -> Self {
+        Self { places, each, taken: Mutex::default() }
     }
 
     /// Takes a place until the result is dropped. The result completes if the connection has to make room.
-    pub fn enter(&self) -> oneshot::Receiver<()> {
+    pub fn enter(&self, host: String) -> oneshot::Receiver<()> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        taken.retain(|place| !place.is_closed());
-        if taken.len() >= self.places {
-            taken.pop_front();
+        taken.retain(|(_, place)| !place.is_closed());
+        let own: Vec<usize> =
+            taken.iter().enumerate().filter(|(_, place)| place.0 == host).map(|(at, _)| at).collect();
+        match own.first() {
+            Some(oldest) if own.len() >= self.each => drop(taken.remove(*oldest)),
+            _ if taken.len() >= self.places => drop(taken.pop_front()),
+            _ => {}
         }
         let (sender, displaced) = oneshot::channel();
-        taken.push_back(sender);
+        taken.push_back((host, sender));
         displaced
     }
 }
@@ -79,14 +85,23 @@ mod tests {
 
     #[test]
     fn only_connections_that_stay_displace_the_oldest() {
-        let lobby = Lobby::new(3);
-        let mut oldest = lobby.enter();
-        (0..10).for_each(|_| drop(lobby.enter()));
-        let mut others = [lobby.enter(), lobby.enter()];
+        let lobby = Lobby::new(3, 3);
+        let mut oldest = lobby.enter("a".into());
+        (0..10).for_each(|_| drop(lobby.enter("a".into())));
+        let mut others = [lobby.enter("a".into()), lobby.enter("a".into())];
         assert_eq!(oldest.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        let _newest = lobby.enter();
+        let _newest = lobby.enter("a".into());
         assert_eq!(oldest.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         assert_eq!(others[0].try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
+
+    #[test]
+    fn host_at_its_limit_displaces_only_its_own_oldest_connection() {
+        let lobby = Lobby::new(4, 2);
+        let mut places = ["other", "busy", "busy", "busy"].map(|host| lobby.enter(host.into()));
+        let is_displaced =
+            places.each_mut().map(|place| place.try_recv() == Err(oneshot::error::TryRecvError::Closed));
+        assert_eq!(is_displaced, [false, true, false, false]);
     }
 
     #[test]

@@ -163,6 +163,17 @@ pub enum OrderStep {
     Fail(String),
 }
 
+impl OrderStep {
+    /// Cuts the reason of a failure to [`REASON_CHARS_MAX`].
+    #[must_use]
+    pub fn shortened(self) -> Self {
+        match self {
+            Self::Fail(why) => Self::Fail(why.chars().take(REASON_CHARS_MAX).collect()),
+            step => step,
+        }
+    }
+}
+
 /// The replicated state of a segment that has ever had a rule or an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Steering {

@@ -28,6 +28,9 @@ use crate::raft::View;
 use crate::raft::rpc::PeerClient;
 use crate::raft::types::Peer;
 
+/// Shortest silence for which a connection is discarded. All requests share it, and a client can choose any time-out.
+const SILENCE_MIN: Duration = Duration::from_millis(50);
+
 /// Reason why connecting to a member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
@@ -128,6 +131,7 @@ impl Links {
         let failed = match self.env.timeout(limit, ask(peer)).await {
             Some(Ok(answer)) => return Ok(answer),
             Some(Err(e)) => AskError::Broken(to, e),
+            None if limit < SILENCE_MIN => return Err(AskError::Silent(to)),
             None => AskError::Silent(to),
         };
         self.forget(to);

@@ -6,8 +6,7 @@ use cairn_store::access::{Names, Right};
 use cairn_store::level::Level;
 use cairn_store::meta::{Backup, Phase};
 
-use super::Transfers;
-use crate::cluster::propose::denied;
+use super::{ServePermit, Transfers, too_busy};
 use crate::env::Stream;
 use crate::gate::caller::Caller;
 use crate::pieces;
@@ -23,15 +22,10 @@ pub async fn serve(
     reads: Level,
     caller: &Caller,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let Some(_permit) = transfers.acquire_serve_permit_for(caller).await else {
-        let busy = refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers");
-        transfers.send_reply(&mut stream, &BackupAnswer(Err(busy))).await?;
-        return Ok(stream);
-    };
     let found = find_for(transfers, ask, caller).await;
     caller.audit("backup", "", None, found.as_ref().err());
-    let found = match found {
-        Ok(found) if reads == Level::FIRST => found.at_first_level(),
+    let (found, _permit) = match found {
+        Ok((found, permit)) if reads == Level::FIRST => (found.at_first_level(), permit),
         Ok(found) => found,
         Err(error) => {
             let code = match error.code {
@@ -53,13 +47,15 @@ pub async fn serve(
     Ok(stream)
 }
 
-async fn find_for(transfers: &Transfers, ask: AskBackup, caller: &Caller) -> Result<Backup, Error> {
-    let check = || caller.may(Right::Operate, Names::All).map_err(|denial| denied(&denial));
-    check()?;
+/// Returns the backup, and the permit to send it.
+async fn find_for(transfers: &Transfers, ask: AskBackup, caller: &Caller) -> Result<(Backup, ServePermit), Error> {
+    caller.check(Right::Operate, Names::All)?;
+    let permit = transfers.acquire_serve_permit_for(caller).await;
+    let permit = permit.ok_or_else(|| Error::unavailable(too_busy().message))?;
     let found = find(transfers, ask).await?;
     // The read has brought this node up to date, and may have shown that the key was revoked.
-    check()?;
-    Ok(found)
+    caller.check(Right::Operate, Names::All)?;
+    Ok((found, permit))
 }
 
 async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {

@@ -63,7 +63,11 @@ async fn serve_request(
         _ if kind == Kind::Snapshot as u16 && is_member => {
             snapshot::receive(&transfers.cluster, stream, body, || caller.is_admitted()).await
         }
-        _ => Err(WireError::Kind { found: kind, wanted: Pull::NUMBER }),
+        _ => {
+            let refused = WireError::Kind { found: kind, wanted: Pull::NUMBER };
+            caller.audit("transfer", "", None, Some(&refused));
+            Err(refused)
+        }
     }
 }
 

@@ -73,6 +73,11 @@ async fn serve(
     form: Form,
     caller: &Caller,
 ) -> Result<Box<dyn Stream>, WireError> {
+    // The name is known only once the copy is open. A key that may load no name at all needs no permit for that.
+    if let Err(denial) = caller.may(Right::Load, Names::Some("")) {
+        caller.audit("read copy", "", Some(pull.request), Some(&denial));
+        return transfers.send_reply(&mut stream, &PullAnswer(Err(may_not_load()))).await.map(|()| stream);
+    }
     let Some(_permit) = transfers.acquire_serve_permit_for(caller).await else {
         return transfers.send_reply(&mut stream, &PullAnswer(Err(too_busy()))).await.map(|()| stream);
     };
@@ -175,8 +180,7 @@ async fn open(transfers: &Transfers, pull: &Pull, caller: &Caller) -> io::Result
     };
     if let Err(denial) = caller.may(Right::Load, Names::One(&toc.name)) {
         caller.audit("read copy", toc.name.as_str(), Some(pull.request), Some(&denial));
-        // The denial contains the name, which this caller may not see.
-        return Ok(Err(refusal(RefusalCode::Stranger, "this key lacks the right \"load\" on the name of this copy")));
+        return Ok(Err(may_not_load()));
     }
     let size = toc.table.size();
     if source.size() != size {
@@ -188,4 +192,9 @@ async fn open(transfers: &Transfers, pull: &Pull, caller: &Caller) -> io::Result
         return Ok(Err(refusal(RefusalCode::Other, "the requested block is beyond the end of the copy")));
     }
     Ok(Ok((toc, source)))
+}
+
+/// Returns the refusal for a key without the right. It omits the name, which the caller may not see.
+fn may_not_load() -> Refusal {
+    refusal(RefusalCode::Stranger, "this key lacks the right \"load\" on the name of this copy")
 }

@@ -112,6 +112,7 @@ async fn segment(State(shared): State<Shared>, Path(name): Path<String>) -> Repl
     check_names(&shared)?;
     let (service, name) = (shared.service(), name.parse::<Name>().map_err(invalid)?);
     let detail = service.show_segment(name.clone(), WAIT).await?;
+    let _alone = shared.browsing.lock().await;
     let steered = service.show_steering(ShowSteering { name, wait: WAIT }).await?;
     reply_concealing(&shared, &views::Detail::new(&detail, &service.list_nodes(WAIT).await?).steered(&steered))
 }

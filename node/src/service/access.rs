@@ -8,7 +8,7 @@ use cairn_client::api::access::{
 use cairn_client::api::{Code, Error};
 use cairn_client::backoff::Backoff;
 use cairn_client::key::ENDPOINTS_MAX;
-use cairn_store::access::{Grant, KeyKind, PublicKey};
+use cairn_store::access::{Grant, KeyKind, Names, PublicKey, Right};
 use cairn_store::id::{NodeId, RequestId};
 use cairn_store::level::Level;
 use cairn_store::meta::{AccessCommand, Command, KeyRejection, NewKey, Rejection, Request, State};
@@ -106,6 +106,8 @@ impl Service {
         let (core, deadline) = (&self.core, self.deadline(request.wait));
         let mut state = self.read_keys(deadline).await?;
         if state.answer(self.caller.scoped(request.request)).is_none() {
+            // The read may have shown that the key was revoked.
+            self.caller.check(Right::Operate, Names::All)?;
             let created = core.cluster.links.keys.create_cluster_key().await;
             let key = created.map_err(|error| core.storage.storage_failed(&error, "use another node"))?;
             state =

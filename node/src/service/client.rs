@@ -20,8 +20,10 @@ use tarpc::context::Context;
 use super::Service;
 use super::guard::Asked;
 
-/// The rights that allow listing the members. Saves, loads and joins use the list.
-const SEE_MEMBERS: &[Right] = &[Right::Monitor, Right::Save, Right::Load, Right::Join];
+/// Describes a request for the list of members. Saves, loads and joins use it, whichever names their key covers.
+fn see_members(what: &'static str) -> Asked {
+    Asked::new(what, &[Right::Monitor, Right::Save, Right::Load, Right::Join]).below("")
+}
 
 impl Service {
     /// Describes a change of a segment, and replaces its id by the one under which the cluster knows it.
@@ -101,7 +103,7 @@ impl Cairn for Service {
     }
 
     async fn nodes(self, _: Context, wait: Duration) -> Result<Vec<NodeInfo>, Error> {
-        self.guard(Asked::new("list nodes", SEE_MEMBERS), self.list_nodes(wait)).await
+        self.guard(see_members("list nodes"), self.list_nodes(wait)).await
     }
 
     async fn status(self, _: Context, wait: Duration) -> Result<ClusterStatus, Error> {
@@ -141,7 +143,7 @@ impl Cairn for Service {
     async fn peers(self, _: Context, wait: Duration) -> Vec<PeerInfo> {
         // The reply has no place for an error.
         let reached = async { Ok(self.reach_peers(wait).await) };
-        self.guard(Asked::new("list peers", SEE_MEMBERS), reached).await.unwrap_or_default()
+        self.guard(see_members("list peers"), reached).await.unwrap_or_default()
     }
 
     async fn repairs(self, _: Context, wait: Duration) -> Result<Repairs, Error> {

@@ -14,7 +14,10 @@ impl Service {
         // A used invitation has no rights, but may repeat its own join.
         if self.caller.has_invited(request.incarnation) {
             let _share = self.caller.request_share()?;
-            return self.join_node(request).await;
+            let name = request.profile.name.clone();
+            let joined = self.join_node(request).await;
+            self.caller.audit("join again", name.as_str(), None, joined.as_ref().err());
+            return joined;
         }
         let asked = Asked::operate("join", &request.profile.name).needing(&[Right::Join]).changing(None);
         self.guard(asked, self.join_node(request)).await

@@ -7,7 +7,7 @@ use cairn_client::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RestoreKept,
 use cairn_client::api::{Code, Error};
 use cairn_store::access::Right;
 use cairn_store::meta::{Command, SteerCommand};
-use cairn_store::steering::{OrderStep, Rule, Task};
+use cairn_store::steering::{Rule, Task};
 use serde_json::Value;
 use tarpc::context::Context;
 
@@ -68,7 +68,6 @@ impl CairnJson for JsonServer {
                 let request: AdvanceOrder = parse(request)?;
                 let asked =
                     Asked::new("answer order", &[Right::Claim]).on(&request.name).changing(Some(request.order));
-                let asked = if request.step == OrderStep::Extend { asked.polled() } else { asked };
                 reply::<AdvanceOrder>(&service.guard(asked, service.advance_order(request)).await?)
             }
             AwaitOrder::NAME => {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::api::{self, Code, Error, LoadRequest, Loaded, POLL, Progress, Source};
-use cairn_store::access::Who;
+use cairn_store::access::{Names, Right, Who};
 use cairn_store::crash_point;
 use cairn_store::id::{CopyId, NodeId, RequestId};
 use cairn_store::level::Level;
@@ -40,8 +40,11 @@ impl Service {
             true => self.core.now().state,
             false => self.core.cluster.read(self.deadline(request.wait)).await?.state,
         };
+        // The read may have shown that the key was revoked. An earlier poll may have claimed the name.
+        let checked = self.caller.check(Right::Load, Names::One(&request.name));
+        checked.map_err(|error| if request.claim { error.unknown() } else { error })?;
         let member = state.node_named(name).ok_or_else(|| no_such_node(name))?;
-        let name = name.clone();
+        let (name, segment, id) = (name.clone(), request.name.clone(), request.request);
         let no_reply = |e: AskError| Error::unavailable(format!("node {name} did not reply: {e}"));
         // The other node replies within POLL, with a result or with progress. Our client waits for less than a
         // connection's idle time-out, so give up on an unresponsive node earlier than that.
@@ -54,7 +57,12 @@ impl Service {
             }
         };
         match self.core.cluster.links.ask(member.id, limit, ask).await {
-            Ok(answer) => answer,
+            Ok(running @ Ok(Progress::Running { .. })) => running,
+            Ok(ended) => {
+                // The other node's line has this node's address, not the client's.
+                self.caller.audit("forward load", segment.as_str(), Some(id), ended.as_ref().err());
+                ended
+            }
             Err(e @ AskError::Link(_)) => Err(no_reply(e)),
             Err(e) => Err(no_reply(e).unknown()),
         }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use cairn_client::api::{self, Code, Error, Progress, Replica, Saved};
+use cairn_store::access::{Names, Right};
 use cairn_store::meta::{Command, Outcome, RollBack, State, SteerCommand};
 use cairn_store::segment::{Ack, CopyState, Receipt, Segment, VersionRecord};
 use futures::future::join_all;
@@ -38,6 +39,8 @@ impl Service {
         let (reply, receipts) = match state.answer(step) {
             Some(reply) => (reply.clone(), Vec::new()),
             None => {
+                // The key may have been revoked while the rollback was queued.
+                self.caller.check(Right::Save, Names::One(name))?;
                 let Segment { id, epoch, head, .. } = **segment;
                 let mut rollback = RollBack {
                     segment: id,

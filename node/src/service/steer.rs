@@ -18,6 +18,8 @@ use super::step::propose_step;
 use crate::cluster::propose::needs_upgrade;
 use crate::raft::rpc;
 
+/// Maximum size of the labels in one reply, in bytes. They fit into a frame even if JSON escapes every character.
+const SHOWN_LABEL_BYTES_MAX: usize = 1 << 20;
 /// Time for which the target of a move is asked for its agent. A node looks for new agents every second.
 const FIND_AGENT_MAX: Duration = Duration::from_secs(2);
 const FIND_AGENT_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
@@ -30,10 +32,14 @@ impl Service {
     pub async fn show_steering(&self, ShowSteering { name, wait }: ShowSteering) -> Result<Steered, Error> {
         let state = self.core.cluster.read(self.deadline(wait)).await?.state;
         let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
-        let labels = segment
-            .versions
-            .keys()
-            .filter_map(|version| Some((*version, state.labels_of(segment.id, *version)?.clone())));
+        let newest_first = segment.versions.keys().rev();
+        let labels =
+            newest_first.filter_map(|version| Some((*version, state.labels_of(segment.id, *version)?.clone())));
+        let mut bytes = 0;
+        let labels = labels.take_while(|(_, labels)| {
+            bytes += labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+            bytes <= SHOWN_LABEL_BYTES_MAX
+        });
         Ok(Steered { rules: rules_of(&state, segment.id), labels: labels.collect() })
     }
 
@@ -107,6 +113,8 @@ impl Service {
         let (core, deadline) = (&self.core, self.deadline(wait));
         let segment = self.read_steerable(deadline).await?.by_name(&name).ok_or_else(|| no_such_name(&name))?.id;
         let is_waiting = step == OrderStep::Extend;
+        // The entry is accepted even on a full disk, so it must be small.
+        let step = step.shortened();
         let command = Command::Steer(SteerCommand::Advance { segment, order: id, step }).by(self.caller.who());
         errors::answer(core, &name, core.cluster.propose_and_see(command, deadline).await?)?;
         let find = |state: &State| {

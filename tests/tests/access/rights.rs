@@ -269,3 +269,11 @@ fn socket_and_application_key_serve_applications_but_never_operators() {
     assert_denied(&keyless.run(&socket, "meta backup other"), NO_KEY);
     assert_denied(&application.run(&socket, "meta backup other"), &lacks(Right::Operate));
 }
+
+#[test]
+fn key_for_some_names_lists_the_nodes() {
+    let cluster = CLUSTER.get();
+    let user = User::issued(operate(&cluster, "key new lister --on lister"));
+    let listed = user.run(&cluster.node("n1").endpoint, "node ls").expect(0).json();
+    assert_eq!(listed["nodes"].as_array().unwrap().len(), 3);
+}

@@ -34,6 +34,15 @@ fn key_at_its_connection_limit_leaves_room_for_another() {
     greedy.run(&n1.rpc, "ls").expect(0);
 }
 
+#[test]
+fn renewed_key_has_one_share_with_its_predecessor() {
+    let n1 = Machine::new("n1", &[("limits.connections", "16"), ("limits.idle", "10m")]).found();
+    let old = User::issued(n1.cairn("key new web"));
+    let new = User::issued(n1.cairn("key renew web --grace 1h"));
+    let _held: Vec<_> = (0..8).map(|_| old.dial(&n1.data).unwrap()).collect();
+    assert_eq!(new.refusal(&n1.data).code, RefusalCode::Busy);
+}
+
 fn connect_from(host: Ipv4Addr, to: &str) -> TcpStream {
     block_on(async {
         let socket = TcpSocket::new_v4().unwrap();
@@ -53,16 +62,10 @@ fn is_served(host: Ipv4Addr, http: &str) -> bool {
 }
 
 #[test]
-fn one_host_cannot_take_all_http_connections() {
+fn idle_connections_do_not_block_the_probes_of_their_own_host() {
     let n1 = Machine::new("n1", &[]).found();
-    let greedy = Ipv4Addr::new(127, 0, 0, 2);
-    assert!(is_served(greedy, &n1.http));
-    // The node closes idle connections, so a slow machine may need another round.
-    until("only the host with too many connections is refused", || {
-        let _held: Vec<_> = (0..HTTP_CONNECTIONS).map(|_| connect_from(greedy, &n1.http)).collect();
-        (is_served(Ipv4Addr::LOCALHOST, &n1.http) && !is_served(greedy, &n1.http)).then_some(())
-    });
-    until("the host is served again", || is_served(greedy, &n1.http).then_some(()));
+    let _held: Vec<_> = (0..HTTP_CONNECTIONS).map(|_| connect_from(Ipv4Addr::LOCALHOST, &n1.http)).collect();
+    assert!(is_served(Ipv4Addr::LOCALHOST, &n1.http));
 }
 
 #[test]
