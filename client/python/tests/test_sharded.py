@@ -8,7 +8,6 @@ import cairnstore
 from cairnstore.sharded import ShardedCheckpoint
 from cluster import fails, get, kill, put, python, read_until
 
-
 OLD = ["old 0", "old 1"]
 
 
