@@ -64,7 +64,7 @@ pub(crate) async fn introduce(
     dial_as(connect, endpoint, limit, &First::Introduction(Introduction::client())).await
 }
 
-async fn dial_as(
+pub(crate) async fn dial_as(
     connect: &dyn Connect,
     endpoint: &str,
     limit: Duration,

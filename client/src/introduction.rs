@@ -29,6 +29,9 @@ pub struct Introduction {
     /// The sender's membership. `None` for a client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Membership>,
+    /// Whether the client continues with an [upload](wire::upload) instead of JSON requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uploads: bool,
 }
 
 /// The membership of a node that introduces itself.
@@ -48,7 +51,12 @@ pub struct Membership {
 impl Introduction {
     /// Returns this program's introduction as a client.
     pub fn client() -> Self {
-        Self { program: env!("CARGO_PKG_VERSION").into(), supports: Level::NEWEST, member: None }
+        Self { program: env!("CARGO_PKG_VERSION").into(), supports: Level::NEWEST, member: None, uploads: false }
+    }
+
+    /// Returns this program's introduction as a client that uploads a file.
+    pub fn uploader() -> Self {
+        Self { uploads: true, ..Self::client() }
     }
 
     /// Returns this program's introduction as a member.

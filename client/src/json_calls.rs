@@ -128,7 +128,7 @@ async fn attempt<C: Call>(
 }
 
 /// Returns the node's identity, using a request that every release supports.
-async fn hello(connect: &dyn Connect, endpoint: &str, limit: Duration) -> Option<Hello> {
+pub(crate) async fn hello(connect: &dyn Connect, endpoint: &str, limit: Duration) -> Option<Hello> {
     let asked = async {
         let stream = dial(connect, endpoint, limit).await.ok()?;
         channel(stream).hello(codec::context()).await.ok()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 /// The phase of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Writing the source into the spool.
+    /// Writing the source into the spool, on this machine or over the network.
     Spooling,
     /// Transferring data between nodes.
     Sending,

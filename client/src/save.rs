@@ -1,4 +1,4 @@
-//! Saving: the client puts a file, stream or tree into the local node's spool, then polls the node until the save is
+//! Saving: the client puts a file, stream or tree into a node's spool, then polls the node until the save is
 //! done.
 //!
 //! An attempt connects, sends a hello, puts the file into *that* node's spool and polls
@@ -6,11 +6,14 @@
 //! file again only if it reaches a different node. All spooled files are removed at the end, whatever the outcome.
 //!
 //! - `job`: the state of a save and its attempts. `supply`: sources that can be read only once.
+//! - `route`: chooses between the local spool and an `upload`.
 //! - `degrade`: saving with fewer copies while a node is down.
 
 mod degrade;
 mod job;
+mod route;
 mod supply;
+mod upload;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -132,10 +135,13 @@ pub struct MoreOptions {
     pub attributes: Option<Attributes>,
     /// Pin the version with its commit, so that no other save can displace it first.
     pub pin: bool,
+    /// Send the content over the connection, even if this machine has a node. A [`Source::Spooled`] ignores it.
+    pub upload: bool,
 }
 
 impl Client {
-    /// Saves a file, stream or directory through the node on this machine.
+    /// Saves a file, stream or directory through the node on this machine. A machine without a node uploads to the
+    /// first endpoint that replies.
     ///
     /// The client's time-out limits the time without progress. Needs a tokio runtime with a blocking thread pool. If
     /// the future is dropped, the spool is still cleaned up, but the node may complete the save.

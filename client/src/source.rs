@@ -67,6 +67,12 @@ impl SourceFile {
         Ok(Self { path: path.into(), file, stamp: Stamp::of(&opened) })
     }
 
+    /// Wraps a complete file that has no name. `folder` stands for it in messages.
+    pub(crate) fn unnamed(file: File, folder: &Path) -> Result<Self, FileFault> {
+        let written = file.metadata().map_err(|error| FileFault::new("read", folder, &error))?;
+        Ok(Self { path: folder.into(), file, stamp: Stamp::of(&written) })
+    }
+
     /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path
@@ -176,6 +182,35 @@ impl SourceFile {
             take(bytes)?;
             at += bytes.len() as u64;
         }
+        self.check_size()
+    }
+
+    /// Returns these bytes of the file.
+    pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, FileFault> {
+        let mut bytes = vec![0; length];
+        match self.file.read_exact_at(&mut bytes, offset) {
+            Ok(()) => Ok(bytes),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(self.changed()),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    /// Checks that the bytes up to the original size were the whole file, and still are.
+    pub(crate) fn check_complete(&self) -> Result<(), FileFault> {
+        self.check_size()?;
+        if self.unchanged().map_err(|error| self.failed(&error))? { Ok(()) } else { Err(self.changed()) }
+    }
+
+    /// Checks that the path is the file itself, which a move can remove.
+    pub(crate) fn check_movable(&self) -> Result<(), Fault> {
+        if self.is_named(&self.path) {
+            return Ok(());
+        }
+        let message = format!("{} is a symbolic link, or has just been replaced", self.path.display());
+        Err(Fault::invalid(message, "omit --move to copy it; --move needs the file itself"))
+    }
+
+    fn check_size(&self) -> Result<(), FileFault> {
         // The size is meaningless in /proc and other file systems that generate content on read.
         let more = self.file.read_at(&mut [0], self.size()).map_err(|error| self.failed(&error))?;
         if more > 0 && self.unchanged().map_err(|error| self.failed(&error))? {

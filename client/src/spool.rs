@@ -98,10 +98,7 @@ impl Spool {
     /// name remains until the save ends.
     pub(crate) fn take(&self, source: &SourceFile) -> Result<Option<Spooled>, Fault> {
         let fault = |error: &io::Error| self.denied(error, FileFault::new("move", source.path(), error));
-        if !source.is_named(source.path()) {
-            let message = format!("{} is a symbolic link, or has just been replaced", source.path().display());
-            return Err(Fault::invalid(message, "omit --move to copy it; --move needs the file itself"));
-        }
+        source.check_movable()?;
         let changed = || {
             let message = format!("{} changed while it was moved", source.path().display());
             FileFault::other(message).hint("save it while nothing is writing to it")
@@ -189,8 +186,9 @@ fn refused(error: &io::Error, fault: FileFault) -> Fault {
 /// Returns the error for a node whose spool is on another machine.
 pub(crate) fn elsewhere(hello: &Hello) -> Error {
     let (node, spool) = (&hello.node, hello.spool.display());
-    Error::new(Code::Invalid, format!("{node} is not on this machine: its spool {spool} was not found here"))
-        .hint("use --endpoint or CAIRN_ENDPOINTS to save through the node on this machine")
+    Error::new(Code::Invalid, format!("{node} is not on this machine: its spool {spool} was not found here")).hint(
+        "use --endpoint or CAIRN_ENDPOINTS to name the node on this machine, or --upload to save through another",
+    )
 }
 
 fn cannot_link(error: &io::Error) -> bool {

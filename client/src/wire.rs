@@ -9,9 +9,16 @@
 //! is at most [`BODY_BYTES_MAX`]. The checksum covers the preceding header fields and the body. The body is
 //! size-limited bincode.
 //!
-//! - [`ranges`]: the frames of transfers in which the receiver requests only the bytes that it lacks.
+//! - [`ranges`]: the frames of transfers in which the receiver requests only the bytes that it lacks;
+//! - [`upload`]: those with which a client without a spool sends its file.
+
+/// Implements [`Frame`] for each `Type = number`.
+macro_rules! frames {
+    ($($frame:ident = $number:literal),*) => { $(impl super::Frame for $frame { const NUMBER: u16 = $number; })* };
+}
 
 pub mod ranges;
+pub mod upload;
 
 use std::time::Duration;
 
@@ -89,7 +96,7 @@ impl<B: Body> Frame for B {
 pub struct AskWholeBackup(pub AskBackup);
 
 impl Frame for AskWholeBackup {
-    // The other numbers from 16 on are in `ranges`.
+    // The other numbers from 16 on are in `ranges` and `upload`.
     const NUMBER: u16 = 21;
 }
 

@@ -18,6 +18,8 @@ pub enum Speaker {
     Client,
     /// A client that uses the JSON service.
     Json,
+    /// A client that uploads a file.
+    Uploader,
     /// A member of the cluster.
     Node(NodeId),
 }
@@ -27,7 +29,7 @@ pub enum Speaker {
 pub fn admit_first(first: &First, me: &Identity, view: &View) -> Result<Speaker, Refusal> {
     let level = view.state.level;
     let refuse = |message: String| Err(Refusal { code: RefusalCode::Protocol, message });
-    let Introduction { program, supports, member, .. } = match first {
+    let Introduction { program, supports, member, uploads, .. } = match first {
         First::Introduction(introduction) => introduction,
         First::Greeting(greeting) => {
             return match admit(greeting, me, view)? {
@@ -38,7 +40,9 @@ pub fn admit_first(first: &First, me: &Identity, view: &View) -> Result<Speaker,
             };
         }
     };
-    let Some(Membership { cluster, level: theirs, from, to, .. }) = member else { return Ok(Speaker::Json) };
+    let Some(Membership { cluster, level: theirs, from, to, .. }) = member else {
+        return Ok(if *uploads { Speaker::Uploader } else { Speaker::Json });
+    };
     let speaker = admit(&Greeting::Node { cluster: *cluster, from: *from, to: *to }, me, view)?;
     // The text is logged, and its sender may have no key.
     let program: String = program.chars().filter(char::is_ascii_graphic).take(PROGRAM_CHARS_MAX).collect();

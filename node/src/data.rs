@@ -14,6 +14,7 @@
 //! - `draft`: a copy that is being written; `base`: the earlier version whose unchanged blocks it takes;
 //! - [`digest`]: computes the block table and digest of a source in one pass;
 //! - [`stream`]: transfers payloads over any async stream, for connections without a faster method;
+//! - [`upload`]: writes the file of a client without a spool into this node's;
 //! - [`backup`]: sends the replicated state to a client.
 
 pub mod backup;
@@ -32,6 +33,7 @@ pub mod serve;
 pub mod small;
 pub mod stream;
 mod supply;
+pub mod upload;
 
 use std::io::ErrorKind;
 use std::sync::Arc;

@@ -54,6 +54,7 @@ use tarpc::server::{BaseChannel, Channel, Config};
 
 use crate::admit::Speaker;
 use crate::core::Core;
+use crate::data::upload;
 use crate::env::Stream;
 use crate::gate::caller::Caller;
 use crate::raft::rpc::Peer;
@@ -85,7 +86,7 @@ impl Service {
     pub async fn converse(self, stream: Box<dyn Stream>) {
         let may_restore = self.caller.may(Right::Operate, Names::All).is_ok();
         let bytes_max = if may_restore { FRAME_BYTES_MAX } else { REQUEST_BYTES_MAX };
-        // Three services share the port. The first frame has selected one of them.
+        // Four services share the port. The first frame has selected one of them.
         match self.caller.speaker {
             Speaker::Client => {
                 let channel = BaseChannel::new(CLIENT_CHANNEL, codec::limited(stream, codec::Answering, bytes_max));
@@ -96,6 +97,12 @@ impl Service {
                 let channel = BaseChannel::new(CLIENT_CHANNEL, codec::limited(stream, codec::Json, bytes_max));
                 let requests = channel.max_concurrent_requests(self.core.limits.requests);
                 self.run(CLIENT_IDLE, requests.execute(JsonServer(self.clone()).serve())).await;
+            }
+            Speaker::Uploader => {
+                if let Err(error) = upload::serve(&self.core.transfers, self.core.process, stream, &self.caller).await
+                {
+                    tracing::debug!(%error, "an upload failed");
+                }
             }
             Speaker::Node(_) => {
                 let channel = BaseChannel::with_defaults(codec::answering(stream));

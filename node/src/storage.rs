@@ -96,12 +96,22 @@ impl Storage {
 
     /// Creates a copy of `size` bytes. Fails with `StorageFull` if there is not enough space.
     pub async fn create(&self, copy: CopyId, size: u64, allocation: Allocation) -> io::Result<(SegmentWriter, Room)> {
+        let new = allocation.bytes(size);
+        self.create_with(size, new, move |disk| disk.create_copy(copy, size, allocation)).await
+    }
+
+    /// Runs `create` if there is room for a file of `size` bytes that takes `new` bytes on the disk.
+    pub async fn create_with<T: Send + 'static>(
+        &self,
+        size: u64,
+        new: u64,
+        create: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<(T, Room)> {
         let _guard = self.creating.lock().await;
         let free = self.free_for_copies().await;
-        let room = self.has_room(size, allocation.bytes(size), free).then(|| self.reserve_capacity(size));
+        let room = self.has_room(size, new, free).then(|| self.reserve_capacity(size));
         let room = room.flatten().ok_or_else(no_space)?;
-        let writer = self.env.on_disk(move |disk| disk.create_copy(copy, size, allocation)).await?;
-        Ok((writer, room))
+        Ok((self.env.on_disk(create).await?, room))
     }
 
     /// Returns whether a copy of `size` bytes fits into this node's capacity and leaves the disk's reserve free

@@ -6,7 +6,8 @@
 //! - `links`: a proxy between client and node, and between nodes;
 //! - `setup`: invitations, a shared secret, and other users of a machine;
 //! - `closing`: a cluster of 0.1.0 is closed under load; `recovery`: keys survive the loss of a cluster;
-//! - `audit`: the audit log; `shares`: fair shares of connections.
+//! - `audit`: the audit log; `shares`: fair shares of connections;
+//! - `upload`: a machine that has a key but no node.
 //!
 //! The fixtures are `user`, `machine` and `proxy`.
 
@@ -21,6 +22,7 @@ mod refusals;
 mod rights;
 mod setup;
 mod shares;
+mod upload;
 mod user;
 
 use std::path::Path;

@@ -124,6 +124,7 @@ pub struct SaveOptions {
     exclude: Vec<String>,
     dereference: bool,
     pin: bool,
+    upload: bool,
 }
 
 impl SaveOptions {
@@ -174,6 +175,11 @@ impl SaveOptions {
         Self { pin: true, ..self }
     }
 
+    /// Sends the content to the contacted node over the network. By default, only a machine without a node does that.
+    pub fn upload(self) -> Self {
+        Self { upload: true, ..self }
+    }
+
     /// Selects the versions that are uploaded to global storage from now on.
     pub fn archive(self, archive: Archive) -> Self {
         Self { archive: Some(archive), ..self }
@@ -215,6 +221,7 @@ impl SaveOptions {
             keep_as_before: self.keep.is_none(),
             attributes: None,
             pin: self.pin,
+            upload: self.upload,
         })
     }
 

@@ -1,6 +1,6 @@
 //! The state of one save across its attempts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,11 +9,14 @@ use std::time::Duration;
 
 use cairn_store::attributes::Attributes;
 use cairn_store::id::Incarnation;
+use cairn_store::node::Role;
 use cairn_store::segment::{Ack, Kind};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::route::{Route, Uploads, Way};
 use super::supply::Supply;
+use super::upload::{Uploaded, Uploading};
 use super::{MoreOptions, SaveOptions, Source};
 use crate::api::file::{Save, SaveDetails};
 use crate::api::{Code, Error, Hello, Outcome, SaveRequest, Saved};
@@ -25,7 +28,7 @@ use crate::observe::{Observer, Phase, Step};
 use crate::poll::{Stop, follow};
 use crate::retry::{Failure, Retry};
 use crate::source::SourceFile;
-use crate::spool::{Spool, Spooled, elsewhere};
+use crate::spool::{Spool, Spooled};
 use crate::tree::describe_file;
 
 /// A save in progress: its request and the current location of its content.
@@ -39,7 +42,7 @@ pub(super) struct Job {
     missing: Option<Fault>,
     repeats: bool,
     take: bool,
-    /// Whether the spooled files are copies of a source file that still exists.
+    /// Whether the spooled or uploaded files are copies of a source file that still exists.
     copied: bool,
     /// The file in each spool that was used. All are kept until the save ends, because an earlier node may still be
     /// working.
@@ -48,10 +51,9 @@ pub(super) struct Job {
     given: Option<Spooled>,
     /// For each node, the process to which a file was last handed over.
     handed: BTreeMap<Incarnation, Uuid>,
-    /// Endpoints whose spool is on another machine or cannot be read.
-    skipped: BTreeSet<String>,
-    /// The error for the first spool that could not be read. It may belong to the local node.
-    unreadable: Option<Fault>,
+    /// The files that were uploaded. They are kept for the same reason.
+    uploaded: Vec<Uploaded>,
+    route: Route,
     observer: Option<Observer>,
     /// Warnings about the content.
     warnings: Vec<String>,
@@ -59,7 +61,7 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) async fn open(options: SaveOptions, more: MoreOptions) -> Result<Self, Fault> {
-        let MoreOptions { selection, keep_as_before, mut attributes, pin, .. } = more;
+        let MoreOptions { selection, keep_as_before, mut attributes, pin, upload, .. } = more;
         let mut warnings = Vec::new();
         let (mut supply, mut file, mut missing, mut take, mut given) = (None, None, None, false, None);
         match options.source {
@@ -85,6 +87,12 @@ impl Job {
             Source::Tree(path) => supply = Some(Supply::Tree(path, selection)),
         }
         let kind = supply.as_ref().map(Supply::kind).or_else(|| given.as_ref().map(Spooled::kind));
+        let uploads = match given {
+            // The agent saves through its own node, or not at all.
+            Some(_) => Uploads::Never,
+            None if upload => Uploads::Always,
+            None => Uploads::WithoutLocalNode,
+        };
         let request = SaveRequest {
             request: options.request,
             wait: Duration::ZERO,
@@ -111,8 +119,8 @@ impl Job {
             spooled: Vec::new(),
             given,
             handed: BTreeMap::new(),
-            skipped: BTreeSet::new(),
-            unreadable: None,
+            uploaded: Vec::new(),
+            route: Route::new(uploads),
             observer: options.observer,
             warnings,
         })
@@ -184,23 +192,9 @@ impl Job {
         if self.details.pin && !hello.has_json_service() {
             return Err(too_old(&hello).into());
         }
-        let spool = match Spool::of(&hello) {
-            Ok(Some(spool)) => spool,
-            Ok(None) => return Err(self.skip(client, &session, &hello)),
-            Err(fault) => {
-                // A remote node may use the path of a local directory that this user cannot enter.
-                self.unreadable.get_or_insert(fault);
-                return Err(self.skip(client, &session, &hello));
-            }
-        };
-        let (begun, first) = (Instant::now(), self.spooled.is_empty());
-        self.put(spool, &hello).await?;
-        if first && !self.spooled.is_empty() {
-            // Spooling a large file takes time and counts as progress.
-            retry.progress();
-        } else {
-            // Spooling or syncing it again is not progress, but does not count against the time-out either.
-            retry.extend(begun.elapsed());
+        match self.route.choose(client, &session, &hello).await? {
+            Way::Spool(spool) => self.spool(spool, &hello, retry).await?,
+            Way::Upload => self.upload(client, &session, &hello, retry).await?,
         }
         self.request.wait = client.wait_in_all();
         self.spooled.iter_mut().for_each(Spooled::hand_over);
@@ -211,7 +205,7 @@ impl Job {
                 observer(Step { phase: Phase::Sending, done, total });
             }
         };
-        if self.details != SaveDetails::default() && hello.has_json_service() {
+        if (self.details != SaveDetails::default() || !self.uploaded.is_empty()) && hello.has_json_service() {
             let save = Save { save: request, process: hello.process, details: self.details.clone() };
             let ask = |_, context| client.send_json(&session, context, &save);
             return follow(client, &session, retry, observe, ask).await;
@@ -223,17 +217,70 @@ impl Job {
         .await
     }
 
-    /// Leaves a node whose spool cannot be used. The save is retried if another endpoint may be local. After an
-    /// unreadable spool, each other endpoint gets only one attempt, so that a lack of access is reported promptly.
-    fn skip(&mut self, client: &Client, session: &Session, hello: &Hello) -> Stop {
-        let error = elsewhere(hello);
-        let is_repeated = !self.skipped.insert(session.endpoint.to_string());
-        let is_last = client.endpoints().iter().all(|endpoint| self.skipped.contains(endpoint));
-        if is_last || (is_repeated && self.unreadable.is_some()) {
-            return Stop::Fault(self.unreadable.take().unwrap_or_else(|| error.into()));
+    async fn spool(&mut self, spool: Spool, hello: &Hello, retry: &mut Retry) -> Result<(), Fault> {
+        let (begun, first) = (Instant::now(), self.spooled.is_empty());
+        self.put(spool, hello).await?;
+        if first && !self.spooled.is_empty() {
+            // Spooling a large file takes time and counts as progress.
+            retry.progress();
+        } else {
+            // Spooling or syncing it again is not progress, but does not count against the time-out either.
+            retry.extend(begun.elapsed());
         }
-        client.leave(session);
-        Failure::unreached(Error { code: Code::Unavailable, retryable: true, ..error }).into()
+        Ok(())
+    }
+
+    /// Ensures that the session's node has the content, unless it could not commit it.
+    async fn upload(
+        &mut self,
+        client: &Client,
+        session: &Session,
+        hello: &Hello,
+        retry: &mut Retry,
+    ) -> Result<(), Stop> {
+        if self.missing.is_some() {
+            return Ok(());
+        }
+        if let Some(ticket) = self.uploaded.iter().find_map(|uploaded| uploaded.ticket_at(hello.process)) {
+            self.request.file = ticket.into();
+            return Ok(());
+        }
+        if let Some(supply) = self.supply.take() {
+            let stopped = StopOnDrop::default();
+            let mut report = self.spooling(&stopped, 0);
+            let (file, warnings) = blocking(move || supply.buffer(&mut report)).await??;
+            (self.file, self.warnings) = (Some(Arc::new(file)), warnings);
+            retry.progress();
+        }
+        let file = self.file.clone().ok_or_else(|| FileFault::other("there is no file to save"))?;
+        if self.take {
+            file.check_movable()?;
+        }
+        self.copied = true;
+        let (endpoint, observer) = (&*session.endpoint, self.observer.clone());
+        let uploading = Uploading { client, endpoint, process: hello.process, file, observer };
+        let failure = match uploading.run(self.request.name.clone(), retry).await {
+            Ok((ticket, uploaded)) => {
+                self.request.file = ticket;
+                self.uploaded.push(uploaded);
+                return Ok(());
+            }
+            Err(Stop::Failure(failure)) => failure,
+            Err(fault) => return Err(fault),
+        };
+        if failure.error.code != Code::Conflict {
+            client.leave(session);
+            return Err(failure.into());
+        }
+        // Without an epoch, the owner is the only fence, so the save must not seek it out.
+        let may_move_on = hello.role == Role::Storage || self.request.epoch.is_some();
+        if may_move_on && self.route.has_alternative(client, session) {
+            client.leave(session);
+            return Err(Failure::unreached(Error::unavailable(failure.error.message)).into());
+        }
+        // The node refuses the save in its usual words, unless an earlier attempt has committed it.
+        self.only_ask(failure.error.into());
+        Ok(())
     }
 
     /// Ensures that the content is in this node's spool.
@@ -314,16 +361,14 @@ impl Job {
 
     /// Checks that the result matches this content, since an earlier save may have used the request id.
     async fn compare(&mut self, saved: &Saved) -> Result<(), Fault> {
-        let Some(spooled) = self.spooled.last().or(self.given.as_ref()).filter(|_| self.repeats) else {
-            return Ok(());
-        };
-        // A moved file may be readable only through the descriptor that is already open.
-        let taken = self.file.clone().filter(|file| file.is_named(spooled.path()));
-        let (path, size, digest) = (spooled.path().to_owned(), saved.size, saved.digest);
+        let Some(file) = self.file.clone().filter(|_| self.repeats) else { return Ok(()) };
+        // Prefer the copy in the spool, unless it is a moved file, which may be readable only through this descriptor.
+        let copy = self.spooled.last().map(Spooled::path).filter(|path| !file.is_named(path)).map(Path::to_owned);
+        let (size, digest) = (saved.size, saved.digest);
         let same = blocking(move || {
-            let file = match taken {
-                Some(file) => file,
-                None => Arc::new(SourceFile::open_spooled(&path)?),
+            let file = match copy {
+                Some(path) => Arc::new(SourceFile::open_spooled(&path)?),
+                None => file,
             };
             Ok::<_, Fault>(file.size() == size && file.digest()? == digest)
         });

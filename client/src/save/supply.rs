@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use cairn_store::segment::{Kind, SIZE_MAX};
 
 use crate::fault::{Fault, FileFault};
-use crate::source::{BUFFER_BYTES, Report};
+use crate::source::{BUFFER_BYTES, Report, SourceFile};
 use crate::tree::{Selection, pack_with};
 
 /// A source that the client writes into the spool.
@@ -25,6 +25,16 @@ impl Supply {
             Self::Stream(_) => Kind::File,
             Self::Tree(..) => Kind::Tree,
         }
+    }
+
+    /// Writes the whole source to a temporary file without a name, from which every attempt can upload it.
+    pub(super) fn buffer(self, report: &mut Report<'_>) -> Result<(SourceFile, Vec<String>), Fault> {
+        let folder = std::env::temp_dir();
+        let file = tempfile::tempfile_in(&folder).map_err(|error| {
+            FileFault::new("create a file in", &folder, &error).hint("set TMPDIR to a directory with enough space")
+        })?;
+        let warnings = self.write_to(&file, &folder, report)?;
+        Ok((SourceFile::unnamed(file, &folder)?, warnings))
     }
 
     /// Writes the whole source to `file`, a new file at `path`. Returns warnings for the user.

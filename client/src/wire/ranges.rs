@@ -24,7 +24,7 @@ use cairn_store::time::LogTime;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Frame, Pull, Push, WireError};
+use super::{Pull, Push, WireError};
 
 /// Number of bytes that a span leaves out before it ends. The receiver has to hash them, during which the sender
 /// sees no progress.
@@ -122,9 +122,6 @@ pub struct Checksums(pub Vec<Checksum>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written(pub u64);
 
-macro_rules! frames {
-    ($($frame:ident = $number:literal),*) => { $(impl Frame for $frame { const NUMBER: u16 = $number; })* };
-}
 frames!(RangesSupported = 16, RangePush = 17, RangePull = 18, HoleList = 19, Ask = 20);
 frames!(Checksums = 22, Follow = 23, Written = 24, SmallPush = 25, SmallPull = 26);
 
@@ -201,7 +198,7 @@ mod tests {
     use futures::executor::block_on;
 
     use super::*;
-    use crate::wire::{HEADER_BYTES, send};
+    use crate::wire::{Frame, HEADER_BYTES, send};
 
     const MIB: u64 = 1 << 20;
 

@@ -62,7 +62,7 @@ impl<'a> Receiving<'a> {
         shortcuts: Option<Shortcuts>,
         is_followed: bool,
     ) -> Self {
-        let draft = Draft::new(transfers, 0..push.size, Hashing(Some(TableBuilder::new(push.size))));
+        let draft = Draft::new(transfers, 0..push.size, Hashing::new(push.size));
         Self { transfers, push, allocation, shortcuts, is_followed, draft }
     }
 
@@ -139,7 +139,7 @@ impl<'a> Receiving<'a> {
         };
         let (sealed, checksums) = self.take_seal(&mut stream).await?;
         // The receiver computes its own block table. The sender's is used only for comparison.
-        let table = draft.with(|check| check.0.take()).and_then(TableBuilder::finish);
+        let table = draft.with(Hashing::finish);
         let table = table.filter(|own| own.digest() == sealed.digest && own.as_bytes() == checksums);
         if table.is_none() {
             transfers.metrics.checksum_failures.inc();
@@ -224,7 +224,18 @@ pub(super) async fn reply(
 }
 
 /// Builds the block table of the incoming blocks.
-struct Hashing(Option<TableBuilder>);
+pub(super) struct Hashing(Option<TableBuilder>);
+
+impl Hashing {
+    pub(super) fn new(size: u64) -> Self {
+        Self(Some(TableBuilder::new(size)))
+    }
+
+    /// Returns the table, once. `None` if blocks are missing.
+    pub(super) fn finish(&mut self) -> Option<BlockTable> {
+        self.0.take()?.finish()
+    }
+}
 
 impl Check for Hashing {
     fn check(&mut self, _: u64, block: &[u8]) -> io::Result<()> {

@@ -223,10 +223,11 @@ fn is_low_on_inodes(stat: &StatVfs) -> bool {
 fn create_sequential(path: &Path, size: u64, allocation: Allocation) -> io::Result<SequentialFile> {
     let file = create_new(path, WRITABLE)?;
     or_remove(path, reserve(&file, size, &allocation))?;
+    let opened = or_remove(path, file.try_clone())?;
     let new = or_remove(path, SequentialFile::new(file, allocation.bytes(size)).with_holes(size, allocation))?;
     // This must come last: `SequentialFile` reopens the file for writing, and only root may do that to a read-only
     // file.
-    or_remove(path, fs::set_permissions(path, Permissions::from_mode(READ_ONLY)))?;
+    or_remove(path, opened.set_permissions(Permissions::from_mode(READ_ONLY)))?;
     Ok(new)
 }
 

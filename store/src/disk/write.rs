@@ -40,6 +40,26 @@ impl Disk {
         Ok(SegmentWriter { path, file, rest: 0..size })
     }
 
+    /// Starts a file of `size` bytes in the spool, for a client that cannot write there. Also returns the open file,
+    /// whose lock keeps [`Disk::tidy_spool`] from removing it.
+    pub fn create_in_spool(
+        &self,
+        file: &str,
+        size: u64,
+        allocation: Allocation,
+    ) -> io::Result<(SegmentWriter, Box<dyn ReadAt>)> {
+        check_plain(file)?;
+        let path = self.spool().join(file);
+        let new = self.files.create(&path, size, allocation).map_err(at(&path))?;
+        Ok((SegmentWriter { path, file: new, rest: 0..size }, self.open_spool(file)?))
+    }
+
+    /// Removes a file that [`Disk::create_in_spool`] has made.
+    pub fn remove_from_spool(&self, file: &str) -> io::Result<()> {
+        check_plain(file)?;
+        self.remove(&self.spool().join(file)).map(drop)
+    }
+
     /// Durably turns a spool file into the bytes of `copy`, without copying if the file system allows. The file keeps
     /// its name in the spool and becomes read-only. Fails with `StorageFull` if it must be copied and fewer than
     /// `spare` bytes would stay free.

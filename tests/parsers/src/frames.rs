@@ -8,6 +8,7 @@ use cairn_client::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, SmallPull, SmallPush, Span,
     Written, check_ranges,
 };
+use cairn_client::wire::upload::{Held, Upload, UploadAnswer, UploadDone, UploadEnd};
 use cairn_client::wire::{
     self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Frame, Greeting, HEADER_BYTES, Header, Kind, Offer,
     Pull, PullAnswer, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, Welcome,
@@ -83,6 +84,15 @@ fn stream(bytes: &[u8]) {
             SmallPull::NUMBER => decoded::<SmallPull>(&body),
             Follow::NUMBER => decoded::<Follow>(&body),
             Written::NUMBER => decoded::<Written>(&body),
+            Upload::NUMBER => {
+                decoded::<Upload>(&body);
+                if let Ok(Upload { size, holes, .. }) = wire::decode(&body) {
+                    divided(holes, size.min(DIVIDED_BYTES_MAX));
+                }
+            }
+            UploadAnswer::NUMBER => decoded::<UploadAnswer>(&body),
+            UploadEnd::NUMBER => decoded::<UploadEnd>(&body),
+            UploadDone::NUMBER => decoded::<UploadDone>(&body),
             _ => {}
         }
     }
@@ -172,7 +182,14 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         sent(&SmallPull(RangePull { request, copy })),
         sent(&Written(65 << 20)),
     ];
+    let upload = [
+        sent(&Upload { name: push.name.clone(), process: request.0, size: 200 << 20, holes: holes.clone() }),
+        sent(&UploadAnswer(Ok(()))),
+        sent(&UploadEnd(sealed.digest)),
+        sent(&UploadDone(Ok(Held { ticket: "ticket".into(), hold_every: Duration::from_secs(5) }))),
+    ];
     named([
+        ("upload", upload.concat()),
         ("ranges", ranges.concat()),
         ("client", sent(&Greeting::Client)),
         ("introduction", introduction),

@@ -44,6 +44,7 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         keep_as_before: args.copies.keep_as_before,
         attributes: None,
         pin: args.pin,
+        upload: args.upload,
     };
     let Degraded { saved, under_replicated, down, warnings, .. } = client.save_with(options, more).await?;
     drop(progress);

@@ -1,0 +1,124 @@
+//! The choice between the local node's spool and an upload.
+//!
+//! The node that a save uses must own the name, and that fences an application whose name was taken over. An upload
+//! to the new owner would pass this fence. A machine with a node therefore waits for that node even while it is down,
+//! and only a machine without one uploads by itself.
+
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_store::disk::SPOOL_MARK;
+use futures::future::join_all;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use crate::api::{Code, Error, Hello};
+use crate::dial::{Client, Session};
+use crate::fault::Fault;
+use crate::json_calls::{self, too_old};
+use crate::poll::Stop;
+use crate::retry::Failure;
+use crate::spool::{Spool, elsewhere};
+
+/// Time-out of the hello to each other endpoint, and of the look-up of its address.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The cases in which a save uploads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Uploads {
+    Never,
+    WithoutLocalNode,
+    Always,
+}
+
+/// The way by which the content reaches a node.
+pub(super) enum Way {
+    Spool(Spool),
+    Upload,
+}
+
+/// The endpoints that one save has tried.
+pub(super) struct Route {
+    uploads: Uploads,
+    /// Endpoints whose spool is on another machine or cannot be read.
+    skipped: BTreeSet<String>,
+    /// The error for the first spool that could not be read. It may belong to the local node.
+    unreadable: Option<Fault>,
+    /// Endpoints that have declined an upload.
+    declined: BTreeSet<String>,
+}
+
+impl Route {
+    pub(super) fn new(uploads: Uploads) -> Self {
+        Self { uploads, skipped: BTreeSet::new(), unreadable: None, declined: BTreeSet::new() }
+    }
+
+    /// Returns the way to the session's node, or leaves that node.
+    pub(super) async fn choose(&mut self, client: &Client, session: &Session, hello: &Hello) -> Result<Way, Stop> {
+        if self.uploads == Uploads::WithoutLocalNode
+            && hello.has_json_service()
+            && !is_usable_spool(&hello.spool)
+            && !has_other_local_node(client, session).await
+        {
+            self.uploads = Uploads::Always;
+        }
+        if self.uploads == Uploads::Always {
+            return if hello.has_json_service() { Ok(Way::Upload) } else { Err(too_old(hello).into()) };
+        }
+        match Spool::of(hello) {
+            Ok(Some(spool)) => return Ok(Way::Spool(spool)),
+            Ok(None) => {}
+            // A remote node may use the path of a local directory that this user cannot enter.
+            Err(fault) => drop(self.unreadable.get_or_insert(fault)),
+        }
+        Err(self.skip(client, session, hello))
+    }
+
+    /// Records that the session's node has declined an upload. Returns whether another endpoint is worth a try.
+    pub(super) fn has_alternative(&mut self, client: &Client, session: &Session) -> bool {
+        self.declined.insert(session.endpoint.to_string()) && self.declined.len() < client.endpoints().len()
+    }
+
+    /// Leaves a node whose spool cannot be used. The save is retried if another endpoint may be local. After an
+    /// unreadable spool, each other endpoint gets only one attempt, so that a lack of access is reported promptly.
+    fn skip(&mut self, client: &Client, session: &Session, hello: &Hello) -> Stop {
+        let error = elsewhere(hello);
+        let is_repeated = !self.skipped.insert(session.endpoint.to_string());
+        let is_last = client.endpoints().iter().all(|endpoint| self.skipped.contains(endpoint));
+        if is_last || (is_repeated && self.unreadable.is_some()) {
+            return Stop::Fault(self.unreadable.take().unwrap_or_else(|| error.into()));
+        }
+        client.leave(session);
+        Failure::unreached(Error { code: Code::Unavailable, retryable: true, ..error }).into()
+    }
+}
+
+/// Returns whether this user can write to a spool at `dir`, whichever node it belongs to. The machines of a cluster
+/// usually have their spools at the same path, so this also finds a local node that is down or is no endpoint.
+fn is_usable_spool(dir: &Path) -> bool {
+    dir.join(SPOOL_MARK).symlink_metadata().is_ok()
+        && accessat(CWD, dir, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS).is_ok()
+}
+
+/// Returns whether another endpoint than the session's has a usable spool, or is silent at an address of this machine.
+async fn has_other_local_node(client: &Client, session: &Session) -> bool {
+    let others = client.endpoints().iter().filter(|endpoint| **endpoint != *session.endpoint);
+    let is_local =
+        others.map(async |endpoint| match json_calls::hello(client.connector(), endpoint, SURVEY_TIMEOUT).await {
+            Some(hello) => is_usable_spool(&hello.spool),
+            None => is_local_address(endpoint).await,
+        });
+    join_all(is_local).await.contains(&true)
+}
+
+async fn is_local_address(endpoint: &str) -> bool {
+    if endpoint.starts_with("unix:") {
+        return true;
+    }
+    let Ok(Ok(mut addresses)) = timeout(SURVEY_TIMEOUT, lookup_host(endpoint)).await else { return false };
+    // A socket can be bound only to this machine's addresses.
+    addresses.any(|address| UdpSocket::bind(SocketAddr::new(address.ip(), 0)).is_ok())
+}
