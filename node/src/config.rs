@@ -36,7 +36,7 @@ use crate::limits::Limits;
 use crate::node::{RaftTimes, Settings};
 
 /// The contents of `deploy/config.example.toml`: every key with its default and a description.
-pub const EXAMPLE: &str = include_str!("../../deploy/config.example.toml");
+pub const EXAMPLE: &str = include_str!("../config.example.toml");
 
 /// Reserved node name. On the command line, it stands for global storage.
 const GLOBAL: &str = "global";
