@@ -96,7 +96,7 @@ fn systemd_analyze_verify_reports_no_problems() {
     }
     let dir = units_of_this_build();
     for unit in UNITS {
-        let mut command = analyze(["verify", "--recursive-errors=no"]);
+        let mut command = analyze(["verify", "--recursive-errors=no", "--man=no"]);
         let run = Run::of(command.arg(dir.path().join(unit))).expect(0);
         // Ignore findings about this machine's own units that ours refer to.
         let output = [run.text(), run.stderr].concat();
