@@ -71,7 +71,7 @@ deb_installs_without_systemd() {
 
 manuals_completions_and_pacemaker_agent_work() {
     install_packages man-db bash-completion zsh fish libxml2-utils
-    for page in cairn cairn-save cairnd cairnd-join cairn-setup; do
+    for page in cairn cairn-run cairnd cairnd-join cairn-setup; do
         man "$page" | grep SYNOPSIS
     done
     for program in cairn cairnd; do
@@ -170,7 +170,9 @@ node_opens_to_other_machines() {
 }
 
 both_packages_require_the_glibc_that_the_programs_use() {
-    glibc=$(ldd -v /usr/bin/cairn /usr/bin/cairnd | sed -n '\,^\t/usr/bin/,,\,^\t/lib,s/.*(GLIBC_\([0-9.]*\)).*/\1/p' | sort -V | tail -n 1)
+    # ldd lists the versions that a program needs, and then those that its libraries need.
+    ldd -v /usr/bin/cairn /usr/bin/cairnd | awk '/^\t\/.*:$/ { own = /cairn/ } own' > versions
+    glibc=$(grep -oP 'GLIBC_\K[0-9.]+' versions | sort -V | tail -n 1)
     rpm --query --requires cairn | grep -F "(GLIBC_$glibc)"
     dpkg-deb --field 1/*.deb Depends | grep -F "libc6 (>= $glibc)"
 }
@@ -189,8 +191,13 @@ rpm_installs_and_a_refused_setup_changes_nothing() {
     [ ! -e /var/lib/cairn/node.toml ]
 }
 
-second_machine_joins() {
+second_machine_joins_on_a_new_disk() {
+    mount -t tmpfs -o mode=0755 disk /var/lib/cairn
+    # The directory must be private before the first file is written, and not only once the service starts.
+    exits 8 cairn-setup join --token wrong --advertise 10.78.0.2
+    [ "$(stat -c '%a %U %G' /var/lib/cairn)" = "750 cairn cairn" ]
     cairn-setup join --token "$1" --advertise 10.78.0.2 --name second
+    # A join is safe to repeat.
     cairn-setup join --token "$1" --advertise 10.78.0.2 --name second
     eventually holds by/root one
     cairn save by/second /srv/loaded --replicas 1 | grep 'replicas *h1'
@@ -247,7 +254,7 @@ if ! command -v nfpm > /dev/null; then
 fi
 debian_create plain
 for release in 1 2; do
-    deploy/package/build ${programs:+--programs "$programs"} --quick --release $release --out "$debian/plain/srv/$release" > /dev/null
+    deploy/package/build ${programs:+--programs "$programs"} --release $release --out "$debian/plain/srv/$release" > /dev/null
 done
 debian_copy plain h1
 check h1 install_packages systemd
@@ -273,7 +280,7 @@ token=$(cat "$debian/h1/srv/token")
 debian_boot h2
 check h2 rpm_installs_and_a_refused_setup_changes_nothing "$token"
 check h2 both_packages_require_the_glibc_that_the_programs_use
-check h2 second_machine_joins "$token"
+check h2 second_machine_joins_on_a_new_disk "$token"
 check h2 rpm_update_keeps_everything_and_removal_keeps_the_data
 
 check h1 deb_removal_and_purge_keep_the_data

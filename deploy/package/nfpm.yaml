@@ -36,7 +36,7 @@ contents:
   - { src: deploy/package/cairn-setup.8.gz, dst: /usr/share/man/man8/ }
   - { dst: /usr/share/doc/cairn, type: dir }
   - { src: docs/*.md, dst: /usr/share/doc/cairn/ }
-  - { src: CHANGELOG.md.gz, dst: /usr/share/doc/cairn/changelog.gz }
+  - { src: CHANGELOG.md, dst: /usr/share/doc/cairn/ }
   - { src: LICENSE, dst: /usr/share/doc/cairn/copyright, packager: deb }
   - { dst: /usr/share/licenses/cairn, type: dir, packager: rpm }
   - { src: LICENSE, dst: /usr/share/licenses/cairn/LICENSE, type: license, packager: rpm }
@@ -60,7 +60,3 @@ overrides:
       - libc.so.6(GLIBC_@GLIBC@)(64bit)
       - libgcc_s.so.1()(64bit)
       - /usr/bin/systemd-sysusers
-deb:
-  compression: "@COMPRESSION@"
-rpm:
-  compression: "@COMPRESSION@"
