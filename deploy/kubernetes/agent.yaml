@@ -5,7 +5,7 @@
 #
 # The agent starts the application, so the application's image must contain `cairn`:
 #
-#   COPY --from=example.com/cairn:0.2.0 /usr/local/bin/cairn /usr/local/bin/
+#   COPY --from=example.com/cairn:0.2.0 /usr/bin/cairn /usr/local/bin/
 apiVersion: v1
 kind: ConfigMap
 metadata:
