@@ -175,7 +175,8 @@ fn every_document_is_valid_and_a_broken_one_is_refused() {
     let dir = scratch.path().join("manifests");
     let whole = manifests();
     let output = validate(&python, &dir, &whole).expect(0).text();
-    let documents = whole.values().flat_map(|text| text.lines()).filter(|line| line.starts_with("kind: ")).count();
+    let kinds = whole.values().flat_map(|text| text.lines()).filter_map(|line| line.strip_prefix("kind: "));
+    let documents = kinds.filter(|kind| *kind != "Kustomization").count();
     assert!(output.starts_with(&format!("{documents} documents are valid for Kubernetes 1.29 and 1.37")), "{output}");
 
     for (file, from, to, why) in BROKEN {
@@ -186,6 +187,26 @@ fn every_document_is_valid_and_a_broken_one_is_refused() {
         let refused = validate(&python, &dir, &broken).expect(1).stderr;
         assert!(refused.contains(file) && refused.contains(why), "{to:?} in {file}: {refused}");
     }
+}
+
+#[test]
+fn kustomization_is_valid_sets_every_image_and_creates_no_cluster() {
+    if Command::new("kubectl").args(["kustomize", "--help"]).output().is_err() {
+        skipped("kubectl is not installed");
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    for (file, text) in manifests() {
+        let text = text.replace("newName: example.com/cairn", "newName: example.org/own");
+        fs::write(scratch.path().join(file), text).unwrap();
+    }
+    let built = Run::of(Command::new("kubectl").arg("kustomize").arg(scratch.path())).expect(0).text();
+    assert_eq!(built.matches("\nkind: StatefulSet\n").count(), 2, "{built}");
+    assert!(built.contains("image: example.org/own:") && !built.contains("example.com"), "{built}");
+    assert!(!built.contains("\nkind: Job\n"), "{built}");
+
+    let Some(python) = validator(&scratch.path().join("python")) else { return };
+    validate(&python, &scratch.path().join("built"), &BTreeMap::from([("all.yaml".to_owned(), built)])).expect(0);
 }
 
 #[test]

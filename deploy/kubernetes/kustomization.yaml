@@ -1,0 +1,14 @@
+# The nodes, for `kubectl apply -k`. found.yaml is left out, so that applying this never creates a cluster.
+# workload.yaml and agent.yaml are examples of applications.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources:
+  - namespaces.yaml
+  - cluster.yaml
+  - volumes.yaml
+  - executors.yaml
+  - storage.yaml
+images:
+  - name: example.com/cairn
+    newName: example.com/cairn # your registry
+    newTag: 0.2.0
