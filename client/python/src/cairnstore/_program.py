@@ -85,10 +85,12 @@ class Program:
             try:
                 output, errors = process.communicate(timeout=kill_after)
             except subprocess.TimeoutExpired:
+                process.kill()
                 message = f"cairn {arguments[0]} did not finish within {kill_after:.1f} s"
                 raise Error("unavailable", message, "see `cairn cluster health`", True, "unknown") from None
             finally:
-                process.kill()
+                # After an interruption, SIGTERM lets the program remove its temporary files.
+                process.terminate()
         _check(process.returncode, errors)
         return [json.loads(line) for line in (output or b"").splitlines()]
 
