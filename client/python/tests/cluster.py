@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ import pytest
 import cairnstore
 
 PACKAGE = Path(__file__).parents[1]
+MANUAL = PACKAGE.parents[1] / "docs/python.md"
 #: Seconds after which a test stops waiting and fails.
 WAIT_SECONDS_MAX = 120
 
@@ -116,6 +118,10 @@ def fails(code: str, match: str | None = None) -> Iterator[pytest.ExceptionInfo[
         yield caught
     assert caught.value.code == code, caught.value
     assert caught.value.hint
+
+
+def code_blocks(page: Path) -> list[str]:
+    return re.findall(r"^```python\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
 
 
 def put(client: cairnstore.Client, name: str, content: bytes, **options) -> None:

@@ -88,7 +88,7 @@ class Checkpoint:
         if dist.is_initialized() and self._background_group is None:
             # The background thread must not share a group with the collectives of the training.
             self._background_group = dist.new_group(backend="gloo")
-        saving = dcp.async_save(state, storage_writer=writer, process_group=self._background_group)
+        saving: Any = dcp.async_save(state, storage_writer=writer, process_group=self._background_group)
         result: Future[int] = Future()
         result.set_running_or_notify_cancel()
 
