@@ -378,9 +378,14 @@ impl Client {
 
     /// Abandons a connection, so that the next attempt uses the next endpoint.
     pub(crate) fn leave(&self, session: &Session) {
+        self.leave_for(session, None);
+    }
+
+    /// Works like [`Client::leave`], but continues with the endpoint at `index` if that is given.
+    pub(crate) fn leave_for(&self, session: &Session, index: Option<usize>) {
         let mut state = self.state();
         if state.session.as_ref().is_some_and(|s| s.serial == session.serial) {
-            state.first = (state.first + 1) % self.endpoints.len().max(1);
+            state.first = index.unwrap_or(state.first + 1) % self.endpoints.len().max(1);
             state.session = None;
         }
     }

@@ -39,6 +39,8 @@ pub struct SaveDetails {
     pub attributes: Option<Attributes>,
     /// Pin the version with its commit.
     pub pin: bool,
+    /// Whether the file was uploaded. If it is gone, the client can upload it again.
+    pub is_uploaded: bool,
 }
 
 impl Call for Save {

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use cairn_store::attributes::Attributes;
 use cairn_store::id::Incarnation;
-use cairn_store::node::Role;
 use cairn_store::segment::{Ack, Kind};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -30,6 +29,7 @@ use crate::retry::{Failure, Retry};
 use crate::source::SourceFile;
 use crate::spool::{Spool, Spooled};
 use crate::tree::describe_file;
+use crate::wire::upload::Admission;
 
 /// A save in progress: its request and the current location of its content.
 pub(super) struct Job {
@@ -109,7 +109,7 @@ impl Job {
         };
         Ok(Self {
             request,
-            details: SaveDetails { keep_as_before, attributes, pin },
+            details: SaveDetails { keep_as_before, attributes, pin, is_uploaded: false },
             supply,
             file,
             missing,
@@ -205,7 +205,7 @@ impl Job {
                 observer(Step { phase: Phase::Sending, done, total });
             }
         };
-        if (self.details != SaveDetails::default() || !self.uploaded.is_empty()) && hello.has_json_service() {
+        if self.details != SaveDetails::default() && hello.has_json_service() {
             let save = Save { save: request, process: hello.process, details: self.details.clone() };
             let ask = |_, context| client.send_json(&session, context, &save);
             return follow(client, &session, retry, observe, ask).await;
@@ -241,8 +241,9 @@ impl Job {
         if self.missing.is_some() {
             return Ok(());
         }
-        if let Some(ticket) = self.uploaded.iter().find_map(|uploaded| uploaded.ticket_at(hello.process)) {
-            self.request.file = ticket.into();
+        self.details.is_uploaded = true;
+        if let Some(uploaded) = self.uploaded.iter().find(|uploaded| uploaded.is_at(hello.process)) {
+            self.request.file = uploaded.ticket.clone();
             return Ok(());
         }
         if let Some(supply) = self.supply.take() {
@@ -259,27 +260,27 @@ impl Job {
         self.copied = true;
         let (endpoint, observer) = (&*session.endpoint, self.observer.clone());
         let uploading = Uploading { client, endpoint, process: hello.process, file, observer };
-        let failure = match uploading.run(self.request.name.clone(), retry).await {
-            Ok((ticket, uploaded)) => {
-                self.request.file = ticket;
+        let uploaded = uploading.run(&self.request, retry).await;
+        if uploaded.as_ref().is_err_and(Stop::is_retryable) {
+            client.leave(session);
+        }
+        let declined = match uploaded? {
+            Ok(uploaded) => {
+                self.request.file = uploaded.ticket.clone();
                 self.uploaded.push(uploaded);
                 return Ok(());
             }
-            Err(Stop::Failure(failure)) => failure,
-            Err(fault) => return Err(fault),
+            Err(declined) => declined,
         };
-        if failure.error.code != Code::Conflict {
-            client.leave(session);
-            return Err(failure.into());
-        }
-        // Without an epoch, the owner is the only fence, so the save must not seek it out.
-        let may_move_on = hello.role == Role::Storage || self.request.epoch.is_some();
-        if may_move_on && self.route.has_alternative(client, session) {
-            client.leave(session);
-            return Err(Failure::unreached(Error::unavailable(failure.error.message)).into());
+        let error = Error::new(Code::Conflict, format!("node {} cannot commit {}", hello.node, self.request.name))
+            .hint("check that the owner is up and among the endpoints, or claim the name");
+        if declined == Admission::Elsewhere
+            && self.route.move_on(client, session, hello.role, self.request.epoch.is_some())
+        {
+            return Err(Failure::unreached(Error { retryable: true, ..error }).into());
         }
         // The node refuses the save in its usual words, unless an earlier attempt has committed it.
-        self.only_ask(failure.error.into());
+        self.only_ask(error.into());
         Ok(())
     }
 
@@ -364,8 +365,11 @@ impl Job {
         let Some(file) = self.file.clone().filter(|_| self.repeats) else { return Ok(()) };
         // Prefer the copy in the spool, unless it is a moved file, which may be readable only through this descriptor.
         let copy = self.spooled.last().map(Spooled::path).filter(|path| !file.is_named(path)).map(Path::to_owned);
-        let (size, digest) = (saved.size, saved.digest);
+        let (size, digest, sent) = (saved.size, saved.digest, self.uploaded.last().map(|uploaded| uploaded.digest));
         let same = blocking(move || {
+            if let Some(sent) = sent {
+                return Ok(sent == digest);
+            }
             let file = match copy {
                 Some(path) => Arc::new(SourceFile::open_spooled(&path)?),
                 None => file,

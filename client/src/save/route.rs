@@ -4,12 +4,13 @@
 //! to the new owner would pass this fence. A machine with a node therefore waits for that node even while it is down,
 //! and only a machine without one uploads by itself.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
 use cairn_store::disk::SPOOL_MARK;
+use cairn_store::node::Role;
 use futures::future::join_all;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use tokio::net::lookup_host;
@@ -47,13 +48,13 @@ pub(super) struct Route {
     skipped: BTreeSet<String>,
     /// The error for the first spool that could not be read. It may belong to the local node.
     unreadable: Option<Fault>,
-    /// Endpoints that have declined an upload.
-    declined: BTreeSet<String>,
+    /// Endpoints that have declined an upload, with the roles of their nodes.
+    declined: BTreeMap<String, Role>,
 }
 
 impl Route {
     pub(super) fn new(uploads: Uploads) -> Self {
-        Self { uploads, skipped: BTreeSet::new(), unreadable: None, declined: BTreeSet::new() }
+        Self { uploads, skipped: BTreeSet::new(), unreadable: None, declined: BTreeMap::new() }
     }
 
     /// Returns the way to the session's node, or leaves that node.
@@ -69,7 +70,11 @@ impl Route {
             return if hello.has_json_service() { Ok(Way::Upload) } else { Err(too_old(hello).into()) };
         }
         match Spool::of(hello) {
-            Ok(Some(spool)) => return Ok(Way::Spool(spool)),
+            Ok(Some(spool)) => {
+                // This machine has a node, even if no later attempt can find it.
+                self.uploads = Uploads::Never;
+                return Ok(Way::Spool(spool));
+            }
             Ok(None) => {}
             // A remote node may use the path of a local directory that this user cannot enter.
             Err(fault) => drop(self.unreadable.get_or_insert(fault)),
@@ -77,9 +82,28 @@ impl Route {
         Err(self.skip(client, session, hello))
     }
 
-    /// Records that the session's node has declined an upload. Returns whether another endpoint is worth a try.
-    pub(super) fn has_alternative(&mut self, client: &Client, session: &Session) -> bool {
-        self.declined.insert(session.endpoint.to_string()) && self.declined.len() < client.endpoints().len()
+    /// Leaves a node that does not own the name. Returns false, and stays, if no other one is worth waiting for.
+    ///
+    /// A save with an epoch may go to any endpoint. Without one, the owner is the only fence, so the save must not seek
+    /// it out: it goes to the first executor in the list, and to a later one only while that is unreachable.
+    pub(super) fn move_on(&mut self, client: &Client, session: &Session, role: Role, has_epoch: bool) -> bool {
+        self.declined.insert(session.endpoint.to_string(), role);
+        for (index, endpoint) in client.endpoints().iter().enumerate() {
+            match self.declined.get(endpoint) {
+                Some(Role::Executor) if !has_epoch => return false,
+                Some(_) => {}
+                None if has_epoch => {
+                    client.leave(session);
+                    return true;
+                }
+                None => {
+                    // A storage node after an unreachable endpoint must not hide those that follow it.
+                    client.leave_for(session, Some(index).filter(|_| role == Role::Executor));
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// Leaves a node whose spool cannot be used. The save is retried if another endpoint may be local. After an

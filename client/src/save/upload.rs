@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use cairn_store::digest::Digest;
 use cairn_store::disk::Holes;
-use cairn_store::name::Name;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::api::Error;
+use crate::api::{Error, SaveRequest};
 use crate::blocking::blocking;
 use crate::dial::{CONNECT_MAX, Client, Stream, dial_as, unreached};
 use crate::fault::FileFault;
@@ -24,7 +23,7 @@ use crate::poll::Stop;
 use crate::retry::{Failure, Retry};
 use crate::source::SourceFile;
 use crate::wire::ranges::{Ask, HoleList, check_ranges};
-use crate::wire::upload::{Held, Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
+use crate::wire::upload::{Admission, Held, Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
 use crate::wire::{self, WireError};
 
 /// The bytes that stand for a hole in the digest.
@@ -32,15 +31,17 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// A file in the spool of a node. The node removes it when this is dropped.
 pub(super) struct Uploaded {
-    ticket: String,
+    /// The `file` for the save.
+    pub(super) ticket: String,
+    pub(super) digest: Digest,
     process: Uuid,
     holder: JoinHandle<()>,
 }
 
 impl Uploaded {
-    /// Returns the `file` for a save, if this process of a node still has it.
-    pub(super) fn ticket_at(&self, process: Uuid) -> Option<&str> {
-        (self.process == process && !self.holder.is_finished()).then_some(&self.ticket)
+    /// Returns whether this process of a node still has the file.
+    pub(super) fn is_at(&self, process: Uuid) -> bool {
+        self.process == process && !self.holder.is_finished()
     }
 }
 
@@ -61,22 +62,30 @@ pub(super) struct Uploading<'a> {
 }
 
 impl Uploading<'_> {
-    /// Uploads the file for a save under `name`. Returns the `file` for that save, and the handle that keeps it there.
-    pub(super) async fn run(&self, name: Name, retry: &mut Retry) -> Result<(String, Uploaded), Stop> {
+    /// Uploads the file for this save. The inner error is the reason for which the node has declined it.
+    pub(super) async fn run(
+        &self,
+        save: &SaveRequest,
+        retry: &mut Retry,
+    ) -> Result<Result<Uploaded, Admission>, Stop> {
         let Self { client, endpoint, process, .. } = *self;
         let (file, size) = (self.file.clone(), self.file.size());
         let holes = HoleList::of(&blocking(move || Holes::of(file.file(), size)).await?);
         let first = First::Introduction(Introduction::uploader());
         let dialled = dial_as(client.connector(), endpoint, CONNECT_MAX, &first).await;
         let mut stream = dialled.map_err(|error| Failure::unreached(unreached(&[(endpoint, error)])))?;
-        self.step(wire::send(&mut stream, &Upload { name, process, size, holes })).await?;
+        let upload = Upload { name: save.name.clone(), epoch: save.epoch, process, size, holes };
+        self.step(wire::send(&mut stream, &upload)).await?;
         let UploadAnswer(answer) = self.step(wire::receive(&mut stream)).await?;
-        answer.map_err(Failure::unreached)?;
+        match answer.map_err(Failure::unreached)? {
+            Admission::Accepted => {}
+            declined => return Ok(Err(declined)),
+        }
         let digest = self.supply(&mut stream, retry).await?;
         self.step(wire::send(&mut stream, &UploadEnd(digest))).await?;
         let UploadDone(done) = self.step(wire::receive(&mut stream)).await?;
         let Held { ticket, hold_every } = done.map_err(Failure::unreached)?;
-        Ok((ticket.clone(), Uploaded { ticket, process, holder: tokio::spawn(hold(stream, hold_every)) }))
+        Ok(Ok(Uploaded { ticket, digest, process, holder: tokio::spawn(hold(stream, hold_every)) }))
     }
 
     /// Sends the ranges that the node requests. Returns the digest of the file.

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use cairn_store::digest::Digest;
 use cairn_store::name::Name;
+use cairn_store::segment::Epoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -27,6 +28,8 @@ use crate::api::Error;
 pub struct Upload {
     /// The name under which the file will be saved.
     pub name: Name,
+    /// The epoch of that save, if it names one.
+    pub epoch: Option<Epoch>,
     /// The node's process, from its [`Hello`](crate::api::Hello). Any other one refuses.
     pub process: Uuid,
     /// Size of the file, in bytes.
@@ -35,9 +38,20 @@ pub struct Upload {
     pub holes: HoleList,
 }
 
-/// The reply to an [`Upload`]. A `Conflict` means that this node does not own the name, or cannot own any.
+/// The reply to an [`Upload`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UploadAnswer(pub Result<(), Error>);
+pub struct UploadAnswer(pub Result<Admission, Error>);
+
+/// A node's forecast for the save, which spares the client a useless upload. The save makes the binding check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Admission {
+    /// The node requests the bytes.
+    Accepted,
+    /// Only another node could commit them.
+    Elsewhere,
+    /// No node could: the epoch is stale or missing, or the name has no owner.
+    Nowhere,
+}
 
 /// The digest of the whole file, after its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,7 +22,7 @@ use crate::env::Stream;
 use crate::storage::{Room, refusal};
 
 /// Lowest hashing rate expected of a sender, in bytes per second.
-const HASH_RATE_MIN: u64 = 64 << 20;
+pub(super) const HASH_RATE_MIN: u64 = 64 << 20;
 
 /// Receives a copy that the owner sends whole, as nodes of 0.1.0 do.
 pub async fn receive_whole(

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use cairn_client::api::{Code, Error};
 use cairn_client::wire::WireError;
-use cairn_client::wire::upload::{Held, Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client::wire::upload::{Admission, Held, Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
 use cairn_store::access::{Names, Right};
 use cairn_store::disk::{Allocation, Holes, Ticket};
+use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::node::Role;
-use cairn_store::segment::{SIZE_MAX, Version};
+use cairn_store::segment::{Epoch, SIZE_MAX, Version};
 use uuid::Uuid;
 
 use super::draft::Draft;
 use super::gather::Gather;
-use super::receive::Hashing;
+use super::receive::{HASH_RATE_MIN, Hashing};
 use super::{ServePermit, Transfers, too_busy};
 use crate::env::{ReadAt, Stream, is_transient};
 use crate::gate::caller::Caller;
-use crate::storage::Room;
 
 /// Maximum time for which a client can keep a file in the spool. A save that has opened it no longer needs it there.
 const HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -37,7 +37,7 @@ pub async fn serve(
     mut stream: Box<dyn Stream>,
     caller: &Caller,
 ) -> Result<(), WireError> {
-    let Upload { name, process: expected, size, holes } =
+    let Upload { name, epoch, process: expected, size, holes } =
         transfers.receive_frame(&mut stream, transfers.limits.idle).await?;
     caller.note_request();
     if process != expected {
@@ -46,7 +46,7 @@ pub async fn serve(
     }
     let (holes, ticket) = (holes.checked(size)?, Ticket(transfers.env.uuid()));
     let draft = Draft::new(transfers, 0..size, Hashing::new(size));
-    let receiving = Receiving { transfers, caller, name, size, holes, ticket, draft };
+    let receiving = Receiving { transfers, caller, name, epoch, size, holes, ticket, draft };
     let ended = receiving.run(stream).await;
     // If this fails, the next scan of the spool removes the file.
     let _ = transfers.env.on_disk(move |disk| disk.remove_from_spool(&ticket.file())).await;
@@ -58,35 +58,37 @@ struct Receiving<'a> {
     transfers: &'a Transfers,
     caller: &'a Caller,
     name: Name,
+    epoch: Option<Epoch>,
     size: u64,
     holes: Holes,
     ticket: Ticket,
     draft: Draft<Hashing>,
 }
 
-/// The resources of a file whose bytes are arriving.
-struct Begun {
-    /// The open file, whose lock keeps it in the spool.
-    locked: Box<dyn ReadAt>,
-    permit: ServePermit,
-    room: Room,
-}
-
 impl Receiving<'_> {
     async fn run(&self, mut stream: Box<dyn Stream>) -> Result<(), WireError> {
         let Self { transfers, caller, name, size, .. } = self;
-        let begun = self.begin().await;
+        let begun = match self.admit().await {
+            Ok(Admission::Accepted) => self.begin().await,
+            Ok(declined) => return transfers.send_reply(&mut stream, &UploadAnswer(Ok(declined))).await,
+            Err(refused) => Err(refused),
+        };
         caller.audit("upload", name.as_str(), None, begun.as_ref().err());
-        let Begun { locked: _locked, permit, room } = match begun {
+        let (_locked, permit) = match begun {
             Ok(begun) => begun,
             Err(refused) => return transfers.send_reply(&mut stream, &UploadAnswer(Err(refused))).await,
         };
-        let (mut stream, done) = self.take_bytes(stream).await.inspect_err(|error| {
+        let taken = tokio::select! {
+            biased;
+            taken = self.take_bytes(stream) => taken,
+            () = self.until_overdue() => Err(WireError::Io(io::ErrorKind::TimedOut.into())),
+        };
+        let (mut stream, done) = taken.inspect_err(|error| {
             let fault = self.draft.take_fault().map(tracing::field::display);
             tracing::warn!(%name, size, %error, fault, "failed to receive an upload");
         })?;
-        // The save takes its own permit, and checks the capacity again.
-        drop((permit, room));
+        // The save takes its own permit.
+        drop(permit);
         let is_held = done.is_ok();
         transfers.send_reply(&mut stream, &UploadDone(done)).await?;
         if is_held {
@@ -95,49 +97,36 @@ impl Receiving<'_> {
         Ok(())
     }
 
-    /// Checks the request, and creates the file.
-    async fn begin(&self) -> Result<Begun, Error> {
-        let (transfers, size) = (self.transfers, self.size);
-        self.caller.check(Right::Save, Names::One(&self.name))?;
-        if size > SIZE_MAX {
+    async fn admit(&self) -> Result<Admission, Error> {
+        let Transfers { cluster, env, limits, .. } = self.transfers;
+        let check = || self.caller.check(Right::Save, Names::One(&self.name));
+        check()?;
+        if self.size > SIZE_MAX {
             return Err(Error::new(Code::Invalid, format!("a version can have at most {SIZE_MAX} bytes"))
                 .hint("save it in parts, under several names"));
         }
-        self.check_owner().await?;
+        if cluster.profile.role == Role::Storage {
+            return Ok(Admission::Elsewhere);
+        }
+        let state = cluster.read(env.clock.now() + limits.idle / 2).await?.state;
+        // The read may have shown that the key was revoked.
+        check()?;
+        Ok(forecast(&state, cluster.me(), &self.name, self.epoch))
+    }
+
+    /// Creates the file. Returns it open, because its lock keeps it in the spool.
+    async fn begin(&self) -> Result<(Box<dyn ReadAt>, ServePermit), Error> {
+        let (transfers, size) = (self.transfers, self.size);
         let permit = transfers.acquire_serve_permit_for(self.caller).await;
         let permit = permit.ok_or_else(|| Error::unavailable(too_busy().message))?;
         let (file, allocation) = (self.ticket.file(), Allocation::Known(self.holes.clone()));
         let new = allocation.bytes(size);
         let created =
             transfers.storage.create_with(size, new, move |disk| disk.create_in_spool(&file, size, allocation));
-        let ((writer, locked), room) = created.await.map_err(|error| self.cannot_write(&error))?;
+        // Like a local client's file, it takes none of the node's capacity before its save.
+        let ((writer, locked), _room) = created.await.map_err(|error| self.cannot_write(&error))?;
         self.draft.attach(writer);
-        Ok(Begun { locked, permit, room })
-    }
-
-    /// Declines bytes that this node could not commit. The save makes the binding check.
-    async fn check_owner(&self) -> Result<(), Error> {
-        let Transfers { cluster, env, limits, .. } = self.transfers;
-        let declined = || {
-            let message = format!("node {} does not own {}", cluster.profile.name, self.name);
-            Err(Error::new(Code::Conflict, message).hint("save through the owner, or claim the name first"))
-        };
-        // A first save can pass from one node to another.
-        let is_foreign = |state: &State| {
-            state
-                .by_name(&self.name)
-                .is_some_and(|known| known.head != Version::NONE && known.owner != Some(cluster.me()))
-        };
-        if cluster.profile.role == Role::Storage {
-            return declined();
-        }
-        if !is_foreign(&cluster.now().state) {
-            return Ok(());
-        }
-        // This node may not have applied its own claim yet.
-        let state = cluster.read(env.clock.now() + limits.idle / 2).await?.state;
-        self.caller.check(Right::Save, Names::One(&self.name))?;
-        if is_foreign(&state) { declined() } else { Ok(()) }
+        Ok((locked, permit))
     }
 
     /// Receives and verifies the bytes.
@@ -146,7 +135,7 @@ impl Receiving<'_> {
         mut stream: Box<dyn Stream>,
     ) -> Result<(Box<dyn Stream>, Result<Held, Error>), WireError> {
         let Self { transfers, draft, holes, .. } = self;
-        transfers.send_reply(&mut stream, &UploadAnswer(Ok(()))).await?;
+        transfers.send_reply(&mut stream, &UploadAnswer(Ok(Admission::Accepted))).await?;
         let mut stream = Gather { transfers, draft, holes, base: None }.run(stream, None).await?;
         let UploadEnd(digest) = transfers.receive_frame(&mut stream, transfers.limits.idle).await?;
         if draft.with(Hashing::finish).is_none_or(|table| table.digest() != digest) {
@@ -155,6 +144,18 @@ impl Receiving<'_> {
         }
         let held = Held { ticket: self.ticket.to_text(), hold_every: transfers.limits.idle / HOLDS_PER_IDLE };
         Ok((stream, draft.sync(transfers).await.map(|()| held).map_err(|error| self.cannot_write(&error))))
+    }
+
+    /// Waits until the client has lost its key, or has taken too long in all. The limits on a transfer's rate apply to
+    /// each span, and a sparse file has many tiny ones.
+    async fn until_overdue(&self) {
+        let Transfers { env, limits, .. } = self.transfers;
+        let sending = self.transfers.time_limit_for(self.holes.data_bytes(0..self.size));
+        let hashing = Duration::from_secs(self.size / HASH_RATE_MIN);
+        let deadline = env.clock.now().saturating_add(sending).saturating_add(hashing);
+        while self.caller.is_admitted() && env.clock.now() < deadline {
+            env.clock.sleep(limits.idle).await;
+        }
     }
 
     /// Waits until the client leaves, falls silent or loses its key.
@@ -171,5 +172,21 @@ impl Receiving<'_> {
         }
         let message = format!("node {node} cannot write to its spool: {error}");
         if is_transient(error) { Error::unavailable(message) } else { Error::new(Code::Internal, message) }
+    }
+}
+
+/// Returns whether node `me` could commit a save of `name`.
+fn forecast(state: &State, me: NodeId, name: &Name, epoch: Option<Epoch>) -> Admission {
+    let Some(segment) = state.by_name(name) else {
+        return if epoch.is_some() { Admission::Nowhere } else { Admission::Accepted };
+    };
+    let is_fenced = epoch.map_or_else(|| state.lease(segment.id).is_some(), |epoch| epoch != segment.epoch);
+    match segment.owner {
+        _ if is_fenced => Admission::Nowhere,
+        None => Admission::Nowhere,
+        Some(owner) if owner == me => Admission::Accepted,
+        // A first save can pass from one node to another.
+        Some(_) if segment.head == Version::NONE && epoch.is_none() => Admission::Accepted,
+        Some(_) => Admission::Elsewhere,
     }
 }

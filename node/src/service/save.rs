@@ -239,6 +239,9 @@ impl Save {
         let (opened, small, free) = match core.env.on_disk(open).await {
             Ok(found) => found,
             Err(e) if is_transient(&e) => return Err(core.storage.storage_failed(&e, "")),
+            Err(e) if self.details.is_uploaded && e.kind() == std::io::ErrorKind::NotFound => {
+                return Err(Error::unavailable("the connection of the upload broke before the save began"));
+            }
             Err(e) => {
                 return Err(Error::new(Code::Invalid, format!("the file {file:?} of the spool cannot be used: {e}"))
                     .hint("write a regular file to the node's spool first"));

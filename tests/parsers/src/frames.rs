@@ -8,7 +8,7 @@ use cairn_client::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, SmallPull, SmallPush, Span,
     Written, check_ranges,
 };
-use cairn_client::wire::upload::{Held, Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client::wire::upload::{Admission, Held, Upload, UploadAnswer, UploadDone, UploadEnd};
 use cairn_client::wire::{
     self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Frame, Greeting, HEADER_BYTES, Header, Kind, Offer,
     Pull, PullAnswer, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, Welcome,
@@ -183,8 +183,14 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         sent(&Written(65 << 20)),
     ];
     let upload = [
-        sent(&Upload { name: push.name.clone(), process: request.0, size: 200 << 20, holes: holes.clone() }),
-        sent(&UploadAnswer(Ok(()))),
+        sent(&Upload {
+            name: push.name.clone(),
+            epoch: None,
+            process: request.0,
+            size: 200 << 20,
+            holes: holes.clone(),
+        }),
+        sent(&UploadAnswer(Ok(Admission::Accepted))),
         sent(&UploadEnd(sealed.digest)),
         sent(&UploadDone(Ok(Held { ticket: "ticket".into(), hold_every: Duration::from_secs(5) }))),
     ];

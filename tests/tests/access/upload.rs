@@ -8,13 +8,13 @@ use std::process::Stdio;
 use cairn_client::dial::{Connect, Stream};
 use cairn_client::introduction::{First, Introduction};
 use cairn_client::wire::ranges::{Ask, HoleList};
-use cairn_client::wire::upload::{Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client::wire::upload::{Admission, Upload, UploadAnswer, UploadDone, UploadEnd};
 use cairn_client::wire::{self, Welcome};
 use cairn_store::digest::Digest;
 use cairn_store::segment::SIZE_MAX;
 use cairn_tests::confined::Namespace;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, files};
+use cairn_tests::{Cluster, Run, files, prepared};
 use tokio::io::AsyncWriteExt;
 
 use super::machine::Machine;
@@ -117,6 +117,24 @@ fn upload_follows_a_change_of_owner_only_with_the_new_epoch() {
 }
 
 #[test]
+fn upload_waits_for_an_owner_that_restarts() {
+    let mut cluster = prepared::start(3, 0, &[]);
+    let user = User::issued(operate(&cluster, "key new patient"));
+    let all = endpoints(&cluster, &["n1", "n2", "n3"]);
+    let epoch = user.run(&all, "save patient state --upload").expect(0).json()["epoch"].clone();
+    cluster.kill("n1");
+    let lines = ["save patient state --upload".to_owned(), format!("save patient state --upload --epoch {epoch}")];
+    for line in &lines {
+        assert_eq!(user.run(&all, &format!("{line} --timeout 3s")).expect(5).error()["outcome"], "none");
+    }
+    let saves =
+        lines.map(|line| user.command(&all, &format!("{line} --timeout 2m")).stdout(Stdio::null()).spawn().unwrap());
+    cluster.revive("n1");
+    assert!(saves.into_iter().all(|mut save| save.wait().unwrap().success()));
+    assert_eq!(cluster.show("n2", "patient")["head"], 3);
+}
+
+#[test]
 fn machine_with_a_node_does_not_upload_by_itself() {
     let n1 = Machine::new("n1", &[]).found();
     let spool = n1.path("data/spool");
@@ -151,7 +169,7 @@ async fn begin(user: &User, node: &Machine, size: u64) -> (Box<dyn Stream>, Uplo
     let mut stream = user.connect(&node.rpc).await.unwrap();
     First::Introduction(Introduction::uploader()).send(&mut stream).await.unwrap();
     assert_eq!(wire::receive::<Welcome>(&mut stream).await.unwrap().0, Ok(()));
-    let upload = Upload { name: "web".parse().unwrap(), process, size, holes: HoleList(Vec::new()) };
+    let upload = Upload { name: "web".parse().unwrap(), epoch: None, process, size, holes: HoleList(Vec::new()) };
     wire::send(&mut stream, &upload).await.unwrap();
     let answer = wire::receive(&mut stream).await.unwrap();
     (stream, answer)
@@ -177,7 +195,7 @@ fn broken_corrupt_and_abandoned_uploads_leave_nothing_behind() {
         assert!(block_on(begin(&user, &n1, size)).1.0.unwrap_err().message.contains("at most"));
     }
     let (broken, answer) = block_on(begin(&user, &n1, 1 << 20));
-    assert_eq!(answer.0, Ok(()));
+    assert_eq!(answer.0, Ok(Admission::Accepted));
     drop(broken);
     let (_open, corrupt) = block_on(finish(&user, &n1, b"other"));
     assert!(corrupt.0.unwrap_err().message.contains("corrupted in transit"));
