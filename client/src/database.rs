@@ -2,7 +2,9 @@
 //! other database that it is applied to.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -51,12 +53,14 @@ fn has_journal(path: &Path) -> bool {
     open_regular(&journal).is_ok_and(|file| begins_with(&file, JOURNAL_MAGIC))
 }
 
-/// Returns whether the database's journal names a super-journal that SQLite would not have created. SQLite deletes
-/// that file when it opens the database, whatever it is, and the journal may come from any key that can save.
-pub fn has_forged_journal(database: &Path) -> bool {
+/// Returns whether the database is in a commit that spans several databases: its journal names a super-journal that
+/// exists. To recover from that state, SQLite opens the files that the super-journal lists and then deletes it, wherever
+/// they are. Only the application may do that, because the journal can come from any key that saves.
+pub fn is_in_joint_commit(database: &Path) -> bool {
     let [journal, ..] = sidecars(database);
-    let named = open_regular(&journal).ok().and_then(|file| super_journal_of(&file));
-    named.is_some_and(|name| name.contains(&0) || owner_of_super_journal(&name).is_none())
+    let Some(name) = open_regular(&journal).ok().and_then(|file| super_journal_of(&file)) else { return false };
+    let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
+    fs::symlink_metadata(OsStr::from_bytes(name)).is_ok()
 }
 
 /// Returns the path at the end of a journal. Its length, its checksum and the magic bytes follow it.
@@ -71,11 +75,6 @@ fn super_journal_of(journal: &File) -> Option<Vec<u8>> {
     let mut name = vec![0; length as usize];
     journal.read_exact_at(&mut name, end.checked_sub(length.into())?).ok()?;
     Some(name)
-}
-
-/// Returns the path of the database after which a super-journal is named.
-fn owner_of_super_journal(path: &[u8]) -> Option<&[u8]> {
-    path.get(..path.len().checked_sub(SUPER_JOURNAL_CHARS)?)?.strip_suffix(SUPER_JOURNAL)
 }
 
 fn begins_with<const N: usize>(file: &File, magic: [u8; N]) -> bool {
@@ -121,7 +120,8 @@ impl Databases {
     /// Returns whether a file is a sidecar of a known database. In name order, databases come before their sidecars.
     pub fn own(&self, path: &[u8]) -> bool {
         let mut owners = SIDECARS.iter().filter_map(|end| path.strip_suffix(end.as_bytes()));
-        let shared = owner_of_super_journal(path);
+        let shared = path.len().checked_sub(SUPER_JOURNAL_CHARS).and_then(|end| path.get(..end));
+        let shared = shared.and_then(|start| start.strip_suffix(SUPER_JOURNAL));
         owners.any(|owner| self.contains(owner)) || shared.is_some_and(|owner| self.contains(owner))
     }
 }
@@ -155,16 +155,19 @@ mod tests {
     }
 
     #[test]
-    fn journal_may_name_only_a_super_journal() {
+    fn journal_that_names_an_existing_file_is_in_a_joint_commit() {
         let dir = tempfile::tempdir().unwrap();
-        let is_forged = |name: &[u8]| {
+        let is_joint = |name: &[u8]| {
             let length = u32::try_from(name.len()).unwrap().to_be_bytes();
             let journal = [&JOURNAL_MAGIC[..], &[0; 512], name, &length, &[0; 4], &JOURNAL_MAGIC].concat();
             fs::write(dir.path().join("one.db-journal"), journal).unwrap();
-            has_forged_journal(&dir.path().join("one.db"))
+            is_in_joint_commit(&dir.path().join("one.db"))
         };
-        assert!(!is_forged(b"") && !is_forged(b"/srv/other.db-mj0A1B2C9D4"));
-        assert!(is_forged(b"/srv/precious") && is_forged(b"/srv/precious\0-mj0A1B2C9D4"));
+        let other = dir.path().join("other");
+        let name = other.as_os_str().as_bytes();
+        assert!(!is_joint(b"") && !is_joint(name));
+        fs::write(&other, "precious").unwrap();
+        assert!(is_joint(name) && is_joint(&[name, b"\0-mj0A1B2C9D4"].concat()));
     }
 
     #[test]

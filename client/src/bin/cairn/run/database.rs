@@ -24,7 +24,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_client::backoff::Backoff;
-use cairn_client::database::{has_forged_journal, sidecars};
+use cairn_client::database::{is_in_joint_commit, sidecars};
 use cairn_client::fault::{Cause, Fault, FileFault};
 use cairn_store::disk::open_regular;
 use rusqlite::backup::{Backup, StepResult};
@@ -135,8 +135,9 @@ fn copy(args: &DatabaseArgs) -> rusqlite::Result<Answer> {
     if let Err(error) = become_owner(args) {
         return Ok(Answer::Failed(Cause(&error).to_string()));
     }
-    if has_forged_journal(&args.source) {
-        return Ok(Answer::Failed("its journal would make SQLite delete another file; remove the journal".into()));
+    if !until(|| Ok(!is_in_joint_commit(&args.source)))? {
+        let why = "its journal belongs to an unfinished commit of several databases; open it with the application";
+        return Ok(Answer::Failed(why.into()));
     }
     let Some(idle) = idle(&args.source) else {
         return back_up(&Connection::open_with_flags(&args.source, OpenFlags::SQLITE_OPEN_READ_WRITE)?, &mut target);
@@ -167,15 +168,20 @@ fn open_target(path: &Path) -> rusqlite::Result<Connection> {
 
 fn back_up(source: &Connection, target: &mut Connection) -> rusqlite::Result<Answer> {
     source.busy_timeout(Duration::ZERO)?;
-    let (backup, start) = (Backup::new(source, target)?, Instant::now());
-    let mut backoff = LOCKED_BACKOFF;
-    while backup.step(-1)? != StepResult::Done {
+    let backup = Backup::new(source, target)?;
+    Ok(if until(|| Ok(backup.step(-1)? == StepResult::Done))? { Answer::Done } else { Answer::Locked })
+}
+
+/// Repeats `attempt` until it returns true. Returns false after [`LOCKED_MAX`].
+fn until(mut attempt: impl FnMut() -> rusqlite::Result<bool>) -> rusqlite::Result<bool> {
+    let (start, mut backoff) = (Instant::now(), LOCKED_BACKOFF);
+    while !attempt()? {
         if start.elapsed() >= LOCKED_MAX {
-            return Ok(Answer::Locked);
+            return Ok(false);
         }
         sleep(backoff.next_delay());
     }
-    Ok(Answer::Done)
+    Ok(true)
 }
 
 /// Returns the device, inode, size and change time of a closed database in write-ahead-log mode, whose log has been
