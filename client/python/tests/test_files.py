@@ -3,7 +3,9 @@
 import io
 import os
 import pickle
+import shutil
 import subprocess
+import sys
 import tarfile
 import tempfile
 from datetime import timezone
@@ -12,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import cairnstore
-from cluster import fails, get, kill, put, python, read_until, wait_until
+from cluster import environment, fails, get, kill, output_of, put, python, read_until, started, wait_until
 
 
 @pytest.fixture(params=["spool", "temporary file"])
@@ -109,6 +111,24 @@ def test_open_downloads_a_copy_that_it_cannot_reach(client, name, monkeypatch):
     with file:
         assert os.fstat(file.fileno()).st_nlink == 0
         assert file.read() == b"state"
+
+
+def test_machine_without_a_node_saves_and_loads(nodes, client, name, tmp_path):
+    # A mount namespace hides the directories of the nodes.
+    hide = 'mount -t tmpfs none "$0" && exec "$@"'
+    laptop = ["unshare", "--map-root-user", "--mount", "sh", "-c", hide, nodes[0].dir.parent]
+    if subprocess.run([*laptop, "true"]).returncode != 0:
+        pytest.skip("needs a mount namespace")
+    key = shutil.copy(nodes[0].dir / "application.key", tmp_path)
+    code = f"""if True:
+        import cairnstore
+        with cairnstore.create("{name}") as file:
+            file.write(b"uploaded")
+        print(cairnstore.open("{name}").read())
+    """
+    with started([*laptop, sys.executable, "-c", code], environment(nodes[1], CAIRN_KEY=key)) as process:
+        assert output_of(process) == "b'uploaded'\n"
+    assert (client.show(name).owner, get(client, name)) == ("n2", b"uploaded")
 
 
 def test_open_never_returns_a_damaged_copy(client, name):

@@ -89,7 +89,7 @@ def test_lease_is_lost_without_its_node(own_nodes):
 
 
 def test_paused_holder_finds_its_lease_lost_when_it_continues(nodes, name):
-    code = f"import cairnstore; lease = cairnstore.lease('{name}', 2).__enter__(); print('held'); input()\n"
+    code = f"import cairnstore; lease = cairnstore.lease('{name}', 3).__enter__(); print('held'); input()\n"
     with python(nodes[0], code + "print(lease.held)") as holder:
         read_until(holder, "held")
         holder.send_signal(signal.SIGSTOP)
@@ -107,7 +107,7 @@ def test_lease_counts_from_before_its_request(nodes, name, tmp_path):
         until cairn claim {name} --endpoint={nodes[1].endpoint} > /dev/null 2>&1; do sleep 0.1; done
     """)
     program.chmod(0o755)
-    with fails("conflict"), cairnstore.Client(nodes[0].endpoint, program=program).lease(name, 1):
+    with fails("conflict"), cairnstore.Client(nodes[0].endpoint, program=program).lease(name, 3):
         pytest.fail("the block runs with an expired lease")
 
 
