@@ -116,10 +116,9 @@ fn link_in_one_name_does_not_lead_the_next_out_of_the_directory() {
     std::os::unix::fs::symlink(&outside, tree.join("link")).unwrap();
     Run::of(cluster.command("n1", ["save", "nested/a"]).arg(&tree)).expect(0);
     save(&cluster, "nested/a/link/file", "text");
-    assert_refused(
-        cairn(&cluster, "n2", &format!("load --prefix nested/ --out {}", out.display())),
-        2,
-        "symbolic link",
-    );
+    let load = |prefix: &str| cairn(&cluster, "n2", &format!("load --prefix {prefix} --out {}", out.display()));
+    assert_refused(load("nested/"), 2, "into nested/a");
+    // The first load has left the link.
+    assert_refused(load("nested/a/"), 2, "symbolic link");
     assert_eq!(fs::read_dir(outside).unwrap().count(), 0);
 }

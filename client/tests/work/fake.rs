@@ -18,7 +18,7 @@ use cairn_client::codec::{answering, json};
 use cairn_client::introduction::First;
 use cairn_client::wire::{self, Greeting, Offer, Pull, PullAnswer, Refusal, RefusalCode, Welcome};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder};
-use cairn_store::disk::SPOOL_MARK;
+use cairn_store::disk::{SPOOL_MARK, Ticket};
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
@@ -328,11 +328,11 @@ impl Cairn for Fake {
 
     async fn save(self, _: Context, request: SaveRequest) -> Result<Progress<Saved>, Error> {
         // A request without a file only looks up an earlier result.
-        let bytes =
-            if request.file.is_empty() { vec![] } else { fs::read(self.hello.spool.join(&request.file)).unwrap() };
+        let path = self.hello.spool.join(Ticket::resolve(&request.file));
+        let bytes = if request.file.is_empty() { vec![] } else { fs::read(&path).unwrap() };
         self.state.lock().unwrap().saves_seen.push((request.request, bytes));
         if self.forgets() {
-            fs::write(self.hello.spool.join(&request.file), "").unwrap();
+            fs::write(&path, "").unwrap();
         }
         self.answer().await;
         let next = {

@@ -174,7 +174,7 @@ async fn link_to_a_remote_node_is_refused_before_the_claim() {
 #[tokio::test]
 async fn stale_load_removes_its_spool_file_after_delivery() {
     let node = holder(true).await;
-    let inside = node.dir().join("spool/stale");
+    let inside = node.dir().join("spool/stale-1");
     fs::write(&inside, bytes()).unwrap();
     let mut stale = loaded(&node);
     (stale.stale, stale.path) = (true, inside.clone());

@@ -78,8 +78,8 @@ fn files_and_directories_are_uploaded_and_the_contacted_node_owns_them() {
 
 #[test]
 fn stream_is_uploaded_through_the_socket() {
-    let n1 = Machine::new("n1", &[("listen.unix", "cairnd.sock")]).found();
-    let (user, socket) = (User::keyless(), format!("unix:{}", n1.path("cairnd.sock").display()));
+    let n1 = Machine::new("n1", &[]).found();
+    let (user, socket) = (User::keyless(), format!("unix:{}", n1.path("data/cairnd.sock").display()));
     let mut command = user.command(&socket, "save piped - --upload --replicas 0");
     let mut save = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     save.stdin.take().unwrap().write_all(&fs::read(user.path("state")).unwrap()).unwrap();
