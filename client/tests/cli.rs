@@ -55,6 +55,7 @@ fn help_lists_exactly_the_implemented_commands() {
         "claim",
         "renew",
         "release",
+        "spool",
         "run",
         "follow",
         "node",

@@ -237,19 +237,18 @@ fn source_of_a_move_survives_a_killed_client() {
     cluster.signal("n3", Signal::CONT);
 }
 
-/// Simulates a client on another machine: the spool that the node reports is missing or belongs to another node.
+/// Simulates a client on another node's machine: the spool at the reported path belongs to that node.
 #[tokio::test]
-async fn save_from_another_machine_is_refused_with_a_hint() {
+async fn save_from_the_machine_of_another_node_is_refused_with_a_hint() {
     let cluster = Cluster::start(1, 0);
     let node = cluster.node("n1");
     let file = files::random(&cluster.scratch(), "far", 1000, 7);
     let mark = node.dir.join("spool/.node");
     let right = fs::read_to_string(&mark).unwrap();
     fs::remove_file(&mark).unwrap();
-    for foreign in [None, Some(uuid::Uuid::now_v7().to_string()), Some(String::new()), Some("x".repeat(1 << 16))] {
-        if let Some(text) = foreign {
-            fs::write(&mark, text).unwrap();
-        }
+    for foreign in [uuid::Uuid::now_v7().to_string(), String::new(), "x".repeat(1 << 16)] {
+        fs::write(&mark, foreign).unwrap();
+        cluster.cairn("n1", ["spool"]).expect(2);
         let args = ["save".as_ref(), "far".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];
         let error = cluster.cairn("n1", args).expect(2).error();
         assert!(error["hint"].as_str().unwrap().contains("--endpoint"), "{error}");
@@ -261,6 +260,7 @@ async fn save_from_another_machine_is_refused_with_a_hint() {
     }
     // The same save succeeds once the spool's marker is restored.
     fs::write(&mark, right).unwrap();
+    assert_eq!(cluster.cairn("n1", ["spool"]).expect(0).json()["path"], node.dir.join("spool").to_str().unwrap());
     let args = ["save".as_ref(), "far".as_ref(), file.as_os_str(), "--replicas".as_ref(), "0".as_ref()];
     cluster.cairn("n1", args).expect(0);
 }

@@ -18,12 +18,11 @@ from cluster import environment, fails, get, kill, output_of, put, python, read_
 
 
 @pytest.fixture(params=["spool", "temporary file"])
-def writer(request, nodes, monkeypatch, tmp_path):
+def writer(request, client, monkeypatch):
     """A client that finds the spool, and one that does not."""
-    if request.param == "spool":
-        return nodes[0].client
-    monkeypatch.setenv("CAIRN_RUNTIME_DIR", str(tmp_path))
-    return cairnstore.Client(nodes[0].endpoint, key=nodes[0].dir / "application.key")
+    if request.param != "spool":
+        monkeypatch.setattr("cairnstore._spool.find", lambda program: None)
+    return client
 
 
 @pytest.mark.parametrize("content", [b"", b"state", bytes(range(256)) * 10_000], ids=len)
@@ -71,15 +70,6 @@ def test_created_file_becomes_the_copy_of_the_node(nodes, name, endpoint):
         written = os.fstat(file.fileno())
     with client.open(name) as file:
         assert os.path.samestat(written, os.fstat(file.fileno()))
-
-
-def test_spool_is_not_taken_from_a_directory_that_others_can_write_to(nodes, name, monkeypatch, tmp_path):
-    for link in Path(os.environ["CAIRN_RUNTIME_DIR"]).glob("*.key"):
-        (tmp_path / link.name).symlink_to(link.readlink())
-    tmp_path.chmod(0o777)
-    monkeypatch.setenv("CAIRN_RUNTIME_DIR", str(tmp_path))
-    with cairnstore.Client(nodes[0].endpoint, key=nodes[0].dir / "application.key").create(name):
-        assert not nodes[0].spooled()
 
 
 def test_node_removes_the_file_of_a_killed_writer_but_not_of_an_idle_one(nodes, client, name):

@@ -83,7 +83,7 @@ class Client:
         """
         flags = _save_flags(options)
         # The caller gets a file object of its own, because it may close it.
-        if spool := _spool.find(self._program.endpoints):
+        if spool := _spool.find(self._program):
             with _spool.new_file(spool) as (descriptor, path):
                 with builtins.open(descriptor, "r+b", closefd=False) as file:
                     yield file

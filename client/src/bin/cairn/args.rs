@@ -168,6 +168,10 @@ pub(crate) enum Command {
     Renew(RenewArgs),
     /// Give up ownership of a segment.
     Release(ReleaseArgs),
+    /// Print the spool of the node on this machine.
+    ///
+    /// A file that is written there can be saved with --move, without a copy.
+    Spool,
     /// Run a command under the failover agent, which saves its state for another node.
     ///
     /// The agent claims the name under a lease, loads the newest version to PATH, and runs the command. It saves PATH

@@ -41,6 +41,7 @@ mod rm;
 mod run;
 mod save;
 mod show;
+mod spool;
 mod steer;
 mod waiting;
 mod watch;
@@ -110,6 +111,7 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
         Command::Ls(_)
             | Command::Show(_)
             | Command::History(_)
+            | Command::Spool
             | Command::Watch(_)
             | Command::Follow(_)
             | Command::Node { command: NodeCommand::Ls(_) | NodeCommand::Show(_) | NodeCommand::Check(_) }
@@ -195,6 +197,7 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Place(args) => steer::place(&client, args, output).await,
         Command::Maintenance(args) => steer::maintenance(&client, args, output).await,
         Command::Watch(args) => watch::run(&client, &globals, args, output).await,
+        Command::Spool => spool::run(&client, output).await,
         Command::Claim(args) => claim::run(&client, args, output).await,
         Command::Renew(args) => renew::run(&client, args, output).await,
         Command::Release(args) => release::run(&client, args, output).await,
