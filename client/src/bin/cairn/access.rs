@@ -1,6 +1,7 @@
 //! `cairn key`, `cairn access` and `cairn node invite`
 
 use std::io;
+use std::net::SocketAddr;
 
 use cairn_client::dial::Client;
 use cairn_client::writers;
@@ -48,6 +49,11 @@ pub(crate) async fn invite(client: &Client, args: InviteArgs, output: &Output) -
     key.endpoints.truncate(INVITATION_SEEDS);
     output.note(format!("Run this on one new machine, within {}:", humantime::format_duration(args.span)));
     output.print(&views::Invitation::new(key.to_token(), &info))?;
+    output.note("With a package, run `cairn-setup join --advertise ADDRESS --token TOKEN` instead.");
+    let is_loopback = |endpoint: &String| endpoint.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
+    if key.endpoints.iter().all(is_loopback) {
+        output.note("warning: the nodes listen on loopback, which other machines cannot reach; see docs/install.md");
+    }
     Ok(0)
 }
 
