@@ -11,7 +11,16 @@ use cairn_tests::{Run, bins, released};
 const REFERENCE: &str = include_str!("../../docs/cli.md");
 
 /// Directories that contain Markdown files, relative to the repository root.
-const DIRECTORIES: [&str; 6] = ["", "docs", "deploy/kubernetes", "deploy/ocf", "deploy/systemd", "tests/fixtures"];
+const DIRECTORIES: [&str; 8] = [
+    "",
+    "docs",
+    "client/python",
+    "deploy/kubernetes",
+    "deploy/ocf",
+    "deploy/package",
+    "deploy/systemd",
+    "tests/fixtures",
+];
 
 /// Returns the text of each code span.
 fn spans(text: &str) -> impl Iterator<Item = &str> {
