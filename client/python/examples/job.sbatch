@@ -12,7 +12,6 @@ set -u
 
 # The state is on the machine's own disk. After the loss of a machine, --standby waits until its lease has expired.
 scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
 cairn run "slurm/$SLURM_JOB_NAME" --state "$scratch/state" --standby --every 1m --grace 60s -- "$@" &
 agent=$!
 
@@ -27,6 +26,9 @@ trap stop TERM
 while kill -0 "$agent" 2> /dev/null; do wait "$agent"; done
 wait "$agent"
 status=$?
+
+# After a failure, the newest state may not have been saved.
+if [ "$status" = 0 ]; then rm -rf "$scratch"; else echo "the state is kept in $(hostname):$scratch" >&2; fi
 
 if "$out_of_time"; then scontrol requeue "$SLURM_JOB_ID"; fi
 exit "$status"

@@ -18,23 +18,26 @@ class CairnCallback(TrainerCallback):
 
     def __init__(self, name):
         self.name = name
+        self.epoch = None
         self.head = 0
 
     def resume(self, directory):
         """Takes the name from any earlier job, and loads its checkpoint. Returns the path, or None without one."""
         try:
-            self.head = cairnstore.claim(self.name).head
+            claimed = cairnstore.claim(self.name)
         except cairnstore.Error as error:
             if error.code == "not_found":
                 return None
             raise
+        self.epoch, self.head = claimed.epoch, claimed.head
         cairnstore.load(self.name, directory)
         return str(directory)
 
     def on_save(self, args, state, control, **kwargs):
         directory = Path(args.output_dir, f"checkpoint-{state.global_step}")
-        # The condition keeps two jobs from saving in turns.
-        cairnstore.save(self.name, directory, labels={"step": state.global_step}, if_version=self.head)
+        # The epoch fences an earlier job. The version decides between two jobs that both start a new name.
+        fence = {"epoch": self.epoch, "if_version": self.head}
+        cairnstore.save(self.name, directory, labels={"step": state.global_step}, **fence)
         self.head += 1
 
 

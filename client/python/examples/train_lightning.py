@@ -19,21 +19,24 @@ class CairnCheckpointIO(CheckpointIO):
     def __init__(self, name):
         super().__init__()
         self.name = name
+        self.epoch = None
         self.head = 0
 
     def resume(self):
         """Takes the name from any earlier job. Returns a value for `ckpt_path`, or None without a checkpoint."""
         try:
-            self.head = cairnstore.claim(self.name).head
+            claimed = cairnstore.claim(self.name)
         except cairnstore.Error as error:
             if error.code == "not_found":
                 return None
             raise
+        self.epoch, self.head = claimed.epoch, claimed.head
         return self.name
 
     def save_checkpoint(self, checkpoint, path, storage_options=None):
-        # The condition keeps two jobs from saving in turns.
-        with cairnstore.create(self.name, labels={"step": checkpoint["global_step"]}, if_version=self.head) as file:
+        # The epoch fences an earlier job. The version decides between two jobs that both start a new name.
+        fence = {"epoch": self.epoch, "if_version": self.head}
+        with cairnstore.create(self.name, labels={"step": checkpoint["global_step"]}, **fence) as file:
             torch.save(checkpoint, file)
         self.head += 1
 

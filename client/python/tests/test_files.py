@@ -72,6 +72,15 @@ def test_created_file_becomes_the_copy_of_the_node(nodes, name, endpoint):
         assert os.path.samestat(written, os.fstat(file.fileno()))
 
 
+def test_node_can_open_the_file_of_a_writer_whatever_its_umask(client, name):
+    umask = os.umask(0o077)
+    try:
+        with client.create(name) as file:
+            assert os.fstat(file.fileno()).st_mode & 0o777 == 0o640
+    finally:
+        os.umask(umask)
+
+
 def test_node_removes_the_file_of_a_killed_writer_but_not_of_an_idle_one(nodes, client, name):
     code = f"import cairnstore\nwith cairnstore.create('{name}') as file: print('writing'); input()"
     with client.create(name) as file:

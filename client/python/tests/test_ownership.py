@@ -134,3 +134,13 @@ def test_watch_continues_after_a_gap(client, name):
 def test_watch_raises_the_error_of_the_program(client):
     with fails("invalid", "prefix"):
         next(client.watch("--from=1"))
+
+
+def test_name_of_the_supervising_agent_is_not_claimed(client, name, monkeypatch):
+    put(client, name, b"state")
+    monkeypatch.setenv("CAIRN_NAME", name)
+    monkeypatch.setenv("CAIRN_EPOCH", "1")
+    for take in (client.claim, client.lease):
+        with fails("invalid", "cairn run"):
+            take(name)
+    assert client.show(name).epoch == 1

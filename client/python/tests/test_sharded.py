@@ -1,6 +1,7 @@
 """The protocol of a checkpoint in parts, with real nodes and without torch."""
 
 import subprocess
+from dataclasses import replace
 
 import pytest
 
@@ -84,6 +85,21 @@ def test_parts_without_a_commit_are_no_checkpoint(nodes, name):
 def test_save_needs_a_claim(client, name):
     with fails("invalid", "was not claimed"):
         ShardedCheckpoint(name, client=client).begin()
+
+
+def test_parts_must_leave_their_machine_before_the_commit(name):
+    with fails("invalid", 'ack="local"'):
+        ShardedCheckpoint(name, ack="local")
+
+
+def test_reader_of_a_collected_checkpoint_may_try_again(nodes, name):
+    job = Job(name, nodes[:1], keep=1)
+    job.save("old")
+    reader = ShardedCheckpoint(name, client=nodes[2].client)
+    manifest = reader.manifest()
+    job.save("new")
+    with fails("unavailable", "was removed while it was loaded"):
+        reader.open_part(manifest, 0)
 
 
 def test_name_with_other_data_is_not_claimed(nodes, client, name):
@@ -208,6 +224,17 @@ class TestBadInput:
         with python(nodes[1], code) as rank:
             read_until(rank, "writing")
             kill(rank)
+        with fails("durability", f"{attempt}/1 was not saved"):
+            job.commit(attempt)
+        assert read(nodes[2], name) == OLD
+
+    def test_rank_that_dies_after_it_has_registered_its_part(self, job, nodes, name, monkeypatch):
+        attempt, ls = job.write("new"), cairnstore.Client.ls
+
+        def without_a_version(client, prefix):
+            return [replace(found, head=0) if f"{attempt}/1" in found.name else found for found in ls(client, prefix)]
+
+        monkeypatch.setattr(cairnstore.Client, "ls", without_a_version)
         with fails("durability", f"{attempt}/1 was not saved"):
             job.commit(attempt)
         assert read(nodes[2], name) == OLD

@@ -51,6 +51,12 @@ def _save_flags(options: SaveOptions) -> dict[str, object]:
     return {**options, "labels": None, "label": pairs(options.get("labels"))}
 
 
+def _check_not_supervised(name: str) -> None:
+    """Refuses to claim the name of the agent that runs this process. That would end the agent's epoch."""
+    if os.environ.get("CAIRN_NAME") == name and os.environ.get("CAIRN_EPOCH"):
+        raise Error("invalid", f"{name} belongs to the `cairn run` above this process", "use another name")
+
+
 class Client:
     """A way to reach a cluster. It holds no connection, and can be shared among threads and processes.
 
@@ -174,6 +180,7 @@ class Client:
 
         Of several claims with the same `if_epoch`, only the first succeeds.
         """
+        _check_not_supervised(name)
         (claimed,) = self._program.run(command("claim", name, if_epoch=if_epoch))
         return parse(Claimed, claimed)
 
@@ -191,6 +198,7 @@ class Client:
             seconds: The duration of the lease, 1 to 3600.
             on_lost: Called once with the error, in the renewing thread.
         """
+        _check_not_supervised(name)
         return Lease(self._program, name, seconds, on_lost)
 
     def watch(self, prefix: str = "", *, start: int | None = None) -> Generator[Event, None, None]:

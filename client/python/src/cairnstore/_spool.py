@@ -32,8 +32,12 @@ def find(program: Program) -> Path | None:
 def new_file(spool: Path) -> Iterator[tuple[int, Path]]:
     """Creates a locked file in the spool, yields its descriptor and path, and removes it afterwards."""
     path = spool / _new_name()
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666)
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
     try:
+        # The node must be able to open the file, to test its lock. The spool's group is the node's.
+        with suppress(OSError):
+            os.fchown(descriptor, -1, spool.stat().st_gid)
+        os.fchmod(descriptor, 0o640)
         # On a file system without locks, the node waits for a day instead.
         with suppress(OSError):
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)

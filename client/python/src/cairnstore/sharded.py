@@ -87,6 +87,9 @@ class ShardedCheckpoint:
         ack: Ack | None = None,
         keep: int | None = None,
     ) -> None:
+        if ack == "local":
+            # The commit would remove the previous parts while the new ones are only on the machines of their ranks.
+            raise Error("invalid", 'a checkpoint cannot use ack="local"', 'use ack="one", or save in the background')
         self.name = name
         self._client = client or Client()
         self._replicas = replicas
@@ -111,6 +114,10 @@ class ShardedCheckpoint:
                 self._write([], b"", if_version=0)
         claimed = self._client.claim(self.name)
         self._epoch = claimed.epoch
+        if claimed.head == 0:
+            # An earlier job has died in its first save.
+            self._write([], b"", epoch=claimed.epoch)
+            return False
         self._try_to_collect()
         return bool(self._read(claimed.head).parts)
 
@@ -214,15 +221,19 @@ class ShardedCheckpoint:
     def _parts_of(self, kept: Version) -> list[str]:
         return self._listed[kept.digest] if kept.digest in self._listed else self._read(kept.version).parts
 
-    def _below(self) -> list[str]:
-        """Lists the names below the checkpoint's, without that prefix."""
-        return [found.name.removeprefix(f"{self.name}/") for found in self._client.ls(f"{self.name}/")]
+    def _below(self) -> dict[str, int]:
+        """Returns the head of each name below the checkpoint's, without that prefix."""
+        return {found.name.removeprefix(f"{self.name}/"): found.head for found in self._client.ls(f"{self.name}/")}
 
     def _first_missing(self, parts: list[str]) -> str | None:
-        existing = set(self._below())
-        return next((part for part in parts if part not in existing), None)
+        # A save registers its name first, so a rank that dies in it leaves a name without a version.
+        heads = self._below()
+        return next((part for part in parts if not heads.get(part)), None)
 
     def _incomplete(self, manifest: Manifest, part: str) -> Error:
+        if manifest.version not in [kept.version for kept in self._client.history(self.name)]:
+            message = f"version {manifest.version} of {self.name} was removed while it was loaded"
+            return Error("unavailable", message, "load again, or pin the version first", retryable=True)
         # The code is not `not_found`, which a caller would take for a job without a checkpoint.
         message = f"version {manifest.version} of {self.name} lacks its part {part}"
         hint = f"load an older version from `cairn history {self.name}`, or make it the newest with `cairn rollback`"

@@ -71,7 +71,7 @@ class Checkpoint:
     ) -> int:
         """Loads a checkpoint into `state` and returns its version. Any number of ranks may have saved it."""
         reader = self.reader(version=version, labels=labels)
-        with _unwrapped():
+        with _unwrapped(reader):
             dcp.load(state, storage_reader=reader, no_dist=not dist.is_initialized())
         return reader.version
 
@@ -174,6 +174,7 @@ class Reader(dcp.StorageReader):
         self.version = manifest.version
         self._store = store
         self._manifest = manifest
+        self.has_started = False
         self._metadata: dcp.Metadata = pickle.loads(manifest.metadata)
 
     def read_metadata(self, *args: Any, **kwargs: Any) -> dcp.Metadata:
@@ -192,7 +193,7 @@ class Reader(dcp.StorageReader):
         return _completed(None)
 
     def set_up_storage_reader(self, metadata: dcp.Metadata, is_coordinator: bool, *args: Any, **kwargs: Any) -> None:
-        """Does nothing: the constructor has read the metadata."""
+        self.has_started = True
 
     def prepare_local_plan(self, plan: dcp.LoadPlan) -> dcp.LoadPlan:
         return plan
@@ -256,18 +257,20 @@ def _on_rank_zero(step: Callable[[], T]) -> T:
 
 
 @contextmanager
-def _unwrapped(writer: Writer | None = None) -> Iterator[None]:
-    """Raises the `Error` that torch has wrapped, or one for a rank that was lost during the save of `writer`."""
+def _unwrapped(storage: Reader | Writer) -> Iterator[None]:
+    """Raises the `Error` that torch has wrapped, or one for a rank that was lost while `storage` was in use."""
     try:
         yield
     except dcp.CheckpointException as wrapped:
         for _, (error, _) in sorted(wrapped.failures.items()):
             if isinstance(error, Error):
                 raise error from None
+            if isinstance(error, OSError):
+                raise Error("io", f"cannot use a part: {error}", "free space in the spool or in TMPDIR") from error
         raise
     except RuntimeError as error:
         # After the start, torch wraps every failure except those of its collectives.
-        if writer is not None and writer.has_started:
+        if storage.has_started:
             raise _lost_rank(error) from error
         raise
 
