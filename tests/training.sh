@@ -83,6 +83,7 @@ for machine in h2 h3; do
     on $machine "apt-get install -qq ./cairn_*.deb > /dev/null"
     debian_run $machine cairn-setup join --advertise "10.78.0.${machine#h}" --token "$token"
 done
+# shellcheck disable=SC2016
 eventually debian_run h1 sh -c '[ "$(cairn -o jsonl node ls | grep -c "\"voter\":true")" = 3 ]'
 
 step "a job on h1 and h2 loses h1, with its node and rank 0"
