@@ -154,7 +154,7 @@ impl Delivery {
 
     /// Delivers from the node's local storage. Returns false if this process cannot access it.
     fn deliver_local(&self, stop: &AtomicBool) -> Result<bool, Undelivered> {
-        let here = is_storage_of(&self.path, self.incarnation);
+        let here = self.is_here();
         // After a stale load, the caller must remove the file from the spool whether or not the delivery succeeds.
         let _leftover = (self.stale && is_exposed(&self.path, self.incarnation)).then(|| Leftover(&self.path));
         let source = if here { open_regular(&self.path).ok() } else { None };
@@ -191,6 +191,17 @@ impl Delivery {
             (_, None) => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// Returns whether the copy is in the node's data directory on this machine. Checks the marker file of a spool in or
+    /// next to one of its ancestors.
+    fn is_here(&self) -> bool {
+        let is_marked = |dir: &Path| match self.output.is_link() {
+            // Only a link is not verified, so only its source must be more than a look-alike.
+            true => matches!(Spool::of_node(dir, self.incarnation, &self.data), Ok(Some(_))),
+            false => matches!(Spool::recognise(dir, self.incarnation), Ok(Some(_))),
+        };
+        self.path.ancestors().skip(1).take(LEVELS_MAX).any(|dir| is_marked(dir) || is_marked(&dir.join("spool")))
     }
 
     fn copy_to_file(&self, source: File, part: &Part, stop: &AtomicBool) -> Result<(), Undelivered> {
@@ -387,13 +398,6 @@ fn read_block(source: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
         }
     }
     Ok(done)
-}
-
-/// Returns whether `path` is in the data directory of this incarnation. Checks the marker file of a spool in or next
-/// to one of its ancestors.
-fn is_storage_of(path: &Path, incarnation: Incarnation) -> bool {
-    let marked = |dir: &Path| matches!(Spool::recognise(dir, incarnation), Ok(Some(_)));
-    path.ancestors().skip(1).take(LEVELS_MAX).any(|dir| marked(dir) || marked(&dir.join("spool")))
 }
 
 /// Returns whether `path` is a file that this incarnation has put into its spool for a stale load.

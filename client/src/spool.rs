@@ -6,6 +6,7 @@
 //! the original.
 
 mod home;
+mod place;
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -21,8 +22,10 @@ use uuid::Uuid;
 use crate::api::{Code, Error, Hello, Outcome};
 use crate::dial::Client;
 use crate::fault::{Fault, FileFault};
+use crate::retry::Retry;
 use crate::source::{Report, SourceFile};
 use home::Home;
+pub(crate) use place::is_local_endpoint;
 
 /// Maximum number of bytes read from the marker file.
 const MARK_BYTES_MAX: u64 = 256;
@@ -50,9 +53,14 @@ impl Spool {
         Ok(same.then(|| Self { dir: dir.into(), incarnation }))
     }
 
-    /// Returns the spool of the node described by `hello`, if it is on this machine.
-    pub(crate) fn of(hello: &Hello) -> Result<Option<Self>, Fault> {
-        Self::recognise(&hello.spool, hello.incarnation).map_err(|error| {
+    /// Works like [`Spool::recognise`] for the node at `endpoint`, but ignores an imitation by another local user.
+    pub fn of_node(dir: &Path, incarnation: Incarnation, endpoint: &str) -> io::Result<Option<Self>> {
+        Ok(Self::recognise(dir, incarnation)?.filter(|_| place::is_genuine(dir, endpoint)))
+    }
+
+    /// Returns the spool of the node that has sent `hello` from `endpoint`, if it is on this machine.
+    pub(crate) fn of(hello: &Hello, endpoint: &str) -> Result<Option<Self>, Fault> {
+        Self::of_node(&hello.spool, hello.incarnation, endpoint).map_err(|error| {
             let hint = format!("give this user access to the spool of {}", hello.node);
             refused(&error, FileFault::new("recognise the spool", &hello.spool, &error).hint(hint))
         })
@@ -168,8 +176,19 @@ impl Client {
     /// # Errors
     /// No node replied, the node is on another machine, or this user has no access to the spool.
     pub async fn spool(&self) -> Result<Spool, Fault> {
-        let hello = self.hello().await?;
-        Spool::of(&hello)?.ok_or_else(|| elsewhere(&hello).into())
+        let mut retry = Retry::new(self.timeout(), false);
+        loop {
+            let greeted = match self.session(retry.left()).await {
+                Ok(session) => self.greet(&session, &retry).await.map(|hello| (hello, session.endpoint)),
+                Err(failure) => Err(failure),
+            };
+            match greeted {
+                Ok((hello, endpoint)) => {
+                    return Spool::of(&hello, &endpoint)?.ok_or_else(|| elsewhere(&hello).into());
+                }
+                Err(failure) => retry.again(failure).await?,
+            }
+        }
     }
 }
 
@@ -186,9 +205,8 @@ fn refused(error: &io::Error, fault: FileFault) -> Fault {
 /// Returns the error for a node whose spool is on another machine.
 pub(crate) fn elsewhere(hello: &Hello) -> Error {
     let (node, spool) = (&hello.node, hello.spool.display());
-    Error::new(Code::Invalid, format!("{node} is not on this machine: its spool {spool} was not found here")).hint(
-        "use --endpoint or CAIRN_ENDPOINTS to name the node on this machine, or --upload to save through another",
-    )
+    Error::new(Code::Invalid, format!("{node} is not on this machine: its spool {spool} was not found here"))
+        .hint("use --endpoint or CAIRN_ENDPOINTS to name the node on this machine; `save --upload` can use another")
 }
 
 fn cannot_link(error: &io::Error) -> bool {

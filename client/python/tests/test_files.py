@@ -46,6 +46,23 @@ def test_block_that_raises_saves_nothing(writer, nodes, name):
     assert not nodes[0].spooled()
 
 
+def test_text_is_saved_as_utf_8(writer, name):
+    with writer.create(name, "w") as file:
+        file.write("Größe\n")
+    with writer.open(name, "r") as file:
+        assert file.read() == "Größe\n"
+    assert get(writer, name) == "Größe\n".encode()
+    with pytest.raises(ValueError, match="'r' or 'rb'"):
+        writer.open(name, "w")
+
+
+def test_path_of_a_node_is_opened_only_beside_a_genuine_spool(client, name, monkeypatch):
+    put(client, name, b"state")
+    monkeypatch.setattr("cairnstore._spool.find", lambda program: None)
+    with client.open(name) as file:
+        assert (os.fstat(file.fileno()).st_nlink, file.read()) == (0, b"state")
+
+
 def test_caller_may_seek_in_the_file_and_close_it(writer, name):
     with writer.create(name) as file, io.TextIOWrapper(file) as text:
         text.write("state")
@@ -99,10 +116,10 @@ def test_open_downloads_a_copy_that_it_cannot_reach(client, name, monkeypatch):
     put(client, name, b"state")
     real = open
 
-    def refuse_paths(file, *arguments):
+    def refuse_paths(file, *arguments, **options):
         if isinstance(file, str):
             raise PermissionError(file)
-        return real(file, *arguments)
+        return real(file, *arguments, **options)
 
     with monkeypatch.context() as patch:
         patch.setattr("builtins.open", refuse_paths)

@@ -41,7 +41,7 @@ async fn hello_of(client: &Client, node: &NodeName) -> Option<Hello> {
 fn check_storage(hello: &Hello, target: &Path) -> Result<(), Fault> {
     let (node, hint) = (&hello.node, "omit --link to get a copy");
     let copies = hello.spool.with_file_name("segments");
-    let is_local = matches!(Spool::recognise(&hello.spool, hello.incarnation), Ok(Some(_)));
+    let is_local = matches!(Spool::of_node(&hello.spool, hello.incarnation, &hello.data), Ok(Some(_)));
     if !is_local || accessat(CWD, &copies, Access::EXEC_OK, AtFlags::EACCESS).is_err() {
         let message = format!("cannot link to a copy on {node}: {} is not accessible from here", copies.display());
         return Err(Fault::invalid(message, hint));

@@ -5,7 +5,6 @@
 //! and only a machine without one uploads by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,16 +12,16 @@ use cairn_store::disk::SPOOL_MARK;
 use cairn_store::node::Role;
 use futures::future::join_all;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::api::{Code, Error, Hello};
+use crate::blocking::blocking;
 use crate::dial::{Client, Session};
 use crate::fault::Fault;
 use crate::json_calls::{self, too_old};
 use crate::poll::Stop;
 use crate::retry::Failure;
-use crate::spool::{Spool, elsewhere};
+use crate::spool::{Spool, elsewhere, is_local_endpoint};
 
 /// Time-out of the hello to each other endpoint, and of the look-up of its address.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -69,7 +68,7 @@ impl Route {
         if self.uploads == Uploads::Always {
             return if hello.has_json_service() { Ok(Way::Upload) } else { Err(too_old(hello).into()) };
         }
-        match Spool::of(hello) {
+        match Spool::of(hello, &session.endpoint) {
             Ok(Some(spool)) => {
                 // This machine has a node, even if no later attempt can find it.
                 self.uploads = Uploads::Never;
@@ -116,7 +115,10 @@ impl Route {
             return Stop::Fault(self.unreadable.take().unwrap_or_else(|| error.into()));
         }
         client.leave(session);
-        Failure::unreached(Error { code: Code::Unavailable, retryable: true, ..error }).into()
+        let others = client.endpoints().iter().filter(|endpoint| !self.skipped.contains(*endpoint));
+        let others = others.map(String::as_str).collect::<Vec<_>>().join(", ");
+        let message = format!("no node on this machine replies at {others}; {}", error.message);
+        Failure::unreached(Error { code: Code::Unavailable, retryable: true, message, ..error }).into()
     }
 }
 
@@ -139,10 +141,6 @@ async fn has_other_local_node(client: &Client, session: &Session) -> bool {
 }
 
 async fn is_local_address(endpoint: &str) -> bool {
-    if endpoint.starts_with("unix:") {
-        return true;
-    }
-    let Ok(Ok(mut addresses)) = timeout(SURVEY_TIMEOUT, lookup_host(endpoint)).await else { return false };
-    // A socket can be bound only to this machine's addresses.
-    addresses.any(|address| UdpSocket::bind(SocketAddr::new(address.ip(), 0)).is_ok())
+    let endpoint = endpoint.to_owned();
+    matches!(timeout(SURVEY_TIMEOUT, blocking(move || is_local_endpoint(&endpoint))).await, Ok(Ok(true)))
 }

@@ -6,8 +6,9 @@ import builtins
 import os
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, BinaryIO, Literal, TypedDict
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, BinaryIO, Literal, TextIO, TypedDict, overload
 
 from . import _spool
 from ._error import Error
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
 
 Ack = Literal["all", "quorum", "one", "local", "global"]
+Labels = Mapping[str, object]
 
 
 class SaveOptions(TypedDict, total=False):
@@ -40,7 +42,7 @@ class SaveOptions(TypedDict, total=False):
     #: A retry with the same id returns the first result.
     request_id: str | None
     #: Labels of the version. Values are converted with `str`.
-    labels: Mapping[str, object] | None
+    labels: Labels | None
     #: Protect the version from retention.
     pin: bool
 
@@ -49,6 +51,12 @@ def _save_flags(options: SaveOptions) -> dict[str, object]:
     if unknown := options.keys() - SaveOptions.__annotations__.keys():
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     return {**options, "labels": None, "label": pairs(options.get("labels"))}
+
+
+def _is_text(mode: str, text: str) -> bool:
+    if mode not in (text, f"{text}b"):
+        raise ValueError(f"the mode must be '{text}' or '{text}b', not {mode!r}")
+    return mode == text
 
 
 def _check_not_supervised(name: str) -> None:
@@ -80,40 +88,64 @@ class Client:
             endpoints = ",".join(endpoints)
         self._program = Program(os.fspath(program), endpoints, None if key is None else os.fspath(key), timeout)
 
-    @contextmanager
-    def create(self, name: str, **options: Unpack[SaveOptions]) -> Iterator[BinaryIO]:
-        """Yields an empty binary file, and saves it when the block ends. Nothing is saved if the block raises.
+    @overload
+    def create(
+        self, name: str, mode: Literal["wb"] = "wb", **options: Unpack[SaveOptions]
+    ) -> AbstractContextManager[BinaryIO]: ...
+    @overload
+    def create(
+        self, name: str, mode: Literal["w"], **options: Unpack[SaveOptions]
+    ) -> AbstractContextManager[TextIO]: ...
+    def create(self, name: str, mode: str = "wb", **options: Unpack[SaveOptions]) -> AbstractContextManager[IO[Any]]:
+        """Returns a context manager for an empty file that is saved when the block ends, unless the block raises.
 
-        The file is in the spool of the local node, and becomes that node's copy. Without access to a spool, it is a
-        temporary file.
+        The file is binary, or with the mode `"w"` text in UTF-8. It is in the spool of the local node, and becomes that
+        node's copy. Without access to a spool, it is a temporary file.
         """
+        return self._create(name, _is_text(mode, "w"), options)
+
+    @contextmanager
+    def _create(self, name: str, is_text: bool, options: SaveOptions) -> Iterator[IO[Any]]:
+        mode, encoding = ("r+", "utf-8") if is_text else ("r+b", None)
         flags = _save_flags(options)
         # The caller gets a file object of its own, because it may close it.
         if spool := _spool.find(self._program):
             with _spool.new_file(spool) as (descriptor, path):
-                with builtins.open(descriptor, "r+b", closefd=False) as file:
+                with builtins.open(descriptor, mode, encoding=encoding, closefd=False) as file:
                     yield file
                 self._program.run(command("save", name, str(path), move=True, **flags))
         else:
             with tempfile.TemporaryFile(buffering=0) as unnamed:
-                with builtins.open(unnamed.fileno(), "r+b", closefd=False) as file:
+                with builtins.open(unnamed.fileno(), mode, encoding=encoding, closefd=False) as file:
                     yield file
                 unnamed.seek(0)
                 self._program.run(command("save", name, "-", allow_empty=True, **flags), stdin=unnamed)
 
-    def open(self, name: str, *, version: int | None = None, labels: Mapping[str, object] | None = None) -> BinaryIO:
+    @overload
+    def open(
+        self, name: str, mode: Literal["rb"] = "rb", *, version: int | None = None, labels: Labels | None = None
+    ) -> BinaryIO: ...
+    @overload
+    def open(
+        self, name: str, mode: Literal["r"], *, version: int | None = None, labels: Labels | None = None
+    ) -> TextIO: ...
+    def open(self, name: str, mode: str = "rb", *, version: int | None = None, labels: Labels | None = None) -> IO[Any]:
         """Opens a version for reading: the newest one, this `version`, or the newest with all these `labels`.
 
-        The file is seekable, and stays readable if the version is removed. A directory reads as a tar stream.
+        The file is binary, or with the mode `"r"` text in UTF-8. It is seekable, and stays readable if the version is
+        removed. A directory reads as a tar stream.
         """
+        encoding = "utf-8" if _is_text(mode, "r") else None
         (loaded,) = self._program.run(command("load", name, version=version, label=pairs(labels)))
-        # The node's copy is out of reach if it is on another machine, or this user is not in the spool's group.
-        with suppress(OSError):
-            return builtins.open(loaded["path"], "rb")
+        # The path is one on the node's machine. On any other, a stranger could create it.
+        spool = _spool.find(self._program)
+        if spool and Path(loaded["path"]).is_relative_to(spool.parent):
+            with suppress(OSError):
+                return builtins.open(loaded["path"], mode, encoding=encoding)
         with tempfile.TemporaryFile() as download:
             self._program.run(command("load", name, version=loaded["version"], out="-"), stdout=download)
             download.seek(0)
-            return builtins.open(os.dup(download.fileno()), "rb")
+            return builtins.open(os.dup(download.fileno()), mode, encoding=encoding)
 
     def save(
         self,
@@ -141,7 +173,7 @@ class Client:
         path: str | os.PathLike[str],
         *,
         version: int | None = None,
-        labels: Mapping[str, object] | None = None,
+        labels: Labels | None = None,
         force: bool = False,
     ) -> Loaded:
         """Writes a file or a directory to `path`, which must not exist unless `force` is set. See `open`."""

@@ -53,6 +53,8 @@ def pairs(labels: Mapping[str, object] | None) -> list[str]:
 def file_operand(path: str | os.PathLike[str]) -> str:
     """Formats a path so that it cannot mean standard input or output."""
     text = os.fspath(path)
+    if not isinstance(text, str):
+        raise TypeError("the path must be a str or a Path; to save bytes, use create()")
     return "./-" if text == "-" else text
 
 

@@ -48,7 +48,7 @@ impl Home {
                     continue;
                 }
             };
-            let spool = match recognise(&hello) {
+            let spool = match recognise(&hello, endpoint) {
                 Ok(Some(spool)) => spool,
                 Ok(None) => {
                     remote = Some(hello);
@@ -140,8 +140,8 @@ impl Home {
     }
 }
 
-fn recognise(hello: &Hello) -> Result<Option<Spool>, Report> {
-    Spool::recognise(&hello.spool, hello.incarnation)
+fn recognise(hello: &Hello, endpoint: &str) -> Result<Option<Spool>, Report> {
+    Spool::of_node(&hello.spool, hello.incarnation, endpoint)
         .map_err(|error| unusable("use the spool", &hello.spool, &error, "give this user access to the spool"))
 }
 
