@@ -74,6 +74,10 @@ pub(crate) async fn begin(
 ) -> Result<u8, Report> {
     let hello = client.hello().await?;
     check_target(client, backup).await?;
+    if backup.state.access.is_closed && !client.is_closed().await? {
+        let message = "the backup is from a closed cluster, but this one would let every caller read it";
+        return Err(Report::invalid(message, "run `cairn access close` first"));
+    }
     if backup.key_batches().next().is_some() {
         let what = "the backup's keys and nodes regain access, even those that were removed after it was taken";
         output.note(format!("warning: {what}; review them with `cairn key ls`"));
