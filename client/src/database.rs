@@ -2,9 +2,7 @@
 //! other database that it is applied to.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -20,8 +18,6 @@ pub(crate) const INDEX: &str = "-shm";
 /// Suffix of a super-journal, which several databases share during a commit. Nine more characters follow it.
 const SUPER_JOURNAL: &[u8] = b"-mj";
 const SUPER_JOURNAL_CHARS: usize = 9;
-/// Maximum length of a path, in bytes. SQLite ignores the name of a super-journal beyond 512.
-const PATH_BYTES_MAX: u32 = 4096;
 
 /// Returns whether a file is an SQLite database, or one that is being created.
 ///
@@ -53,28 +49,16 @@ fn has_journal(path: &Path) -> bool {
     open_regular(&journal).is_ok_and(|file| begins_with(&file, JOURNAL_MAGIC))
 }
 
-/// Returns whether the database is in a commit that spans several databases: its journal names a super-journal that
-/// exists. To recover from that state, SQLite opens the files that the super-journal lists and then deletes it, wherever
-/// they are. Only the application may do that, because the journal can come from any key that saves.
+/// Returns whether the database is in a commit that spans several databases: its journal ends in the path of a
+/// super-journal. To recover from that state, SQLite opens the files that the super-journal lists and then deletes it,
+/// wherever they are. Only the application may do that, because the journal can come from any key that saves.
 pub fn is_in_joint_commit(database: &Path) -> bool {
     let [journal, ..] = sidecars(database);
-    let Some(name) = open_regular(&journal).ok().and_then(|file| super_journal_of(&file)) else { return false };
-    let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
-    fs::symlink_metadata(OsStr::from_bytes(name)).is_ok()
-}
-
-/// Returns the path at the end of a journal. Its length, its checksum and the magic bytes follow it.
-fn super_journal_of(journal: &File) -> Option<Vec<u8>> {
-    let mut trailer = [0; 8 + JOURNAL_MAGIC.len()];
-    let end = journal.metadata().ok()?.len().checked_sub(trailer.len() as u64)?;
-    journal.read_exact_at(&mut trailer, end).ok()?;
-    let length = u32::from_be_bytes(*trailer.first_chunk()?);
-    if !trailer.ends_with(&JOURNAL_MAGIC) || !(1..=PATH_BYTES_MAX).contains(&length) {
-        return None;
-    }
-    let mut name = vec![0; length as usize];
-    journal.read_exact_at(&mut name, end.checked_sub(length.into())?).ok()?;
-    Some(name)
+    let Ok(journal) = open_regular(&journal) else { return false };
+    // The magic bytes follow the path, its length and its checksum.
+    let mut end = [0; JOURNAL_MAGIC.len()];
+    let at = journal.metadata().ok().and_then(|there| there.len().checked_sub(end.len() as u64));
+    at.is_some_and(|at| at > 0 && journal.read_exact_at(&mut end, at).is_ok()) && end == JOURNAL_MAGIC
 }
 
 fn begins_with<const N: usize>(file: &File, magic: [u8; N]) -> bool {
@@ -155,19 +139,14 @@ mod tests {
     }
 
     #[test]
-    fn journal_that_names_an_existing_file_is_in_a_joint_commit() {
+    fn journal_that_names_a_super_journal_is_in_a_joint_commit() {
         let dir = tempfile::tempdir().unwrap();
-        let is_joint = |name: &[u8]| {
-            let length = u32::try_from(name.len()).unwrap().to_be_bytes();
-            let journal = [&JOURNAL_MAGIC[..], &[0; 512], name, &length, &[0; 4], &JOURNAL_MAGIC].concat();
-            fs::write(dir.path().join("one.db-journal"), journal).unwrap();
+        let is_joint = |trailer: &[u8]| {
+            fs::write(dir.path().join("one.db-journal"), [&JOURNAL_MAGIC[..], &[0; 512], trailer].concat()).unwrap();
             is_in_joint_commit(&dir.path().join("one.db"))
         };
-        let other = dir.path().join("other");
-        let name = other.as_os_str().as_bytes();
-        assert!(!is_joint(b"") && !is_joint(name));
-        fs::write(&other, "precious").unwrap();
-        assert!(is_joint(name) && is_joint(&[name, b"\0-mj0A1B2C9D4"].concat()));
+        assert!(!is_joint(b""));
+        assert!(is_joint(&[&b"/srv/precious"[..], &13_u32.to_be_bytes(), &[0; 4], &JOURNAL_MAGIC].concat()));
     }
 
     #[test]
