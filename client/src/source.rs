@@ -241,6 +241,6 @@ fn regular(path: &Path, metadata: &Metadata) -> Result<(), Fault> {
     };
     Err(Fault::invalid(
         format!("{} is {what}: only regular files can be saved", path.display()),
-        "specify a regular file",
+        "specify a regular file, or pass a stream on standard input: `… | cairn save NAME -`",
     ))
 }

@@ -13,7 +13,7 @@ const CHECK_NODE: &str = "check that cairnd is running there, and check --endpoi
 
 /// Hint for a node that refuses the client's key, or its lack of one.
 const ASK_FOR_KEY: &str =
-    "on a node's machine, create a key with `cairn key new NAME > FILE`; then set CAIRN_KEY=FILE";
+    "set CAIRN_KEY to a file from `cairn key new NAME`; on a node's machine, the group of its spool needs no key";
 
 /// The reason why a node could not be reached.
 #[derive(Debug, thiserror::Error)]
@@ -90,6 +90,7 @@ pub(crate) fn unreached(causes: &[(&str, DialError)]) -> Error {
         [] => {
             return Error::new(Code::Invalid, "no endpoint is configured").hint("set --endpoint or CAIRN_ENDPOINTS");
         }
+        [(endpoint, error)] if error.code() == Code::Denied => (format!("no access to {endpoint}: {error}"), error),
         [(endpoint, error)] => (format!("cannot reach a node at {endpoint}: {error}"), error),
         [(_, first), ..] => {
             let each: Vec<String> = causes.iter().map(|(endpoint, error)| format!("{endpoint}: {error}")).collect();

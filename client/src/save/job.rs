@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::route::{Route, Uploads, Way};
 use super::supply::Supply;
-use super::upload::{Uploaded, Uploading};
+use super::upload::{Uploaded, Uploading, explain};
 use super::{MoreOptions, SaveOptions, Source};
 use crate::api::file::{Save, SaveDetails};
 use crate::api::{Code, Error, Hello, Outcome, SaveRequest, Saved};
@@ -272,8 +272,7 @@ impl Job {
             }
             Err(declined) => declined,
         };
-        let error = Error::new(Code::Conflict, format!("node {} cannot commit {}", hello.node, self.request.name))
-            .hint("check that the owner is up and among the endpoints, or claim the name");
+        let error = explain(declined, hello, &self.request);
         if declined == Admission::Elsewhere
             && self.route.move_on(client, session, hello.role, self.request.epoch.is_some())
         {
@@ -418,6 +417,12 @@ impl Job {
         let fault = match (self.missing.take(), fault) {
             // The node does not know the request, so the real error is the missing file.
             (Some(missing), Fault::Request(error)) if error.code == Code::Invalid => missing,
+            // The node's hint is meant for its own machine.
+            (Some(Fault::Request(declined)), Fault::Request(error))
+                if self.details.is_uploaded && error.code == Code::Conflict =>
+            {
+                Error { hint: declined.hint.or(error.hint), ..error }.into()
+            }
             (_, fault) => fault,
         };
         let outcome = fault.outcome();

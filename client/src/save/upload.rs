@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::api::{Error, SaveRequest};
+use crate::api::{Code, Error, Hello, SaveRequest};
 use crate::blocking::blocking;
 use crate::dial::{CONNECT_MAX, Client, Stream, dial_as, unreached};
 use crate::fault::FileFault;
@@ -132,6 +132,20 @@ impl Uploading<'_> {
     fn failed(&self, error: &WireError) -> Stop {
         let error = Error::unavailable(format!("cannot upload to {}: {error}", self.endpoint));
         Failure::unreached(error.hint("see the node's log; it ends an upload that is slower than 64 KiB/s")).into()
+    }
+}
+
+/// Returns the error for an upload that a node has declined.
+pub(super) fn explain(declined: Admission, hello: &Hello, save: &SaveRequest) -> Error {
+    let (node, name) = (&hello.node, &save.name);
+    let error = Error::new(Code::Conflict, format!("node {node} cannot commit {name}"));
+    match (declined, save.epoch) {
+        (Admission::Elsewhere, None) => error.hint(format!(
+            "to save through the owner, pass the --epoch from `cairn show {name}`; to make {node} the owner, claim the name"
+        )),
+        (Admission::Elsewhere, Some(_)) => error.hint("check that the owner is up, and among the endpoints"),
+        (_, Some(epoch)) => error.hint(format!("epoch {epoch} has ended: stop saving, and see `cairn show {name}`")),
+        (_, None) => error,
     }
 }
 

@@ -109,8 +109,9 @@ fn upload_follows_a_change_of_owner_only_with_the_new_epoch() {
     let all = endpoints(&cluster, &["n1", "n2", "n3"]);
     let old = laptop.run(&all, "save fenced @state --request-id first").expect(0).json()["epoch"].clone();
     let new = cluster.cairn("n3", ["claim", "fenced"]).expect(0).json()["epoch"].clone();
-    laptop.run(&all, "save fenced @state").expect(4);
-    laptop.run(&all, &format!("save fenced @state --epoch {old}")).expect(4);
+    let hint = |line: &str| laptop.run(&all, line).expect(4).error()["hint"].as_str().unwrap().to_owned();
+    assert!(hint("save fenced @state").contains("pass the --epoch"));
+    assert!(hint(&format!("save fenced @state --epoch {old}")).contains("stop saving"));
     assert_eq!(laptop.run(&all, "save fenced @state --request-id first").expect(0).json()["version"], 1);
     let saved = laptop.run(&all, &format!("save fenced @state --epoch {new}")).expect(0).json();
     assert_eq!((&saved["owner"], &saved["version"]), (&"n3".into(), &2.into()));
