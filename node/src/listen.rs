@@ -27,6 +27,9 @@ use crate::storage::refusal;
 /// The separate allowance keeps clients from crowding out Raft.
 const MEMBER_CONNECTIONS_MAX: usize = 4 * NODES_MAX as usize;
 
+/// One in this number of client connections is kept for operators, who must be able to revoke greedy keys.
+const OPERATORS_PART: usize = 8;
+
 /// Range of the limit on unfinished handshakes per port. Within it the limit is that on clients, which respects the
 /// limit on file descriptors.
 const HANDSHAKES_MIN: usize = 32;
@@ -58,6 +61,8 @@ struct Entrance {
     /// The evidence that a peer has before it presents a key.
     proof: Proof,
     clients: Semaphore,
+    /// The part of `clients` that callers with a fair share may use together. The rest is left to operators.
+    shared: Semaphore,
     handshakes: Lobby,
     refusals: LogLimiter,
 }
@@ -71,6 +76,7 @@ pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, port: Port) {
         port,
         proof: if listener.address().starts_with("unix:") { Proof::Socket } else { Proof::None },
         clients: Semaphore::new(core.limits.connections),
+        shared: Semaphore::new(core.limits.connections - core.limits.connections / OPERATORS_PART),
         handshakes: Lobby::new(handshakes, handshakes),
         refusals: LogLimiter::default(),
     });
@@ -103,8 +109,11 @@ pub async fn listen(core: Arc<Core>, listener: Box<dyn Listener>, port: Port) {
 struct Admitted<'a> {
     stream: Box<dyn Stream>,
     caller: Caller,
-    _permits: Option<(SemaphorePermit<'a>, Share)>,
+    _permits: Option<Permits<'a>>,
 }
+
+/// A client's places among the connections of all clients, of those with a fair share, and of its own key.
+type Permits<'a> = (SemaphorePermit<'a>, Option<SemaphorePermit<'a>>, Share);
 
 impl Entrance {
     async fn converse(&self, stream: Box<dyn Stream>, from: &str) -> Result<(), WireError> {
@@ -165,12 +174,13 @@ impl Entrance {
     }
 
     /// Takes the permits of a client's connection. Members have their own allowance.
-    fn permits_for(&self, caller: &Caller) -> Result<Option<(SemaphorePermit<'_>, Share)>, Refusal> {
+    fn permits_for(&self, caller: &Caller) -> Result<Option<Permits<'_>>, Refusal> {
         if let Speaker::Node(_) = caller.speaker {
             return Ok(None);
         }
         let share = caller.connection_share().map_err(|error| refusal(RefusalCode::Busy, error.message))?;
-        Ok(Some((self.clients.try_acquire().map_err(|_| port::too_many())?, share)))
+        let shared = share.as_ref().map(|_| self.shared.try_acquire()).transpose().map_err(|_| port::too_many())?;
+        Ok(Some((self.clients.try_acquire().map_err(|_| port::too_many())?, shared, share)))
     }
 
     fn log(&self, from: &str, proof: Proof, why: &Refusal) {

@@ -35,6 +35,16 @@ fn key_at_its_connection_limit_leaves_room_for_another() {
 }
 
 #[test]
+fn keys_together_leave_room_for_the_operator() {
+    let n1 = Machine::new("n1", &[("limits.connections", "16")]).found();
+    let [first, second] = ["first", "second"].map(|name| User::issued(n1.cairn(&format!("key new {name}"))));
+    let users = [&first; 8].into_iter().chain([&second; 6]);
+    let _held: Vec<_> = users.map(|user| until("the key gets its share", || user.dial(&n1.rpc).ok())).collect();
+    assert_eq!(second.refusal(&n1.rpc).code, RefusalCode::Busy);
+    n1.cairn("key rm first").expect(0);
+}
+
+#[test]
 fn renewed_key_has_one_share_with_its_predecessor() {
     let n1 = Machine::new("n1", &[("limits.connections", "16"), ("limits.idle", "10m")]).found();
     let old = User::issued(n1.cairn("key new web"));
