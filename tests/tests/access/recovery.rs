@@ -47,3 +47,12 @@ fn member_of_a_closed_cluster_does_not_offer_its_copies_to_a_seed_without_a_key(
     let stranger = Machine::new("n2", &[("listen.insecure", "true")]).found();
     assert_denied(&member.cairnd(&format!("join --seed {} --adopt", stranger.rpc)), "this machine has no key for it");
 }
+
+#[test]
+fn backup_of_a_closed_cluster_is_not_restored_into_an_open_one() {
+    let closed = Machine::new("n1", &[]).found();
+    closed.cairn("meta backup metadata").expect(0);
+    let open = Machine::new("n1", &[("listen.insecure", "true")]).found();
+    let refused = open.cairn(&format!("meta restore {} --yes", closed.path("metadata").display())).expect(2).error();
+    assert!(refused["hint"].as_str().unwrap().contains("access close"), "{refused}");
+}

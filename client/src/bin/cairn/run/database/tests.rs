@@ -312,3 +312,19 @@ fn target_that_is_a_link_is_refused_and_left_untouched() {
     assert!(open_target(&target).is_err());
     assert_eq!(fs::read(&secret).unwrap(), b"secret");
 }
+
+#[tokio::test]
+async fn forged_journal_deletes_no_file() {
+    let world = World::new();
+    drop(Writer::stalled(&world.database(), "delete"));
+    let precious = world.dir.path().join("precious");
+    fs::write(&precious, "precious").unwrap();
+    let [journal, ..] = sidecars(&world.database());
+    let (hot, name) = (fs::read(&journal).unwrap(), precious.as_os_str().as_bytes());
+    let [length, sum] = [name.len(), name.iter().map(|byte| usize::from(*byte)).sum()];
+    let [length, sum] = [length, sum].map(|number| u32::try_from(number).unwrap().to_be_bytes());
+    fs::write(&journal, [&hot, &[0; 4][..], name, &length, &sum, &hot[..8]].concat()).unwrap();
+    let fault = world.snapshot().await.unwrap_err();
+    assert!(fault.to_string().contains("commit of several databases"), "{fault}");
+    assert!(precious.exists());
+}
