@@ -45,7 +45,7 @@ fn delivery(dir: &Path, bytes: &[u8]) -> Delivery {
         range: Range::all(size),
         ranged: false,
         path,
-        data: String::new(),
+        data: "127.0.0.1:0".into(),
         incarnation,
         stale: false,
         output: Output::stream(io::sink()),
