@@ -1,18 +1,43 @@
 //! Recognises SQLite databases and their sidecar files. A sidecar belongs to one specific database, and corrupts any
 //! other database that it is applied to.
+//!
+//! - [`fold()`]: merges copies of a database and its sidecars into one file.
+
+mod fold;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use cairn_store::disk::open_regular;
+use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-/// Magic bytes of a database, and of its rollback journal once the database file is being modified.
+pub use fold::fold;
+
+/// Magic bytes of a database.
 const MAGIC: [u8; 16] = *b"SQLite format 3\0";
-const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
+/// Magic bytes of a rollback journal, once the database file is being modified.
+pub const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
+/// Magic bytes of a write-ahead log with little-endian checksums.
+pub const LOG_MAGIC_LITTLE_ENDIAN: [u8; 4] = [0x37, 0x7f, 0x06, 0x82];
+/// Magic bytes of a write-ahead log with big-endian checksums.
+pub const LOG_MAGIC_BIG_ENDIAN: [u8; 4] = [0x37, 0x7f, 0x06, 0x83];
+/// Format version of a write-ahead log. The log's index begins with the same number, in the machine's byte order.
+const LOG_VERSION: u32 = 3_007_000;
+/// Offset of the page size in a database's header.
+const PAGE_SIZE_OFFSET: u64 = 16;
+/// Offset of the byte that a writer locks while it waits for readers to finish.
+pub const PENDING_BYTE: u32 = 1 << 30;
+/// Offset of the byte that is locked during a transaction with a rollback journal.
+pub const RESERVED_BYTE: u32 = PENDING_BYTE + 1;
+/// Bytes that readers lock for reading. A writer locks them for writing before it changes the database file.
+pub const SHARED_BYTES: Range<u32> = PENDING_BYTE + 2..PENDING_BYTE + 512;
 /// File name suffixes of a database's sidecars: the rollback journal, the write-ahead log and the log's index.
-pub(crate) const SIDECARS: [&str; 3] = ["-journal", "-wal", INDEX];
+pub(crate) const SIDECARS: [&str; 3] = [JOURNAL, LOG, INDEX];
+const JOURNAL: &str = "-journal";
+const LOG: &str = "-wal";
 /// Suffix of the index of a write-ahead log, which SQLite can always rebuild.
 pub(crate) const INDEX: &str = "-shm";
 /// Suffix of a super-journal, which several databases share during a commit. Nine more characters follow it.
@@ -21,18 +46,41 @@ const SUPER_JOURNAL_CHARS: usize = 9;
 
 /// Returns whether a file is an SQLite database, or one that is being created.
 ///
-/// Returns false for a file with several hard links, because SQLite cannot find a journal that was created under
-/// another name. Always returns false without the `sqlite` feature, because no snapshot can be taken.
+/// An encrypted database has no magic bytes, and the first transaction may write the first page last. Such a file is
+/// recognised only while its journal or log has SQLite's magic bytes.
 pub fn is_database(path: &Path, file: &File) -> bool {
-    if !cfg!(feature = "sqlite") || !file.metadata().is_ok_and(|there| there.is_file() && there.nlink() == 1) {
+    if !file.metadata().is_ok_and(|there| there.is_file() && there.len() > 0) {
         return false;
     }
-    // The first transaction may write the first page last.
-    begins_with(file, MAGIC) || begins_with(file, [0; MAGIC.len()]) && has_journal(path)
+    has_header(file) || [JOURNAL, LOG].into_iter().any(|end| has_magic(path, end))
 }
 
-/// Returns whether `path` is a database, even if it cannot be snapshotted. Returns false for symbolic links and
-/// unreadable files.
+/// Returns whether another process holds SQLite's exclusive lock on a database that has neither a journal nor a log.
+/// With `journal_mode` `OFF` or `MEMORY`, the file may then hold half a transaction that nothing can roll back.
+///
+/// Other modes are in this state briefly, for example between the removal of the journal and the release of the lock.
+/// With `locking_mode=EXCLUSIVE` and no journal, the state lasts until the database is closed. Takes no lock.
+pub fn is_in_unjournaled_write(path: &Path, file: &File) -> bool {
+    let exists = |end| fs::symlink_metadata(with_end(path, end)).is_ok();
+    is_locked(file, SHARED_BYTES, FlockType::ReadLock) && !exists(JOURNAL) && !exists(LOG)
+}
+
+/// Returns whether another process holds a lock that conflicts with a lock of this `kind` on `bytes`. Takes no lock.
+pub fn is_locked(file: &File, bytes: Range<u32>, kind: FlockType) -> bool {
+    let lock = Flock { start: bytes.start.into(), length: bytes.len() as u64, ..kind.into() };
+    fcntl_getlk(file, &lock).is_ok_and(|conflict| conflict.is_some())
+}
+
+/// Returns whether a file has a database's magic bytes, but no valid page size after them.
+pub fn has_false_header(file: &File) -> bool {
+    let mut size = [0; 2];
+    let is_read = file.read_exact_at(&mut size, PAGE_SIZE_OFFSET).is_ok();
+    // The value 1 stands for 65536.
+    let size = u16::from_be_bytes(size);
+    has_header(file) && !(is_read && (size == 1 || fold::is_page_size(size.into())))
+}
+
+/// Returns whether the file at `path` begins like a database. Returns false for symbolic links and unreadable files.
 pub(crate) fn is_database_at(path: &Path) -> bool {
     open_regular(path).is_ok_and(|file| has_header(&file))
 }
@@ -42,16 +90,18 @@ pub(crate) fn has_header(file: &File) -> bool {
     begins_with(file, MAGIC)
 }
 
-/// Returns whether the rollback journal exists and was written by SQLite. SQLite would delete any other file of that
-/// name.
-fn has_journal(path: &Path) -> bool {
-    let [journal, ..] = sidecars(path);
-    open_regular(&journal).is_ok_and(|file| begins_with(&file, JOURNAL_MAGIC))
+/// Returns whether the sidecar with the suffix `end` begins with SQLite's magic bytes, which are never encrypted.
+fn has_magic(database: &Path, end: &str) -> bool {
+    open_regular(&with_end(database, end)).is_ok_and(|file| match end {
+        JOURNAL => begins_with(&file, JOURNAL_MAGIC),
+        LOG => begins_with(&file, LOG_MAGIC_LITTLE_ENDIAN) || begins_with(&file, LOG_MAGIC_BIG_ENDIAN),
+        _ => begins_with(&file, LOG_VERSION.to_ne_bytes()),
+    })
 }
 
 /// Returns whether the database is in a commit that spans several databases: its journal ends in the path of a
-/// super-journal. To recover from that state, SQLite opens the files that the super-journal lists and then deletes it,
-/// wherever they are. Only the application may do that, because the journal can come from any key that saves.
+/// super-journal. Only that file shows whether the commit is complete. It must not be opened, because the journal can
+/// come from any key that saves.
 pub fn is_in_joint_commit(database: &Path) -> bool {
     let [journal, ..] = sidecars(database);
     let Ok(journal) = open_regular(&journal) else { return false };
@@ -75,6 +125,23 @@ pub fn sidecars(database: &Path) -> [PathBuf; SIDECARS.len()] {
 /// Returns the [`SIDECARS`] that exist for a database.
 pub(crate) fn beside(database: &Path) -> Vec<&'static str> {
     SIDECARS.into_iter().filter(|end| fs::symlink_metadata(with_end(database, end)).is_ok()).collect()
+}
+
+/// Returns the [`SIDECARS`] that have SQLite's magic bytes, and the index of such a log. The database itself may be
+/// encrypted or missing.
+pub(crate) fn marked(database: &Path) -> Vec<&'static str> {
+    let mut ends = beside(database);
+    ends.retain(|end| has_magic(database, end) || *end == INDEX && has_magic(database, LOG));
+    ends
+}
+
+/// Returns the [`SIDECARS`] that must move with `path`: all of them if it begins like a database, and the [`marked`]
+/// ones if it is any other regular file.
+pub(crate) fn belonging_to(path: &Path) -> Vec<&'static str> {
+    if is_database_at(path) {
+        return beside(path);
+    }
+    if fs::symlink_metadata(path).is_ok_and(|there| there.is_file()) { marked(path) } else { Vec::new() }
 }
 
 /// Returns `path` with `end` appended to its file name.
@@ -114,7 +181,6 @@ impl Databases {
 mod tests {
     use super::*;
 
-    #[cfg(feature = "sqlite")]
     #[test]
     fn databases_are_distinguished_from_other_files() {
         let dir = tempfile::tempdir().unwrap();
@@ -131,10 +197,14 @@ mod tests {
         fs::write(&journal, "another program's journal").unwrap();
         assert!(!is(&[0; 4096]));
         fs::write(&journal, JOURNAL_MAGIC).unwrap();
-        assert!(is(&[0; 4096]) && !is(b"") && !is(b"a text of the same program"));
-        assert!(is(b"SQLite format 3\0"));
+        assert!(is(&[0; 4096]) && is(b"encrypted") && !is(b""));
+        fs::remove_file(&journal).unwrap();
+        for magic in [LOG_MAGIC_LITTLE_ENDIAN, LOG_MAGIC_BIG_ENDIAN, *b"mine"] {
+            fs::write(dir.path().join("state-wal"), magic).unwrap();
+            assert_eq!(is(b"encrypted"), magic != *b"mine");
+        }
         fs::hard_link(&path, dir.path().join("other")).unwrap();
-        assert!(!is(b"SQLite format 3\0"));
+        assert!(is(b"SQLite format 3\0"));
         assert!(!is_database(dir.path(), &File::open(dir.path()).unwrap()));
     }
 

@@ -51,7 +51,7 @@
 // - `part`: atomic creation of files and directories. `aside`: backup copies of what they replace.
 // - `temporary`: the names and the removal of temporary files.
 // - `tree`: packing a directory into a tar stream and unpacking it. `files`: basic file system operations.
-// - `database`: recognising SQLite databases. `writers`: detecting files that are open for writing.
+// - `database`: recognising and recovering SQLite files. `writers`: detecting files that are open for writing.
 // - `fault`: errors from requests and from local files. `hangup`: handling of SIGHUP.
 
 mod access;
