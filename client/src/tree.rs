@@ -1,6 +1,7 @@
 //! Trees: packing a directory into a tar stream and unpacking it.
 //!
-//! - `pack`: walks a directory depth first in name order and writes the stream. `header`: writes one entry's header.
+//! - `pack`: walks a directory depth first in name order and writes the stream. `stream`: writes its entries.
+//!   `header`: writes one entry's header.
 //! - `changes`: detects changes during packing. `warnings`: the messages about a packed tree.
 //! - `unpack`: creates a directory from a stream, and never writes outside it.
 //! - `entry`: parses one entry of a stream, with validation and size limits.
@@ -29,7 +30,7 @@ mod changes;
 mod document;
 mod entry;
 mod extended;
-mod extent;
+pub(crate) mod extent;
 mod fingerprint;
 mod header;
 mod mounts;
@@ -37,6 +38,7 @@ mod owner;
 mod pack;
 mod remove;
 mod selection;
+mod stream;
 mod time;
 mod unpack;
 pub(crate) mod walk;
@@ -45,18 +47,23 @@ mod warnings;
 pub use accounts::{Account, Accounts};
 pub use attributes::{Attributes, Restorer};
 pub use document::describe_file;
+pub(crate) use entry::shown;
 pub use extended::Extended;
 pub(crate) use fingerprint::Fingerprint;
 pub use fingerprint::is_as_loaded;
+pub(crate) use header::Head;
 pub use mounts::check_unmounted;
 pub use owner::Owner;
 pub use pack::pack;
+pub(crate) use pack::unsupported;
 #[doc(hidden)]
 pub use pack::{Snapshot, pack_with};
 pub use remove::remove;
 pub use selection::{Pattern, Selection};
+pub(crate) use stream::Stream;
 pub use unpack::{unpack, unpack_as};
 pub use walk::{Found, Unread, walk_selected};
+pub(crate) use warnings::Warnings;
 
 /// Maximum nesting depth of directories. Each level needs an open descriptor.
 const DEPTH_MAX: usize = 256;

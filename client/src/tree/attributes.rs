@@ -46,7 +46,7 @@ impl Attributes {
     }
 
     /// Returns the attributes that `stat` shows, without extended ones.
-    pub(super) fn of(stat: &Stat, accounts: &mut Accounts) -> Self {
+    pub(crate) fn of(stat: &Stat, accounts: &mut Accounts) -> Self {
         let owner = (accounts.describe(Class::User, stat.st_uid), accounts.describe(Class::Group, stat.st_gid));
         Self { mode: stat.st_mode & preserved_bits(stat), owner: Some(owner), extended: Extended::default() }
     }

@@ -32,30 +32,34 @@ struct Document {
 
 /// Returns the attributes of the open file at `path`. Adds a warning if its extended attributes do not fit.
 pub fn describe_file(file: &File, path: &Path, warnings: &mut Vec<String>) -> Result<Stored, FileFault> {
-    let failed = |error: io::Error| FileFault::new("read the attributes of", path, &error);
-    let mut attributes = Attributes::read(file, &mut Accounts::default()).map_err(failed)?;
-    if let Ok(stored) = attributes.encode() {
-        return Ok(stored);
-    }
-    // Keep the access control list if it fits alone.
-    attributes.extended.values.retain(|name, _| name == acl::ACCESS);
-    let (lost, stored) = match attributes.encode() {
-        Ok(stored) => ("extended attributes", stored),
-        Err(_) => {
-            // The list may deny a user what the mode allows.
-            let bare = Attributes { mode: attributes.mode & OWNER_BITS, extended: Extended::default(), ..attributes };
-            ("extended attributes and the ACL", bare.encode().map_err(failed)?)
-        }
-    };
-    warnings.push(format!(
-        "the {lost} of {} are not saved, because they need more than {ATTRIBUTES_BYTES_MAX} bytes; save its directory \
-         to keep them",
-        path.display()
-    ));
-    Ok(stored)
+    let described = Attributes::read(file, &mut Accounts::default()).and_then(|read| read.describe(path, warnings));
+    described.map_err(|error| FileFault::new("read the attributes of", path, &error))
 }
 
 impl Attributes {
+    /// Works like [`describe_file`] for attributes that were read earlier.
+    pub(crate) fn describe(mut self, path: &Path, warnings: &mut Vec<String>) -> io::Result<Stored> {
+        if let Ok(stored) = self.encode() {
+            return Ok(stored);
+        }
+        // Keep the access control list if it fits alone.
+        self.extended.values.retain(|name, _| name == acl::ACCESS);
+        let (lost, stored) = match self.encode() {
+            Ok(stored) => ("extended attributes", stored),
+            Err(_) => {
+                // The list may deny a user what the mode allows.
+                let bare = Self { mode: self.mode & OWNER_BITS, extended: Extended::default(), ..self };
+                ("extended attributes and the ACL", bare.encode()?)
+            }
+        };
+        warnings.push(format!(
+            "the {lost} of {} are not saved, because they need more than {ATTRIBUTES_BYTES_MAX} bytes; save its \
+             directory to keep them",
+            path.display()
+        ));
+        Ok(stored)
+    }
+
     /// Returns attributes that give access only to the user who loads the file.
     pub(crate) fn private() -> Self {
         Self { mode: 0o600, owner: None, extended: Extended::default() }

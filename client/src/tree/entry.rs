@@ -187,6 +187,6 @@ pub(super) fn bad(what: impl AsRef<str>) -> io::Error {
 }
 
 /// Converts a path for use in messages.
-pub(super) fn shown(path: &[u8]) -> &Path {
+pub(crate) fn shown(path: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(path))
 }

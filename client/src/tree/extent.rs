@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
@@ -12,12 +12,25 @@ use super::{BLOCK_BYTES, EXTENTS_MAX, padding};
 
 /// Maximum number of digits of a number in a map.
 const DIGITS_MAX: usize = 20;
+/// The unit in which a file's disk space is counted, in bytes.
+const SPACE_BYTES: u64 = 512;
 
 /// A range of a file that holds data rather than a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Extent {
-    pub(super) offset: u64,
-    pub(super) length: u64,
+pub(crate) struct Extent {
+    pub(crate) offset: u64,
+    pub(crate) length: u64,
+}
+
+/// Works like [`find`], but returns one extent without a search if the file takes as much space as its size.
+pub(crate) fn of(file: &File, size: u64) -> io::Result<Vec<Extent>> {
+    let is_small = file.metadata()?.blocks().saturating_mul(SPACE_BYTES) < size;
+    if is_small { find(file, size) } else { Ok(vec![Extent { offset: 0, length: size }]) }
+}
+
+/// Returns whether a file is sparse. One without holes is stored as a plain file, however few blocks it occupies.
+pub(super) fn has_holes(extents: &[Extent], size: u64) -> bool {
+    extents != [Extent { offset: 0, length: size }]
 }
 
 /// Returns the extents of the first `size` bytes of a file. The last extent ends at `size`, and may be empty.

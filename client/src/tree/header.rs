@@ -12,7 +12,7 @@ use super::{PAX_MTIME, PAX_SPARSE_MAJOR, PAX_SPARSE_MINOR, PAX_SPARSE_SIZE, time
 const FIELD_BYTES: usize = 100;
 
 /// The metadata of an entry that is being packed.
-pub(super) struct Head<'a> {
+pub(crate) struct Head<'a> {
     pub(super) kind: EntryType,
     pub(super) path: &'a [u8],
     pub(super) attributes: &'a Attributes,
@@ -28,7 +28,7 @@ pub(super) struct Head<'a> {
 impl<'a> Head<'a> {
     /// Creates the header of an entry without data.
     #[allow(clippy::useless_conversion, reason = "the field types differ between architectures")]
-    pub(super) fn new(kind: EntryType, path: &'a [u8], stat: &Stat, attributes: &'a Attributes) -> Self {
+    pub(crate) fn new(kind: EntryType, path: &'a [u8], stat: &Stat, attributes: &'a Attributes) -> Self {
         let modified =
             Timespec { tv_sec: stat.st_mtime.into(), tv_nsec: i64::try_from(stat.st_mtime_nsec).unwrap_or(0) };
         Self { kind, path, attributes, modified, length: 0, target: b"", sparse: None }

@@ -3,31 +3,26 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::ops::ControlFlow;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, fstat};
-use tar::{Builder, EntryType};
+use tar::EntryType;
 
 use super::accounts::Accounts;
-use super::appendix::Appendix;
 use super::attributes::Attributes;
 use super::changes::{Change, Content, Records, Stamp, State};
 use super::entry::shown;
-use super::extent::{self, Data, Extent};
+use super::extent::{self, Data};
 use super::header::Head;
-use super::padding;
 use super::selection::Selection;
+use super::stream::Stream;
 use super::walk::{Found, Unread, open_root, walk_selected};
 use super::warnings::Warnings;
 use crate::database::Databases;
 use crate::fault::{Fault, FileFault};
 use crate::files::{BUFFER_BYTES, Report};
-
-/// The unit in which a file's disk space is counted, in bytes.
-const SPACE_BYTES: u64 = 512;
 
 /// A callback that returns a snapshot of a database, open for reading, or `None` to pack the file as is.
 pub type Snapshot<'a> = dyn FnMut(&Path, &File) -> Result<Option<File>, Fault> + 'a;
@@ -52,14 +47,13 @@ pub fn pack_with(
         root: Root(root),
         selection,
         target: target_path,
-        stream: Builder::new(BufWriter::with_capacity(BUFFER_BYTES, target)),
+        stream: Stream::new(target),
         report,
         snapshot,
         databases: Databases::default(),
         done: 0,
         links: HashMap::new(),
         accounts: Accounts::default(),
-        appendix: Appendix::default(),
         records: Records::default(),
         warnings: Warnings::default(),
         buffer: vec![0; BUFFER_BYTES],
@@ -70,11 +64,7 @@ pub fn pack_with(
     if let Some(path) = packer.records.finish() {
         return Err(packer.root.changed(&path));
     }
-    let ended = packer.stream.into_inner().and_then(|mut stream| {
-        packer.appendix.write_to(&mut stream)?;
-        stream.flush()
-    });
-    ended.map_err(|error| FileFault::new("write to", target_path, &error))?;
+    packer.stream.finish().map_err(|error| FileFault::new("write to", target_path, &error))?;
     Ok(packer.warnings.messages(root))
 }
 
@@ -82,7 +72,7 @@ struct Packer<'a, 'r, 's> {
     root: Root<'a>,
     selection: &'a Selection,
     target: &'a Path,
-    stream: Builder<BufWriter<&'a File>>,
+    stream: Stream<'a>,
     report: &'a mut Report<'r>,
     snapshot: &'a mut Snapshot<'s>,
     /// Databases that were packed as snapshots.
@@ -92,7 +82,6 @@ struct Packer<'a, 'r, 's> {
     /// For each hard-linked inode, its first path and the number of names not yet reached.
     links: HashMap<(u64, u64), (Vec<u8>, u64)>,
     accounts: Accounts,
-    appendix: Appendix,
     records: Records,
     warnings: Warnings,
     buffer: Vec<u8>,
@@ -119,13 +108,7 @@ impl Packer<'_, '_, '_> {
             FileType::RegularFile | FileType::Symlink if self.hard_link(found)? => State::Inode(found.stat.st_ino),
             FileType::RegularFile => self.file(found)?,
             FileType::Symlink => self.symlink(found)?,
-            kind => {
-                let (path, what) =
-                    (self.root.join(found.path), if kind == FileType::Fifo { "pipe" } else { "device" });
-                let message =
-                    format!("{} is a {what}: only directories, files and links can be saved", path.display());
-                return Err(Fault::invalid(message, "remove it, or leave it out with --exclude"));
-            }
+            kind => return Err(unsupported(&self.root.join(found.path), kind)),
         };
         self.records.add(found, state);
         Ok(())
@@ -146,9 +129,8 @@ impl Packer<'_, '_, '_> {
         let failed = self.root.failed(path);
         let folder = opened.map_err(&failed)?;
         let stat = fstat(&folder).map_err(|error| failed(error.into()))?;
-        let attributes = self.attributes(&folder, path)?;
-        let name = if path.is_empty() { b"./".to_vec() } else { [path, b"/"].concat() };
-        self.header(&Head::new(EntryType::Directory, &name, &stat, &attributes))?;
+        let attributes = Attributes::read(&folder, &mut self.accounts).map_err(&failed)?;
+        self.write(path, |stream| stream.folder(path, &stat, &attributes))?;
         Ok(State::Inode(stat.st_ino))
     }
 
@@ -185,7 +167,7 @@ impl Packer<'_, '_, '_> {
 
     fn link(&mut self, kind: EntryType, found: &Found<'_>, target: &[u8]) -> Result<(), Fault> {
         let attributes = Attributes::of(&found.stat, &mut self.accounts);
-        self.header(&Head { target, ..Head::new(kind, found.path, &found.stat, &attributes) })
+        self.write(found.path, |stream| stream.link(kind, found.path, &found.stat, &attributes, target))
     }
 
     fn file(&mut self, found: &Found<'_>) -> Result<State, Fault> {
@@ -195,7 +177,7 @@ impl Packer<'_, '_, '_> {
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(self.root.changed(path));
         }
-        let attributes = self.attributes(&file, path)?;
+        let attributes = Attributes::read(&file, &mut self.accounts).map_err(&failed)?;
         let head = Head::new(EntryType::Regular, path, &stat, &attributes);
         if let Some(snapshot) = (self.snapshot)(&self.root.join(path), &file)? {
             self.databases.insert(path);
@@ -208,43 +190,32 @@ impl Packer<'_, '_, '_> {
 
     /// Writes the header and the first `size` bytes of a file.
     fn bytes(&mut self, file: &File, size: u64, head: Head<'_>) -> Result<Content, Fault> {
-        let failed = self.root.failed(head.path);
-        let whole = vec![Extent { offset: 0, length: size }];
-        let is_small = file.metadata().map_err(&failed)?.blocks().saturating_mul(SPACE_BYTES) < size;
-        let extents = if is_small { extent::find(file, size).map_err(&failed)? } else { whole.clone() };
-        // A file without holes is stored as a plain file, however few blocks it occupies.
-        let sparse = (extents != whole).then_some(size);
-        let map = if sparse.is_some() { extent::write(&extents) } else { Vec::new() };
-        let length = map.len() as u64 + extents.iter().map(|extent| extent.length).sum::<u64>();
-        self.header(&Head { length, sparse, ..head })?;
-        self.write(&map)?;
+        let (path, failed) = (head.path, self.root.failed(head.path));
+        let extents = extent::of(file, size).map_err(&failed)?;
+        let is_sparse = extent::has_holes(&extents, size);
+        self.write(path, |stream| stream.begin_file(head, size, &extents))?;
         let (mut data, mut buffer) = (Data::new(file, extents), std::mem::take(&mut self.buffer));
         while let bytes @ [_, ..] = data.next(&mut buffer).map_err(&failed)? {
-            self.write(bytes)?;
             self.done += bytes.len() as u64;
-            (self.report)(self.done).map_err(&failed)?;
+            self.write(path, |stream| stream.write(bytes))?;
         }
         self.buffer = buffer;
-        self.write(&vec![0; usize::try_from(padding(length)).unwrap_or(0)])?;
-        Ok(Content { hash: data.hash(), is_sparse: sparse.is_some() })
+        self.stream.end_file().map_err(|error| FileFault::new("write to", self.target, &error))?;
+        Ok(Content { hash: data.hash(), is_sparse })
     }
 
-    /// Reads the attributes of a file or directory, and adds the extended ones to the appendix.
-    fn attributes(&mut self, file: &File, path: &[u8]) -> Result<Attributes, Fault> {
-        let attributes = Attributes::read(file, &mut self.accounts).map_err(self.root.failed(path))?;
-        self.appendix.add(path, &attributes.extended).map_err(self.root.failed(path))?;
-        Ok(attributes)
+    /// Writes a part of the entry at `path`, and reports the progress.
+    fn write(&mut self, path: &[u8], write: impl FnOnce(&mut Stream<'_>) -> io::Result<()>) -> Result<(), Fault> {
+        write(&mut self.stream).map_err(|error| FileFault::new("write to", self.target, &error))?;
+        (self.report)(self.done).map_err(self.root.failed(path))
     }
+}
 
-    fn header(&mut self, head: &Head<'_>) -> Result<(), Fault> {
-        (self.report)(self.done).map_err(self.root.failed(head.path))?;
-        head.write_to(&mut self.stream).map_err(|error| FileFault::new("write to", self.target, &error).into())
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Fault> {
-        let written = self.stream.get_mut().write_all(bytes);
-        written.map_err(|error| FileFault::new("write to", self.target, &error).into())
-    }
+/// Returns the error for an entry that is neither a directory, a file nor a link.
+pub(crate) fn unsupported(path: &Path, kind: FileType) -> Fault {
+    let what = if kind == FileType::Fifo { "pipe" } else { "device" };
+    let message = format!("{} is a {what}: only directories, files and links can be saved", path.display());
+    Fault::invalid(message, "remove it, or leave it out with --exclude")
 }
 
 /// The path of the directory, from which errors about its entries are made.
@@ -273,10 +244,9 @@ impl Root<'_> {
     }
 
     fn unread(self, unread: Unread) -> Fault {
-        let Unread { path, error, hint } = unread;
-        match hint {
-            Some(hint) => Fault::invalid(format!("{} {error}", self.join(&path).display()), hint),
-            None => self.failed(&path)(error),
+        match unread.hint {
+            Some(_) => unread.into_fault(self.0),
+            None => self.failed(&unread.path)(unread.error),
         }
     }
 }

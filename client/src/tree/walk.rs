@@ -1,10 +1,11 @@
 //! Walks a directory tree through directory descriptors instead of paths, so that a symbolic link is followed only if
 //! the selection asks for it.
 
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
 use std::io;
 use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, fstat, openat, readlinkat, statat};
@@ -13,7 +14,7 @@ use rustix::io::Errno;
 use super::DEPTH_MAX;
 use super::entry::shown;
 use super::selection::Selection;
-use crate::fault::Cause;
+use crate::fault::{Cause, Fault, FileFault};
 
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 /// Maximum number of links to directories that one walk follows. Even without a loop, each level of links can
@@ -60,12 +61,12 @@ impl Found<'_> {
     }
 
     /// Returns the target of a symbolic link.
-    pub(super) fn target(&self) -> io::Result<Vec<u8>> {
+    pub(crate) fn target(&self) -> io::Result<Vec<u8>> {
         Ok(readlinkat(self.folder, self.name, Vec::new())?.into_bytes())
     }
 
     /// Returns whether a link here with this target may lead out of the tree, which an absolute one always does.
-    pub(super) fn leads_out(&self, target: &[u8]) -> bool {
+    pub(crate) fn leads_out(&self, target: &[u8]) -> bool {
         let (mut depth, mut at) = (self.depth, b".".to_vec());
         let steps: Vec<_> = target.split(|byte| *byte == b'/').filter(|step| !matches!(*step, b"" | b".")).collect();
         // After the last step up, only another link can lead out, and that is examined on its own.
@@ -112,6 +113,15 @@ impl Unread {
 
     fn refused(path: &[u8], why: String, hint: &'static str) -> Self {
         Self { hint: Some(hint), ..Self::new(path, io::Error::other(why)) }
+    }
+
+    /// Converts the error of a walk from `root` into one for the user.
+    pub(crate) fn into_fault(self, root: &Path) -> Fault {
+        let path = if self.path.is_empty() { root.to_owned() } else { root.join(shown(&self.path)) };
+        match self.hint {
+            Some(hint) => Fault::invalid(format!("{} {}", path.display(), self.error), hint),
+            None => FileFault::new("read", &path, &self.error).into(),
+        }
     }
 }
 
@@ -186,9 +196,28 @@ pub fn walk_selected(
         }
         if found.kind() == FileType::Directory {
             followed += usize::from(found.is_followed);
-            let next = Level::new(found.open(), &path, if found.is_followed { 0 } else { found.depth + 1 })?;
+            let next = match Level::new(found.open(), &path, if found.is_followed { 0 } else { found.depth + 1 }) {
+                Err(unread) if unread.error.kind() == io::ErrorKind::NotFound => continue,
+                next => next?,
+            };
             check_bounds(&levels, &next, followed)?;
             levels.push(next);
+        }
+    }
+    Ok(())
+}
+
+/// Visits the entries of `folder` that have these names, until `visit` breaks. Enters no directory.
+pub(crate) fn walk_names<'a>(
+    folder: &Path,
+    names: impl Iterator<Item = &'a OsStr>,
+    visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow<()>,
+) -> Result<(), Unread> {
+    let folder = open_root(folder).map_err(|error| Unread::new(b"", error))?;
+    let level = Level { folder, inode: (0, 0), path: Vec::new(), names: Vec::new().into_iter(), depth: 0 };
+    for name in names.filter_map(|name| CString::new(name.as_bytes()).ok()) {
+        if level.find(&name, name.as_bytes(), &Selection::default())?.is_some_and(|found| visit(&found).is_break()) {
+            break;
         }
     }
     Ok(())
@@ -213,7 +242,7 @@ fn check_bounds(levels: &[Level], next: &Level, followed: usize) -> Result<(), U
 }
 
 /// Opens the root of a tree. It may be a symbolic link, like a file that is saved.
-pub(super) fn open_root(root: &Path) -> io::Result<File> {
+pub(crate) fn open_root(root: &Path) -> io::Result<File> {
     Ok(openat(CWD, root, FOLDER, Mode::empty())?.into())
 }
 

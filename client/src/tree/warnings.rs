@@ -7,16 +7,18 @@ const NAMED_MAX: usize = 10;
 
 /// The entries whose saved form may surprise the user.
 #[derive(Default)]
-pub(super) struct Warnings {
+pub(crate) struct Warnings {
     /// Links that lead out of the tree.
-    pub(super) outside: Paths,
+    pub(crate) outside: Paths,
     /// Files that grew while the tree was packed.
-    pub(super) appended: Paths,
+    pub(crate) appended: Paths,
+    /// Named pipes that a cut leaves out.
+    pub(crate) pipes: Paths,
 }
 
 impl Warnings {
     /// Returns the messages about the tree at `root`.
-    pub(super) fn messages(&self, root: &Path) -> Vec<String> {
+    pub(crate) fn messages(&self, root: &Path) -> Vec<String> {
         let root = root.display();
         let outside = self.outside.list().map(|list| {
             format!(
@@ -26,19 +28,20 @@ impl Warnings {
         let appended = self.appended.list().map(|list| {
             format!("files in {root} grew while they were saved, and the appended bytes are left out: {list}")
         });
-        outside.into_iter().chain(appended).collect()
+        let pipes = self.pipes.list().map(|list| format!("the named pipes in {root} are not saved: {list}"));
+        outside.into_iter().chain(appended).chain(pipes).collect()
     }
 }
 
 /// The first paths of a series, and the number of the others.
 #[derive(Default)]
-pub(super) struct Paths {
+pub(crate) struct Paths {
     named: Vec<PathBuf>,
     more: u64,
 }
 
 impl Paths {
-    pub(super) fn add(&mut self, path: &Path) {
+    pub(crate) fn add(&mut self, path: &Path) {
         if self.named.len() < NAMED_MAX {
             self.named.push(path.to_owned());
         } else {
