@@ -19,11 +19,14 @@
 //! - `transition`: the value with which a phase names its successor. `machine` starts that phase.
 //! - `context`: the time, settings and actions of one event. `own`: the state of one ownership. `memory`: the state
 //!   that outlives it.
-//! - `saves`: when to save the state and when to defer a save. `pins`: which versions to pin.
+//! - `saves`: when to save the state and when to defer a save. `capture`: how to read it. `changes`: how long it has
+//!   been unsaved. `pins`: which versions to pin. [`Origin`]: the labels of a version.
 //! - `restarts`: when to restart a failed command, and from which state. `health`: when it counts as failed.
 //! - [`Mark`]: the file next to the state that records its origin.
 
 mod action;
+mod capture;
+mod changes;
 mod claimed;
 mod context;
 mod event;
@@ -34,6 +37,7 @@ mod leaving;
 mod machine;
 mod mark;
 mod memory;
+mod origin;
 mod own;
 mod pins;
 mod restarts;
@@ -49,9 +53,10 @@ mod transition;
 mod up;
 
 pub use action::{Action, Exit, Note, Topic};
-pub use event::{Ended, Event, Here, Lease, Look, Order, Print, Seen, Task, Unsaved, Writer};
+pub use changes::Status;
+pub use event::{Cut, Ended, Event, Here, Lease, Look, Open, Order, Print, Seen, Task, Unsaved, Writer};
 pub use machine::Machine;
-pub use mark::{Found, Held, Mark};
+pub use mark::{Found, Held, Left, Mark};
+pub use origin::Origin;
 pub use role::Role;
-pub use saves::Status;
-pub use settings::Settings;
+pub use settings::{Capture, Settings};

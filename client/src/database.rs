@@ -152,7 +152,7 @@ pub(crate) fn with_end(path: &Path, end: &str) -> PathBuf {
 }
 
 /// The databases found in a directory tree, by relative path.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Databases {
     paths: BTreeSet<Vec<u8>>,
 }

@@ -73,6 +73,8 @@ pub mod claim;
 #[doc(hidden)]
 pub mod codec;
 #[doc(hidden)]
+pub mod cut;
+#[doc(hidden)]
 pub mod database;
 #[doc(hidden)]
 pub mod deliver;
@@ -83,6 +85,8 @@ pub mod durable;
 mod facade;
 #[doc(hidden)]
 pub mod fault;
+#[doc(hidden)]
+pub mod fcntl;
 #[doc(hidden)]
 pub mod fetch;
 mod files;

@@ -11,7 +11,7 @@
 //! application can start from it. Both only increase while the name keeps its registration.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_store::digest::Digest;
@@ -19,6 +19,7 @@ use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Kind, Version};
+use cairn_store::steering::Labels;
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::{Code, SegmentDetail};
@@ -28,6 +29,7 @@ use crate::dial::Client;
 use crate::fault::Fault;
 use crate::load::LoadOptions;
 use crate::observe::Observer;
+use crate::tree::Fingerprint;
 use crate::watch::{News, Watch};
 
 /// Interval at which an unreferenced copy is requested again so that the node keeps it. Must be less than the hour
@@ -92,6 +94,7 @@ pub struct Standby {
     observer: Option<Observer>,
     known: Option<Standing>,
     pins: BTreeSet<Version>,
+    labels: Labels,
     watch: Option<Watch>,
     /// Time of the next check, even if no event arrives.
     check_at: Instant,
@@ -114,6 +117,7 @@ impl Standby {
             observer: None,
             known: None,
             pins: BTreeSet::new(),
+            labels: Labels::new(),
             watch: None,
             check_at: now,
             refresh_at: now + REFRESH,
@@ -134,6 +138,17 @@ impl Standby {
     /// Returns the pinned versions.
     pub fn pins(&self) -> &BTreeSet<Version> {
         &self.pins
+    }
+
+    /// Returns the segment's labels as of the last check.
+    pub fn labels(&self) -> &Labels {
+        &self.labels
+    }
+
+    /// Records that the directory at `path` holds only a saved version, so that the next one replaces it without a
+    /// copy, provided that it stays as it is now.
+    pub fn set_saved(&self, path: &Path) {
+        self.replaced.set_written(Fingerprint::of(path).ok());
     }
 
     /// Takes the path at which the output's previous content was kept, if a version replaced content that had not
@@ -176,6 +191,7 @@ impl Standby {
         self.check_at = Instant::now() + lease.unwrap_or(MISSING_POLL_INTERVAL);
         let versions = shown.iter().flat_map(|shown| &shown.versions);
         self.pins = versions.filter(|detail| detail.pinned).map(|detail| detail.version).collect();
+        self.labels = shown.as_ref().map(|shown| shown.labels.clone()).unwrap_or_default();
         let before = self.known.take();
         self.known = shown.map(|shown| standing(&shown, before.as_ref()));
         if self.watch.is_none() {
@@ -301,7 +317,6 @@ fn standing(shown: &SegmentDetail, before: Option<&Standing>) -> Standing {
 mod tests {
     use std::collections::BTreeMap;
     use std::io;
-    use std::path::Path;
 
     use cairn_store::time::WallTime;
 

@@ -4,28 +4,29 @@
 //! such a lease and releases it immediately. A process that opens the file for writing in between blocks for a few
 //! microseconds, or fails with `EWOULDBLOCK` if it uses `O_NONBLOCK`.
 
+use std::collections::BTreeMap;
 use std::ffi::c_int;
-use std::fs::File;
+use std::fs;
 use std::io;
-use std::ops::ControlFlow;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
-use rustix::fs::FileType;
+use rustix::fs::{Mode, OFlags, fstat, fstatfs, open};
 
-use crate::tree::{Selection, walk_selected};
+use crate::fcntl::{F_SETSIG, control};
+use crate::files::folder_of;
 
-/// Maximum number of files tested in a directory. With more, the result is at least [`Writers::Unknown`].
-const FILES_MAX: usize = 100_000;
-/// Linux's `fcntl` command that selects the signal for a broken lease.
-const F_SETSIG: c_int = 10;
+/// The `statfs` types of NFS, CIFS and SMB2.
+const DELEGATING: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
+/// Maximum number of file systems whose behaviour is remembered.
+const DEVICES_MAX: usize = 64;
 
-/// Whether any process has a file open for writing. The result for several files is the maximum of their results.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Whether any process has a file open for writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writers {
     /// No process has the file open for writing.
     Absent,
-    /// The kernel cannot say: the file belongs to another user, or its file system has no leases.
+    /// The kernel cannot say: the file belongs to another user, or its file system has no reliable leases.
     Unknown,
     /// At least one process has the file open for writing.
     Present,
@@ -40,34 +41,9 @@ pub fn of(file: impl AsFd) -> Writers {
             let _ = control(file, libc::F_SETLEASE, libc::F_UNLCK);
             Writers::Absent
         }
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Writers::Present,
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock && is_refusal_proof(file) => Writers::Present,
         Err(_) => Writers::Unknown,
     }
-}
-
-/// Returns whether any selected regular file below `folder` is open for writing. `skip` receives each file and its
-/// relative path in name order, and returns true to ignore the file. The walk stops once the result is known.
-///
-/// Opens and closes every file, which releases this process's POSIX locks on them.
-pub fn in_folder(folder: &Path, selection: &Selection, skip: &mut dyn FnMut(&Path, &File) -> bool) -> Writers {
-    let (mut found, mut asked) = (Writers::Absent, 0);
-    let walked = walk_selected(folder, selection, &mut |entry| {
-        if entry.kind() != FileType::RegularFile {
-            return ControlFlow::Continue(());
-        }
-        match entry.open() {
-            Ok(file) if skip(entry.relative(), &file) => return ControlFlow::Continue(()),
-            Ok(file) if asked < FILES_MAX => found = found.max(of(&file)),
-            _ => found = found.max(Writers::Unknown),
-        }
-        asked += 1;
-        if found == Writers::Present || asked > FILES_MAX {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    });
-    if walked.is_ok() { found } else { found.max(Writers::Unknown) }
 }
 
 /// Returns whether the kernel knows that the file has also been opened separately, and is still open. It grants a write
@@ -75,7 +51,7 @@ pub fn in_folder(folder: &Path, selection: &Selection, skip: &mut dyn FnMut(&Pat
 pub fn is_open_elsewhere(file: impl AsFd) -> bool {
     let taken = take_lease(file.as_fd(), libc::F_WRLCK);
     let released = taken.and_then(|()| control(file.as_fd(), libc::F_SETLEASE, libc::F_UNLCK));
-    released.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    released.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) && is_refusal_proof(file.as_fd())
 }
 
 /// Takes a lease. A writer that opens the file breaks the lease, which by default sends SIGIO and would kill
@@ -83,20 +59,35 @@ pub fn is_open_elsewhere(file: impl AsFd) -> bool {
 /// inherit. The choice of signal ends with the lease.
 fn take_lease(file: BorrowedFd<'_>, kind: c_int) -> io::Result<()> {
     control(file, F_SETSIG, libc::SIGURG)?;
-    control(file, libc::F_SETLEASE, kind)
+    control(file, libc::F_SETLEASE, kind).map(drop)
 }
 
-#[expect(unsafe_code, reason = "no safe crate offers F_SETLEASE")]
-fn control(file: BorrowedFd<'_>, command: c_int, argument: c_int) -> io::Result<()> {
-    // SAFETY: the descriptor is open while it is borrowed, and these commands take a number, no pointer.
-    let done = unsafe { libc::fcntl(file.as_raw_fd(), command, argument) };
-    if done == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
+/// Returns whether a refused lease on this file proves that it is open. NFSv4 and SMB also refuse one whenever the
+/// server has not delegated the file to this machine. Other file systems are tried with a file that no other process
+/// can have open.
+fn is_refusal_proof(file: BorrowedFd<'_>) -> bool {
+    static BY_DEVICE: Mutex<BTreeMap<u64, bool>> = Mutex::new(BTreeMap::new());
+    let Ok(stat) = fstat(file) else { return false };
+    let mut known = BY_DEVICE.lock().unwrap_or_else(PoisonError::into_inner);
+    if known.len() >= DEVICES_MAX {
+        known.clear();
+    }
+    *known.entry(stat.st_dev).or_insert_with(|| {
+        let is_delegated = fstatfs(file).is_ok_and(|system| DELEGATING.contains(&(system.f_type as u32)));
+        !is_delegated && !refuses_private_file(file).unwrap_or(false)
+    })
+}
+
+/// Returns whether a lease is refused for a new file without a name, in the directory of `file`.
+fn refuses_private_file(file: BorrowedFd<'_>) -> io::Result<bool> {
+    let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    let private = open(folder_of(&path), OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)?;
+    Ok(take_lease(private.as_fd(), libc::F_WRLCK).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-    use std::os::unix::fs::symlink;
+    use std::fs::File;
     use std::thread;
 
     use super::*;
@@ -131,25 +122,7 @@ mod tests {
         writer.join().unwrap().unwrap();
     }
 
-    #[expect(unsafe_code, reason = "no safe crate offers F_GETLEASE")]
     fn lease_of(file: &File) -> c_int {
-        // SAFETY: the descriptor is open, and the command takes no pointer.
-        unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLEASE) }
-    }
-
-    #[test]
-    fn writer_in_a_directory_is_found_but_links_are_not_followed() {
-        let dir = tempfile::tempdir().unwrap();
-        let (folder, outside) = (dir.path().join("folder"), dir.path().join("outside"));
-        let all = Selection::default();
-        fs::create_dir_all(folder.join("a/b")).unwrap();
-        fs::write(folder.join("a/b/idle"), "").unwrap();
-        let _writer = File::create(&outside).unwrap();
-        symlink(&outside, folder.join("a/link")).unwrap();
-        assert_eq!(in_folder(&folder, &all, &mut |_, _| false), Writers::Absent);
-        let _writer = File::create(folder.join("a/b/busy")).unwrap();
-        assert_eq!(in_folder(&folder, &all, &mut |_, _| false), Writers::Present);
-        assert_eq!(in_folder(&folder, &all, &mut |path, _| path == Path::new("a/b/busy")), Writers::Absent);
-        assert_eq!(in_folder(&dir.path().join("none"), &all, &mut |_, _| false), Writers::Unknown);
+        control(file.as_fd(), libc::F_GETLEASE, 0).unwrap()
     }
 }

@@ -4,6 +4,7 @@ use cairn_store::segment::{Ack, Epoch, Version};
 use serde::Serialize;
 
 use super::mark::Mark;
+use super::origin::Origin;
 use crate::fault::Fault;
 
 /// A request to the driver. If an action lists replies, the driver sends exactly one of these events.
@@ -36,11 +37,22 @@ pub enum Action {
     Kill,
     /// Run the health check. Reply: `Checked`.
     CheckHealth,
-    /// Inspect the state at the path, and abandon any save in progress. Reply: `Inspected` or `NotSaved`.
+    /// Inspect the state at the path before the next action, without a hook and beside any save. Reply: `Glanced`,
+    /// unless there is no state.
+    Glance,
+    /// Abandon any save in progress, run `--before-save`, and inspect the state at the path.
+    /// Reply: `Inspected` or `NotSaved`.
     Inspect {
         /// Whether the application is running, so that a snapshot command can be used.
         live: bool,
     },
+    /// Read all files of the state as of one instant. Reply: `Cut`.
+    Cut {
+        /// Whether to pause the command meanwhile.
+        pause: bool,
+    },
+    /// Run `--after-save`, with the version that matches the path. Reply: `AfterSaved`.
+    AfterSave(Option<Version>),
     /// Pin a version. Reply: `Pinned` or `NotPinned`.
     Pin(Version),
     /// Remove a pin that this agent set. Reply: `Unpinned` or `NotPinned`.
@@ -50,9 +62,13 @@ pub enum Action {
     Save {
         /// The copies to wait for. `None` uses the user's setting.
         ack: Option<Ack>,
+        /// Whether to save the cut that was just taken, instead of a copy or a snapshot.
+        cut: bool,
+        /// The origin to record with the version.
+        origin: Origin,
     },
     /// Move the state at the path aside and load the newest version that is older than this one. `None` loads the
-    /// newest version. Reply: `WentBack` or `Failed`.
+    /// newest version. See [`Origin::fallback`]. Reply: `WentBack` or `Failed`.
     GoBack(Option<Version>),
     /// Commit the bytes of this version as the newest, for the operator's task. Reply: `RolledBack`.
     RollBack(Version),

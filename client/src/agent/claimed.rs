@@ -56,7 +56,7 @@ impl Claimed {
 
     fn with(context: &mut Context<'_>, mut own: Own, here: Here) -> Next<Self> {
         if let Here::Ours { doubtful } = here {
-            own.saves.set_doubtful(doubtful);
+            own.saves.set_crashed(doubtful);
         }
         let until = context.now + STALLED_MAX;
         Self { own, step: Step::Settling, here, begun: context.now, until, backoff: RETRY_BACKOFF }.prepare(context)

@@ -69,6 +69,12 @@ pub enum Event {
 
     /// Reply to `Inspect`: the state at the path. `None` if there is none.
     Inspected(Option<Look>),
+    /// Reply to `Glance`.
+    Glanced(Look),
+    /// Reply to `Cut`: the result, and the time for which the command was paused.
+    Cut(Cut, Duration),
+    /// Reply to `AfterSave`.
+    AfterSaved,
     /// Reply to `Save`: the newest version now has the inspected content.
     Saved {
         /// The version number.
@@ -193,10 +199,10 @@ pub struct Ended {
 }
 
 impl Ended {
-    /// Returns whether the command was terminated by a signal other than SIGHUP, SIGINT or SIGTERM.
-    pub(super) fn is_crash(&self) -> bool {
+    /// Returns whether the command was terminated by a signal other than SIGHUP, SIGINT, SIGTERM or its stop signal.
+    pub(super) fn is_crash(&self, stop_signal: Option<i32>) -> bool {
         let requests = [Signal::HUP, Signal::INT, Signal::TERM].map(Signal::as_raw);
-        self.signal.is_some_and(|signal| !requests.contains(&signal))
+        self.signal.is_some_and(|signal| !requests.contains(&signal) && Some(signal) != stop_signal)
     }
 
     /// Returns the exit code that a shell would report, but never 0.
@@ -250,15 +256,53 @@ pub enum Writer {
     Unknown,
 }
 
+/// The files of the state that are open for writing, including databases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Open {
+    /// No file is open.
+    Nothing,
+    /// A checkpoint is being written, and is probably useless until it is closed.
+    Checkpoint,
+    /// The files are in use, like those of a database or a log.
+    Files,
+}
+
+/// The result of an attempt to take a cut.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cut {
+    /// The cut is ready to be saved. These files were open at its instant.
+    Taken(Open),
+    /// The cut was dropped for this reason.
+    Dropped(String),
+    /// The command was stopped or has ended meanwhile.
+    Interrupted,
+}
+
 /// The result of inspecting the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Look {
     /// The fingerprint of the state.
     pub print: Print,
-    /// Whether the state is still being written.
+    /// Whether a file other than a database is still being written.
     pub writer: Writer,
     /// Whether a save is always consistent, even after a crash, as with a database snapshot.
     pub sound: bool,
+    /// The open files, for the decision about a cut.
+    pub open: Open,
+    /// Whether the state contains an SQLite database.
+    pub has_database: bool,
+    /// Whether the newest version is a cut.
+    pub follows_cut: bool,
+    /// Whether the state is a single file, and the command keeps writing to a side file that is not saved.
+    pub has_side_file: bool,
+}
+
+impl Look {
+    /// Returns the look at ordinary files.
+    pub fn new(print: Print, writer: Writer) -> Self {
+        let open = if writer == Writer::Open { Open::Files } else { Open::Nothing };
+        Self { print, writer, sound: false, open, has_database: false, follows_cut: false, has_side_file: false }
+    }
 }
 
 /// The reason why the state was not saved.
@@ -266,6 +310,8 @@ pub struct Look {
 pub enum Unsaved {
     /// The ownership has ended, so no further saves are possible.
     Lost(Fault),
+    /// The state could not be copied, for example because it changed meanwhile. A cut may succeed.
+    NotCopied(Fault),
     /// A later save may succeed.
     Failed(Fault),
 }

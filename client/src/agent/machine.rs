@@ -6,6 +6,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::Action;
+use super::changes::Status;
 use super::claimed::Claimed;
 use super::context::Context;
 use super::event::{Event, Order};
@@ -16,7 +17,6 @@ use super::mark::Mark;
 use super::memory::Memory;
 use super::role::Role;
 use super::running::Running;
-use super::saves::Status;
 use super::saving::Saving;
 use super::settings::Settings;
 use super::standby::Standby;

@@ -35,9 +35,21 @@ pub struct Mark {
     /// than the path.
     #[serde(default)]
     pub snapshot: Option<u64>,
+    /// The state that the last command left, if it was saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left: Option<Left>,
     /// The versions that this agent has pinned.
     #[serde(default)]
     pub pins: BTreeSet<Version>,
+}
+
+/// A state that a command left at its end, and that became a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Left {
+    /// The epoch in which it was saved.
+    pub epoch: Epoch,
+    /// The [`Print::content`] of the path.
+    pub content: u64,
 }
 
 /// The last writer of a state.
@@ -77,14 +89,23 @@ impl Mark {
         if mark.snapshot == Some(print.content) {
             return Here::Copy;
         }
+        let superseded =
+            if seen.is_some_and(|seen| mark.is_saved(print, seen)) { Here::Copy } else { Here::Outdated };
         if mark.held == Held::Copy {
-            return if digest.is_some() && digest == mark.digest { Here::Copy } else { Here::Outdated };
+            return if digest.is_some() && digest == mark.digest { Here::Copy } else { superseded };
         }
         if seen.is_none_or(|seen| mark.is_current(seen)) {
             Here::Ours { doubtful: (mark.held == Held::Running).then_some(print) }
         } else {
-            Here::Outdated
+            superseded
         }
+    }
+
+    /// Returns whether the state with this fingerprint is the saved last state of a command. A cluster that was
+    /// restored since may have lost that version.
+    pub fn is_saved(&self, print: Print, seen: &Seen) -> bool {
+        self.left
+            .is_some_and(|left| left.content == print.content && left.epoch.generation() == seen.epoch.generation())
     }
 
     /// Returns whether no other node has owned the name since the mark was written.

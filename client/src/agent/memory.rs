@@ -6,7 +6,7 @@ use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 
-use super::mark::{Held, Mark};
+use super::mark::{Held, Left, Mark};
 
 /// The name, and the mark next to the path.
 #[derive(Debug)]
@@ -96,10 +96,18 @@ impl Memory {
         }
     }
 
+    /// Records that the last state of a command is saved, so that a newer version may replace it without a copy.
+    pub(super) fn set_left(&mut self, left: Left) {
+        if let Some(mark) = &mut self.mark {
+            mark.left = Some(left);
+        }
+    }
+
     fn set(&mut self, epoch: Epoch, held: Held, digest: Option<Digest>) {
         let before = self.mark.take();
+        let left = before.as_ref().and_then(|mark| mark.left).filter(|_| held == Held::Copy);
         let (good, snapshot, pins) = before.map(|mark| (mark.good, mark.snapshot, mark.pins)).unwrap_or_default();
         let name = self.name.clone();
-        self.mark = Some(Mark { name, epoch, claiming: false, held, digest, good, snapshot, pins });
+        self.mark = Some(Mark { name, epoch, claiming: false, held, digest, good, snapshot, left, pins });
     }
 }

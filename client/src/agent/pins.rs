@@ -3,9 +3,9 @@
 //! - *proven*: a command started from it and ran successfully for [`STEADY`].
 //! - *base*: the running command started from it. It may still become proven.
 //! - *whole*: the newest version saved while no process had the file open for writing. It is pinned while newer
-//!   versions may be partially written.
+//!   versions are cuts or may be partially written, until one of them is proven.
 //! - *skipped*: the agent rolled back past it, because the command kept failing.
-//! - *inherited*: pinned in an earlier ownership, and kept until a command has run successfully in this one. Newer
+//! - *inherited*: pinned for an earlier ownership or run, and kept until a command has run successfully since. Newer
 //!   versions may be partially written.
 
 use std::collections::BTreeSet;
@@ -64,6 +64,10 @@ impl Good {
 
     /// Records that a command starts from this version or, unless `exact`, from a state that has changed since.
     pub(super) fn set_base(&mut self, version: Option<Version>, exact: bool) {
+        if exact && self.unfinished && self.whole.is_none() && self.inherited.is_empty() {
+            // The earlier base is the last version that is not a cut.
+            self.inherited.extend(self.base.filter(|base| Some(*base) < version));
+        }
         if exact || self.base.is_none() {
             self.base = version;
         }
@@ -74,6 +78,7 @@ impl Good {
     pub(super) fn prove(&mut self) {
         if self.exact {
             self.proven = self.base.max(self.proven);
+            self.whole = self.whole.filter(|whole| Some(*whole) >= self.base);
         }
         self.base = None;
         self.skipped = None;

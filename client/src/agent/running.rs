@@ -101,6 +101,7 @@ impl Running {
         context.write();
         let exact = self.own.saves.is_at_path();
         self.own.saves.good.set_base(version, exact);
+        self.own.saves.cuts.start_run(context.settings, self.own.saves.version);
         self.command = Command::Up(Up::new(context));
         context.act(Action::Start(version));
     }
@@ -170,8 +171,7 @@ impl Running {
             (Command::Up(up), Event::Checked(result)) => {
                 if let Some(why) = up.health.checked(context, result) {
                     context.say(Topic::Stopping, self.own.saves.version, format!("{why}: stopping the command"));
-                    up.kill_at.get_or_insert(context.now + context.settings.grace);
-                    context.act(Action::Signal(Signal::TERM.as_raw()));
+                    up.signal(context, Signal::TERM.as_raw());
                 }
             }
             (Command::Up(_), Event::Ended(ended, print)) => return self.ended(context, ended, print),
@@ -283,6 +283,7 @@ impl Running {
                     format!("{}: stopping the command", purpose(task)),
                 );
                 (self.ending, self.task) = (Some(Signal::TERM.as_raw()), Some(task));
+                self.own.saves.is_moving = task == Task::HandOver;
                 up.stop(context, &mut self.own, Signal::TERM.as_raw(), true);
             }
             (Command::Down(..), Order::Execute(task)) => {
@@ -304,18 +305,15 @@ impl Running {
         if let (Command::Up(up), Some(Task::HandOver)) = (&mut self.command, self.task)
             && up.resume()
         {
-            (self.ending, self.task) = (None, None);
+            (self.ending, self.task, self.own.saves.is_moving) = (None, None, false);
             context.act(Action::Decline(format!("it stays where it is, because the last snapshot {how}")));
         }
     }
 
     /// Asks the command to stop, once the last snapshot has been saved or has failed.
     fn send_postponed_signal(&mut self, context: &mut Context<'_>) {
-        if let Command::Up(up) = &mut self.command
-            && let Some(number) = up.snapshot_first.take()
-        {
-            up.kill_at = Some(context.now + context.settings.grace);
-            context.act(Action::Signal(number));
+        if let Command::Up(up) = &mut self.command {
+            up.send_postponed_signal(context);
         }
     }
 
@@ -341,7 +339,7 @@ impl Running {
         if let Some(why) = up.lost {
             return Next::lost(self.own.epoch, &why, self.is_exiting());
         }
-        let orderly = !up.killed && !up.health.failed() && !ended.is_crash();
+        let orderly = !up.killed && !up.health.failed() && !ended.is_crash(context.settings.stop_signal);
         let finish = Finish { ended, orderly, print };
         if up.late {
             self.command = Command::Uncertain(finish);
@@ -352,7 +350,7 @@ impl Running {
             return self.finish(context, &finish);
         }
         let is_older = self.own.saves.is_newer_than(context, print);
-        self.own.saves.set_doubtful(print);
+        self.own.saves.set_crashed(print);
         let how = ended.describe();
         let Some(restart) = self.restarts.next(context.now.saturating_sub(up.since)) else {
             let code = ended.exit_code();
@@ -364,13 +362,12 @@ impl Running {
         context.say(Topic::Restarting, self.own.saves.version, format!("the command {how}: restarting in {pause}"));
         let from = if is_older && restart.from == From::Here { From::Newest } else { restart.from };
         self.command = Command::Down(context.now + restart.pause, from);
-        // Only a database is saved now, because it is consistent even after a crash.
         self.own.saves.begin(context, Goal::Killed);
         Next::Stay(self)
     }
 
-    /// Gives up after too many failures. The state is saved only if it is a database. Otherwise the next agent starts
-    /// from the newest version.
+    /// Gives up after too many failures. The state is saved only if it is a database or captured by cuts. Otherwise
+    /// the next agent starts from the newest version.
     fn give_up(self, code: u8, why: &str) -> Next<Self> {
         Next::save(self.own, LastSave::GiveUp(failed(code, format!("the command failed: {why}"))))
     }
@@ -382,7 +379,7 @@ impl Running {
         context.say(Topic::Ended, version, format!("the command {how}"));
         if !finish.orderly {
             let why = format!("the command {how} and did not shut down cleanly");
-            self.own.saves.set_doubtful(finish.print);
+            self.own.saves.set_crashed(finish.print);
             return self.save_last(Goal::Killed, failed(1, why));
         }
         if finish.is_finished() {
@@ -424,7 +421,7 @@ impl Running {
             context.memory.set_held(self.own.epoch, Held::Finished);
             context.write();
         } else {
-            self.own.saves.set_doubtful(finish.print);
+            self.own.saves.set_crashed(finish.print);
         }
         let text = format!("the command {}; the lease was renewed after all", finish.ended.describe());
         context.say(Topic::Restarting, self.own.saves.version, text);
@@ -448,7 +445,7 @@ impl Running {
                 seen.pinned.range(..tried).next_back().map(|version| Some(version.next()))
             }
         };
-        let Some(below) = back.filter(|_| head.is_some() && !self.own.saves.is_sound()) else {
+        let Some(below) = back.filter(|below| head.is_some() && self.own.saves.may_go_back(below.is_some())) else {
             self.launch(context, self.older.filter(|_| from == From::Pinned).or(head));
             return Next::Stay(self);
         };

@@ -1,31 +1,34 @@
 //! Saves during one ownership: the state at the path is inspected, and saved if it has changed and is safe to save.
 //!
 //! ```text
-//! idle ──due, requested──► inspecting ──► pinning ──► saving ──► idle
-//!                              └─ unchanged, still being written, or left by a crash ─► idle
+//! idle ──due, requested──► inspecting ──► (cutting) ──► pinning ──► saving ──► (--after-save) ──► idle
+//!                              └─ unchanged, still being written, or left by a crash ─►─┘
 //! ```
+//!
+//! `attempt` has the steps from an inspection to a version.
 
-use std::collections::BTreeMap;
+mod attempt;
+
 use std::time::Duration;
 
 use cairn_store::segment::{Ack, Version};
 
 use super::action::{Action, Topic};
+use super::capture::Cuts;
+use super::changes::Changes;
 use super::context::Context;
-use super::event::{Event, Look, Print, Unsaved, Writer};
+use super::event::{Event, Look, Print, Unsaved};
 use super::pins::Good;
 use crate::backoff::Backoff;
-use crate::fault::{Fault, FileFault};
-use crate::status::overdue_after;
+use crate::fault::Fault;
+use attempt::{Attempt, CHECKPOINT, CHECKPOINT_POLL};
 
 /// Maximum delay before a failed save is retried.
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Delay before a failed update of the pins is retried.
 const TIDY_BACKOFF: Backoff = Backoff::constant(RETRY_MAX);
-/// Maximum interval between reports of an overdue change. The interval doubles after each report.
-const REPORT_MAX: Duration = Duration::from_secs(3600);
-/// Maximum number of distinct error codes that are counted.
-const CODES_MAX: usize = 16;
+/// The reason why a state with a side file never counts as saved.
+const SIDE_FILE: &str = "the command writes to a file beside it; give --state their directory";
 
 /// The reason for a save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +39,15 @@ pub(super) enum Goal {
     Request,
     /// No command is running, and the state at the path is complete.
     Finished,
-    /// The command was killed or crashed: only a state that is always consistent is saved.
+    /// The command was killed or crashed: only a state that is always consistent, or captured by cuts, is saved.
     Killed,
+}
+
+impl Goal {
+    /// Returns whether the application is running.
+    fn is_live(self) -> bool {
+        matches!(self, Self::Interval | Self::Request)
+    }
 }
 
 /// The progress of a save.
@@ -48,20 +58,23 @@ pub(super) enum Progress {
     /// The newest version matches the path, or there is no state yet.
     Done,
     /// The state is not saved, for this reason.
-    Held(&'static str),
+    Held(String),
     /// The save failed, and may succeed later.
     Failed(Fault),
     /// The ownership has ended.
     Lost(Fault),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     Idle,
     Inspecting(Goal),
+    Cutting(Attempt),
     /// A version is being pinned so that the next save cannot evict it.
-    Pinning(Look),
-    Saving(Look),
+    Pinning(Attempt),
+    Saving(Attempt),
+    /// `--after-save` is running. The save then ends with this result.
+    Closing(Progress),
     /// Pins are being updated without a save.
     Tidying,
 }
@@ -71,6 +84,7 @@ enum Step {
 pub(super) struct Saves {
     step: Step,
     pub(super) good: Good,
+    pub(super) cuts: Cuts,
     /// The newest version.
     pub(super) version: Option<Version>,
     /// The path's fingerprint when it was last saved or a version was written to it.
@@ -85,8 +99,12 @@ pub(super) struct Saves {
     doubtful: Option<Print>,
     /// Whether a signal terminated the command. Its last state is saved although it may be partially written.
     interrupted: bool,
-    /// Whether the state is always consistent.
-    sound: bool,
+    /// The last look at the state.
+    look: Option<Look>,
+    /// Whether the last save was that of a snapshot.
+    is_snapshot: bool,
+    /// Whether the command is about to be stopped for a move.
+    pub(super) is_moving: bool,
     /// Time at which a failed update of the pins is retried.
     tidy_at: Duration,
     tidy_backoff: Backoff,
@@ -102,6 +120,7 @@ impl Saves {
         Self {
             step: Step::Idle,
             good,
+            cuts: Cuts::default(),
             version,
             saved: None,
             due: None,
@@ -109,7 +128,9 @@ impl Saves {
             open: None,
             doubtful: None,
             interrupted: false,
-            sound: false,
+            look: None,
+            is_snapshot: false,
+            is_moving: false,
             tidy_at: Duration::ZERO,
             tidy_backoff: TIDY_BACKOFF,
             backoff: Backoff::constant(every.map_or(RETRY_MAX, |every| every.min(RETRY_MAX))),
@@ -118,9 +139,21 @@ impl Saves {
         }
     }
 
-    /// Returns whether the state is always consistent, as a database is.
-    pub(super) fn is_sound(&self) -> bool {
-        self.sound
+    /// Returns whether a failing command may be restarted from a version in place of the state that it left. An
+    /// SQLite database recovers by itself. A captured state is a cut, and is given up only for another one of its run.
+    pub(super) fn may_go_back(&self, is_older: bool) -> bool {
+        let is_sound = self.look.is_some_and(|look| look.sound || look.has_database);
+        !is_sound && (!self.cuts.is_captured() || self.saved.is_some() && (is_older || self.is_snapshot))
+    }
+
+    /// Returns whether the newest version is a snapshot.
+    pub(super) fn is_snapshot(&self) -> bool {
+        self.is_snapshot
+    }
+
+    /// Returns the path's fingerprint when its own files were last saved.
+    pub(super) fn saved_files(&self) -> Option<Print> {
+        self.saved.filter(|_| !self.is_snapshot)
     }
 
     /// Records that the newest version is at the path.
@@ -128,11 +161,19 @@ impl Saves {
         self.saved = print;
         self.doubtful = None;
         self.open = None;
+        self.is_snapshot = false;
     }
 
-    /// Records that a crashed command left the state at the path.
-    pub(super) fn set_doubtful(&mut self, print: Option<Print>) {
-        self.doubtful = print;
+    /// Records that a crashed command left the state at the path. A state that is captured by cuts is not doubtful.
+    pub(super) fn set_crashed(&mut self, print: Option<Print>) {
+        if !self.cuts.is_captured() {
+            self.doubtful = print;
+            return;
+        }
+        self.doubtful = None;
+        // Writes through a memory map leave the fingerprint as it is, so it only decides against a snapshot.
+        self.saved =
+            self.saved.filter(|saved| self.is_snapshot && print.is_none_or(|now| now.content == saved.content));
     }
 
     /// Records that a signal terminated the command, possibly in the middle of a write.
@@ -150,14 +191,13 @@ impl Saves {
 
     /// Restarts the interval.
     pub(super) fn schedule(&mut self, context: &Context<'_>) {
-        self.due = context.settings.every.map(|every| context.now + every);
+        self.due = context.settings.every.map(|every| (context.now + every).max(self.cuts.next_at()));
     }
 
     /// Returns the next time at which a save or a report is due.
     pub(super) fn wake_at(&self) -> Option<Duration> {
         let due = self.due.filter(|_| self.step == Step::Idle);
-        let report = self.unsaved.report.map(|(at, _)| at);
-        [due, report].into_iter().flatten().min()
+        [due, self.unsaved.wake_at()].into_iter().flatten().min()
     }
 
     /// Starts any work that is due.
@@ -209,13 +249,12 @@ impl Saves {
 
     /// Starts a save, replacing any that is in progress.
     pub(super) fn begin(&mut self, context: &mut Context<'_>, goal: Goal) {
-        let live = matches!(goal, Goal::Interval | Goal::Request);
         if goal == Goal::Request || goal == Goal::Finished && !context.settings.live_snapshot {
             // Writes through a memory map do not update timestamps, so force a comparison of the bytes.
             self.saved = None;
         }
         self.step = Step::Inspecting(goal);
-        context.act(Action::Inspect { live });
+        context.act(Action::Inspect { live: goal.is_live() });
     }
 
     /// Sets or removes one pin, if needed.
@@ -238,8 +277,34 @@ impl Saves {
 
     /// Handles the reply to one of this save's actions.
     pub(super) fn handle(&mut self, context: &mut Context<'_>, event: Event) -> Progress {
-        let progress = match (self.step, event) {
+        let step = self.step.clone();
+        let progress = self.advance(context, step.clone(), event);
+        if progress == Progress::Pending {
+            return progress;
+        }
+        let follows_hook = match step {
+            Step::Closing(_) | Step::Tidying => false,
+            Step::Saving(_) => true,
+            _ => context.settings.before_save,
+        };
+        if context.settings.after_save && follows_hook && !matches!(progress, Progress::Lost(_)) {
+            context.act(Action::AfterSave(self.version.filter(|_| progress == Progress::Done)));
+            self.step = Step::Closing(progress);
+            return Progress::Pending;
+        }
+        self.step = Step::Idle;
+        self.note(context, &progress, step == Step::Tidying);
+        progress
+    }
+
+    fn advance(&mut self, context: &mut Context<'_>, step: Step, event: Event) -> Progress {
+        match (step, event) {
+            (_, Event::Glanced(look)) => {
+                self.cuts.observe(context.settings, &look);
+                Progress::Pending
+            }
             (Step::Inspecting(goal), Event::Inspected(look)) => self.inspected(context, goal, look),
+            (Step::Cutting(attempt), Event::Cut(cut, pause)) => self.cut(context, attempt, cut, pause),
             (step, Event::Pinned(version, own)) => {
                 self.good.pinned(version, own);
                 self.after_pin(context, step)
@@ -252,111 +317,29 @@ impl Saves {
                 self.tidy_at = context.now + self.tidy_backoff.next_delay();
                 Progress::Done
             }
-            (Step::Pinning(look), Event::NotPinned(fault)) if !fault.retryable() => {
+            (Step::Pinning(attempt), Event::NotPinned(fault)) if !fault.retryable() => {
                 // The name has reached its pin limit. Saving without the pin is better than not saving.
                 if let Some(Action::Pin(version)) = self.good.next() {
                     self.good.leave(version);
                 }
                 context.say_once(Topic::SaveFailed, self.version, format!("no version can be pinned: {fault}"));
-                self.pin_or_save(context, look)
+                self.pin_or_save(context, attempt)
             }
             (Step::Pinning(_), Event::NotPinned(fault)) => Progress::Failed(fault),
-            (Step::Saving(look), Event::Saved { version, new, under_replicated }) => {
-                self.saved(context, look, version, new, under_replicated);
+            (Step::Saving(attempt), Event::Saved { version, new, under_replicated }) => {
+                self.saved(context, &attempt, version, new, under_replicated);
                 Progress::Done
+            }
+            (Step::Saving(attempt), Event::NotSaved(Unsaved::NotCopied(fault))) => {
+                self.not_copied(context, attempt, fault)
             }
             (Step::Inspecting(_) | Step::Saving(_), Event::NotSaved(unsaved)) => match unsaved {
                 Unsaved::Lost(fault) => Progress::Lost(fault),
-                Unsaved::Failed(fault) => Progress::Failed(fault),
+                Unsaved::Failed(fault) | Unsaved::NotCopied(fault) => Progress::Failed(fault),
             },
+            (Step::Closing(progress), Event::AfterSaved) => progress,
             _ => Progress::Pending,
-        };
-        if progress == Progress::Pending {
-            return progress;
         }
-        let tidied = self.step == Step::Tidying;
-        self.step = Step::Idle;
-        self.note(context, &progress, tidied);
-        progress
-    }
-
-    fn inspected(&mut self, context: &mut Context<'_>, goal: Goal, look: Option<Look>) -> Progress {
-        let Some(look) = look else {
-            // The command has not written any state yet, or keeps its state only in snapshots.
-            if self.version.is_none() || context.settings.live_snapshot {
-                if self.version.is_none() && goal != Goal::Killed {
-                    let path = context.settings.state.display();
-                    context.say_once(Topic::Waiting, None, format!("nothing is saved: there is nothing at {path}"));
-                }
-                return Progress::Done;
-            }
-            if matches!(goal, Goal::Finished | Goal::Killed) {
-                // The application has exited and will not recreate the state.
-                return Progress::Held("it is gone");
-            }
-            let gone = format!("{} is gone", context.settings.state.display());
-            return Progress::Failed(FileFault::other(gone).into());
-        };
-        self.sound = look.sound;
-        // Once the application has exited, no write can hide within the file system's timestamp granularity.
-        let ended = matches!(goal, Goal::Finished | Goal::Killed);
-        let same = |saved: Print| look.print.is_still(&saved) || ended && look.print.content == saved.content;
-        if self.saved.is_some_and(same) {
-            return Progress::Done;
-        }
-        if let Some(why) = self.is_held(goal, &look) {
-            return Progress::Held(why);
-        }
-        if self.may_be_partial(&look) {
-            self.good.expect_unfinished();
-            context.memory.set_good(self.good.known());
-            context.write();
-        }
-        self.pin_or_save(context, look)
-    }
-
-    /// Returns the reason to defer saving this state, if there is one.
-    fn is_held(&mut self, goal: Goal, look: &Look) -> Option<&'static str> {
-        if look.sound {
-            return None;
-        }
-        if goal == Goal::Killed {
-            return Some("the command was killed, and its state may be half written");
-        }
-        if let Some(left) = self.doubtful {
-            let rewritten = look.print.file != left.file;
-            let finished = goal == Goal::Finished && look.print.content != left.content;
-            if !rewritten && !finished {
-                return Some("it was left by a crashed command and may be half written");
-            }
-            self.doubtful = None;
-        }
-        if look.writer == Writer::Open && goal == Goal::Interval {
-            let before = self.open.replace(look.print);
-            let settled = before.is_some_and(|before| before.content == look.print.content);
-            return (!settled).then_some("a process has it open for writing; see --snapshot");
-        }
-        None
-    }
-
-    fn may_be_partial(&self, look: &Look) -> bool {
-        !look.sound && (look.writer == Writer::Open || self.interrupted)
-    }
-
-    fn pin_or_save(&mut self, context: &mut Context<'_>, look: Look) -> Progress {
-        match self.good.next().filter(|action| matches!(action, Action::Pin(_))) {
-            Some(pin) => {
-                self.step = Step::Pinning(look);
-                self.change_pin(context, pin);
-            }
-            None => {
-                self.step = Step::Saving(look);
-                // A hook or a transfer may hang.
-                self.unsaved.hold(context, "a save is in progress");
-                context.act(Action::Save { ack: self.ack });
-            }
-        }
-        Progress::Pending
     }
 
     fn after_pin(&mut self, context: &mut Context<'_>, step: Step) -> Progress {
@@ -364,31 +347,9 @@ impl Saves {
         context.memory.set_good(self.good.known());
         context.write();
         match step {
-            Step::Pinning(look) => self.pin_or_save(context, look),
+            Step::Pinning(attempt) => self.pin_or_save(context, attempt),
             Step::Tidying => Progress::Done,
             _ => Progress::Pending,
-        }
-    }
-
-    fn saved(
-        &mut self,
-        context: &mut Context<'_>,
-        look: Look,
-        version: Version,
-        new: Option<u64>,
-        under_replicated: bool,
-    ) {
-        (self.version, self.saved) = (Some(version), Some(look.print));
-        if context.settings.live_snapshot {
-            context.memory.set_snapshot(look.print.content);
-            context.write();
-        }
-        if !self.may_be_partial(&look) {
-            self.good.set_whole(version);
-        }
-        if let Some(bytes) = new {
-            let fewer = if under_replicated { ", with fewer copies because a node is down" } else { "" };
-            context.say(Topic::Saved, self.version, format!("version {version} is saved ({bytes} bytes){fewer}"));
         }
     }
 
@@ -399,82 +360,23 @@ impl Saves {
         }
         match progress {
             Progress::Done if tidied => {}
+            Progress::Done if self.look.is_some_and(|look| look.has_side_file) => {
+                self.unsaved.hold(context, SIDE_FILE)
+            }
             Progress::Done => self.unsaved.clear(context.now),
-            Progress::Held(why) => self.unsaved.hold(context, why),
+            Progress::Held(why) => {
+                if why == CHECKPOINT {
+                    self.due = self.due.min(Some((context.now + CHECKPOINT_POLL).max(self.cuts.next_at())));
+                }
+                self.unsaved.hold(context, why);
+            }
             Progress::Failed(fault) => {
-                self.due = Some(context.now + self.backoff.next_delay());
+                self.due = Some((context.now + self.backoff.next_delay()).max(self.cuts.next_at()));
                 self.unsaved.fail(context, fault);
                 let hint = fault.hint().map(|hint| format!(" ({hint})")).unwrap_or_default();
                 context.say_once(Topic::SaveFailed, self.version, format!("a save failed: {fault}{hint}"));
             }
             Progress::Pending | Progress::Lost(_) => {}
-        }
-    }
-}
-
-/// Tracks how long a change has been unsaved, and why.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Changes {
-    saved_at: Option<Duration>,
-    since: Option<Duration>,
-    reason: String,
-    failures: BTreeMap<String, u64>,
-    /// Time of the next report of the unsaved change, and the intervals between the later ones.
-    report: Option<(Duration, Backoff)>,
-}
-
-/// An agent's status for its node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
-    /// The last time at which the newest version matched the path.
-    pub saved_at: Option<Duration>,
-    /// Time since which a change has been unsaved. `None` if every change is saved.
-    pub unsaved_since: Option<Duration>,
-    /// The reason why the change is unsaved.
-    pub reason: Option<String>,
-    /// Number of failed saves by error code.
-    pub failures: BTreeMap<String, u64>,
-}
-
-impl Changes {
-    pub(super) fn status(&self) -> Status {
-        Status {
-            saved_at: self.saved_at,
-            unsaved_since: self.since,
-            reason: self.since.map(|_| self.reason.clone()),
-            failures: self.failures.clone(),
-        }
-    }
-
-    fn clear(&mut self, now: Duration) {
-        (self.saved_at, self.since, self.report) = (Some(now), None, None);
-    }
-
-    fn hold(&mut self, context: &Context<'_>, why: &str) {
-        why.clone_into(&mut self.reason);
-        if self.since.is_none() {
-            self.since = Some(context.now);
-            let first = context.settings.every.map(overdue_after);
-            self.report = first.map(|first| (context.now + first, Backoff::doubling(first, REPORT_MAX.max(first))));
-        }
-    }
-
-    fn fail(&mut self, context: &Context<'_>, fault: &Fault) {
-        self.hold(context, &fault.to_string());
-        if self.failures.len() < CODES_MAX || self.failures.contains_key(&fault.code()) {
-            *self.failures.entry(fault.code()).or_default() += 1;
-        }
-    }
-
-    /// Reports an overdue change, at increasing intervals.
-    fn report(&mut self, context: &mut Context<'_>, version: Option<Version>) {
-        let (Some(since), Some((at, mut intervals))) = (self.since, self.report) else { return };
-        if at <= context.now {
-            let next = context.now + intervals.next_delay();
-            self.report = Some((next, intervals));
-            let span = Duration::from_secs(context.now.saturating_sub(since).as_secs());
-            let text = format!("the state was not saved for {}: {}", humantime::format_duration(span), self.reason);
-            context.say(Topic::SaveFailed, version, text);
         }
     }
 }

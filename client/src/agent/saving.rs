@@ -7,6 +7,7 @@ use cairn_store::segment::Ack;
 use super::action::{Exit, Topic};
 use super::context::Context;
 use super::event::{Event, Order, Task};
+use super::mark::Left;
 use super::own::Own;
 use super::saves::{Goal, Progress};
 use super::transition::{Departure, LastSave, Next, Transition};
@@ -77,7 +78,7 @@ impl Saving {
             event => match self.own.saves.handle(context, event) {
                 Progress::Pending => {}
                 Progress::Done => return self.leave(context, None),
-                Progress::Held(why) => return self.leave(context, Some(why.into())),
+                Progress::Held(why) => return self.leave(context, Some(why)),
                 Progress::Lost(fault) => return self.lost(&fault),
                 Progress::Failed(fault) => return self.failed(context, &fault),
             },
@@ -118,6 +119,9 @@ impl Saving {
 
     /// Releases the name. `unsaved` is the reason why the last state was not saved, if it was not.
     fn leave(mut self, context: &mut Context<'_>, unsaved: Option<String>) -> Next<Self> {
+        if unsaved.is_none() {
+            self.note_saved(context);
+        }
         if let Some(task) = self.task {
             return self.execute(context, task, unsaved);
         }
@@ -148,6 +152,22 @@ impl Saving {
             fault @ Exit::Fault(_) => fault,
         };
         Next::leave(Departure::Exit(exit))
+    }
+
+    /// Records that the path holds a saved state, or warns that the newest version was taken before the stop.
+    fn note_saved(&self, context: &mut Context<'_>) {
+        let saves = &self.own.saves;
+        if let Some(print) = saves.saved_files() {
+            context.memory.set_left(Left { epoch: self.own.epoch, content: print.content });
+            context.write();
+        } else if let Some(version) = saves.version.filter(|_| saves.is_snapshot()) {
+            let text = format!(
+                "warning: version {version} is a snapshot from before the command ended, and the command left no \
+                 newer state at {}: writes after that snapshot are lost",
+                context.settings.state.display()
+            );
+            context.say(Topic::Ended, saves.version, text);
+        }
     }
 
     /// Continues with an operator's task. A hand-over must lose nothing, whereas a rollback discards the state anyway.

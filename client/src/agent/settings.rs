@@ -5,6 +5,19 @@ use std::time::Duration;
 
 use cairn_store::segment::Ack;
 
+/// The way in which the files of a running command are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Capture {
+    /// Pause the command if a file is open for writing or the state keeps changing, but wait for a checkpoint that is
+    /// being written.
+    #[default]
+    Auto,
+    /// Take a cut for each save, without waiting.
+    Pause,
+    /// Never pause the command. Save an open file only once it has held still for an interval.
+    Closed,
+}
+
 /// The settings of an agent.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -23,6 +36,14 @@ pub struct Settings {
     pub ack: Ack,
     /// Interval between two saves. `None`: only on request and at the end.
     pub every: Option<Duration>,
+    /// The way in which the state is read.
+    pub capture: Capture,
+    /// Whether a command runs before each inspection of the state.
+    pub before_save: bool,
+    /// Whether a command runs after each save.
+    pub after_save: bool,
+    /// The signal that asks the command to stop. `None`: the signal that the agent has received, or else SIGTERM.
+    pub stop_signal: Option<i32>,
     /// Time between asking the command to stop and killing it.
     pub grace: Duration,
     /// Number of consecutive restarts before the agent releases the lease.
@@ -50,6 +71,10 @@ impl Default for Settings {
             state: PathBuf::new(),
             ack: Ack::All,
             every: Some(Duration::from_secs(10)),
+            capture: Capture::Auto,
+            before_save: false,
+            after_save: false,
+            stop_signal: None,
             grace: Duration::from_secs(10),
             restarts: 5,
             timeout: None,

@@ -49,6 +49,8 @@ pub(super) struct Standby {
     backoff: Backoff,
     /// Time since which the name has been free while this agent has no state to register it with.
     free_since: Option<Duration>,
+    /// Whether the name that is being claimed has had another owner.
+    has_run_elsewhere: bool,
     refusals: u32,
     /// The epoch in which another node has a newer pin than this agent, and the time when that was first seen.
     newer: Option<(Epoch, Duration)>,
@@ -97,6 +99,7 @@ impl Standby {
             failing_since: None,
             backoff: RETRY_BACKOFF,
             free_since: None,
+            has_run_elsewhere: false,
             refusals: 0,
             newer: None,
             refused: None,
@@ -153,6 +156,14 @@ impl Standby {
                 if matches!(here, Here::Ours { .. }) {
                     context.memory.set_claimed(epoch);
                     context.write();
+                }
+                if self.has_run_elsewhere && head.is_none() && here == Here::Nothing {
+                    let text = format!(
+                        "warning: {} has run before but no version was saved, so it starts empty. Any state is still on \
+                         the machine where it ran",
+                        context.memory.name
+                    );
+                    context.say(Topic::Claimed, None, text);
                 }
                 return Next::Forward(Transition::Claimed { epoch, head, here }, self.leaving);
             }
@@ -305,6 +316,7 @@ impl Standby {
     /// Loads the newest version before the claim, so that the takeover needs no transfer.
     fn prepare(&mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) {
         let if_epoch = seen.as_ref().map(|seen| seen.epoch);
+        self.has_run_elsewhere = seen.as_ref().is_some_and(|seen| !seen.ours);
         let ours = matches!(here, Here::Ours { .. });
         let Some(seen) = seen.filter(|seen| seen.head.is_some() && !ours) else {
             return self.claim(context, if_epoch, here);

@@ -1,7 +1,7 @@
 //! Golden scripts: sequences of events, and the actions that the machine takes for each.
 //!
 //! A line `> TIME EVENT …` is an event, and the indented lines below it are the resulting actions. `UPDATE=1`
-//! rewrites them.
+//! rewrites them. An agent runs with `capture=closed` unless its `start` line says otherwise.
 
 use std::path::Path;
 use std::time::Duration;
@@ -114,6 +114,14 @@ impl Words<'_> {
             resumed: self.has("resumed"),
             leased: !self.has("unleased"),
             state: "/state".into(),
+            capture: match self.get("capture") {
+                Some("auto") => Capture::Auto,
+                Some("pause") => Capture::Pause,
+                _ => Capture::Closed,
+            },
+            before_save: self.has("before-save"),
+            after_save: self.has("after-save"),
+            stop_signal: self.get("stop-signal").map(|text| text.parse().unwrap()),
             live_snapshot: self.has("live-snapshot"),
             every: self.get("every").map_or(defaults.every, |text| Some(time(text))),
             restarts: self.get("restarts").map_or(defaults.restarts, |text| text.parse().unwrap()),
@@ -141,6 +149,7 @@ impl Words<'_> {
             digest: None,
             good: pins.first().copied(),
             snapshot: None,
+            left: None,
             pins,
         })
     }
@@ -149,6 +158,26 @@ impl Words<'_> {
     fn print(&self) -> Option<Print> {
         let (file, content) = self.get("print")?.split_once('.').unwrap();
         Some(Print { file: file.parse().unwrap(), content: content.parse().unwrap(), sure: !self.has("unsure") })
+    }
+
+    fn open(&self) -> Open {
+        match (self.has("checkpoint"), self.has("open") || self.has("open-database")) {
+            (true, _) => Open::Checkpoint,
+            (false, true) => Open::Files,
+            (false, false) => Open::Nothing,
+        }
+    }
+
+    fn look(&self) -> Option<Look> {
+        let writer = if self.has("open") || self.has("checkpoint") { Writer::Open } else { Writer::None };
+        Some(Look {
+            sound: self.has("sound"),
+            open: self.open(),
+            has_database: self.has("database") || self.has("open-database"),
+            follows_cut: self.has("follows-cut"),
+            has_side_file: self.has("side-file"),
+            ..Look::new(self.print()?, writer)
+        })
     }
 
     fn fault(&self) -> Fault {
@@ -236,11 +265,13 @@ impl Words<'_> {
             }
             "healthy" => Event::Checked(Ok(())),
             "unhealthy" => Event::Checked(Err("exit 1".into())),
-            "inspected" => Event::Inspected(self.print().map(|print| Look {
-                print,
-                writer: if self.has("open") { Writer::Open } else { Writer::None },
-                sound: self.has("sound"),
-            })),
+            "inspected" => Event::Inspected(self.look()),
+            "glanced" => Event::Glanced(self.look().unwrap()),
+            "cut" => Event::Cut(Cut::Taken(self.open()), self.get("pause").map(time).unwrap_or_default()),
+            "dropped" => Event::Cut(Cut::Dropped("why".into()), self.get("pause").map(time).unwrap_or_default()),
+            "interrupted" => Event::Cut(Cut::Interrupted, Duration::ZERO),
+            "not-copied" => Event::NotSaved(Unsaved::NotCopied(self.fault())),
+            "after-saved" => Event::AfterSaved,
             "saved" => Event::Saved {
                 version: self.version("version").unwrap(),
                 new: (!self.has("known")).then_some(10),
@@ -266,8 +297,10 @@ fn show(action: &Action) -> String {
         Action::Write(mark) => {
             let pins: Vec<String> = mark.pins.iter().map(ToString::to_string).collect();
             let claiming = if mark.claiming { ", claiming" } else { "" };
-            format!("Write {:?} of epoch {}{claiming}, pins [{}]", mark.held, mark.epoch, pins.join(" "))
+            let saved = if mark.left.is_some() { ", saved" } else { "" };
+            format!("Write {:?} of epoch {}{claiming}{saved}, pins [{}]", mark.held, mark.epoch, pins.join(" "))
         }
+        Action::Save { ack, cut: false, origin: Origin::Plain } => format!("Save {{ ack: {ack:?} }}"),
         Action::Exit(Exit::Done) => "Exit 0".into(),
         Action::Exit(Exit::Failed { code, message, hint }) => format!("Exit {code}: {message} ({hint})"),
         Action::Exit(Exit::Fault(fault)) => format!("Exit {}: {fault}", fault.exit()),

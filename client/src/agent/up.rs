@@ -7,6 +7,11 @@ use super::context::Context;
 use super::health::Health;
 use super::own::Own;
 use super::pins::STEADY;
+use super::settings::Capture;
+
+/// Time from the start of a command to the first glance at its open files. The intervals then double up to
+/// [`STEADY`], until periodic saves take over. A command that crashes before its first save is thus known to be captured.
+const FIRST_GLANCE: Duration = Duration::from_millis(500);
 
 /// A running command.
 #[derive(Debug)]
@@ -14,6 +19,8 @@ pub(super) struct Up {
     pub(super) since: Duration,
     /// Whether the command has run for [`STEADY`].
     steady: bool,
+    /// Time of the next glance at the command's open files.
+    glance_at: Option<Duration>,
     /// Time at which the command is killed, once it has been asked to stop.
     pub(super) kill_at: Option<Duration>,
     /// Whether this agent has killed the command.
@@ -33,6 +40,7 @@ impl Up {
         Self {
             since: context.now,
             steady: false,
+            glance_at: next_glance(context, context.now),
             kill_at: None,
             killed: false,
             late: false,
@@ -50,8 +58,27 @@ impl Up {
             self.kill_at = Some(context.now + context.settings.last_save);
             own.saves.request(context);
         } else if self.snapshot_first.is_none() {
-            self.kill_at.get_or_insert(context.now + context.settings.grace);
-            context.act(Action::Signal(signal));
+            self.signal(context, signal);
+        }
+    }
+
+    /// Sends the stop signal, or else `signal`, and starts the grace period. The files that are open before the first
+    /// signal decide whether a kill leaves a state that can be saved.
+    pub(super) fn signal(&mut self, context: &mut Context<'_>, signal: i32) {
+        if self.kill_at.is_none() {
+            self.kill_at = Some(context.now + context.settings.grace);
+            if context.settings.capture == Capture::Auto {
+                context.act(Action::Glance);
+            }
+        }
+        context.act(Action::Signal(context.settings.stop_signal.unwrap_or(signal)));
+    }
+
+    /// Sends the signal that has waited for the last snapshot, if there is one.
+    pub(super) fn send_postponed_signal(&mut self, context: &mut Context<'_>) {
+        if let Some(signal) = self.snapshot_first.take() {
+            self.kill_at = None;
+            self.signal(context, signal);
         }
     }
 
@@ -67,7 +94,8 @@ impl Up {
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
         let steady = (!self.steady).then_some(self.since + STEADY);
-        [steady, self.kill_at.filter(|_| !self.killed), self.health.wake_at()].into_iter().flatten().min()
+        let glance = self.glance_at.filter(|_| self.kill_at.is_none());
+        [steady, glance, self.kill_at.filter(|_| !self.killed), self.health.wake_at()].into_iter().flatten().min()
     }
 
     pub(super) fn tick(&mut self, context: &mut Context<'_>, own: &mut Own) {
@@ -75,12 +103,13 @@ impl Up {
             self.steady = true;
             own.saves.trust(context);
         }
-        if self.kill_at.is_some_and(|at| at <= context.now)
-            && let Some(number) = self.snapshot_first.take()
-        {
-            // The last snapshot timed out. The application still gets its grace period.
-            self.kill_at = Some(context.now + context.settings.grace);
-            context.act(Action::Signal(number));
+        if self.kill_at.is_none() && self.glance_at.is_some_and(|at| at <= context.now) {
+            self.glance_at = next_glance(context, self.since);
+            context.act(Action::Glance);
+        }
+        if self.kill_at.is_some_and(|at| at <= context.now) {
+            // If the last snapshot timed out, the application still gets its grace period.
+            self.send_postponed_signal(context);
         }
         if !self.killed && self.kill_at.is_some_and(|at| at <= context.now) {
             self.killed = true;
@@ -89,4 +118,11 @@ impl Up {
         }
         self.health.tick(context);
     }
+}
+
+/// Returns the time of the next glance at a command that started at `since`.
+fn next_glance(context: &Context<'_>, since: Duration) -> Option<Duration> {
+    let at = context.now + context.now.saturating_sub(since).clamp(FIRST_GLANCE, STEADY);
+    let is_needed = context.settings.every.is_none_or(|every| at < since + every);
+    (context.settings.capture == Capture::Auto && is_needed).then_some(at)
 }

@@ -125,7 +125,7 @@ impl Driver {
             }
             Action::Pin(version) => self.saving.begin(async move { name::pin(&agent.site, version).await }),
             Action::Unpin(version) => self.saving.begin(async move { name::unpin(&agent.site, version).await }),
-            Action::Save { ack } => {
+            Action::Save { ack, .. } => {
                 if let Some(look) = self.look {
                     self.saving.begin(async move { agent.saver.save(&agent.site, epoch, ack, look).await });
                 }
@@ -135,6 +135,13 @@ impl Driver {
                     "the agent on {} executes a task that it never got",
                     agent.site.machine.name
                 ));
+            }
+            Action::Glance | Action::Cut { .. } | Action::AfterSave(_) => {
+                let name = &agent.site.machine.name;
+                agent
+                    .site
+                    .ledger
+                    .add_violation(format!("the agent on {name} takes a cut or runs a hook, against its settings"));
             }
             Action::CheckHealth => self.check_health(),
             Action::Write(mark) => {

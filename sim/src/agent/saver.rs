@@ -180,5 +180,5 @@ impl Drop for Spooled<'_> {
 /// Inspects the state file before a save.
 pub(super) fn inspect(site: &Site) -> Event {
     let writer = if site.home.is_open() { Writer::Open } else { Writer::None };
-    Event::Inspected(site.home.stat(site.now()).map(|print| Look { print, writer, sound: false }))
+    Event::Inspected(site.home.stat(site.now()).map(|print| Look::new(print, writer)))
 }

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use cairn_client::agent::{Order, Settings};
+use cairn_client::agent::{Capture, Order, Settings};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
@@ -81,6 +81,8 @@ fn options(rng: &SplitMix) -> Options {
     let settings = Settings {
         state: "/srv/state".into(),
         every: Some(seconds(4)),
+        // The application does not survive a kill in the middle of a write.
+        capture: Capture::Closed,
         grace: seconds(3),
         restarts: rng.one_of([4, 5, 5]),
         last_save: Duration::from_secs(10),

@@ -8,8 +8,10 @@
 //! - `attend`: the agent under a cluster manager, which sends orders through a socket;
 //! - `name`: looks up and claims the name, and loads its versions; `renewal`: renews the lease;
 //! - `task`: moves and rollbacks that operators order;
-//! - `saver`: saves the state; `stage`: copies it into the spool; `database`: SQLite snapshots; `hook`: user-supplied
-//!   commands;
+//! - `saver`: saves the state; `hook`: user-supplied commands;
+//! - `capture`: looks at the state's files; `side_file`: finds one that is not saved; `cutter`: takes cuts; `pauses`:
+//!   has the guard pause the command;
+//! - `stage`: copies the state into the spool without a cut; `database`: SQLite snapshots for such a copy;
 //! - `state`: the state path and its marker file;
 //! - `local_node`: the local node; `lock`: allows one agent per name on that node;
 //! - `ward`: the agent's handle to the command; `guard`: the process between them; `orders`: the messages between
@@ -17,6 +19,8 @@
 
 mod agent;
 mod attend;
+mod capture;
+mod cutter;
 #[cfg(feature = "sqlite")]
 mod database;
 mod descendants;
@@ -27,8 +31,10 @@ mod lock;
 mod name;
 mod note;
 mod orders;
+mod pauses;
 mod renewal;
 mod saver;
+mod side_file;
 mod signals;
 mod stage;
 mod state;
@@ -46,6 +52,7 @@ use cairn_client::backoff::Backoff;
 use cairn_client::dial::TIMEOUT_MAX;
 use cairn_client::fault::Fault;
 use cairn_store::name::Name;
+use rustix::process::Signal;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::args::{Globals, RunArgs};
@@ -105,6 +112,10 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         state: state.path().into(),
         ack: args.copies.ack.into(),
         every: args.every.0,
+        capture: args.capture.into(),
+        before_save: hooks.before_save.is_some(),
+        after_save: hooks.after_save.is_some(),
+        stop_signal: args.stop_signal,
         grace: args.grace,
         restarts: args.restarts,
         timeout: globals.timeout,
@@ -120,6 +131,9 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         folder,
         lease: Some(args.lease),
         terms: Terms::new(args.every.0, &args.copies, hooks),
+        capture: settings.capture,
+        pause_max: args.pause_max,
+        stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),
         health: args.health.map(|command| (command, args.health_every)),
         timeout: globals.timeout,
     };

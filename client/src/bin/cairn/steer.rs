@@ -1,5 +1,6 @@
 //! `cairn place`, `cairn maintenance`, `cairn retain`, `cairn move`, `cairn rollback`
 
+use cairn_client::agent::Origin;
 use cairn_client::dial::Client;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
@@ -75,6 +76,14 @@ pub(crate) async fn move_to(client: &Client, MoveArgs { name, to }: MoveArgs, ou
     output.print(&views::Moved::new(&name, &node, moved))?;
     if !moved.by_agent {
         output.note("note: no application was stopped or started");
+    } else if let Some(head) = moved.head
+        && let Ok(steered) = client.steering(&name).await
+        && steered.labels.get(&head).map(Origin::of) == Some(Origin::LastSnapshot)
+    {
+        output.note(format!(
+            "warning: version {head} is a snapshot from before the stop, and the application left no newer state: \
+             writes after that snapshot are lost"
+        ));
     }
     Ok(0)
 }

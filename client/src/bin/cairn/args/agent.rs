@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use cairn_client::agent::Capture;
 use cairn_client::tree::Owner;
 use cairn_store::name::Name;
+use rustix::process::Signal;
 
 use super::ownership::lease;
 use super::{CopiesArgs, SelectionArgs};
@@ -14,6 +16,21 @@ use super::{CopiesArgs, SelectionArgs};
 /// Bounds of the interval between saves.
 const EVERY_MIN: Duration = Duration::from_millis(100);
 const EVERY_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Bounds of `--pause-max`.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The signals that can ask a command to stop.
+const STOP_SIGNALS: [(&str, Signal); 9] = [
+    ("HUP", Signal::HUP),
+    ("INT", Signal::INT),
+    ("QUIT", Signal::QUIT),
+    ("ABRT", Signal::ABORT),
+    ("USR1", Signal::USR1),
+    ("USR2", Signal::USR2),
+    ("TERM", Signal::TERM),
+    ("WINCH", Signal::WINCH),
+    ("PWR", Signal::POWER),
+];
 /// Largest value of `--restarts`.
 const RESTARTS_MAX: u32 = 1000;
 
@@ -28,6 +45,12 @@ pub(crate) struct RunArgs {
     /// Interval between saves: 100ms to 24h, or never. An unchanged state is not saved.
     #[arg(long, value_name = "TIME|never", default_value = "10s")]
     pub(crate) every: Every,
+    /// How to read files that the command is writing.
+    #[arg(long, value_name = "MODE", value_enum, default_value_t = CaptureArg::Auto)]
+    pub(crate) capture: CaptureArg,
+    /// Longest pause of the command for one cut: 1ms to 1h. A cut that needs longer is dropped.
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = pause_max)]
+    pub(crate) pause_max: Duration,
     /// Lease duration, 1s to 1h. The agent renews the lease. Other nodes cannot take over until it expires.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = lease)]
     pub(crate) lease: Duration,
@@ -42,6 +65,9 @@ pub(crate) struct RunArgs {
     /// Give a loaded state, or a new state directory, to this user and group. Default: the saved ones if run as root.
     #[arg(long, value_name = "USER[:GROUP]")]
     pub(crate) owner: Option<Owner>,
+    /// Signal that asks the command to stop, such as INT or QUIT. Default: the signal that stops the agent, or else TERM.
+    #[arg(long, value_name = "SIGNAL", value_parser = stop_signal)]
+    pub(crate) stop_signal: Option<i32>,
     /// Time the command gets to exit before it is killed, when the agent is stopped or cannot renew its lease in
     /// time.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = grace)]
@@ -56,10 +82,12 @@ pub(crate) struct RunArgs {
     /// Command to run when the ownership ends, after the application has stopped.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) on_release: Option<String>,
-    /// Command to run before each save. If it fails, nothing is saved.
+    /// Command to run at every interval before the state is inspected, for example to flush it. If it fails while the
+    /// application runs, nothing is saved.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) before_save: Option<String>,
-    /// Command to run after each save, even a failed one. CAIRN_SAVED holds the saved version, or is empty.
+    /// Command to run after each save, even a failed one, and after each --before-save. CAIRN_SAVED holds the version
+    /// that matches the state, or is empty.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) after_save: Option<String>,
     /// Command that writes the running application's state to the path in CAIRN_SNAPSHOT. This snapshot is saved
@@ -85,6 +113,27 @@ pub(crate) struct RunArgs {
     pub(crate) command: Vec<OsString>,
 }
 
+/// The values of `--capture`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum CaptureArg {
+    /// Pause the command for a cut if files are open or keep changing, but wait for a checkpoint that is being written.
+    Auto,
+    /// Pause the command for every save, without waiting.
+    Pause,
+    /// Never pause the command. Save an open file only once it has held still for an interval.
+    Closed,
+}
+
+impl From<CaptureArg> for Capture {
+    fn from(capture: CaptureArg) -> Self {
+        match capture {
+            CaptureArg::Auto => Self::Auto,
+            CaptureArg::Pause => Self::Pause,
+            CaptureArg::Closed => Self::Closed,
+        }
+    }
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct FollowArgs {
     /// Name of the segment. It does not have to exist yet.
@@ -106,6 +155,9 @@ pub(crate) struct GuardArgs {
     /// File to lock, so that each node runs at most one guard per name.
     #[arg(long)]
     pub(crate) lock: PathBuf,
+    /// Number of the signal that asks the command to stop.
+    #[arg(long, default_value_t = Signal::TERM.as_raw())]
+    pub(crate) stop_signal: i32,
     /// Command to run.
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
@@ -126,6 +178,25 @@ pub(crate) struct WardArgs {
 fn grace(text: &str) -> Result<Duration, String> {
     let span = humantime::parse_duration(text).map_err(|e| e.to_string())?;
     if span <= EVERY_MAX { Ok(span) } else { Err("the grace period must be at most 24h".into()) }
+}
+
+/// Parses `--pause-max`.
+fn pause_max(text: &str) -> Result<Duration, String> {
+    let span = humantime::parse_duration(text).map_err(|e| e.to_string())?;
+    if (PAUSE_MIN..=PAUSE_MAX).contains(&span) {
+        Ok(span)
+    } else {
+        Err("the pause must be between 1ms and 1h".into())
+    }
+}
+
+/// Parses `--stop-signal`: a name in either case, with or without `SIG`, or a number.
+fn stop_signal(text: &str) -> Result<i32, String> {
+    let upper = text.trim().to_ascii_uppercase();
+    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let found = STOP_SIGNALS.iter().find(|(known, signal)| *known == name || upper.parse() == Ok(signal.as_raw()));
+    let names = || STOP_SIGNALS.map(|(name, _)| name).join(", ");
+    found.map(|(_, signal)| signal.as_raw()).ok_or_else(|| format!("expected one of {}, or its number", names()))
 }
 
 /// Parses an interval that cannot be `never`.

@@ -1,11 +1,12 @@
 //! The agent's driver: executes the actions of the state machine, and feeds events back to it.
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::{Action, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Task, Topic};
+use cairn_client::agent::{Action, Capture, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Task, Topic};
 use cairn_client::dial::Client;
 use cairn_client::lease::Moment;
 use cairn_client::tree::Owner;
@@ -15,13 +16,14 @@ use cairn_store::segment::{Epoch, Version};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sd_notify::NotifyState;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::local_node::Home;
 use super::name::{self, Claim, NameWork};
 use super::note::Notes;
+use super::pauses::PausedTime;
 use super::renewal::{Held, Keeper};
-use super::saver::{self, Saver, Terms};
+use super::saver::{Save, Saver, Terms};
 use super::state::StatePath;
 use super::status::Status;
 use super::ward::Ward;
@@ -33,6 +35,9 @@ pub(super) const REQUEST_MAX: Duration = Duration::from_secs(10);
 /// Time-out for releasing the name.
 pub(super) const RELEASE_MAX: Duration = Duration::from_secs(30);
 
+/// Longest time for which a glance at the state may delay a signal.
+const GLANCE_MAX: Duration = Duration::from_secs(1);
+
 /// The configuration of one agent.
 pub(super) struct Job {
     pub(super) name: Name,
@@ -42,6 +47,11 @@ pub(super) struct Job {
     /// Lease duration, or `None` to claim the name without a lease.
     pub(super) lease: Option<Duration>,
     pub(super) terms: Terms,
+    pub(super) capture: Capture,
+    /// Longest pause of the command.
+    pub(super) pause_max: Duration,
+    /// The signal with which the guard stops the command when the lease runs out.
+    pub(super) stop_signal: i32,
     /// The health-check command and its time-out.
     pub(super) health: Option<(String, Duration)>,
     pub(super) timeout: Option<Duration>,
@@ -62,13 +72,14 @@ pub(super) struct Agent {
     pub(super) client: Client,
     pub(super) state: StatePath,
     pub(super) notes: Notes,
+    pub(super) paused: PausedTime,
     mark: Mutex<Option<Mark>>,
 }
 
 impl Agent {
     pub(super) fn new(job: Job, home: Home, state: StatePath, notes: Notes) -> Self {
         let (client, mark) = (home.client(job.request_timeout()), Mutex::new(state.read_mark()));
-        Self { job, home, client, state, notes, mark }
+        Self { job, home, client, state, notes, paused: PausedTime::default(), mark }
     }
 
     /// Sets the user and group that own a loaded state.
@@ -145,8 +156,10 @@ pub(super) struct Driver {
     order: Option<RequestId>,
     /// The epoch for which `--on-claim` has run, until `--on-release` has.
     hooked: Option<Epoch>,
-    /// The failure of `--on-claim`, which is the next event.
-    unstarted: Option<String>,
+    /// The replies to the last actions that were awaited. They are the next events.
+    replies: VecDeque<Event>,
+    /// Whether the agent owned the name after the last event.
+    is_owner: bool,
     /// Result of the last inspection of the state path.
     look: Option<Look>,
     /// Whether the application was running at that inspection.
@@ -184,7 +197,8 @@ impl Driver {
             tasks: Slot::default(),
             order: None,
             hooked: None,
-            unstarted: None,
+            replies: VecDeque::new(),
+            is_owner: false,
             look: None,
             live: false,
             keeper: None,
@@ -217,18 +231,24 @@ impl Driver {
             self.listen_for_tasks();
             let event = self.next(orders).await;
             actions = self.machine.handle(Moment::now().since_boot(), event);
-            if self.machine.owned().is_none() {
-                self.saving = Slot::default();
+            let was_owner = std::mem::replace(&mut self.is_owner, self.machine.owned().is_some());
+            if !self.is_owner {
                 // The lease is still renewed meanwhile, so the next owner's hook runs after this one.
                 self.unhook().await;
+                if was_owner {
+                    self.saver.reader.end_ownership();
+                }
                 self.keeper = None;
             }
             self.status.update(&self.machine);
         }
     }
 
-    /// Runs the `--on-release` command, if an ownership has begun since it last ran.
+    /// Abandons any save, and runs the hooks that are due: `--after-save`, and `--on-release` if an ownership has begun
+    /// since it last ran.
     async fn unhook(&mut self) {
+        self.saving = Slot::default();
+        self.saver.after_save(&self.agent, None).await;
         if let Some(epoch) = self.hooked.take() {
             self.agent.job.terms.hooks.on_release(&self.agent, epoch).await;
         }
@@ -246,8 +266,8 @@ impl Driver {
         }
     }
 
-    /// Starts an action. Only starting the command, signalling it, writing the marker and declining a task are
-    /// awaited here.
+    /// Starts an action. Only starting the command, glancing at its files, signalling it, writing the marker and
+    /// declining a task are awaited here.
     async fn act(&mut self, action: Action) -> Result<(), Report> {
         let (agent, name, saver) = (Arc::clone(&self.agent), Arc::clone(&self.name), Arc::clone(&self.saver));
         let epoch = self.machine.owned().map(|(epoch, _)| epoch).unwrap_or_default();
@@ -273,14 +293,23 @@ impl Driver {
             Action::Claim { if_epoch } => self.asking.begin(async move { name::claim(&agent, if_epoch).await }),
             Action::Inspect { live } => {
                 (self.look, self.live) = (None, live);
-                self.saving.begin(async move { saver::inspect(&agent, live).await });
+                self.saving.begin(async move { saver.inspect(&agent, live).await });
             }
+            Action::Glance => {
+                let look = timeout(GLANCE_MAX, saver.reader.look(&agent, false)).await;
+                self.replies.extend(look.ok().flatten().map(Event::Glanced));
+            }
+            Action::Cut { pause } => self.saving.begin(Arc::clone(&saver.reader).cut(agent, pause)),
+            Action::AfterSave(version) => self.saving.begin(async move {
+                saver.after_save(&agent, version).await;
+                Event::AfterSaved
+            }),
             Action::Pin(version) => self.saving.begin(async move { name::pin(&agent, version).await }),
             Action::Unpin(version) => self.saving.begin(async move { name::unpin(&agent, version).await }),
-            Action::Save { ack } => {
+            Action::Save { ack, cut, origin } => {
                 if let Some(look) = self.look {
-                    let live = self.live;
-                    self.saving.begin(async move { saver.save(&agent, epoch, ack, look, live).await });
+                    let save = Save { epoch, ack, cut, origin, look, live: self.live };
+                    self.saving.begin(async move { saver.save(&agent, save).await });
                 }
             }
             Action::CheckHealth => self.checking.begin(async move { hook::check_health(&agent).await }),
@@ -326,28 +355,29 @@ impl Driver {
         if self.hooked.replace(epoch).is_none()
             && let Err(why) = agent.job.terms.hooks.on_claim(agent, epoch).await
         {
-            self.unstarted = Some(why);
+            self.replies.push_back(Event::NotStarted(why));
             return Ok(());
         }
         // If the lease is already lost, the keeper reports that as the next event.
         let Some(term) = self.keeper.as_ref().and_then(Keeper::term) else { return Ok(()) };
         self.name.set_used().await;
-        self.saver.expect(version).await;
+        self.saver.begin_run(agent, version).await;
         let lock = agent.home.guard_lock(&agent.job.name);
         let variables = agent.variables(Some((epoch, version)));
-        let started = Ward::start(&agent.job.command, &agent.job.folder, &variables, &lock, term).await;
+        let started = Ward::start(&agent.job, &variables, &lock, term).await;
         let ward = started.map_err(Report::io("cannot start the guard"))?;
         if let Some(keeper) = &self.keeper {
             keeper.set_guard(Some(ward.orders().clone()));
         }
+        self.saver.reader.set_pauser(Some(ward.pauser()));
         self.ward = Some(ward);
         Ok(())
     }
 
     /// Waits for the next event.
     async fn next(&mut self, orders: &mut impl Orders) -> Event {
-        if let Some(why) = self.unstarted.take() {
-            return Event::NotStarted(why);
+        if let Some(reply) = self.replies.pop_front() {
+            return reply;
         }
         let wake_at = self.machine.wake_at();
         let wake = async {
@@ -385,8 +415,8 @@ impl Driver {
                     self.keeper = claim.keeper;
                 }
                 match claim.event {
-                    Event::Claimed { head, .. } => self.saver.begin(head, self.name.digest_of(head).await).await,
-                    Event::Received { version, digest, .. } => self.saver.begin(version, digest).await,
+                    Event::Claimed { head, .. } => self.saver.begin(head, self.name.digest_of(head).await, self.name.labels().await).await,
+                    Event::Received { version, digest, .. } => self.saver.begin(version, digest, self.name.labels().await).await,
                     _ => {}
                 }
                 claim.event
@@ -428,6 +458,7 @@ impl Driver {
 
     fn drop_ward(&mut self) {
         self.ward = None;
+        self.saver.reader.set_pauser(None);
         self.checking = Slot::default();
         if let Some(keeper) = &self.keeper {
             keeper.set_guard(None);

@@ -13,7 +13,7 @@ mod message;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client::agent::Settings;
+use cairn_client::agent::{Capture, Settings};
 use cairn_client::api::{Code, Error};
 use cairn_client::fault::Fault;
 
@@ -69,6 +69,8 @@ pub(crate) async fn attend(globals: &Globals, args: AttendArgs) -> Result<u8, Re
         state: state.path().into(),
         ack: copies.ack.into(),
         every: every.0,
+        // The application is not this process's descendant, so it cannot be paused.
+        capture: Capture::Closed,
         last_save: LAST_SAVE_MAX,
         ..Settings::default()
     };
@@ -78,6 +80,9 @@ pub(crate) async fn attend(globals: &Globals, args: AttendArgs) -> Result<u8, Re
         folder: "/".into(),
         lease,
         terms: Terms::new(every.0, &copies, Hooks::default()),
+        capture: settings.capture,
+        pause_max: Duration::ZERO,
+        stop_signal: 0,
         health: None,
         timeout: None,
     };

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use cairn_client::backoff::Backoff;
@@ -67,6 +68,30 @@ pub(super) async fn end(mut ended: impl FnMut(Pid, WaitStatus)) {
 
 /// Returns the living descendants of `root`, excluding `root` itself.
 pub(super) fn descendants(root: Pid) -> Vec<Pid> {
+    let mut children = children_by_parent();
+    let (mut found, mut next) = (BTreeSet::new(), vec![root.as_raw_nonzero().get()]);
+    while let Some(parent) = next.pop() {
+        let visible = children.remove(&parent).unwrap_or_default();
+        next.extend(visible.into_iter().chain(hidden_children(parent)).filter(|child| found.insert(*child)));
+    }
+    found.into_iter().filter_map(Pid::from_raw).collect()
+}
+
+/// Returns the children of these processes, some of which may have exited. The list is complete for a parent that is
+/// stopped.
+pub(super) fn children(parents: &[Pid]) -> Vec<Pid> {
+    let parents = parents.iter().map(|parent| parent.as_raw_nonzero().get());
+    let children: BTreeSet<i32> = if Path::new("/proc/thread-self/children").exists() {
+        parents.flat_map(listed_children).collect()
+    } else {
+        let mut all = children_by_parent();
+        parents.flat_map(|parent| all.remove(&parent).unwrap_or_default()).collect()
+    };
+    children.into_iter().filter_map(Pid::from_raw).collect()
+}
+
+/// Reads all visible processes that are alive, and groups them by their parent.
+fn children_by_parent() -> BTreeMap<i32, Vec<i32>> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
@@ -76,22 +101,23 @@ pub(super) fn descendants(root: Pid) -> Vec<Pid> {
             children.entry(parent).or_default().push(pid);
         }
     }
-    let (mut found, mut next) = (BTreeSet::new(), vec![root.as_raw_nonzero().get()]);
-    while let Some(parent) = next.pop() {
-        let visible = children.remove(&parent).unwrap_or_default();
-        next.extend(visible.into_iter().chain(hidden_children(parent)).filter(|child| found.insert(*child)));
-    }
-    found.into_iter().filter_map(Pid::from_raw).collect()
+    children
 }
 
-/// Returns the children of `parent` whose entries in /proc cannot be read. Finds none on a kernel that was built
-/// without `CONFIG_PROC_CHILDREN`.
-fn hidden_children(parent: i32) -> Vec<i32> {
-    let mut children: Vec<i32> = Vec::new();
+/// Returns the children that the threads of `parent` list. Finds none on a kernel that was built without
+/// `CONFIG_PROC_CHILDREN`.
+fn listed_children(parent: i32) -> Vec<i32> {
+    let mut children = Vec::new();
     for thread in fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten() {
         let listed = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
         children.extend(listed.split_whitespace().filter_map(|pid| pid.parse::<i32>().ok()));
     }
+    children
+}
+
+/// Returns the children of `parent` whose entries in /proc cannot be read.
+fn hidden_children(parent: i32) -> Vec<i32> {
+    let mut children = listed_children(parent);
     let exists = |pid: i32| Pid::from_raw(pid).is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH));
     children.retain(|pid| fs::read(format!("/proc/{pid}/stat")).is_err() && exists(*pid));
     children

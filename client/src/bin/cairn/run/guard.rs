@@ -8,6 +8,10 @@
 //! The guard stops the command when the lease runs out, even if the agent is busy or suspended, and kills it
 //! immediately if the agent exits. If the guard itself is killed, the command dies from its parent-death signal, and
 //! the agent kills the remaining descendants.
+//!
+//! The guard also pauses the command for a cut, and ends each pause on its own timer.
+
+mod pause;
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -21,7 +25,8 @@ use cairn_client::fault::Cause;
 use cairn_client::hangup::Hangup;
 use cairn_client::lease::{Alarm, Moment};
 use rustix::process::{
-    Pid, Signal, WaitStatus, geteuid, getpid, getppid, kill_process_group, set_parent_process_death_signal,
+    Pid, Signal, WaitStatus, geteuid, getpid, getppid, kill_process, kill_process_group,
+    set_parent_process_death_signal,
 };
 use rustix::thread::set_no_new_privs;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -32,8 +37,9 @@ use tokio::time::{Instant, sleep};
 
 use super::descendants::{self, Reaped};
 use super::lock::Lock;
-use super::orders::{Order, Word};
+use super::orders::{Line, Order, PauseEnd, PauseReport, Word};
 use crate::args::{GuardArgs, WardArgs};
+use pause::{Pause, Progress};
 
 /// Longest wait for a previous guard to kill the processes of a killed agent.
 const PREVIOUS_GUARD_TIMEOUT: Duration = Duration::from_secs(20);
@@ -44,9 +50,6 @@ const LEFTOVER_GRACE: Duration = Duration::from_millis(300);
 /// A shell's exit codes for a missing program, and for one that cannot be run.
 const NOT_FOUND: u8 = 127;
 const NOT_RUNNABLE: u8 = 126;
-
-/// Signals that cancel the start if they arrive before the command is running.
-const ENDING: [i32; 2] = [Signal::INT.as_raw(), Signal::TERM.as_raw()];
 
 /// Signals that the guard ignores, because the agent forwards them.
 const IGNORED_SIGNALS: [fn() -> SignalKind; 5] = [
@@ -104,18 +107,18 @@ async fn guard(args: GuardArgs) -> io::Result<()> {
     descendants::adopt()?;
     let begun = begin(&args, &mut agent).await?;
     let Some((_lock, stop, kill)) = begun else { return Ok(()) };
-    let mut guard =
-        Guard { main: None, ended: None, alarms: Alarms { stop: Alarm::new()?, kill: Alarm::new()? }, children };
+    let alarms = Alarms { stop: Alarm::new()?, kill: Alarm::new()? };
+    let mut guard = Guard { main: None, ended: None, alarms, children, stop_signal: args.stop_signal, pause: None };
     guard.alarms.stop.set(stop)?;
     guard.alarms.kill.set(kill)?;
     let message = match guard.start(&args) {
         Ok(pid) => {
-            agent.send(&Word::Started { pid: pid.as_raw_nonzero().get() }).await;
+            agent.send(Word::Started { pid: pid.as_raw_nonzero().get() }).await;
             Word::Ended(guard.watch(&mut agent).await?)
         }
         Err(error) => Word::Failed(error.to_string()),
     };
-    agent.send(&message).await;
+    agent.send(message).await;
     drop(ignored);
     Ok(())
 }
@@ -134,21 +137,30 @@ async fn begin(args: &GuardArgs, agent: &mut Agent) -> io::Result<Option<(Lock, 
             return Ok(held.map(|lock| (lock, stop, kill)));
         }
         if start.elapsed() >= PREVIOUS_GUARD_TIMEOUT {
-            agent.send(&Word::Failed("processes of a previous agent are still running".into())).await;
+            agent.send(Word::Failed("processes of a previous agent are still running".into())).await;
             return Ok(None);
         }
         tokio::select! {
             order = agent.order() => match order {
                 Some(Order::Until { stop, kill }) => lease = Some((stop, kill)),
-                Some(Order::Signal(number)) if !ENDING.contains(&number) => {}
+                Some(Order::Signal(number)) if !is_ending(number, args.stop_signal) => {}
+                Some(Order::Pause { number, .. }) => {
+                    agent.report(number, PauseReport::Ended(PauseEnd::Interrupted, Duration::ZERO)).await;
+                }
+                Some(Order::Resume { .. }) => {}
                 Some(Order::Signal(_) | Order::Kill) | None => {
-                    agent.send(&Word::Ended(Ended::default())).await;
+                    agent.send(Word::Ended(Ended::default())).await;
                     return Ok(None);
                 }
             },
             () = sleep(POLL_INTERVAL) => {}
         }
     }
+}
+
+/// Returns whether a signal asks the command to exit.
+fn is_ending(number: i32, stop_signal: i32) -> bool {
+    [Signal::INT.as_raw(), Signal::TERM.as_raw(), stop_signal].contains(&number)
 }
 
 struct Alarms {
@@ -161,6 +173,8 @@ struct Guard {
     ended: Option<WaitStatus>,
     alarms: Alarms,
     children: tokio::signal::unix::Signal,
+    stop_signal: i32,
+    pause: Option<Pause>,
 }
 
 impl Guard {
@@ -179,6 +193,12 @@ impl Guard {
     /// Supervises the command until it and all its descendants have exited.
     async fn watch(&mut self, agent: &mut Agent) -> io::Result<Ended> {
         while self.ended.is_none() {
+            let paused = async {
+                match &mut self.pause {
+                    Some(pause) => (pause.number, pause.next().await),
+                    None => std::future::pending().await,
+                }
+            };
             tokio::select! {
                 // If the guard was suspended, handle queued renewals before its expired timers.
                 biased;
@@ -187,21 +207,39 @@ impl Guard {
                         self.alarms.stop.set(stop)?;
                         self.alarms.kill.set(kill)?;
                     }
-                    Some(Order::Signal(number)) => self.pass(number),
+                    Some(Order::Signal(number)) => self.pass(agent, number).await,
+                    Some(Order::Pause { number, limit }) => {
+                        self.resume(agent, PauseEnd::Interrupted).await;
+                        self.pause = Some(Pause::new(number, limit));
+                    }
+                    Some(Order::Resume { number }) => {
+                        if self.pause.as_ref().is_some_and(|pause| pause.number == number) {
+                            self.resume(agent, PauseEnd::Resumed).await;
+                        }
+                    }
                     Some(Order::Kill) | None => self.kill().await,
                 },
                 rang = self.alarms.stop.ring() => {
                     rang?;
-                    agent.send(&Word::Stopping).await;
-                    self.pass(Signal::TERM.as_raw());
+                    agent.send(Word::Stopping).await;
+                    self.pass(agent, self.stop_signal).await;
                 }
                 rang = self.alarms.kill.ring() => {
                     rang?;
                     self.kill().await;
                 }
+                (number, progress) = paused => match progress {
+                    Progress::Stopped(all) => {
+                        let all = all.iter().map(|pid| pid.as_raw_nonzero().get()).collect();
+                        agent.report(number, PauseReport::Stopped(all)).await;
+                    }
+                    Progress::Failed(why) => self.resume(agent, PauseEnd::Failed(why)).await,
+                    Progress::Expired => self.resume(agent, PauseEnd::Expired).await,
+                },
                 _ = self.children.recv() => self.reap(),
             }
         }
+        self.resume(agent, PauseEnd::Interrupted).await;
         // Give descendants that are about to exit time to do so, so that they do not count as left behind.
         let end = Instant::now() + LEFTOVER_GRACE;
         let leaving = async {
@@ -225,11 +263,26 @@ impl Guard {
         })
     }
 
-    fn pass(&self, number: i32) {
+    /// Ends the pause, if there is one.
+    async fn resume(&mut self, agent: &mut Agent, end: PauseEnd) {
+        if let Some(pause) = self.pause.take() {
+            let number = pause.number;
+            agent.report(number, PauseReport::Ended(end, pause.end())).await;
+        }
+    }
+
+    async fn pass(&mut self, agent: &mut Agent, number: i32) {
         if let (Some(pid), Some(signal)) = (self.main, Signal::from_named_raw(number)) {
             // Signal the whole group, as a terminal does, so that a shell's children receive it too. The process has
             // not been reaped yet, so its id cannot have been reused.
             let _ = kill_process_group(pid, signal);
+        }
+        if is_ending(number, self.stop_signal) {
+            self.resume(agent, PauseEnd::Interrupted).await;
+            // A process that a hook or a user has stopped could not react to the signal.
+            for pid in descendants::descendants(getpid()).into_iter().rev() {
+                let _ = kill_process(pid, Signal::CONT);
+            }
         }
     }
 
@@ -271,8 +324,16 @@ impl Agent {
         serde_json::from_str(&line).ok()
     }
 
-    async fn send(&mut self, message: &Word) {
-        let Ok(mut line) = serde_json::to_string(message) else { return };
+    async fn send(&mut self, message: Word) {
+        self.write(&Line::Command(message)).await;
+    }
+
+    async fn report(&mut self, pause: u64, report: PauseReport) {
+        self.write(&Line::Pause(pause, report)).await;
+    }
+
+    async fn write(&mut self, line: &Line) {
+        let Ok(mut line) = serde_json::to_string(line) else { return };
         line.push('\n');
         // The write fails only if the agent has exited.
         let _ = self.reports.write_all(line.as_bytes()).await;

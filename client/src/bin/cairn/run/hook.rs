@@ -5,7 +5,6 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::agent::{Event, Topic};
@@ -15,7 +14,7 @@ use cairn_store::segment::{Epoch, Version};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::agent::Agent;
 
@@ -23,6 +22,8 @@ use super::agent::Agent;
 const SNAPSHOT_MAX: Duration = Duration::from_secs(3600);
 /// Time-out of the commands around an ownership and around a save.
 const HOOK_MAX: Duration = Duration::from_secs(60);
+/// Time that the application gets after a pause, before a health check that failed during it is repeated.
+const AFTER_PAUSE: Duration = Duration::from_millis(10);
 /// How long to keep reading a command's stderr after it has exited.
 const LAST_ERRORS_MAX: Duration = Duration::from_millis(50);
 /// Maximum number of bytes of a command's stderr that are kept for the error message.
@@ -43,9 +44,9 @@ pub(super) struct Hooks {
     pub(super) on_claim: Option<String>,
     /// Runs when that ownership ends, after the application has stopped.
     pub(super) on_release: Option<String>,
-    /// Runs before each save. If it fails, nothing is saved.
+    /// Runs before each inspection of the state. If it fails while the application runs, nothing is saved.
     pub(super) before_save: Option<String>,
-    /// Runs after each save, even a failed one.
+    /// Runs after each save, even a failed one, and after each run of `before_save`.
     pub(super) after_save: Option<String>,
     /// Writes the state to `CAIRN_SNAPSHOT`.
     pub(super) snapshot: Option<String>,
@@ -80,13 +81,7 @@ impl Hooks {
         done.map_err(|why| FileFault::other(format!("the --before-save command failed: {why}")).into())
     }
 
-    /// Returns a guard that runs the `--after-save` command even if the save is cancelled, so that a lock taken by
-    /// `--before-save` is always released.
-    pub(super) fn after(agent: &Arc<Agent>) -> After {
-        After(Some(Arc::clone(agent)))
-    }
-
-    async fn after_save(&self, agent: &Agent, saved: Option<Version>) {
+    pub(super) async fn after_save(&self, agent: &Agent, saved: Option<Version>) {
         let Some(command) = &self.after_save else { return };
         let version = saved.map(|version| version.to_string()).unwrap_or_default();
         if let Err(why) = run(agent, command, &[("CAIRN_SAVED", Path::new(&version))], HOOK_MAX).await {
@@ -105,28 +100,6 @@ impl Hooks {
             return Err(failed("it wrote nothing to the path in CAIRN_SNAPSHOT".into()));
         }
         Ok(Some(snapshot))
-    }
-}
-
-/// Runs the `--after-save` command when a save finishes or is cancelled.
-pub(super) struct After(Option<Arc<Agent>>);
-
-impl After {
-    /// Runs the command. `saved` is the version if the save succeeded.
-    pub(super) async fn end(mut self, saved: Option<Version>) {
-        if let Some(agent) = self.0.take() {
-            agent.job.terms.hooks.after_save(&agent, saved).await;
-        }
-    }
-}
-
-impl Drop for After {
-    fn drop(&mut self) {
-        if let Some(agent) = self.0.take()
-            && agent.job.terms.hooks.after_save.is_some()
-        {
-            tokio::spawn(async move { agent.job.terms.hooks.after_save(&agent, None).await });
-        }
     }
 }
 
@@ -164,7 +137,13 @@ impl Drop for Snapshot {
 /// Runs the health check.
 pub(super) async fn check_health(agent: &Agent) -> Event {
     let Some((command, limit)) = &agent.job.health else { return Event::Checked(Ok(())) };
-    let checked = run(agent, command, &[], *limit).await;
+    let paused = agent.paused.total();
+    let mut checked = run(agent, command, &[], *limit).await;
+    if checked.is_err() && agent.paused.total() > paused {
+        // The check may have a time-out of its own, so it gets one more chance after the pause.
+        unpaused(agent, AFTER_PAUSE).await;
+        checked = run(agent, command, &[], *limit).await;
+    }
     if let Err(why) = &checked
         && ["exit status: 126", "exit status: 127"].iter().any(|code| why.starts_with(code))
     {
@@ -200,19 +179,34 @@ async fn run(agent: &Agent, command: &str, variables: &[(&str, &Path)], limit: D
         let _ = timeout(LAST_ERRORS_MAX, reading).await;
         status
     };
-    let done = timeout(limit, ended).await;
-    if done.is_ok() {
+    let done = tokio::select! {
+        biased;
+        status = ended => Some(status),
+        () = unpaused(agent, limit) => None,
+    };
+    if done.is_some() {
         group.0 = None;
     }
     match done {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => {
+        Some(Ok(status)) if status.success() => Ok(()),
+        Some(Ok(status)) => {
             let errors = String::from_utf8_lossy(&errors);
             let last = errors.trim().lines().last().map(|line| format!(": {line}")).unwrap_or_default();
             Err(format!("{status}{last}"))
         }
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("it took longer than {}", humantime::format_duration(limit))),
+        Some(Err(error)) => Err(error.to_string()),
+        None => Err(format!("it took longer than {}", humantime::format_duration(limit))),
+    }
+}
+
+/// Waits until the command has not been paused for `span` in total.
+async fn unpaused(agent: &Agent, span: Duration) {
+    let (mut counted, mut left) = (agent.paused.total(), span);
+    while !left.is_zero() {
+        sleep(left).await;
+        let paused = agent.paused.total();
+        left = paused.saturating_sub(counted);
+        counted = paused;
     }
 }
 

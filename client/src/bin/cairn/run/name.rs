@@ -1,14 +1,16 @@
 //! The agent's requests for its name: look it up, load its versions, claim it and release it.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::time::Duration;
 
-use cairn_client::agent::{Event, Found, Held, Here, Mark, Print, Seen, Topic};
+use cairn_client::agent::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
 use cairn_client::api::Code;
 use cairn_client::aside;
 use cairn_client::claim::ClaimOptions;
+use cairn_client::database;
 use cairn_client::deliver::Output;
-use cairn_client::fault::Fault;
+use cairn_client::fault::{Fault, FileFault};
 use cairn_client::lease::{Moment, RENEWALS, Term};
 use cairn_client::load::LoadOptions;
 use cairn_client::request;
@@ -16,10 +18,12 @@ use cairn_client::standby::{Standby, Standing};
 use cairn_client::tree;
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Epoch, Kind, Version};
+use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
 
 use super::agent::{Agent, RELEASE_MAX};
 use super::renewal::Keeper;
+use super::stage::sidecars;
 
 /// Shortest time-out of a renewal. The cluster remembers the reply a little longer (R6).
 const RENEWAL_MIN: Duration = Duration::from_millis(200);
@@ -72,6 +76,11 @@ impl NameWork {
         self.standby.lock().await.known().filter(|known| known.head == version)?.digest
     }
 
+    /// Returns the segment's labels.
+    pub(super) async fn labels(&self) -> Labels {
+        self.standby.lock().await.labels().clone()
+    }
+
     /// Forgets which version is at the state path, because the command may now modify it.
     pub(super) async fn set_used(&self) {
         self.standby.lock().await.set_applied(None);
@@ -100,6 +109,10 @@ async fn receive(agent: &Agent, standby: &mut Standby, to_path: bool) -> Result<
             standby.set_applied(applied);
         }
         if here != Here::Newest {
+            if here == Here::Copy && print.zip(agent.mark()).is_some_and(|(print, mark)| mark.is_saved(print, &seen))
+            {
+                give_up_saved(agent, standby)?;
+            }
             put_aside(agent, here, known.head)?;
             aside::make_room(agent.state.path(), known.size.unwrap_or_default())?;
         } else if known.received.is_some() {
@@ -121,6 +134,24 @@ async fn receive(agent: &Agent, standby: &mut Standby, to_path: bool) -> Result<
         }
     }
     Ok(Event::Received { version: now.applied, digest: now.digest.filter(|_| now.applied.is_some()), print })
+}
+
+/// Lets a version replace the saved last state of a command without leaving a copy of it. A directory with excluded
+/// entries is still kept, because no version has them.
+fn give_up_saved(agent: &Agent, standby: &Standby) -> Result<(), FileFault> {
+    let path = agent.state.path();
+    if agent.state.kind() == Some(Kind::Tree) {
+        if !agent.state.has_excluded() {
+            standby.set_saved(path);
+        }
+    } else if !sidecars(path).is_empty() {
+        // A load would move the side files of a database aside. The database goes first: it is useless without them.
+        let files = database::sidecars(path).into_iter().filter(|file| file.exists()).collect::<Vec<_>>();
+        for file in files.first().map(|_| path.to_owned()).iter().chain(&files) {
+            fs::remove_file(file).map_err(|error| FileFault::new("remove", file, &error))?;
+        }
+    }
+    Ok(())
 }
 
 /// Moves the local state aside, unless it is a copy of a version.
@@ -210,10 +241,10 @@ pub(super) async fn go_back(agent: &Agent, below: Option<Version>) -> Event {
 
 async fn bring_older(agent: &Agent, below: Option<Version>) -> Result<Option<(Version, Print)>, Fault> {
     let shown = agent.client.show(&agent.job.name).await?;
-    let older = |version: &Version| below.is_none_or(|below| *version < below);
-    let Some(version) = shown.versions.iter().map(|detail| detail.version).filter(older).max() else {
-        return Ok(None);
-    };
+    let labels = agent.client.steering(&agent.job.name).await?.labels;
+    let origin = |version| labels.get(&version).map(Origin::of).unwrap_or_default();
+    let versions: Vec<_> = shown.versions.iter().map(|detail| (detail.version, origin(detail.version))).collect();
+    let Some(version) = Origin::fallback(&versions, below) else { return Ok(None) };
     // Move the state aside instead of deleting it, in case the load fails.
     let (path, epoch) = (agent.state.path(), Some(shown.summary.epoch));
     let aside = aside::put_aside(path)?;

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::ward::Orders;
+use super::orders::Orders;
 
 /// Delay before a failed renewal is retried.
 const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(50));

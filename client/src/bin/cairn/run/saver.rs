@@ -4,32 +4,34 @@
 //! another version was committed in between; the state is then copied again. This ensures that an older state never
 //! supersedes a version that the application saved.
 
-use std::collections::BTreeSet;
+use std::fs;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client::agent::{Event, Look, Print, Unsaved, Writer};
+use cairn_client::agent::{Event, Look, Origin, Print, Unsaved, Writer};
 use cairn_client::api::{Code, Error, SegmentDetail};
+use cairn_client::cut::Fingerprint;
 use cairn_client::fault::{Fault, FileFault};
 use cairn_client::save::{Degraded, MoreOptions, SaveOptions, Source};
-use cairn_client::writers::Writers;
 use cairn_store::archive::Policy;
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::disk::open_regular;
-use cairn_store::segment::{Ack, Epoch, Kind, Version};
+use cairn_store::segment::{Ack, Epoch, Kind, LABELS_MAX, Version};
+use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
 
 use super::agent::Agent;
+use super::capture::Reader;
 use super::hook::Hooks;
 use super::stage::{self, Staged};
 use crate::args::CopiesArgs;
 
 /// Attempts to save while the application's own saves keep conflicting.
 const TRIES: u32 = 4;
-/// Maximum number of different warnings about the state that are logged.
-const WARNINGS_MAX: usize = 64;
 
 /// Options for the agent's saves.
 #[derive(Clone, Debug)]
@@ -62,103 +64,123 @@ struct Newest {
     size: Option<u64>,
     /// The attributes of a single file, if this agent saved the version.
     attributes: Option<Attributes>,
+    /// The cut that has the same content, if there is one.
+    cut: Option<Fingerprint>,
+    /// The kind of the last snapshot that was accepted.
+    snapshot_kind: Option<Kind>,
+    /// The segment's labels, which include the origin of the last version that an agent saved.
+    labels: Labels,
+}
+
+/// One save that the machine has asked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Save {
+    pub(super) epoch: Epoch,
+    pub(super) ack: Option<Ack>,
+    pub(super) cut: bool,
+    pub(super) origin: Origin,
+    /// The result of the inspection, and whether the application was running then.
+    pub(super) look: Look,
+    pub(super) live: bool,
 }
 
 /// Performs the agent's saves and tracks the newest version.
 #[derive(Default)]
 pub(super) struct Saver {
+    pub(super) reader: Arc<Reader>,
     newest: Mutex<Newest>,
-    /// The warnings that have been logged.
-    warned: Mutex<BTreeSet<String>>,
+    /// Whether `--after-save` has yet to run, for example to release a lock that `--before-save` took.
+    is_hook_due: AtomicBool,
 }
 
 impl Saver {
-    /// Records the newest version, and its digest if known.
-    pub(super) async fn begin(&self, version: Option<Version>, digest: Option<Digest>) {
-        *self.newest.lock().await = Newest { version, digest, ..Newest::default() };
+    /// Records the newest version, its digest if known, and the segment's labels.
+    pub(super) async fn begin(&self, version: Option<Version>, digest: Option<Digest>, labels: Labels) {
+        *self.newest.lock().await = Newest { version, digest, labels, ..Newest::default() };
     }
 
     /// Records the version that the command starts from, unless it or a newer one is already known.
-    pub(super) async fn expect(&self, version: Option<Version>) {
-        if self.newest.lock().await.version < version {
-            self.begin(version, None).await;
+    pub(super) async fn begin_run(&self, agent: &Agent, version: Option<Version>) {
+        // A save that holds the lock would wait for the caller.
+        let Ok(mut newest) = self.newest.try_lock() else { return };
+        if newest.version < version {
+            *newest = Newest { version, labels: newest.labels.clone(), ..Newest::default() };
+        }
+        self.reader.begin_run(agent, version.is_some() && !newest.is_cut()).await;
+    }
+
+    /// Runs `--before-save`, and inspects the state.
+    pub(super) async fn inspect(&self, agent: &Arc<Agent>, live: bool) -> Event {
+        let hooks = &agent.job.terms.hooks;
+        self.after_save(agent, None).await;
+        self.is_hook_due.store(hooks.before_save.is_some(), Ordering::Relaxed);
+        match hooks.before_save(agent).await {
+            Err(fault) if live => return Event::NotSaved(Unsaved::Failed(fault)),
+            // The hook probably addresses the application, which no longer runs.
+            Err(fault) => tracing::warn!("{fault}; saving anyway, because the command is not running"),
+            Ok(()) => {}
+        }
+        if let Err(fault) = agent.state.check() {
+            return Event::NotSaved(Unsaved::Failed(fault.into()));
+        }
+        let look = self.reader.look(agent, true).await;
+        let newest = self.newest.lock().await;
+        let look = look.map(|look| Look { follows_cut: newest.is_cut(), ..look });
+        if live && hooks.has_snapshot() {
+            // Only the snapshot command can show whether the state has changed.
+            let look = look.unwrap_or(Look::new(Print { file: 0, content: 0, sure: false }, Writer::None));
+            let print = Print { sure: false, ..look.print };
+            return Event::Inspected(Some(Look { print, writer: Writer::None, sound: true, ..look }));
+        }
+        // A path of another kind than the snapshots is not the state that they stand for.
+        Event::Inspected(look.filter(|_| newest.snapshot_kind.is_none_or(|kind| agent.state.kind() == Some(kind))))
+    }
+
+    /// Runs `--after-save`, if it is due.
+    pub(super) async fn after_save(&self, agent: &Agent, version: Option<Version>) {
+        if self.is_hook_due.load(Ordering::Relaxed) {
+            agent.job.terms.hooks.after_save(agent, version).await;
+            self.is_hook_due.store(false, Ordering::Relaxed);
         }
     }
 
-    /// Saves the state at the path, or the output of the snapshot command.
-    pub(super) async fn save(
-        &self,
-        agent: &Arc<Agent>,
-        epoch: Epoch,
-        ack: Option<Ack>,
-        look: Look,
-        live: bool,
-    ) -> Event {
-        let hooks = &agent.job.terms.hooks;
-        if let Err(fault) = hooks.before_save(agent).await {
-            return Event::NotSaved(Unsaved::Failed(fault));
+    /// Saves the cut that was just taken, the state at the path, or the output of the snapshot command.
+    pub(super) async fn save(&self, agent: &Agent, save: Save) -> Event {
+        self.is_hook_due.store(true, Ordering::Relaxed);
+        let saved = self.try_save(agent, save).await;
+        if saved.is_ok() {
+            let is_snapshot = save.live && agent.job.terms.hooks.has_snapshot();
+            self.reader.set_saved(is_snapshot || save.origin != Origin::Plain);
         }
-        let after = Hooks::after(agent);
-        let saved = self.try_save(agent, epoch, ack, look, live).await;
-        let version = if let Ok(Event::Saved { version, .. }) = &saved { Some(*version) } else { None };
-        after.end(version).await;
         saved.unwrap_or_else(Event::NotSaved)
     }
 
-    /// Logs each warning once, however often the state is saved.
-    async fn warn(&self, warnings: &[String]) {
-        let mut warned = self.warned.lock().await;
-        for warning in warnings {
-            if warned.len() < WARNINGS_MAX && warned.insert(warning.clone()) {
-                tracing::warn!("{warning}");
-            }
-        }
-    }
-
-    async fn try_save(
-        &self,
-        agent: &Agent,
-        epoch: Epoch,
-        ack: Option<Ack>,
-        look: Look,
-        live: bool,
-    ) -> Result<Event, Unsaved> {
+    async fn try_save(&self, agent: &Agent, save: Save) -> Result<Event, Unsaved> {
         let mut newest = self.newest.lock().await;
+        let cut = self.reader.last_cut().filter(|_| save.cut);
         for _ in 0..TRIES {
-            let staged = take(agent, look, live).await.map_err(Unsaved::Failed)?;
-            self.warn(&staged.warnings).await;
-            if is_version(&staged, &newest).await && !newest.is_behind(agent).await? {
-                let version = newest.version.unwrap_or_default();
-                return Ok(Event::Saved { version, new: None, under_replicated: false });
+            if cut.is_some() && cut == newest.cut && !newest.is_behind(agent).await? {
+                return Ok(newest.unchanged());
             }
-            let Staged { spooled, size, kind, attributes, .. } = staged;
-            let terms = &agent.job.terms;
-            let options = SaveOptions {
-                replicas: terms.replicas,
-                ack: ack.unwrap_or(terms.ack),
-                keep: terms.keep,
-                archive: terms.archive,
-                epoch: Some(epoch),
-                if_version: Some(newest.version.unwrap_or(Version::NONE)),
-                ..SaveOptions::new(agent.job.name.clone(), Source::Spooled(spooled))
-            };
-            let more = MoreOptions {
-                may_degrade: terms.degradable && ack.is_none(),
-                keep_as_before: terms.keep_as_before,
-                attributes: attributes.clone(),
-                ..MoreOptions::default()
-            };
-            // The save may commit even if its reply is lost, so the cached digest is no longer reliable.
-            newest.digest = None;
-            match agent.client.save_with(options, more).await {
-                Ok(Degraded { saved, under_replicated, .. }) => {
-                    let version = saved.version;
-                    *newest =
-                        Newest { version: Some(version), digest: Some(saved.digest), size: Some(size), attributes };
-                    return Ok(Event::Saved { version, new: Some(size), under_replicated });
+            let staged = self.take(agent, save, &mut newest).await?;
+            self.reader.warn(&staged.warnings);
+            // `cairn move` recognises the last snapshot by its label, so that must become a version.
+            if save.origin != Origin::LastSnapshot
+                && is_version(&staged, &newest).await
+                && !newest.is_behind(agent).await?
+            {
+                newest.cut = cut;
+                return Ok(newest.unchanged());
+            }
+            let kind = staged.kind;
+            match newest.commit(agent, save, staged).await {
+                Ok(event) => {
+                    newest.cut = cut;
+                    return Ok(event);
                 }
                 Err(Fault::Request(error)) if matches!(error.code, Code::Conflict | Code::NotFound) => {
-                    if !newest.catch_up(agent, epoch, kind).await? {
+                    // A cut cannot be repeated here, and may be older than the application's own version.
+                    if !newest.catch_up(agent, save.epoch, kind).await? || save.cut {
                         return Err(Unsaved::Failed(error.into()));
                     }
                 }
@@ -168,27 +190,86 @@ impl Saver {
         let busy = FileFault::other("the application's own saves conflicted with every attempt to save");
         Err(Unsaved::Failed(busy.into()))
     }
+
+    /// Writes the bytes of the next version into the spool.
+    async fn take(&self, agent: &Agent, save: Save, newest: &mut Newest) -> Result<Staged, Unsaved> {
+        let (spool, selection) = (&agent.home.spool, agent.state.selection());
+        if save.cut {
+            return self.reader.stage_cut(agent).await.map_err(Unsaved::Failed);
+        }
+        if save.live
+            && let Some(snapshot) = agent.job.terms.hooks.snapshot(agent).await.map_err(Unsaved::Failed)?
+        {
+            let staged = stage::stage(spool, snapshot.path(), selection, true).await.map_err(Unsaved::Failed)?;
+            check_snapshot(&show(agent).await?, snapshot.path(), &staged)
+                .map_err(|fault| Unsaved::Failed(fault.into()))?;
+            newest.snapshot_kind = Some(staged.kind);
+            return staged.with_attributes_of(agent.state.path()).await.map_err(Unsaved::Failed);
+        }
+        let may_be_open = save.look.writer == Writer::Open;
+        let staged =
+            stage::stage(spool, agent.state.path(), selection, may_be_open).await.map_err(Unsaved::NotCopied)?;
+        // After a power cut, the agent resumes from the local state if no other node has owned the name. That state must
+        // therefore not be older than the saved version.
+        agent.state.sync().await.map_err(|fault| Unsaved::Failed(fault.into()))?;
+        Ok(staged)
+    }
 }
 
 impl Newest {
+    fn is_cut(&self) -> bool {
+        matches!(Origin::of(&self.labels), Origin::Cut(_))
+    }
+
+    /// Returns the reply to a save of the same content.
+    fn unchanged(&self) -> Event {
+        Event::Saved { version: self.version.unwrap_or_default(), new: None, under_replicated: false }
+    }
+
+    /// Commits `staged` as the version after this one.
+    async fn commit(&mut self, agent: &Agent, save: Save, staged: Staged) -> Result<Event, Fault> {
+        let Staged { spooled, size, attributes, .. } = staged;
+        let terms = &agent.job.terms;
+        let mut labels = save.origin.labels_after(Origin::of(&self.labels));
+        // A segment with as many labels as possible is saved without another one.
+        labels.retain(|key, _| self.labels.len() < LABELS_MAX || self.labels.contains_key(key));
+        let options = SaveOptions {
+            replicas: terms.replicas,
+            ack: save.ack.unwrap_or(terms.ack),
+            keep: terms.keep,
+            archive: terms.archive,
+            epoch: Some(save.epoch),
+            if_version: Some(self.version.unwrap_or(Version::NONE)),
+            labels: labels.clone(),
+            ..SaveOptions::new(agent.job.name.clone(), Source::Spooled(spooled))
+        };
+        let more = MoreOptions {
+            may_degrade: terms.degradable && save.ack.is_none(),
+            keep_as_before: terms.keep_as_before,
+            attributes: attributes.clone(),
+            ..MoreOptions::default()
+        };
+        // The save may commit even if its reply is lost, so the cached content is no longer reliable.
+        (self.digest, self.cut) = (None, None);
+        let Degraded { saved, under_replicated, .. } = agent.client.save_with(options, more).await?;
+        self.version = Some(saved.version);
+        self.digest = Some(saved.digest);
+        self.size = Some(size);
+        self.attributes = attributes;
+        self.labels.extend(labels);
+        self.labels.retain(|_, value| !value.is_empty());
+        Ok(Event::Saved { version: saved.version, new: Some(size), under_replicated })
+    }
+
     /// Returns whether the application has saved a newer version by itself.
     async fn is_behind(&self, agent: &Agent) -> Result<bool, Unsaved> {
-        let shown = agent.client.show(&agent.job.name).await.map_err(|error| match error.code {
-            Code::NotFound => Unsaved::Lost(error.into()),
-            _ => Unsaved::Failed(error.into()),
-        })?;
-        Ok(shown.summary.head != self.version)
+        Ok(show(agent).await?.summary.head != self.version)
     }
 
     /// Looks up the newest version after a refused save. Returns whether it differs from the known one.
     async fn catch_up(&mut self, agent: &Agent, epoch: Epoch, kind: Kind) -> Result<bool, Unsaved> {
         let name = &agent.job.name;
-        let shown = match agent.client.show(name).await {
-            Ok(shown) => shown,
-            Err(error) if error.code == Code::NotFound => return Err(Unsaved::Lost(error.into())),
-            Err(error) => return Err(Unsaved::Failed(error.into())),
-        };
-        let SegmentDetail { summary, .. } = shown;
+        let SegmentDetail { summary, labels, .. } = show(agent).await?;
         // Compare epochs, not owner names: a node can be renamed, and every takeover raises the epoch.
         if summary.epoch != epoch || summary.owner.is_none() {
             let message = format!("the epoch of {name} is {}", summary.epoch);
@@ -202,7 +283,15 @@ impl Newest {
             return Err(Unsaved::Failed(Error::new(Code::Conflict, message).hint(hint).into()));
         }
         let changed = summary.head != self.version;
-        *self = Self { version: summary.head, digest: summary.digest, size: summary.size, attributes: None };
+        *self = Self {
+            version: summary.head,
+            digest: summary.digest,
+            size: summary.size,
+            attributes: None,
+            cut: None,
+            labels,
+            ..*self
+        };
         Ok(changed)
     }
 }
@@ -224,48 +313,29 @@ async fn is_version(staged: &Staged, newest: &Newest) -> bool {
     matches!(hashed.await, Ok(Ok(found)) if found == digest)
 }
 
-/// Copies the state into the spool. Fails if it was opened or written since the inspection that produced `look`.
-async fn take(agent: &Agent, look: Look, live: bool) -> Result<Staged, Fault> {
-    let (spool, selection) = (&agent.home.spool, agent.state.selection());
-    if live && let Some(snapshot) = agent.job.terms.hooks.snapshot(agent).await? {
-        return stage::stage(spool, snapshot.path(), selection).await?.with_attributes_of(agent.state.path()).await;
-    }
-    let staged = stage::stage(spool, agent.state.path(), selection).await?;
-    let now = agent.state.look().await;
-    let opened = staged.writers == Writers::Present && look.writer != Writer::Open;
-    // A file that was replaced by a rename is consistent, whether the old or the new one was copied.
-    let written = now.is_some_and(|now| now.file == look.print.file && now.content != look.print.content);
-    // Packing accepts a file that grew, but the files after it may then refer to bytes that were left out.
-    if !staged.only_databases && (opened || written) {
-        let path = agent.state.path();
-        let path = if written { stage::last_changed(path, selection).await } else { path.to_owned() };
-        let message = format!("{} changed while it was saved", path.display());
-        return Err(FileFault::other(message).hint("wait: the state is saved once no process writes to it").into());
-    }
-    // After a power cut, the agent resumes from the local state if no other node has owned the name. That state must
-    // therefore not be older than the saved version.
-    agent.state.sync().await?;
-    Ok(staged)
+async fn show(agent: &Agent) -> Result<SegmentDetail, Unsaved> {
+    agent.client.show(&agent.job.name).await.map_err(|error| match error.code {
+        Code::NotFound => Unsaved::Lost(error.into()),
+        _ => Unsaved::Failed(error.into()),
+    })
 }
 
-/// Inspects the state before a save.
-pub(super) async fn inspect(agent: &Agent, live: bool) -> Event {
-    if let Err(fault) = agent.state.check() {
-        return Event::NotSaved(Unsaved::Failed(fault.into()));
+/// Refuses a snapshot of another kind than the segment, and an empty one in place of a version with content.
+fn check_snapshot(shown: &SegmentDetail, path: &Path, staged: &Staged) -> Result<(), FileFault> {
+    let noun = |kind| if kind == Kind::Tree { "directory" } else { "file" };
+    let (name, wanted) = (&shown.summary.name, noun(shown.summary.kind));
+    if staged.kind != shown.summary.kind {
+        let message = format!("the --snapshot command wrote a {}, but {name} holds a {wanted}", noun(staged.kind));
+        let hint = format!("make it write a {wanted} to CAIRN_SNAPSHOT, from which the application can start");
+        return Err(FileFault::other(message).hint(hint));
     }
-    let print = if agent.state.is_blank() { None } else { agent.state.look().await };
-    if live && agent.job.terms.hooks.has_snapshot() {
-        // Only the snapshot command can show whether the state has changed.
-        let print = print.unwrap_or(Print { file: 0, content: 0, sure: false });
-        let print = Print { sure: false, ..print };
-        return Event::Inspected(Some(Look { print, writer: Writer::None, sound: true }));
+    let is_empty = staged.size == 0 || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    match shown.summary.head.zip(shown.summary.size) {
+        Some((head, size)) if is_empty && size > staged.size => {
+            let message =
+                format!("the --snapshot command wrote an empty {wanted}, but version {head} has {size} bytes");
+            Err(FileFault::other(message).hint("make it exit with an error if it cannot take the snapshot"))
+        }
+        _ => Ok(()),
     }
-    let Some(print) = print else { return Event::Inspected(None) };
-    let (writers, sound) = stage::examine(agent.state.path(), agent.state.selection()).await;
-    let writer = match writers {
-        Writers::Absent => Writer::None,
-        Writers::Unknown => Writer::Unknown,
-        Writers::Present => Writer::Open,
-    };
-    Event::Inspected(Some(Look { print, writer, sound }))
 }

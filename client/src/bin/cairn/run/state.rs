@@ -5,6 +5,7 @@ mod selected;
 use std::ffi::OsString;
 use std::fs::{self, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Write};
+use std::ops::ControlFlow;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -14,11 +15,12 @@ use std::time::{Duration, SystemTime};
 
 use cairn_client::agent::{Mark, Print};
 use cairn_client::aside::sync_folder_of;
+use cairn_client::cut::Source;
 use cairn_client::database::is_database;
 use cairn_client::deliver::Output;
 use cairn_client::durable::sync_tree;
 use cairn_client::fault::{Fault, FileFault};
-use cairn_client::tree::{self, Selection, pack_with};
+use cairn_client::tree::{self, Selection, pack_with, walk_selected};
 use cairn_store::digest::Digest;
 use cairn_store::disk::{open_regular, read_text};
 use cairn_store::name::Name;
@@ -135,6 +137,25 @@ impl StatePath {
     pub(super) fn kind(&self) -> Option<Kind> {
         let there = fs::symlink_metadata(&self.path).ok()?;
         Some(if there.is_dir() { Kind::Tree } else { Kind::File })
+    }
+
+    /// Returns the files of the state, or `None` if it does not exist.
+    pub(super) fn source(&self) -> Option<Source> {
+        Some(Source { path: self.path.clone(), kind: self.kind()?, selection: self.selection.clone() })
+    }
+
+    /// Returns whether the directory has entries that are left out of its versions.
+    pub(super) fn has_excluded(&self) -> bool {
+        let count = |selection: &Selection| {
+            let mut entries = 0_usize;
+            let walked = walk_selected(&self.path, selection, &mut |_| {
+                entries += 1;
+                ControlFlow::Continue(())
+            });
+            walked.ok().map(|()| entries)
+        };
+        let excluding = Selection { dereference: false, ..self.selection.clone() };
+        !excluding.is_default() && count(&excluding).is_none_or(|saved| Some(saved) != count(&Selection::default()))
     }
 
     /// Returns the size in bytes if the state is a file. Returns `None` if it does not exist, or is a directory,
@@ -407,6 +428,7 @@ mod tests {
             digest: None,
             good: None,
             snapshot: None,
+            left: None,
             pins,
         };
         state.write_mark(&mark).unwrap();

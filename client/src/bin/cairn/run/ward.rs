@@ -9,27 +9,32 @@ use std::os::unix::net::UnixStream as StdStream;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::mpsc::{SyncSender, sync_channel};
 
 use cairn_client::agent::Ended;
 use cairn_client::lease::{Alarm, Term};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use rustix::process::Pid;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::unix::OwnedReadHalf;
 use tokio::process::{Child, Command};
-use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
 
+use super::agent::Job;
 use super::descendants;
-use super::orders::{Order, Word};
+use super::orders::{Line, Order, Orders, PauseReport, Word};
+use super::pauses::Pauser;
 
-/// Time-out for sending an order to the guard.
-const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of unread reports from the guard, about the command and about pauses.
+const REPORTS_MAX: usize = 16;
 
 /// A running command. Dropping this kills it and all its descendants.
 pub(super) struct Ward {
-    reports: Lines<BufReader<OwnedReadHalf>>,
+    reports: mpsc::Receiver<Word>,
+    sorter: AbortHandle,
     orders: Orders,
+    pauser: Arc<Pauser>,
     guard: Child,
     /// Fires when the guard should already have killed the command.
     late: Alarm,
@@ -37,32 +42,11 @@ pub(super) struct Ward {
     guard_failure: Option<&'static str>,
 }
 
-/// The channel to the guard. The lease keeper has a clone, so that renewals reach the guard even while the agent is
-/// busy.
-#[derive(Clone, Debug)]
-pub(super) struct Orders(Arc<Mutex<OwnedWriteHalf>>);
-
-impl Orders {
-    /// Sends the deadlines of a renewed lease.
-    pub(super) async fn extend(&self, term: Term) {
-        self.send(Order::Until { stop: term.stop_at(), kill: term.kill_at() }).await;
-    }
-
-    /// Sends an order to the guard. If the guard has exited, [`Ward::next`] reports that.
-    pub(super) async fn send(&self, order: Order) {
-        let Ok(mut line) = serde_json::to_string(&order) else { return };
-        line.push('\n');
-        // A suspended guard does not read. In that case the agent kills the command itself.
-        let _ = timeout(SEND_TIMEOUT, async { self.0.lock().await.write_all(line.as_bytes()).await }).await;
-    }
-}
-
 impl Ward {
-    /// Starts the guard, which starts the command in `folder` or its nearest existing ancestor. Must be called on a
+    /// Starts the guard, which starts the command in the job's folder or its nearest existing ancestor. Must be called on a
     /// thread that runs until this process exits.
     pub(super) async fn start(
-        command: &[OsString],
-        folder: &Path,
+        job: &Job,
         variables: &[(&str, OsString)],
         lock: &Path,
         term: Term,
@@ -74,23 +58,27 @@ impl Ward {
             .arg0("cairn")
             .args(["guard", "--lock"])
             .arg(lock)
-            .arg("--")
-            .args(command)
+            .args(["--stop-signal", &job.stop_signal.to_string(), "--"])
+            .args(&job.command)
             .envs(variables.iter().map(|(key, value)| (key, value)))
             // The service manager watches this process, not the command.
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC")
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .process_group(0);
-        if let Some(folder) = replacement_dir(folder) {
+        if let Some(folder) = replacement_dir(&job.folder) {
             guard.current_dir(folder);
         }
         let guard = guard.spawn()?;
-        let (reports, orders) = UnixStream::from_std(own)?.into_split();
-        let orders = Orders(Arc::new(Mutex::new(orders)));
+        let (lines, orders) = UnixStream::from_std(own)?.into_split();
+        let orders = Orders::new(orders);
         orders.extend(term).await;
-        let reports = BufReader::new(reports).lines();
-        let ward = Self { reports, orders, guard, late: Alarm::new()?, guard_failure: None };
+        let (about_command, reports) = mpsc::channel(REPORTS_MAX);
+        let (about_pauses, pause_reports) = sync_channel(REPORTS_MAX);
+        let sorter = tokio::spawn(sort(lines, about_command, about_pauses)).abort_handle();
+        let pid = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+        let pauser = Arc::new(Pauser::new(pid, orders.clone(), pause_reports));
+        let ward = Self { reports, sorter, orders, pauser, guard, late: Alarm::new()?, guard_failure: None };
         ward.set_term(term);
         Ok(ward)
     }
@@ -117,6 +105,10 @@ impl Ward {
         &self.orders
     }
 
+    pub(super) fn pauser(&self) -> Arc<Pauser> {
+        Arc::clone(&self.pauser)
+    }
+
     /// Returns how the guard failed, if the command was killed for that reason.
     pub(super) fn guard_failure(&self) -> Option<&'static str> {
         self.guard_failure
@@ -124,11 +116,11 @@ impl Ward {
 
     /// Waits for the guard's next message. [`Word::Ended`] and [`Word::Failed`] are final. Cancel-safe.
     pub(super) async fn next(&mut self) -> Word {
-        let (line, failure) = tokio::select! {
-            line = self.reports.next_line() => (line.ok().flatten(), "the guard process ended unexpectedly"),
+        let (message, failure) = tokio::select! {
+            message = self.reports.recv() => (message, "the guard process ended unexpectedly"),
             _ = self.late.ring() => (None, "the guard process missed the deadline of the lease"),
         };
-        if let Some(message) = line.and_then(|line| serde_json::from_str(&line).ok()) {
+        if let Some(message) = message {
             return message;
         }
         self.guard_failure.get_or_insert(failure);
@@ -142,6 +134,29 @@ impl Ward {
         let _ = self.guard.wait().await;
         descendants::end(|_, _| {}).await;
         Ended { code: None, signal: Some(rustix::process::Signal::KILL.as_raw()), left: 0 }
+    }
+}
+
+impl Drop for Ward {
+    fn drop(&mut self) {
+        self.sorter.abort();
+    }
+}
+
+/// Passes each line from the guard to its reader, until the guard exits. A pause thus ends in time even while the
+/// driver is busy.
+async fn sort(
+    socket: OwnedReadHalf,
+    about_command: mpsc::Sender<Word>,
+    about_pauses: SyncSender<(u64, PauseReport)>,
+) {
+    let mut lines = BufReader::new(socket).lines();
+    while let Some(line) = lines.next_line().await.ok().flatten().and_then(|line| serde_json::from_str(&line).ok()) {
+        // A report that nobody waits for is dropped.
+        match line {
+            Line::Command(word) => drop(about_command.send(word).await),
+            Line::Pause(number, report) => drop(about_pauses.try_send((number, report))),
+        }
     }
 }
 

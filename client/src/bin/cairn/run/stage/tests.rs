@@ -37,16 +37,16 @@ impl World {
     }
 
     pub(super) async fn stage(&self) -> Result<Staged, Fault> {
-        stage(&self.spool, &self.state(), &Selection::default()).await
+        stage(&self.spool, &self.state(), &Selection::default(), false).await
     }
 
     /// Stages the state once it has no writers. A child that another test is starting keeps this process's files open
     /// until it executes its program, also those that were just closed here.
     pub(super) async fn stage_closed(&self) -> Staged {
         for _ in 0..ATTEMPTS_MAX {
-            let staged = self.stage().await.unwrap();
-            if staged.writers == Writers::Absent {
-                return staged;
+            match self.stage().await {
+                Ok(staged) => return staged,
+                Err(fault) => assert!(fault.to_string().ends_with("changed while it was saved"), "{fault}"),
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -60,12 +60,13 @@ impl World {
 }
 
 #[tokio::test]
-async fn file_is_copied_and_its_writer_detected() {
+async fn open_file_is_copied_only_if_it_may_be_open() {
     let world = World::new();
     let writer = File::create(world.state()).unwrap();
     fs::write(world.state(), "ten bytes.").unwrap();
-    let staged = world.stage().await.unwrap();
-    assert_eq!((staged.size, staged.kind, staged.writers), (10, Kind::File, Writers::Present));
+    assert!(world.stage().await.is_err());
+    let staged = stage(&world.spool, &world.state(), &Selection::default(), true).await.unwrap();
+    assert_eq!((staged.size, staged.kind), (10, Kind::File));
     assert_eq!(fs::read(staged.spooled.path()).unwrap(), b"ten bytes.");
     drop((writer, staged));
     assert_eq!(world.spooled(), 0);
@@ -78,11 +79,11 @@ async fn directory_is_staged_as_a_tree() {
     fs::create_dir(world.state()).unwrap();
     fs::write(world.state().join("a"), "a").unwrap();
     let staged = world.stage_closed().await;
-    assert_eq!((staged.kind, staged.only_databases), (Kind::Tree, false));
+    assert_eq!(staged.kind, Kind::Tree);
     let packed = fs::read(staged.spooled.path()).unwrap();
     assert_eq!(packed.len() as u64, staged.size);
     let writer = File::create(world.state().join("b")).unwrap();
-    assert_eq!(world.stage().await.unwrap().writers, Writers::Present);
+    assert!(world.stage().await.is_err());
     drop((writer, staged));
     assert_eq!(world.spooled(), 0);
 }

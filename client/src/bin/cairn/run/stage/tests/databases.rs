@@ -1,6 +1,7 @@
 //! Tests of staging databases that other processes write to.
 
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 
 use cairn_client::tree::unpack;
 use tokio::runtime::Runtime;
@@ -17,7 +18,7 @@ async fn database_is_staged_as_a_snapshot() {
     let mut writer = Writer::to(&world.state(), "wal", ROWS);
     let committed = writer.committed();
     let staged = world.stage().await.unwrap();
-    assert_eq!((staged.kind, staged.writers, staged.only_databases), (Kind::File, Writers::Absent, true));
+    assert_eq!(staged.kind, Kind::File);
     assert_eq!(staged.size, staged.spooled.path().metadata().unwrap().len());
     assert!(last_of(staged.spooled.path()) >= committed);
     let [journal, log] = ["state-journal", "state-wal"].map(|name| world.state().with_file_name(name));
@@ -32,7 +33,7 @@ async fn database_without_a_commit_is_staged_empty() {
     File::create(world.state()).unwrap();
     for first in ["", "begin; create table entry (number integer)"] {
         database.execute_batch(first).unwrap();
-        let staged = world.stage().await.unwrap();
+        let staged = stage(&world.spool, &world.state(), &Selection::default(), true).await.unwrap();
         let copy = rusqlite::Connection::open(staged.spooled.path()).unwrap();
         let tables: u64 = copy.query_row("select count(*) from sqlite_schema", [], |row| row.get(0)).unwrap();
         assert_eq!(tables, 0);
@@ -48,7 +49,7 @@ async fn databases_in_a_directory_are_replaced_by_snapshots() {
     let mut writers = [Writer::to(&one, "wal", ROWS), Writer::to(&two, "delete", ROWS)];
     let committed = writers.each_mut().map(Writer::committed);
     let staged = world.stage_closed().await;
-    assert_eq!((staged.kind, staged.only_databases), (Kind::Tree, false));
+    assert_eq!(staged.kind, Kind::Tree);
 
     let restored = tempfile::tempdir().unwrap();
     let root = OwnedFd::from(File::open(restored.path()).unwrap());
@@ -63,8 +64,6 @@ async fn databases_in_a_directory_are_replaced_by_snapshots() {
     for (name, committed) in ["more/one.db", "two.db"].into_iter().zip(committed) {
         assert!(last_of(&restored.path().join(name)) >= committed);
     }
-    fs::remove_file(world.state().join("notes")).unwrap();
-    assert!(world.stage().await.unwrap().only_databases);
 }
 
 #[tokio::test]

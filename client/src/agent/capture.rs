@@ -1,0 +1,140 @@
+//! Decides how the state of a command is read: by a plain copy, by a cut, or not yet.
+//!
+//! ```text
+//! no file is open ──► copy ──it changed──► cut ──dropped──► copy, once open files hold still
+//! a file is open ─────────────────────────►─┘
+//! ```
+//!
+//! A *cut* has all files as of one instant, like the state after `kill -9`. The command is paused for it, unless no
+//! file is open. An SQLite database always takes a cut, because a copy would have to lock it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_store::segment::Version;
+
+use super::action::Topic;
+use super::context::Context;
+use super::event::{Look, Open};
+use super::settings::{Capture, Settings};
+
+/// The command runs this many times as long as a pause before the next one, so pauses take a tenth of the time.
+const REST_PER_PAUSE: u32 = 9;
+/// The rest doubles with each dropped cut in a row, at most this often.
+const REST_DOUBLINGS_MAX: u32 = 3;
+/// Maximum number of different causes of dropped cuts that are reported in one ownership.
+const CAUSES_MAX: usize = 8;
+
+/// A way to read the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Method {
+    Copy,
+    /// A cut while the command runs on, or has ended.
+    Cut,
+    PausedCut,
+}
+
+/// The methods that have failed in one save.
+pub(super) type Failed = BTreeSet<Method>;
+
+/// The cuts of one ownership.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cuts {
+    /// Whether the command's state is captured by cuts, so that a kill leaves a state that is as good as a version.
+    captured: bool,
+    /// The newest version when the command started.
+    run_after: Version,
+    /// Time before which no periodic save pauses the command.
+    rest_until: Duration,
+    /// Number of cuts in a row that were dropped.
+    dropped: u32,
+    /// The cause of the last dropped cut, until one is taken.
+    cause: Option<String>,
+    reported: BTreeSet<String>,
+}
+
+impl Cuts {
+    /// Records that a command starts while `head` is the newest version.
+    pub(super) fn start_run(&mut self, settings: &Settings, head: Option<Version>) {
+        self.captured = settings.capture == Capture::Pause;
+        self.run_after = head.unwrap_or_default();
+    }
+
+    /// Records a look at the state of the running command.
+    pub(super) fn observe(&mut self, settings: &Settings, look: &Look) {
+        self.captured = match (settings.capture, look.open) {
+            (Capture::Closed, _) => false,
+            (Capture::Pause, _) | (Capture::Auto, Open::Files) => true,
+            (Capture::Auto, Open::Checkpoint) => !waits(settings),
+            (Capture::Auto, Open::Nothing) => look.has_database,
+        };
+    }
+
+    pub(super) fn is_captured(&self) -> bool {
+        self.captured
+    }
+
+    pub(super) fn run_after(&self) -> Version {
+        self.run_after
+    }
+
+    pub(super) fn cause(&self) -> Option<&str> {
+        self.cause.as_deref()
+    }
+
+    /// Returns the earliest time of the next periodic save. After a dropped cut, copies go on at the usual interval.
+    pub(super) fn next_at(&self) -> Duration {
+        if self.dropped == 0 { self.rest_until } else { Duration::ZERO }
+    }
+
+    /// Returns whether a periodic save must not pause the command yet.
+    pub(super) fn is_resting(&self, now: Duration) -> bool {
+        now < self.rest_until
+    }
+
+    /// Records a cut, and the duration of its pause.
+    pub(super) fn taken(&mut self, now: Duration, pause: Duration) {
+        (self.dropped, self.cause) = (0, None);
+        self.rest_until = now + pause * REST_PER_PAUSE;
+    }
+
+    /// Records a dropped cut, and reports each cause once.
+    pub(super) fn drop_cut(&mut self, context: &mut Context<'_>, look: &Look, cause: String, pause: Duration) {
+        self.rest_until = context.now + pause * (REST_PER_PAUSE << self.dropped.min(REST_DOUBLINGS_MAX));
+        self.dropped = self.dropped.saturating_add(1);
+        let instead = match look.has_database {
+            true => "databases are read through SQLite, read-only, and other files only while they hold still",
+            false => "files are saved only while they hold still",
+        };
+        self.report(context, format!("no cut was taken: {cause}. Without a cut, {instead}"));
+        self.cause = Some(cause);
+    }
+
+    /// Reports a message once.
+    pub(super) fn report(&mut self, context: &mut Context<'_>, text: String) {
+        if self.reported.len() < CAUSES_MAX && self.reported.insert(text.clone()) {
+            context.say(Topic::SaveFailed, None, text);
+        }
+    }
+}
+
+/// Returns whether a periodic save waits for a checkpoint that is being written.
+pub(super) fn waits(settings: &Settings) -> bool {
+    settings.capture == Capture::Auto && !settings.before_save
+}
+
+/// Returns the next method to try, or `None` if all have failed. `may_pause` states whether there is a command to
+/// pause, and whether it has rested since the last pause.
+pub(super) fn choose(capture: Capture, look: &Look, may_pause: bool, failed: &Failed) -> Option<Method> {
+    use Method::{Copy, Cut, PausedCut};
+    let order: &[Method] = match (capture, look.open, look.has_database) {
+        (Capture::Closed, _, true) => &[Cut, Copy],
+        (Capture::Closed, _, false) => &[Copy],
+        (_, Open::Nothing, false) if !may_pause => &[Copy, Cut],
+        _ if !may_pause => &[Cut, Copy],
+        (Capture::Auto, Open::Nothing, false) => &[Copy, PausedCut],
+        (Capture::Auto, Open::Nothing, true) => &[Cut, PausedCut, Copy],
+        _ => &[PausedCut, Copy],
+    };
+    order.iter().copied().find(|method| !failed.contains(method))
+}

@@ -1,0 +1,32 @@
+//! Cuts: all files of a state as of one instant, while a program keeps writing them.
+//!
+//! ```text
+//! read ahead ──► pause ──► reread what may have changed ──► check ──► resume ──► write the version
+//!      └────────────── changed pages ──► mirror ─────────────────────────────────────┘
+//! ```
+//!
+//! A [`Mirror`] is a private copy of the state: its entries, and the pages of its files with a hash of each. A scan
+//! rereads only files that may have changed, and copies only pages whose hash differs. Most of that happens before the
+//! pause. The caller pauses and resumes the program.
+//!
+//! - `handles`: the files that the program's processes have open or mapped.
+//! - `source`: the entries that make up a state. `stamp`: the metadata that shows a change.
+//! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
+//! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes.
+//! - `output`: a cut as a tar stream or a single file.
+
+mod content;
+mod handles;
+mod mirror;
+mod output;
+mod pages;
+mod source;
+mod stamp;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use handles::Handles;
+pub use mirror::{Dropped, Fingerprint, Limit, Mirror};
+pub use source::Source;
+pub use survey::Survey;

@@ -1,0 +1,135 @@
+//! The bytes of the mirrored files. They share one file on the disk, and only a hash of each page is in memory.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use rustix::rand::{GetRandomFlags, getrandom};
+use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_secret};
+
+/// The unit that is compared and copied, in bytes.
+const PAGE_BYTES: usize = 4096;
+/// The unit that is read and allocated. Its hashes and its place take 0.4 % of its size.
+pub(super) const CHUNK_BYTES: usize = 16 * PAGE_BYTES;
+const KEY_BYTES: usize = 192;
+
+type Hash = [u8; 16];
+/// The hash of a page that has not been copied.
+const UNKNOWN: Hash = [0; 16];
+
+/// The file with all pages, as an array of chunks.
+#[derive(Debug)]
+pub(super) struct Store {
+    file: File,
+    /// The secret of the hash, so that whoever supplies a program's data cannot make two pages collide.
+    key: [u8; KEY_BYTES],
+    slots: u32,
+    free: Vec<u32>,
+}
+
+impl Store {
+    pub(super) fn new(file: File) -> io::Result<Self> {
+        let mut key = [0; KEY_BYTES];
+        // A request of up to 256 bytes is never cut short.
+        getrandom(&mut key, GetRandomFlags::empty())?;
+        Ok(Self { file, key, slots: 0, free: Vec::new() })
+    }
+
+    pub(super) fn file(&self) -> &File {
+        &self.file
+    }
+
+    pub(super) fn hasher(&self) -> Xxh3 {
+        Xxh3::with_secret(self.key)
+    }
+
+    fn allocate(&mut self) -> u32 {
+        self.free.pop().unwrap_or_else(|| {
+            self.slots += 1;
+            self.slots - 1
+        })
+    }
+}
+
+/// The pages of one file. Holes have none.
+#[derive(Debug, Default)]
+pub(super) struct Pages(Vec<Chunk>);
+
+#[derive(Debug)]
+struct Chunk {
+    /// The position in its file, and that in the store.
+    index: u32,
+    slot: u32,
+    hashes: [Hash; CHUNK_BYTES / PAGE_BYTES],
+}
+
+fn position(chunk: u32) -> u64 {
+    u64::from(chunk) * CHUNK_BYTES as u64
+}
+
+impl Pages {
+    /// Keeps only the chunks in `wanted`, which is sorted, and adds the missing ones.
+    pub(super) fn arrange(&mut self, store: &mut Store, wanted: &[u32]) {
+        let unwanted = self.0.extract_if(.., |chunk| wanted.binary_search(&chunk.index).is_err());
+        store.free.extend(unwanted.map(|chunk| chunk.slot));
+        let kept = self.0.len();
+        self.0.reserve_exact(wanted.len() - kept);
+        for index in wanted.iter().copied() {
+            if self.0.get(..kept).unwrap_or_default().binary_search_by_key(&index, |chunk| chunk.index).is_err() {
+                self.0.push(Chunk { index, slot: store.allocate(), hashes: [UNKNOWN; CHUNK_BYTES / PAGE_BYTES] });
+            }
+        }
+        self.0.sort_unstable_by_key(|chunk| chunk.index);
+        self.0.shrink_to_fit();
+    }
+
+    /// Copies the pages that differ from `bytes`, the content of the chunk at position `at` among this file's chunks.
+    /// Returns the number of bytes copied.
+    pub(super) fn update(&mut self, store: &Store, at: usize, bytes: &[u8]) -> io::Result<usize> {
+        let Some(chunk) = self.0.get_mut(at) else { return Ok(0) };
+        let mut hashes = [UNKNOWN; CHUNK_BYTES / PAGE_BYTES];
+        for (hash, page) in hashes.iter_mut().zip(bytes.chunks(PAGE_BYTES)) {
+            *hash = xxh3_128_with_secret(page, &store.key).to_le_bytes();
+        }
+        // A failed write leaves the chunk in an unknown state.
+        let before = std::mem::replace(&mut chunk.hashes, [UNKNOWN; CHUNK_BYTES / PAGE_BYTES]);
+        let differs: [bool; CHUNK_BYTES / PAGE_BYTES] =
+            std::array::from_fn(|page| hashes.get(page) != before.get(page));
+        let (mut start, mut copied) = (0, 0);
+        for run in differs.chunk_by(|one, other| one == other) {
+            let end = bytes.len().min(start + run.len() * PAGE_BYTES);
+            if let (Some(true), Some(changed)) = (run.first(), bytes.get(start..end)) {
+                store.file.write_all_at(changed, position(chunk.slot) + start as u64)?;
+                copied += changed.len();
+            }
+            start = end;
+        }
+        chunk.hashes = hashes;
+        Ok(copied)
+    }
+
+    /// Fills `buffer` from this offset of the file. The range must not include a hole.
+    pub(super) fn read(&self, store: &Store, mut offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+        while !buffer.is_empty() {
+            let at = self.0.partition_point(|chunk| position(chunk.index) + CHUNK_BYTES as u64 <= offset);
+            let chunk = self.0.get(at).filter(|chunk| position(chunk.index) <= offset);
+            let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let skipped = offset - position(chunk.index);
+            let (part, rest) = buffer.split_at_mut(buffer.len().min(CHUNK_BYTES - skipped as usize));
+            store.file.read_exact_at(part, position(chunk.slot) + skipped)?;
+            offset += part.len() as u64;
+            buffer = rest;
+        }
+        Ok(())
+    }
+
+    /// Returns a hash of all pages and their positions.
+    pub(super) fn hash(&self, store: &Store) -> u128 {
+        let mut hasher = store.hasher();
+        for chunk in &self.0 {
+            hasher.update(&chunk.index.to_le_bytes());
+            hasher.update(chunk.hashes.as_flattened());
+        }
+        hasher.digest128()
+    }
+}

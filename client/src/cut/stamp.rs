@@ -1,0 +1,53 @@
+//! The metadata that shows whether a file has changed, and when it can be trusted to.
+
+use std::time::{Duration, SystemTime};
+
+use rustix::fs::Stat;
+
+/// Allowance for the file system's coarse clock. A file that was changed more recently can be changed again without
+/// new times.
+const TICK: Duration = Duration::from_millis(50);
+/// The allowance for a file system that counts whole seconds, and for an open file. A write sets the times when it
+/// begins, and an asynchronous one may land much later.
+const LONG_TICK: Duration = Duration::from_secs(2);
+
+/// The device and the number of an inode.
+pub(super) type Inode = (u64, u64);
+
+pub(super) fn inode(stat: &Stat) -> Inode {
+    (stat.st_dev, stat.st_ino)
+}
+
+/// Returns the time since 1970.
+pub(super) fn now() -> Duration {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The identity, size and times of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub(super) inode: Inode,
+    pub(super) size: u64,
+    pub(super) modified: (i64, i64),
+    /// The time of the last change, since 1970.
+    pub(super) changed: Duration,
+}
+
+impl Stamp {
+    #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
+    pub(super) fn of(stat: &Stat) -> Self {
+        let seconds = u64::try_from(stat.st_ctime).unwrap_or(0);
+        Self {
+            inode: inode(stat),
+            size: u64::try_from(stat.st_size).unwrap_or(0),
+            modified: (stat.st_mtime as i64, stat.st_mtime_nsec as i64),
+            changed: Duration::new(seconds, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
+        }
+    }
+
+    /// Returns whether every write that a read after `at` misses gives the file another stamp.
+    pub(super) fn is_settled(&self, at: Duration, is_open: bool) -> bool {
+        let tick = if is_open || self.changed.subsec_nanos() == 0 { LONG_TICK } else { TICK };
+        self.changed.saturating_add(tick) < at
+    }
+}
