@@ -140,10 +140,10 @@ pub(crate) fn spare_name(path: &Path) -> io::Result<PathBuf> {
     if replaced(path).len() > REPLACED_MAX { free_replaced(path) } else { free_name(path) }
 }
 
-/// Moves the files of an SQLite database to a backup name, even if the main file is missing, and returns that name.
-pub(crate) fn move_database(path: &Path) -> io::Result<PathBuf> {
+/// Moves an SQLite database, which may be missing, and its `sidecars` to a backup name, and returns that name.
+pub(crate) fn move_database(path: &Path, sidecars: &[&str]) -> io::Result<PathBuf> {
     let aside = spare_name(path)?;
-    move_all(path, &aside, &database::beside(path))?;
+    move_all(path, &aside, sidecars)?;
     Ok(aside)
 }
 
@@ -163,8 +163,7 @@ fn move_aside(path: &Path, choose: impl Fn(&Path) -> io::Result<PathBuf>) -> Res
             unmounted => unmounted.map_err(failed)?,
         }
         let aside = choose(path).map_err(failed)?;
-        let beside = if database::is_database_at(path) { database::beside(path) } else { Vec::new() };
-        match move_all(path, &aside, &beside) {
+        match move_all(path, &aside, &database::belonging_to(path)) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             moved => return moved.map_err(failed).map(|()| Some(aside)),
         }

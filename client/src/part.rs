@@ -85,19 +85,22 @@ impl Part {
 
     /// Works like [`Part::publish`], for a version of a segment.
     ///
-    /// If the version is an SQLite database, SQLite must not apply an older database's `-wal` or `-journal` file to
-    /// it. These sidecars are moved away first, together with the older database, and then removed. If the
-    /// destination was missing or not a database, they may belong to something else. They are then kept, and
+    /// SQLite must not apply an older database's `-wal` or `-journal` file to the version, which may be an encrypted
+    /// database. These sidecars are moved away first, together with the older database, and then removed. If the
+    /// destination was missing or had no database header, they may belong to something else. They are then kept, and
     /// `replaced` records where.
     pub(crate) fn publish_version(self, force: bool, replaced: &Replaced) -> Result<(), Fault> {
-        if !self.is_database() || database::beside(&self.target).is_empty() {
+        // SQLite would delete or overwrite another program's file that has the name of a sidecar.
+        let sidecars =
+            if self.is_database() { database::beside(&self.target) } else { database::marked(&self.target) };
+        if sidecars.is_empty() {
             return self.publish(force);
         }
         let is_database = database::is_database_at(&self.target);
         if fs::symlink_metadata(&self.target).is_ok() && !force {
             return Err(taken(&self.target));
         }
-        let aside = move_database(&self.target).map_err(|error| {
+        let aside = move_database(&self.target, &sidecars).map_err(|error| {
             FileFault::new("move the previous database at", &self.target, &error).hint("choose another path")
         })?;
         self.publish(force).map_err(|fault| fault.and(&format!("the previous content is at {}", aside.display())))?;

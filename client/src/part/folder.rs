@@ -108,7 +108,7 @@ impl PartFolder {
     fn replace(&self, keep: bool) -> io::Result<Option<PathBuf>> {
         let path = self.path();
         check_unmounted(&self.target)?;
-        if database::is_database_at(&self.target) && !database::beside(&self.target).is_empty() {
+        if !database::belonging_to(&self.target).is_empty() {
             // The database's last transactions may be in its sidecars.
             let aside = put_aside(&self.target).map_err(|fault| io::Error::other(fault.message))?;
             fs::rename(path, &self.target)?;

@@ -102,3 +102,63 @@ fn directory_replaces_a_database_which_is_kept_with_its_log() {
     assert_eq!(replaced.take(), Some(dir.path().join("state.replaced")));
     assert_eq!(names(dir.path()), ["state", "state.replaced", "state.replaced-wal"]);
 }
+
+/// Writes a file without a database's header, a log with SQLite's magic bytes, its index, and another program's file.
+fn encrypted_with_log(path: &Path) {
+    let [journal, log, index] = database::sidecars(path);
+    fs::write(path, "encrypted").unwrap();
+    fs::write(journal, "mine").unwrap();
+    fs::write(log, database::LOG_MAGIC_LITTLE_ENDIAN).unwrap();
+    fs::write(index, "").unwrap();
+}
+
+fn publish_encrypted(path: &Path) -> Option<PathBuf> {
+    let replaced = Replaced::default();
+    let part = Part::create(path).unwrap();
+    part.file().unwrap().write_all(b"newer").unwrap();
+    part.publish_version(true, &replaced).unwrap();
+    assert_eq!(fs::read(path).unwrap(), b"newer");
+    replaced.take()
+}
+
+#[test]
+fn encrypted_version_moves_only_sidecars_with_sqlites_magic() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
+    encrypted_with_log(&path);
+    assert_eq!(publish_encrypted(&path), Some(dir.path().join("state.replaced")));
+    let expected = ["state", "state-journal", "state.replaced", "state.replaced-shm", "state.replaced-wal"];
+    assert_eq!(names(dir.path()), expected);
+    assert_eq!(publish_encrypted(&path), None);
+    assert_eq!(names(dir.path()), expected);
+}
+
+#[test]
+fn encrypted_version_does_not_inherit_a_hot_journal() {
+    for (old, left) in [
+        (Some("SQLite format 3\0old"), &["state"][..]),
+        (Some("encrypted"), &["state", "state.replaced", "state.replaced-journal"]),
+        (None, &["state", "state.replaced-journal"]),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        if let Some(old) = old {
+            fs::write(&path, old).unwrap();
+        }
+        fs::write(dir.path().join("state-journal"), database::JOURNAL_MAGIC).unwrap();
+        publish_encrypted(&path);
+        assert_eq!(names(dir.path()), left);
+    }
+}
+
+#[test]
+fn directory_replaces_an_encrypted_database_which_is_kept_with_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
+    encrypted_with_log(&path);
+    let part = PartFolder::create(&path).unwrap();
+    let folder = part.open().unwrap();
+    part.publish(&folder, true, &Replaced::default()).unwrap();
+    let expected = ["state", "state-journal", "state.replaced", "state.replaced-shm", "state.replaced-wal"];
+    assert_eq!(names(dir.path()), expected);
+}
