@@ -11,6 +11,7 @@
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
 //! - [`key`]: key files and tokens; [`keyring`]: a node's secret keys;
 //! - [`status`]: the status file of a failover agent;
+//! - [`sqlite`]: the rollback journal and the write-ahead log of a database;
 //! - [`tier`]: keys, manifests and the marker object in global storage;
 //! - [`tree`]: unpacking a directory from a tar stream;
 //! - `crc`: corrects checksums, so that the fuzzer reaches the code behind them.
@@ -34,6 +35,7 @@ pub mod keyring;
 pub mod log;
 pub mod names;
 pub mod snapshot;
+pub mod sqlite;
 pub mod status;
 pub mod tier;
 pub mod toc;
@@ -65,7 +67,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 17] = [
+pub const TARGETS: [Target; 18] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
@@ -83,6 +85,7 @@ pub const TARGETS: [Target; 17] = [
     Target { name: "tier", run: tier::run, seeds: tier::seeds },
     Target { name: "key", run: key::run, seeds: key::seeds },
     Target { name: "keyring", run: keyring::run, seeds: keyring::seeds },
+    Target { name: "sqlite", run: sqlite::run, seeds: sqlite::seeds },
 ];
 
 /// Runs the target named `target` under the memory limit. Memory that is allocated but never touched counts too.
