@@ -6,8 +6,7 @@
 //! - `callers`: the same logs in a closed cluster, with random callers and changes of keys;
 //! - `bounds`: the limits of tables that can fill up;
 //! - `restore`: backups, and clusters restored from them;
-//! - `fixture`, `answers`: snapshots as the first release writes them; `released`: histories recorded with that
-//!   release.
+//! - `fixture`, `answers`: snapshots as the releases write them; `released`: histories recorded with each release.
 
 mod answers;
 mod bounds;

@@ -65,7 +65,7 @@ fn closing() -> Vec<Command> {
 }
 
 /// Generates logs of a cluster that is closed right after its creation.
-fn closed_logs() -> impl Strategy<Value = Vec<(Position, Entry)>> {
+pub(super) fn closed_logs() -> impl Strategy<Value = Vec<(Position, Entry)>> {
     let extras = prop::collection::vec((caller(), prop::option::weighted(0.3, (caller(), change()))), 80);
     (logs(), extras).prop_map(|(log, extras)| {
         let (set_up, rest) = log.0.split_at(SET_UP_ENTRIES);

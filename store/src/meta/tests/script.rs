@@ -39,6 +39,18 @@ fn golden_scripts() {
     assert!(wrong.is_empty(), "{} scripts differ (UPDATE=1 rewrites them)\n\n{}", wrong.len(), wrong.join("\n"));
 }
 
+/// Returns the log of each cluster that a script creates, as terms and entries.
+pub(super) fn logs() -> Vec<Vec<(u64, Entry)>> {
+    let mut logs = Vec::new();
+    for path in scripts() {
+        let mut script = Script::default();
+        script.run(&std::fs::read_to_string(path).unwrap());
+        logs.extend(script.earlier_logs);
+        logs.push(script.log);
+    }
+    logs
+}
+
 fn scripts() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/meta/testscripts");
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -63,18 +75,21 @@ struct Script {
     cluster: u64,
     /// The backup of the previous cluster.
     backup: Option<Backup>,
+    /// The terms and entries that the current cluster has applied.
+    log: Vec<(u64, Entry)>,
+    earlier_logs: Vec<Vec<(u64, Entry)>>,
 }
 
 impl Default for Script {
     fn default() -> Self {
         let (state, history, printer) = (State::default(), History::default(), Printer::default());
-        Self { state, history, printer, cluster: 1, backup: None }
+        Self { state, history, printer, cluster: 1, backup: None, log: Vec::new(), earlier_logs: Vec::new() }
     }
 }
 
 impl Script {
     /// Runs the script and returns it with the actual output.
-    fn run(mut self, script: &str) -> String {
+    fn run(&mut self, script: &str) -> String {
         let mut printed = String::new();
         for line in script.lines().filter(|line| !line.starts_with(' ')) {
             printed.push_str(line);
@@ -168,6 +183,7 @@ impl Script {
         let bytes: Vec<u8> = backup.records().flat_map(Result::unwrap).collect();
         self.backup = Some(Backup::read(&mut &bytes[..]).unwrap());
         assert_eq!(self.backup, Some(backup));
+        self.earlier_logs.push(std::mem::take(&mut self.log));
         self.state = State::default();
         self.history = History::default();
         self.cluster = ids::number('k', words.or("cluster", "k2"));
@@ -190,6 +206,7 @@ impl Script {
         let before = Watched::of(&self.state);
         let reply = self.state.apply(position, &entry);
         self.history.record(&before, &self.state, entry.at);
+        self.log.push((term, entry));
         reply
     }
 }

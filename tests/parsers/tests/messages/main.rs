@@ -1,12 +1,14 @@
-//! Pins the messages of release 0.1.0 byte for byte, so that its clients and members interoperate with every later
+//! Pins the messages of each release byte for byte, so that its clients and members interoperate with every later
 //! release.
 //!
-//! The files in `tests/released/0.1.0/messages/` have one message per line: its name, its bytes, and its `Debug`
-//! text. Existing lines must never change. `UPDATE_FIXTURE=1` rewrites the files. Use it only for messages that no
-//! release has sent.
+//! The files in `tests/released/VERSION/messages/` have one message per line: its name, its bytes, and its `Debug`
+//! text. Existing lines must never change. `UPDATE_FIXTURE=1` writes the files of this build's version.
+//!
+//! The module `json` pins the messages that are JSON documents.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
+mod json;
 mod sample;
 
 use std::fmt::Debug;
@@ -15,14 +17,21 @@ use std::path::{Path, PathBuf};
 
 use bincode::Options;
 use cairn_client::api::{CairnRequest, CairnResponse, FRAME_BYTES_MAX};
+use cairn_client::wire::ranges::{
+    Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, SmallPull, SmallPush, Written,
+};
+use cairn_client::wire::upload::{Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
 use cairn_client::wire::{
-    self, AskBackup, BackupAnswer, Body, Greeting, HEADER_BYTES, Header, Pull, PullAnswer, Push, PushAnswer,
+    self, AskBackup, AskWholeBackup, BackupAnswer, Frame, Greeting, HEADER_BYTES, Pull, PullAnswer, Push, PushAnswer,
     PushDone, Sealed, Welcome,
 };
 use cairn_node::raft::message::{SnapshotHeader, SnapshotReply};
 use cairn_node::raft::rpc::{PeerRequest, PeerResponse};
+use futures::executor::block_on;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
 
 /// Requests and replies that contain openraft types. Their `Debug` text may change, but their bytes must not.
 const RAFT_REQUESTS: [&str; 4] = ["Append", "Vote", "PreVote", "Transfer"];
@@ -45,23 +54,36 @@ fn line(name: &str, bytes: &[u8], meaning: &str) -> String {
     format!("{name} {} {meaning}", hex(bytes)).trim_end().to_owned() + "\n"
 }
 
-fn path(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("released/0.1.0/messages").join(file)
+fn path(release: &str, file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(format!("released/{release}/messages/{file}"))
 }
 
-/// Asserts that `again` reproduces each line of `file` from the line's name and bytes.
-fn compare(file: &str, write: impl Fn() -> Vec<String>, again: impl Fn(&str, &[u8]) -> String) {
+/// Writes `file` for this build's version if `UPDATE_FIXTURE` is set.
+fn write_on_request(file: &str, lines: impl Fn() -> Vec<String>) {
     if std::env::var_os("UPDATE_FIXTURE").is_some() {
-        let mut lines = write();
+        let path = path(env!("CARGO_PKG_VERSION"), file);
+        let mut lines = lines();
         lines.dedup();
-        fs::write(path(file), lines.concat()).unwrap();
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, lines.concat()).unwrap();
     }
-    let kept = fs::read_to_string(path(file)).unwrap();
-    assert!(kept.lines().count() > 5, "{file} is empty");
-    for kept in kept.lines() {
-        let (name, rest) = kept.split_once(' ').unwrap();
-        let bytes = unhex(rest.split(' ').next().unwrap());
-        assert_eq!(again(name, &bytes).trim_end(), kept, "{file}");
+}
+
+fn read(release: &str, file: &str) -> String {
+    let kept = fs::read_to_string(path(release, file)).unwrap();
+    assert!(kept.lines().count() > 5, "{file} of {release} is empty");
+    kept
+}
+
+/// Asserts that `again` reproduces each line of each release's `file` from the line's name and bytes.
+fn compare(file: &str, write: impl Fn() -> Vec<String>, again: impl Fn(&str, &[u8]) -> String) {
+    write_on_request(file, write);
+    for release in RELEASES {
+        for kept in read(release, file).lines() {
+            let (name, rest) = kept.split_once(' ').unwrap();
+            let bytes = unhex(rest.split(' ').next().unwrap());
+            assert_eq!(again(name, &bytes).trim_end(), kept, "{file} of {release}");
+        }
     }
 }
 
@@ -103,23 +125,23 @@ fn member_replies_match_the_released_bytes() {
     assert_calls::<PeerResponse>("member-replies.txt", &RAFT_REPLIES);
 }
 
-fn frame<B: Body + Debug>(body: &B) -> String {
+fn frame<B: Frame + Debug>(body: &B) -> String {
     let meaning = format!("{body:?}");
     let name = std::any::type_name::<B>().rsplit("::").next().unwrap();
-    line(name, &wire::encode(B::KIND, &options().serialize(body).unwrap()).unwrap(), &meaning)
+    let mut bytes = Vec::new();
+    block_on(wire::send(&mut bytes, body)).unwrap();
+    line(name, &bytes, &meaning)
 }
 
-fn framed_again<B: Body + Debug>(bytes: &[u8]) -> String {
-    let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().unwrap();
-    Header::decode(header).unwrap().check(body).unwrap();
-    frame::<B>(&wire::decode(body).unwrap())
+fn framed_again<B: Frame + Debug>(bytes: &[u8]) -> String {
+    frame::<B>(&block_on(wire::receive(&mut { bytes })).unwrap())
 }
 
 /// These two frames have no `Body` type. The files hold them as 0.1.0 encoded them.
 #[test]
 fn snapshot_frames_match_the_released_bytes() {
     fn assert_round_trip<T: Serialize + DeserializeOwned>(file: &str) {
-        let frame = fs::read(path(file)).unwrap();
+        let frame = fs::read(path("0.1.0", file)).unwrap();
         let body = &frame[HEADER_BYTES..];
         let message: T = options().deserialize(body).unwrap();
         assert_eq!(options().serialize(&message).unwrap(), body, "{file}");
@@ -141,4 +163,8 @@ macro_rules! frames {
         }
     };
 }
-frames!(Greeting, Welcome, Push, PushAnswer, Sealed, PushDone, Pull, PullAnswer, AskBackup, BackupAnswer);
+frames! {
+    Greeting, Welcome, Push, PushAnswer, Sealed, PushDone, Pull, PullAnswer, AskBackup, BackupAnswer, AskWholeBackup,
+    RangesSupported, RangePush, RangePull, HoleList, Ask, Checksums, Follow, Written, SmallPush, SmallPull,
+    Upload, UploadAnswer, UploadEnd, UploadDone, Hold
+}
