@@ -91,7 +91,7 @@ impl<B: Body> Frame for B {
     const NUMBER: u16 = B::KIND as u16;
 }
 
-/// An [`AskBackup`] from a client that can read the formats of all levels.
+/// An [`AskBackup`] from a client that can read the formats of level 3.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AskWholeBackup(pub AskBackup);
 

@@ -11,4 +11,4 @@ resources:
 images:
   - name: example.com/cairn
     newName: example.com/cairn # your registry
-    newTag: 0.2.0
+    newTag: 0.3.0

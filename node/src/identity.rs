@@ -4,9 +4,9 @@ use cairn_store::id::{ClusterId, Incarnation, NodeId};
 use cairn_store::level::Level;
 use serde::{Deserialize, Serialize};
 
-/// Newest version of the file that this build reads. Version 2 has the same fields as version 1. It keeps release
-/// 0.1.0 from opening a data directory whose log or snapshot it cannot read.
-const VERSION: u32 = 2;
+/// Newest version of the file that this build reads. All versions have the same fields. Each level has its own
+/// version, which keeps older releases from opening a data directory whose log or snapshot they cannot read.
+const VERSION: u32 = 3;
 /// The version that every release reads.
 const FIRST_VERSION: u32 = 1;
 
@@ -57,8 +57,7 @@ impl Identity {
     /// Returns the text of `node.toml` for a member of a cluster at `level`.
     pub fn to_toml_at(&self, level: Level) -> Result<String, IdentityError> {
         let Self { cluster, node, incarnation, founder } = self.clone();
-        let version = if level > Level::FIRST { VERSION } else { FIRST_VERSION };
-        let file = File { version, cluster, node: node.0, incarnation, founder, crc: self.crc() };
+        let file = File { version: version_at(level), cluster, node: node.0, incarnation, founder, crc: self.crc() };
         let text = toml::to_string(&file).map_err(|e| IdentityError::Damaged(e.to_string()))?;
         Ok(format!("# Who this node is. Written once; never edit or copy it.\n{text}"))
     }
@@ -81,6 +80,20 @@ impl Identity {
     }
 }
 
+/// Returns the version of `node.toml` in a cluster at `level`.
+fn version_at(level: Level) -> u32 {
+    match level {
+        Level(..=2) => FIRST_VERSION,
+        Level(3) => 2,
+        _ => VERSION,
+    }
+}
+
+/// Returns whether the text of a `node.toml` has the version of `level`, or a later one.
+pub fn has_version_of(text: &str, level: Level) -> bool {
+    toml::from_str::<File>(text).is_ok_and(|file| file.version >= version_at(level))
+}
+
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
@@ -97,9 +110,21 @@ mod tests {
         let text = identity().to_toml().unwrap();
         assert_eq!(text, include_str!("../fixtures/node-v1.toml"), "a change needs a new version");
         assert_eq!(Identity::from_toml(&text).unwrap(), identity());
-        let raised = identity().to_toml_at(Level(3)).unwrap();
-        assert_eq!(raised, text.replace("version = 1", "version = 2"));
-        assert_eq!(Identity::from_toml(&raised).unwrap(), identity());
+        for (level, version) in [(3, "version = 2"), (4, "version = 3")] {
+            let raised = identity().to_toml_at(Level(level)).unwrap();
+            assert_eq!(raised, text.replace("version = 1", version));
+            assert_eq!(Identity::from_toml(&raised).unwrap(), identity());
+        }
+    }
+
+    #[test]
+    fn file_has_the_version_of_its_level_and_of_lower_ones() {
+        for written in 2..=4 {
+            let text = identity().to_toml_at(Level(written)).unwrap();
+            for level in 2..=4 {
+                assert_eq!(has_version_of(&text, Level(level)), level <= written, "{text} at level {level}");
+            }
+        }
     }
 
     #[test]
@@ -107,8 +132,8 @@ mod tests {
         let text = identity().to_toml().unwrap();
         let edited = text.replace("node = 3", "node = 4");
         assert!(matches!(Identity::from_toml(&edited), Err(IdentityError::Checksum)));
-        let newer = text.replace("version = 1", "version = 3");
-        assert!(matches!(Identity::from_toml(&newer), Err(IdentityError::Version(3))));
+        let newer = text.replace("version = 1", "version = 4");
+        assert!(matches!(Identity::from_toml(&newer), Err(IdentityError::Version(4))));
         assert!(matches!(Identity::from_toml("version = "), Err(IdentityError::Damaged(_))));
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | 2 | 0.1.0 | all of that release |
 //! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers in ranges; the journal of small copies; rules, orders and labels of versions |
+//! | 4 | 0.3.0 | version 3 of `node.toml` |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
@@ -21,6 +22,8 @@ pub struct Level(pub u16);
 impl Level {
     /// The level of release 0.1.0.
     pub const FIRST: Self = Self(2);
+    /// The level of release 0.2.0.
+    pub const SECOND: Self = Self(3);
     /// The level from which a cluster has keys.
     pub const KEYS: Self = Self(3);
     /// The level from which a version that is a single file has attributes.
@@ -30,7 +33,7 @@ impl Level {
     /// The level from which a segment has rules and orders, and a version has labels.
     pub const STEERING: Self = Self(3);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
 
     /// Returns the highest level that a release supports. Newer releases are assumed to support the same as this
     /// build.
@@ -38,6 +41,7 @@ impl Level {
         let mut numbers = version.split('.').map(|number| number.parse::<u64>().ok());
         match (numbers.next().flatten(), numbers.next().flatten()) {
             (Some(0), Some(..=1)) => Self::FIRST,
+            (Some(0), Some(2)) => Self::SECOND,
             _ => Self::NEWEST,
         }
     }
@@ -47,6 +51,7 @@ impl Level {
         match self {
             Self(..=2) => "0.1.0",
             Self(3) => "0.2.0",
+            Self(4) => "0.3.0",
             _ => "a later release",
         }
     }
@@ -71,7 +76,8 @@ mod tests {
 
     #[test]
     fn programs_support_the_levels_of_their_release() {
-        for (version, level) in [("0.1.0", 2), ("0.1.7", 2), ("0.2.0", 3), ("0.3.0-rc.1", 3), ("1.0.0", 3), ("", 3)] {
+        let released = [("0.1.0", 2), ("0.1.7", 2), ("0.2.0", 3), ("0.2.9", 3)];
+        for (version, level) in released.into_iter().chain([("0.3.0-rc.1", 4), ("1.2.0", 4), ("", 4)]) {
             assert_eq!(Level::of_program(version), Level(level), "{version}");
         }
         assert_eq!(Level::of_program(env!("CARGO_PKG_VERSION")), Level::NEWEST);

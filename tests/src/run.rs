@@ -6,13 +6,15 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::released;
+use crate::released::{self, RELEASES, Release};
 
 /// Exit code and output of a program.
 #[derive(Debug)]
 pub struct Run {
     /// Command line, if this is a Cairn program that was run with `-o json`.
     call: Option<String>,
+    /// The releases whose JSON keys the program must print.
+    releases: &'static [Release],
     /// Exit code, or 128 plus the number of the signal that killed the program.
     pub code: i32,
     /// Standard output.
@@ -25,7 +27,7 @@ impl Run {
     /// Runs a command to completion, with empty input.
     pub fn of(command: &mut Command) -> Self {
         let output = command.stdin(Stdio::null()).output().expect("the program starts");
-        Self { call: released::json_call(command), ..output.into() }
+        Self { call: released::json_call(command), releases: released::binding(command), ..output.into() }
     }
 
     /// Returns standard output as text.
@@ -33,12 +35,12 @@ impl Run {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
-    /// Parses standard output as JSON, and asserts that it has every key that release 0.1.0 printed.
+    /// Parses standard output as JSON, and asserts that it has every key that a release printed.
     #[track_caller]
     pub fn json(&self) -> Value {
         let document = serde_json::from_slice(&self.stdout).unwrap_or_else(|e| panic!("not JSON ({e}): {self:?}"));
         if let Some(call) = &self.call {
-            released::assert_keys(call, &document);
+            released::assert_keys_of(self.releases, call, &document);
         }
         document
     }
@@ -48,7 +50,7 @@ impl Run {
         let line = self.stderr.lines().find(|line| line.starts_with('{'));
         let error: Value = serde_json::from_str(line.unwrap_or_default())
             .unwrap_or_else(|e| panic!("no error in JSON ({e}): {self:?}"));
-        released::assert_keys("error", &error);
+        released::assert_keys_of(self.releases, "error", &error);
         error["error"].clone()
     }
 
@@ -66,6 +68,7 @@ impl From<Output> for Run {
         let status = output.status;
         Self {
             call: None,
+            releases: &RELEASES,
             code: status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)),
             stdout: output.stdout,
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

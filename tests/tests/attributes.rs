@@ -121,7 +121,7 @@ fn load_warns_if_the_file_system_has_no_extended_attributes() {
 
 #[test]
 fn release_0_1_0_and_this_one_load_each_others_directories() {
-    let Some(old) = released::program("cairn") else { return };
+    let Some(old) = released::V0_1_0.program("cairn") else { return };
     let cluster = CLUSTER.get();
     let Some(_) = save_marked(&cluster, "new") else { return };
     let socket = format!("unix:{}", cluster.node("n1").dir.join("cairnd.sock").display());

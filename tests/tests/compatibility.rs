@@ -1,8 +1,8 @@
-//! Programs written against release 0.1.0 keep working: its command lines, JSON keys, exit codes, HTTP interface and
-//! configuration. The lists are in `tests/released/0.1.0/`; lines may be added there, never changed or removed.
+//! Programs written against a release keep working: its command lines, JSON keys, exit codes, HTTP interface and
+//! configuration. The lists are in `tests/released/VERSION/`; lines may be added there, never changed or removed.
 //!
 //! [`Run::json`] compares every document that any test reads with the list of keys. Here each command prints one, except
-//! `bench` and `global backup`, which have tests of their own.
+//! `bench`, `demo`, `global backup`, `access close` and `access rotate`, which have tests of their own.
 
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read};
@@ -10,7 +10,9 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
+use cairn_tests::http::request;
 use cairn_tests::released::{assert_keys, list};
+use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, Shared, bins, files, prepared, store};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -37,10 +39,10 @@ fn cairn(cluster: &Cluster, call: &str) -> Run {
 /// With `--help` appended, a command line is parsed but not executed.
 #[test]
 fn every_command_line_is_accepted() {
-    for line in list("calls.txt") {
+    for (release, line) in list("calls.txt") {
         let (call, notes) = line.split_once(" [").unwrap_or((&line, ""));
         let help = Run::of(program(call).arg("--help"));
-        assert_eq!(help.code, 0, "0.1.0 accepted `{call}`: {}", help.stderr);
+        assert_eq!(help.code, 0, "{release} accepted `{call}`: {}", help.stderr);
 
         let text = help.text().split_whitespace().collect::<Vec<_>>().join(" ");
         let flag = call.split(' ').find(|word| word.starts_with("--")).unwrap_or(call);
@@ -48,7 +50,7 @@ fn every_command_line_is_accepted() {
         let Some((_, description)) = text.split_once(&format!("{flag} <")) else { continue };
         for note in notes.split_terminator(']').map(|note| note.trim_start_matches(" [")) {
             let rest = description.split_once(&format!("[{note}")).map_or("", |(_, rest)| rest);
-            assert!(rest.starts_with([']', ';', '=']), "0.1.0 had [{note}] at `{call}`: {text}");
+            assert!(rest.starts_with([']', ';', '=']), "{release} had [{note}] at `{call}`: {text}");
         }
     }
 }
@@ -70,7 +72,19 @@ fn every_command_prints_its_keys() {
         "show pins/a",
         "history pins/a",
         "release pins/a --epoch 2",
+        "retain pins/a --within 1h --every 2",
+        "place pins/a --never n3",
+        "maintenance pins/a --end",
+        "rollback pins/a --version 1",
+        "move pins/a --to n2",
         "rm pins/a --version 1 --yes",
+        "spool",
+        "key new pins --on pins --for 1h",
+        "key renew pins",
+        "key ls",
+        "key rm pins",
+        "access status",
+        "node invite",
         "node ls",
         "node show n2",
         "node drain n1 --dry-run",
@@ -82,6 +96,7 @@ fn every_command_prints_its_keys() {
         "cluster health",
         "cluster repairs",
         "cluster recovery",
+        "cluster upgrade",
         "meta backup backup",
         "meta inspect backup",
         "global status",
@@ -107,6 +122,7 @@ fn every_command_of_the_daemon_prints_its_keys() {
     run(&format!("cairnd join -o json --config n2/cairnd.toml --seed {seed}"));
     run("cairnd config check -o json --config n1/cairnd.toml");
     run("cairnd config print -o json --config n1/cairnd.toml");
+    run("cairnd config default -o json");
 
     cluster.crash_all();
     let tier = store::url_of(&store::folder(&cluster));
@@ -226,14 +242,19 @@ fn sigint_and_sigterm_have_their_exit_codes() {
 #[test]
 fn every_route_and_metric_series_exists() {
     let cluster = CLUSTER.get();
+    files::random(&cluster.scratch(), "http", 10, 1);
+    cairn(&cluster, "save pins/http http").expect(0);
+    cairn(&cluster, "claim pins/http --lease 1h").expect(0);
     let metrics = http::until_status(&cluster, "n1", "/metrics", 200);
-    for item in list("http.txt") {
+    for (release, item) in list("http.txt") {
         if item.starts_with('/') {
-            http::until_status(&cluster, "n1", &item, 200);
+            // The status page and its routes check the name of the host.
+            let get = || request(&cluster.node("n1").http, &format!("GET {item}"), &["Host: localhost"]).ok();
+            until(&format!("{item} of {release} returns 200"), || get().filter(|(status, _)| *status == 200));
         } else {
             let ends = |rest: &str| rest.starts_with([' ', '=']);
             let found = metrics.lines().any(|line| line.strip_prefix(&item).is_some_and(ends));
-            assert!(found, "0.1.0 had {item}: {metrics}");
+            assert!(found, "{release} had {item}: {metrics}");
         }
     }
 }
@@ -245,9 +266,10 @@ fn every_key_of_the_configuration_has_its_default() {
     std::fs::write(&file, "node.name = \"n1\"\nnode.dir = \"data\"\n").unwrap();
     let printed = Run::of(program("cairnd config print -o json --config").arg(&file)).expect(0).json();
     let keys = printed["keys"].as_array().unwrap();
-    for item in list("configuration.txt") {
+    for (release, item) in list("configuration.txt") {
         let (name, default) = item.split_once(' ').unwrap_or((&item, ""));
-        let key = keys.iter().find(|key| key["key"] == name).unwrap_or_else(|| panic!("0.1.0 had the key {name}"));
-        assert!(default.is_empty() || key["value"] == default, "0.1.0 had {item}: {key}");
+        let key =
+            keys.iter().find(|key| key["key"] == name).unwrap_or_else(|| panic!("{release} had the key {name}"));
+        assert!(default.is_empty() || key["value"] == default, "{release} had {item}: {key}");
     }
 }

@@ -9,14 +9,16 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use cairn_client::tree::{pack, unpack};
 use cairn_tests::cluster::gone;
+use cairn_tests::released::{RELEASES, Release};
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, files, prepared};
+use cairn_tests::{Cluster, Run, bins, files, prepared, run};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// Files left out of a fixture because they are not node data or are specific to a machine.
-const LEFT_OUT: [&str; 6] = ["cairnd.toml", "cairnd.log", "cairnd.sock", "revived.log", "lock", "log/ballast"];
+pub(crate) const LEFT_OUT: [&str; 6] =
+    ["cairnd.toml", "cairnd.log", "cairnd.sock", "revived.log", "lock", "log/ballast"];
 
 /// The versions in a fixture: name, version, and the seed and size of the contents.
 const VERSIONS: [(&str, u64, u64, u64); 6] = [
@@ -54,14 +56,14 @@ fn tree(dir: &Path) -> PathBuf {
     tree
 }
 
-/// Writes the fixture of this release if `UPDATE_FIXTURE` is set.
-#[test]
-fn fixture_of_this_release_is_written_on_request() {
-    if std::env::var_os("UPDATE_FIXTURE").is_none() {
-        return;
-    }
-    let cluster = prepared::start(1, 0, &[("n1", "raft.snapshot_every", "40")]);
-    let cairn = |words: &[&str]| cluster.cairn("n1", words).expect(0);
+/// Writes the fixture of a release to `path`, using its programs.
+fn write_fixture(release: Release, path: &Path) {
+    let Some((old_cairnd, old_cairn)) = release.programs() else { return };
+    let dir = TempDir::new().unwrap();
+    prepared::configure(dir.path(), 1, 0, &[("n1", "raft.snapshot_every", "40")]);
+    let cluster = Cluster::start_by(&old_cairnd, dir, 1, 0);
+    let endpoint = cluster.node("n1").endpoint;
+    let cairn = |words: &[&str]| Run::of(&mut run::cairn_by(&old_cairn, &endpoint, words)).expect(0);
     let scratch = cluster.scratch();
     let save = |name: &str, seed: u64, size: u64| {
         let file = files::random(&scratch, "bytes", size, seed);
@@ -89,8 +91,7 @@ fn fixture_of_this_release_is_written_on_request() {
 
     LEFT_OUT.iter().for_each(|name| drop(fs::remove_file(node.dir.join(name))));
     reset_times(&node.dir);
-    let path = fixtures().join(concat!("data-v", env!("CARGO_PKG_VERSION"), ".tar"));
-    pack(&node.dir, &File::create(&path).unwrap(), &path, &mut |_| Ok(())).unwrap();
+    pack(&node.dir, &File::create(path).unwrap(), path, &mut |_| Ok(())).unwrap();
 }
 
 /// Sets all modification times to a whole second, which needs no extended records in the tar file.
@@ -122,11 +123,18 @@ fn open_fixture(fixture: &Path) -> Cluster {
     Cluster::start_in(dir, 1, 0)
 }
 
+/// `UPDATE_FIXTURE=1` writes the fixtures that are missing.
 #[test]
 fn data_directory_of_every_release_opens() {
+    for release in RELEASES {
+        let path = fixtures().join(format!("data-v{release}.tar"));
+        if std::env::var_os("UPDATE_FIXTURE").is_some() && !path.exists() {
+            write_fixture(release, &path);
+        }
+        assert!(path.exists(), "{release} has no fixture");
+    }
     let all: Vec<_> = fs::read_dir(fixtures()).unwrap().map(|entry| entry.unwrap().path()).collect();
     let data: Vec<_> = all.iter().filter(|path| path.extension().is_some_and(|e| e == "tar")).collect();
-    assert!(!data.is_empty());
     for fixture in data {
         let mut cluster = open_fixture(fixture);
         assert_contents(&cluster);

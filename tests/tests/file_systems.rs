@@ -8,7 +8,8 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use cairn_tests::confined::{Namespace, can_trace, traced};
-use cairn_tests::{Cluster, Run, Shared, agent, bins, files, released};
+use cairn_tests::released::Release;
+use cairn_tests::{Cluster, Run, Shared, agent, bins, files, test_each_release};
 
 static CLUSTER: Shared = Shared::new(1, 0);
 
@@ -94,9 +95,10 @@ fn every_lock_has_the_access_mode_that_nfs_requires() {
     assert_locks_fit_nfs(&start, 1, &["/lock", "/log/LOCK", "/catalogue/db", &abandoned]);
 }
 
-#[test]
-fn programs_of_both_releases_exclude_each_other_from_a_data_directory() {
-    let Some(old) = released::program("cairnd") else { return };
+test_each_release!(old_and_new_programs_exclude_each_other_from_a_data_directory);
+
+fn old_and_new_programs_exclude_each_other_from_a_data_directory(release: Release) {
+    let Some(old) = release.program("cairnd") else { return };
     for (running, checking) in [(&old, &bins::cairnd()), (&bins::cairnd(), &old)] {
         let cluster = Cluster::start_by(running, tempfile::tempdir().unwrap(), 1, 0);
         Run::of(&mut fsck(checking, &cluster)).expect(4);

@@ -228,9 +228,7 @@ fn holes_need_no_free_space() {
 
 #[test]
 fn sparse_files_pass_between_programs_of_both_releases() {
-    let (Some(old_cairnd), Some(old_cairn)) = (released::program("cairnd"), released::program("cairn")) else {
-        return;
-    };
+    let Some((old_cairnd, old_cairn)) = released::V0_1_0.programs() else { return };
     let dir = tempfile::tempdir().unwrap();
     prepared::configure(dir.path(), 3, 0, &[]);
     let mut cluster = Cluster::start_by(&old_cairnd, dir, 3, 0);

@@ -95,11 +95,15 @@ fn reference_lists_every_command_and_flag() {
 fn reference_lists_every_released_json_key() {
     let lines = released::list("json.txt");
     assert!(lines.len() >= 600, "found only {} keys", lines.len());
+    // The reference describes this key once for all commands.
+    let common = "schema_version";
+    assert!(REFERENCE.contains(&format!("Each document also has `{common}`")));
     let mut missing = Vec::new();
-    for line in &lines {
+    for (_, line) in &lines {
         let parts: Vec<&str> = line.split_whitespace().collect();
         let [command @ .., path, _type] = parts.as_slice() else { panic!("malformed line: {line}") };
-        let words = documented(command);
+        let mut words = documented(command);
+        words.insert(common);
         let is_listed = |key: &str| {
             // A dagger marks a median, which also stands for its minimum and maximum.
             let median = key.strip_suffix("_min").or_else(|| key.strip_suffix("_max")).unwrap_or(key);

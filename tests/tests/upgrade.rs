@@ -1,4 +1,4 @@
-//! A cluster of release 0.1.0 is upgraded node by node while applications work, with the programs of that release.
+//! A cluster of each release is upgraded node by node while applications work, with the programs of that release.
 //!
 //! Without them (`CAIRN_RELEASED`) the tests say that they are skipped.
 
@@ -12,13 +12,15 @@ use cairn_client::api::json::CairnJsonClient;
 use cairn_client::codec;
 use cairn_client::introduction::{First, Introduction};
 use cairn_client::wire::{self, Welcome};
+use cairn_store::level::Level;
 use cairn_store::meta::backup::BACKUP_KIND;
 use cairn_store::record;
 use cairn_tests::agent::Agent;
 use cairn_tests::chance::Chance;
 use cairn_tests::cluster::gone;
+use cairn_tests::released::Release;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, files, ports, prepared, released, run, tied, walk};
+use cairn_tests::{Cluster, Run, bins, files, ports, prepared, run, test_each_release, tied, walk};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -26,6 +28,16 @@ use crate::rolling::{Ending, Saver, until_all_saved};
 
 const EXECUTORS: [&str; 3] = ["n1", "n2", "n3"];
 const NODES: [&str; 4] = ["n1", "n2", "n3", "s1"];
+/// The version of this build.
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+test_each_release!(
+    a_cluster_is_upgraded_while_applications_work,
+    an_upgrade_waits_for_a_member_that_is_down,
+    a_follower_installs_a_snapshot_from_a_leader_of_the_other_release,
+    the_default_configuration_is_accepted,
+    the_runbook_upgrades_a_used_cluster_and_every_version_loads,
+);
 
 /// Returns the nodes in a random order, which a failing test prints. `CAIRN_UPGRADE_SEED` repeats it.
 #[allow(clippy::print_stdout, reason = "the seed of a failed test")]
@@ -39,7 +51,7 @@ fn drawn_order() -> Vec<&'static str> {
     order
 }
 
-/// Starts a cluster of 0.1.0 with three executors and a storage-only node. The nodes in `snapshotting` write a snapshot
+/// Starts a cluster of a release with three executors and a storage-only node. The nodes in `snapshotting` write a snapshot
 /// every 60 entries.
 fn start_released(cairnd: &Path, snapshotting: &[&str]) -> Cluster {
     let dir = tempfile::tempdir().unwrap();
@@ -100,14 +112,17 @@ fn data(dir: &Path) -> BTreeMap<PathBuf, String> {
     found
 }
 
-#[test]
-fn a_cluster_of_0_1_0_is_upgraded_while_applications_work() {
-    let (Some(old), Some(old_cairn)) = (released::program("cairnd"), released::program("cairn")) else { return };
+fn a_cluster_is_upgraded_while_applications_work(release: Release) {
+    let Some((old, old_cairn)) = release.programs() else { return };
     let (new, new_cairn) = (bins::cairnd(), bins::cairn());
     let mut cluster = start_released(&old, &NODES);
-    let refused = run::cairn(&cluster.node("n1").endpoint, ["cluster", "upgrade"]);
-    let refused = Run::of(&mut { refused }).expect(2);
-    assert!(refused.stderr.contains("runs cairnd 0.1.0, which does not support this request"), "{refused:?}");
+    if release.has_keys {
+        assert_eq!(upgrade(&cluster, &[]).expect(0).json()["level"], release.level);
+        assert_eq!(cluster.cairn("n1", ["access", "status"]).expect(0).json()["closed"], true);
+    } else {
+        let refused = upgrade(&cluster, &[]).expect(2);
+        assert!(refused.stderr.contains("runs cairnd 0.1.0, which does not support this request"), "{refused:?}");
+    }
 
     // An agent of that release keeps its lease all the time.
     let endpoints: Vec<String> = EXECUTORS.map(|node| cluster.node(node).endpoint).into();
@@ -135,14 +150,14 @@ fn a_cluster_of_0_1_0_is_upgraded_while_applications_work() {
             }
             if done < 3 {
                 let early = Run::of(&mut cluster.command(node, ["cluster", "upgrade", "--now"])).expect(4);
-                assert!(early.stderr.contains("still runs cairnd 0.1.0"), "{early:?}");
+                assert!(early.stderr.contains(&format!("still runs cairnd {release}")), "{early:?}");
             }
         }
         until_all_saved(&savers, &workers);
         let ready = upgrade(&cluster, &[]).expect(0).json();
-        assert_eq!((&ready["level"], &ready["finished"]), (&json!(2), &json!(false)), "{ready}");
+        assert_eq!((&ready["level"], &ready["finished"]), (&json!(release.level), &json!(false)), "{ready}");
         let done = upgrade(&cluster, &["--now"]).expect(0).json();
-        assert_eq!((&done["level"], &done["finished"]), (&json!(3), &json!(true)), "{done}");
+        assert_eq!((&done["level"], &done["finished"]), (&json!(Level::NEWEST), &json!(true)), "{done}");
         until_all_saved(&savers, &workers);
     });
 
@@ -168,7 +183,7 @@ fn a_cluster_of_0_1_0_is_upgraded_while_applications_work() {
     an_old_program_refuses_the_data(&cluster, &old);
     cluster.revive("s1");
     until("the cluster is healthy", || (cluster.cairn("n1", ["cluster", "health"]).code == 0).then_some(()));
-    an_old_node_cannot_join(&cluster, &old);
+    an_old_node_cannot_join(&cluster, release, &old);
 }
 
 /// After the raise the old program exits with the reason, and changes nothing.
@@ -189,13 +204,17 @@ fn an_old_program_refuses_the_data(cluster: &Cluster, old: &Path) {
     assert_eq!(data(&dir), before, "{stderr}");
 }
 
-fn an_old_node_cannot_join(cluster: &Cluster, old: &Path) {
+fn an_old_node_cannot_join(cluster: &Cluster, release: Release, old: &Path) {
     let scratch = cluster.scratch();
     prepared::configure(&scratch, 4, 0, &[]);
     let mut join = Command::new(old);
     join.args(["join", "--seed", &cluster.node("n1").endpoint, "--config"]).arg(scratch.join("n4/cairnd.toml"));
+    if release.has_keys {
+        let invited = cluster.cairn("n1", ["node", "invite"]).expect(0).json();
+        join.args(["--token", invited["token"].as_str().unwrap()]);
+    }
     let refused = Run::of(&mut join).expect(4);
-    assert!(refused.stderr.contains("this cluster needs cairnd 0.2.0 or newer"), "{refused:?}");
+    assert!(refused.stderr.contains(&format!("this cluster needs cairnd {VERSION} or newer")), "{refused:?}");
 }
 
 /// An unknown request or field does not close the connection.
@@ -210,18 +229,20 @@ fn a_request_of_a_later_release_is_refused_with_the_program_that_the_node_runs()
         let client = CairnJsonClient::new(tarpc::client::Config::default(), codec::json(stream)).spawn();
         let ask = |name: &str, request| client.call(codec::context(), name.into(), request);
         let refused = ask("later", json!({ "a": 1 })).await.unwrap().unwrap_err();
-        assert_eq!(refused.message, "node n1 runs cairnd 0.2.0, which does not know the request \"later\"");
+        assert_eq!(
+            refused.message,
+            format!("node n1 runs cairnd {VERSION}, which does not know the request \"later\"")
+        );
         let wrong = ask("show_upgrade", json!({ "wait": "long" })).await.unwrap().unwrap_err();
         assert!(wrong.message.contains("\"show_upgrade\" cannot be read"), "{wrong}");
         let more = json!({ "wait": { "secs": 5, "nanos": 0 }, "since": "a later release" });
-        assert_eq!(ask("show_upgrade", more).await.unwrap().unwrap()["level"], 3);
+        assert_eq!(ask("show_upgrade", more).await.unwrap().unwrap()["level"], Level::NEWEST.0);
     });
 }
 
 /// A member that does not answer could come back with its older program.
-#[test]
-fn an_upgrade_waits_for_a_member_that_is_down() {
-    let Some(old) = released::program("cairnd") else { return };
+fn an_upgrade_waits_for_a_member_that_is_down(release: Release) {
+    let Some(old) = release.program("cairnd") else { return };
     let mut cluster = start_released(&old, &NODES);
     for node in NODES {
         change(&mut cluster, node, &bins::cairnd());
@@ -232,18 +253,17 @@ fn an_upgrade_waits_for_a_member_that_is_down() {
     assert!(shown["nodes"].as_array().unwrap().iter().any(of_s1), "{shown}");
     let refused = upgrade(&cluster, &["--now"]).expect(4);
     assert!(refused.stderr.contains("node s1 does not answer"), "{refused:?}");
-    assert_eq!(upgrade(&cluster, &[]).expect(0).json()["level"], 2);
+    assert_eq!(upgrade(&cluster, &[]).expect(0).json()["level"], release.level);
 
     // The member can return with its old program.
     cluster.revive_by(&old, "s1");
     cluster.until_state("n1", "s1", "up");
 }
 
-/// 0.1.0 keeps 100,000 entries behind a snapshot. The new program purges the log for it: a test build can keep none.
-#[test]
-fn a_follower_installs_a_snapshot_from_a_leader_of_the_other_release() {
+/// A release keeps 100,000 entries behind a snapshot. The new program purges the log for it: a test build can keep none.
+fn a_follower_installs_a_snapshot_from_a_leader_of_the_other_release(release: Release) {
     const ROUNDS_MAX: usize = 8;
-    let Some(old) = released::program("cairnd") else { return };
+    let Some(old) = release.program("cairnd") else { return };
     let new = bins::cairnd();
     // `s1` writes no snapshot of its own in so few entries, so a new snapshot file there came from the leader.
     let mut cluster = start_released(&old, &EXECUTORS);
@@ -279,9 +299,8 @@ fn restart_executors(cluster: &mut Cluster, cairnd: &Path) {
     }
 }
 
-#[test]
-fn the_default_configuration_of_0_1_0_is_accepted() {
-    let Some(old) = released::program("cairnd") else { return };
+fn the_default_configuration_is_accepted(release: Release) {
+    let Some(old) = release.program("cairnd") else { return };
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cairnd.toml");
     fs::write(&file, Run::of(Command::new(old).args(["config", "default"])).expect(0).text()).unwrap();
@@ -291,9 +310,8 @@ fn the_default_configuration_of_0_1_0_is_accepted() {
 }
 
 /// The commands of the runbook upgrade a cluster that the released programs have made and used.
-#[test]
-fn the_runbook_upgrades_a_used_cluster_of_0_1_0_and_every_version_loads() {
-    let Some(old) = released::program("cairnd") else { return };
+fn the_runbook_upgrades_a_used_cluster_and_every_version_loads(release: Release) {
+    let Some(old) = release.program("cairnd") else { return };
     let manual = include_str!("../../docs/operations.md");
     let block = |defining: &str| {
         let mut blocks = manual.split("```sh\n").filter_map(|block| block.split("```").next());

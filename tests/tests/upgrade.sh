@@ -1,4 +1,4 @@
-# Part of upgrade.rs, which defines `pid` and `upgrade` as docs/operations.md does. OLD holds the programs of 0.1.0.
+# Part of upgrade.rs, which defines `pid` and `upgrade` as docs/operations.md does. OLD holds the programs of a release.
 trap 'kill $(jobs -p) 2> /dev/null; wait' EXIT
 DIR=$(mktemp -d)
 STATES=$(mktemp -d)

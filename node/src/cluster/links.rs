@@ -204,10 +204,11 @@ impl Links {
             return self.greet_encrypted(address, port, to).await;
         }
         let level = self.view.borrow().state.level;
+        let raised = self.introduced_level();
         let greeted = match self.greet_at(level, address, to, None).await {
             // The cluster's level was raised while this node was down or unreachable.
-            Err(LinkError::Refused(_, refusal)) if level < self.supports && refusal.code == RefusalCode::Protocol => {
-                self.greet_at(self.supports, address, to, None).await
+            Err(LinkError::Refused(_, refusal)) if level < raised && refusal.code == RefusalCode::Protocol => {
+                self.greet_at(raised, address, to, None).await
             }
             greeted => greeted,
         };
@@ -231,14 +232,21 @@ impl Links {
         let (keys, is_closed) = (self.keys.now(), self.is_closed());
         let member = self.view.borrow().state.access.nodes.get(&to.0).map(|known| Pin::Member(known.member));
         let pin = member.or_else(|| self.cluster_pin()).ok_or(LinkError::Unknown(to.0))?;
-        let mut greeted = self.greet_at(self.supports, address, to, Some((port, &keys.member, pin, is_closed))).await;
+        let level = self.introduced_level();
+        let mut greeted = self.greet_at(level, address, to, Some((port, &keys.member, pin, is_closed))).await;
         for key in keys.cluster.iter().rev().chain([&keys.member]) {
             if !matches!(&greeted, Err(LinkError::Refused(_, refusal)) if refusal.code == RefusalCode::Other) {
                 break;
             }
-            greeted = self.greet_at(self.supports, address, to, Some((port, key, pin, is_closed))).await;
+            greeted = self.greet_at(level, address, to, Some((port, key, pin, is_closed))).await;
         }
         greeted
+    }
+
+    /// Returns the level to state in an introduction. It is not the highest level that this program supports, because
+    /// a member with an older program refuses a level above its own.
+    fn introduced_level(&self) -> Level {
+        self.level().max(Level::SECOND).min(self.supports)
     }
 
     /// Connects with the handshake of a cluster at `level`.

@@ -54,7 +54,7 @@ async fn serve_request(
         AskBackup::NUMBER => backup::serve(transfers, stream, wire::decode(body)?, Level::FIRST, caller).await,
         AskWholeBackup::NUMBER => {
             let AskWholeBackup(ask) = wire::decode(body)?;
-            backup::serve(transfers, stream, ask, Level::NEWEST, caller).await
+            backup::serve(transfers, stream, ask, Level::SECOND, caller).await
         }
         Push::NUMBER if is_member => receive::receive_whole(transfers, stream, wire::decode(body)?).await,
         RangePush::NUMBER if is_member => receive::receive_ranges(transfers, stream, wire::decode(body)?).await,

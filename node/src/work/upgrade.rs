@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::lead::propose;
 use crate::cluster::members::{members, raise};
 use crate::core::Core;
+use crate::identity::has_version_of;
 
 /// Interval at which the leader asks the members which release they run.
 const ASK_EVERY: Duration = Duration::from_secs(60);
@@ -38,21 +39,30 @@ pub async fn finish_upgrade(core: Arc<Core>) {
     }
 }
 
-/// Rewrites `node.toml` after the level is raised, in a format version that older releases refuse with a clear
-/// message before they touch anything else. If the rewrite fails, they are still unable to read the log.
+/// Rewrites `node.toml` after each raise of the level, in a format version that older releases refuse with a clear
+/// message before they touch anything else. If the rewrite fails, they still stop when they apply the raise.
 pub async fn bar_older_programs(core: Arc<Core>) {
-    let raised =
-        core.cluster.view.clone().wait_for(|view| view.state.level > Level::FIRST).await.map(|view| view.state.level);
-    let Ok(text) = raised.map(|level| core.cluster.identity.to_toml_at(level)) else { return };
-    let written = match text {
-        Ok(text) => {
-            core.env.on_disk(move |disk| disk.rewrite_identity(&text)).await.map_err(|error| error.to_string())
+    let mut view = core.cluster.view.clone();
+    let mut level = Level::FIRST;
+    while level < Level::NEWEST {
+        let Ok(raised) = view.wait_for(|view| view.state.level > level).await.map(|view| view.state.level) else {
+            return;
+        };
+        level = raised;
+        if let Err(error) = raise_identity(&core, level).await {
+            tracing::warn!(%error, "failed to update the format version of node.toml; will retry at the next start");
         }
-        Err(error) => Err(error.to_string()),
-    };
-    if let Err(error) = written {
-        tracing::warn!(%error, "failed to update the format version of node.toml; will retry at the next start");
     }
+}
+
+/// Gives `node.toml` the version of `level`. A later version stays: a restarted node applies earlier raises again.
+async fn raise_identity(core: &Core, level: Level) -> Result<(), String> {
+    let text = core.cluster.identity.to_toml_at(level).map_err(|error| error.to_string())?;
+    let written = core.env.on_disk(move |disk| match disk.read_identity()? {
+        Some(current) if has_version_of(&current, level) => Ok(()),
+        _ => disk.rewrite_identity(&text),
+    });
+    written.await.map_err(|error| error.to_string())
 }
 
 /// A member's reply: its process id, or `None` if its release does not support the next level.

@@ -127,11 +127,21 @@ impl From<SnapshotError> for BackupError {
 }
 
 impl Backup {
-    /// Returns the backup as encoded records.
+    /// Returns the backup as encoded records, [at the lowest level](Backup::at_lowest_level) that holds it.
     pub fn records(&self) -> impl Iterator<Item = Result<Vec<u8>, RecordError>> + Send + use<> {
         let head = record::encode(BACKUP_KIND, &Head { taken: self.taken });
-        let state = if self.fits_first_level() { self.at_first_level().state } else { self.state.clone() };
-        std::iter::once(head).chain(state.records())
+        std::iter::once(head).chain(self.at_lowest_level().state.records())
+    }
+
+    /// Returns the backup at the lowest level that keeps everything that a restore uses, so that older releases can
+    /// read it. Level 4 has no records of its own.
+    #[must_use]
+    pub fn at_lowest_level(&self) -> Self {
+        if self.fits_first_level() {
+            return self.at_first_level();
+        }
+        let state = State { level: self.state.level.min(Level::SECOND), ..self.state.clone() };
+        Self { taken: self.taken, state }
     }
 
     /// Returns whether [`Backup::at_first_level`] keeps everything that a restore uses.

@@ -17,7 +17,7 @@ pub fn run(bytes: &[u8]) {
 fn read(bytes: &[u8]) {
     let Ok(backup) = Backup::read(&mut &bytes[..]) else { return };
     let written: Vec<u8> = backup.records().flat_map(|record| record.expect("a decoded backup encodes")).collect();
-    let expected = if backup.fits_first_level() { backup.at_first_level() } else { backup.clone() };
+    let expected = backup.at_lowest_level();
     assert_eq!(Backup::read(&mut &written[..]).expect("an encoded backup decodes"), expected);
     assert!(backup.key_batches().all(|batch| !batch.is_empty()));
     assert_eq!(backup.attribute_batches().flatten().count(), backup.state.attributes.len());

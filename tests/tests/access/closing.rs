@@ -39,9 +39,7 @@ fn upgrade(cluster: &mut Cluster) {
 
 /// Closes an upgraded cluster under load, after a first attempt while the node `down` is stopped.
 fn close_under_load(down: Option<&str>) {
-    let (Some(old_cairnd), Some(old_cairn)) = (released::program("cairnd"), released::program("cairn")) else {
-        return;
-    };
+    let Some((old_cairnd, old_cairn)) = released::V0_1_0.programs() else { return };
     let dir = tempfile::tempdir().unwrap();
     prepared::configure(dir.path(), 3, 1, &[]);
     let mut cluster = Cluster::start_by(&old_cairnd, dir, 3, 1);

@@ -9,6 +9,7 @@ use super::draft::logs;
 use super::{fixture, ids, script};
 use crate::archive::{Archive, Policy};
 use crate::id::SegmentId;
+use crate::level::Level;
 use crate::meta::apply::Position;
 use crate::meta::backup::{BACKUP_KIND, Backup, BackupError, READMIT_BYTES, RestoreStep};
 use crate::meta::command::{Command, Entry, Rejection, Reply, Stamp};
@@ -92,6 +93,12 @@ fn backup_keeps_the_keys_if_the_cluster_is_closed_or_a_client_has_one() {
         let backup = Backup { taken: WallTime(1), state: State { access, ..both.clone() } };
         assert_eq!(Backup::read(&mut &bytes(&backup)[..]).unwrap(), backup);
     }
+}
+
+#[test]
+fn backup_of_a_closed_cluster_at_level_4_is_written_at_level_3() {
+    let at = |level| Backup { taken: WallTime(1), state: State { level: Level(level), ..fixture::with_keys() } };
+    assert!(bytes(&at(4)) == bytes(&at(3)), "release 0.2.0 cannot read the backup");
 }
 
 #[test]
