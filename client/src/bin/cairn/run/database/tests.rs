@@ -2,14 +2,14 @@
 //!
 //! The test binary also serves as those processes: [`helper_process`] runs the role named in its arguments.
 
-use std::fs::File;
+use std::fs;
 use std::io::{BufRead, BufReader};
-use std::os::unix::fs::{PermissionsExt, chown};
-use std::os::unix::process::CommandExt;
+use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, ChildStdout};
 
+use cairn_client::database::{is_database, is_in_unjournaled_write, sidecars};
 use futures::future::join_all;
-use rusqlite::TransactionBehavior;
+use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 use tempfile::TempDir;
 
 use super::*;
@@ -22,7 +22,6 @@ const LARGE: u64 = 4000;
 const KEPT: u64 = 2 * LARGE;
 /// Number of snapshots taken of each database while it is written.
 const SNAPSHOTS: u32 = 4;
-const OTHER_USER: u32 = 65534;
 
 /// Returns the command that takes snapshots in tests.
 pub(super) fn helper() -> Command {
@@ -45,14 +44,21 @@ fn helper_process() {
             run(&DatabaseArgs { parent: parent.parse().unwrap(), source: source.into(), target: target.into() });
         }
         [part, path, mode, rows] if part == "write" => write(path, mode, rows.parse().unwrap()),
+        [part, path, mode] if part == "reopen" => reopen(path, mode),
         [part, path, mode] if part == "stall" => stall(path, mode),
         _ => return,
     }
     std::process::exit(0);
 }
 
+/// Opens a database. `mode` is a journal mode or `exclusive`, optionally followed by a space and the name of a VFS.
 fn open(path: &str, mode: &str) -> Connection {
-    let database = Connection::open(path).unwrap();
+    let (mode, vfs) = mode.split_once(' ').unwrap_or((mode, "unix"));
+    let database = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), vfs).unwrap();
+    if mode == "wal" && vfs != "unix" {
+        // The other VFSs have no shared memory for the log's index.
+        database.pragma_update(None, "locking_mode", "exclusive").unwrap();
+    }
     database.busy_timeout(Duration::from_secs(60)).unwrap();
     match mode {
         "exclusive" => database.pragma_update(None, "locking_mode", mode).unwrap(),
@@ -76,6 +82,20 @@ fn write(path: &str, mode: &str, rows: u64) {
         let last = add(&writes, rows);
         writes.commit().unwrap();
         println!("{last}");
+    }
+}
+
+/// Works like [`write`], but opens the database for each transaction and ends it with a checkpoint.
+fn reopen(path: &str, mode: &str) {
+    let mut rows = LARGE;
+    loop {
+        let database = open(path, mode);
+        database.execute_batch("begin immediate").unwrap();
+        let last = add(&database, rows);
+        database.execute_batch("commit; pragma wal_checkpoint(truncate)").unwrap();
+        drop(database);
+        println!("{last}");
+        rows = SMALL;
     }
 }
 
@@ -183,15 +203,24 @@ impl World {
         Ok(target)
     }
 
+    /// Returns the paths and the content of the application's files.
+    fn files(&self) -> Vec<(PathBuf, Vec<u8>)> {
+        let paths = fs::read_dir(self.dir.path().join("app")).unwrap().map(|entry| entry.unwrap().path());
+        let mut files: Vec<_> = paths.map(|path| (path.clone(), fs::read(path).unwrap_or_default())).collect();
+        files.sort();
+        files
+    }
+
     /// Takes a snapshot, and returns the last number in it.
     async fn last(&self) -> u64 {
         last_of(&self.snapshot().await.unwrap())
     }
 }
 
-/// Waits until a database in write-ahead-log mode counts as closed.
+/// Waits until a database in write-ahead-log mode is closed.
 pub(crate) fn until_idle(database: &Path) {
-    while idle(database).is_none() {
+    let [_, log, _] = sidecars(database);
+    while log.exists() {
         std::thread::yield_now();
     }
 }
@@ -227,11 +256,89 @@ async fn snapshot_during_writes_contains_every_committed_transaction() {
 }
 
 #[tokio::test]
-async fn transaction_of_a_killed_writer_is_rolled_back() {
+async fn application_that_reopens_its_database_for_each_transaction_is_saved() {
+    let world = World::new();
+    let mut command = helper_command("reopen");
+    command.arg(world.database()).arg("wal");
+    let mut writer = Writer::start(command);
+    for _ in 0..SNAPSHOTS {
+        let committed = writer.committed();
+        assert!(world.last().await >= committed);
+    }
+}
+
+#[tokio::test]
+async fn transaction_of_a_killed_writer_is_rolled_back_only_in_the_snapshot() {
     for mode in MODES {
         let world = World::new();
         drop(Writer::stalled(&world.database(), mode));
+        let before = world.files();
         assert_eq!(world.last().await, SMALL, "{mode}");
+        assert!(world.files() == before, "{mode}");
+    }
+}
+
+#[tokio::test]
+async fn open_transaction_with_other_locks_is_left_untouched() {
+    for mode in ["delete unix-dotfile", "persist unix-none", "wal unix-dotfile"] {
+        let world = World::new();
+        let _writer = Writer::stalled(&world.database(), mode);
+        let before = world.files();
+        assert_eq!(world.last().await, SMALL, "{mode}");
+        assert!(world.files() == before, "{mode}");
+    }
+}
+
+#[tokio::test]
+async fn writer_with_other_locks_gives_a_whole_snapshot_or_an_error() {
+    for mode in ["delete unix-dotfile", "truncate unix-none", "persist unix-none", "wal unix-none"] {
+        for rows in [SMALL, LARGE] {
+            let world = World::new();
+            let mut writer = Writer::to(&world.database(), mode, rows);
+            for _ in 0..SNAPSHOTS {
+                let committed = writer.committed();
+                match world.snapshot().await {
+                    Ok(snapshot) => assert!(last_of(&snapshot) >= committed, "{mode}"),
+                    Err(fault) => assert!(fault.to_string().contains("changed during each"), "{mode}: {fault}"),
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn database_with_an_unreadable_header_is_saved_with_its_log() {
+    let world = World::new();
+    drop(Writer::stalled(&world.database(), "wal"));
+    let expected = fs::read(world.snapshot().await.unwrap()).unwrap();
+    // The log holds a newer first page.
+    let mut database = File::options().read(true).write(true).open(world.database()).unwrap();
+    database.write_all(&[0xa5; 100]).unwrap();
+    assert!(is_database(&world.database(), &database));
+    assert!(fs::read(world.snapshot().await.unwrap()).unwrap() == expected);
+}
+
+#[tokio::test]
+async fn hard_link_is_saved_only_under_the_name_that_has_the_log() {
+    let world = World::new();
+    let _writer = Writer::stalled(&world.database(), "wal");
+    let link = world.dir.path().join("link");
+    fs::hard_link(world.database(), &link).unwrap();
+    let target = world.snapshot().await.unwrap();
+    assert_eq!(last_of(&target), SMALL);
+    let fault = snapshot(&link, &target).await.unwrap_err();
+    assert!(fault.to_string().contains("beside another hard link"), "{fault}");
+}
+
+#[test]
+fn only_a_write_without_a_journal_file_is_unjournaled() {
+    for (mode, expected) in [("off", true), ("memory", true), ("delete", false), ("wal", false)] {
+        let world = World::new();
+        let writer = Writer::stalled(&world.database(), mode);
+        let file = File::open(world.database()).unwrap();
+        assert_eq!(is_in_unjournaled_write(&world.database(), &file), expected, "{mode}");
+        drop(writer);
+        assert!(!is_in_unjournaled_write(&world.database(), &file), "{mode}");
     }
 }
 
@@ -258,9 +365,7 @@ async fn unchanged_database_gives_identical_snapshots_and_is_not_modified() {
         let bytes = fs::read(world.snapshot().await.unwrap()).unwrap();
         assert_eq!(fs::read(world.snapshot().await.unwrap()).unwrap(), bytes, "{mode}");
         drop(database);
-        if mode == "wal" {
-            until_idle(&world.database());
-        }
+        until_idle(&world.database());
         let folder = || fs::metadata(world.database().parent().unwrap()).unwrap().modified().unwrap();
         let before = folder();
         assert_eq!(fs::read(world.snapshot().await.unwrap()).unwrap(), bytes, "{mode}, closed");
@@ -269,27 +374,13 @@ async fn unchanged_database_gives_identical_snapshots_and_is_not_modified() {
 }
 
 #[tokio::test]
-async fn root_takes_a_snapshot_as_the_owner_of_the_database() {
-    if !geteuid().is_root() {
-        return;
-    }
+async fn log_without_its_index_is_saved_and_no_file_is_created() {
     let world = World::new();
-    let folder = world.database().parent().unwrap().to_owned();
-    chown(&folder, Some(OTHER_USER), Some(OTHER_USER)).unwrap();
-    fs::set_permissions(&folder, PermissionsExt::from_mode(0o700)).unwrap();
-    fs::set_permissions(world.dir.path(), PermissionsExt::from_mode(0o711)).unwrap();
-    let mut command = helper_command("stall");
-    command.arg(world.database()).arg("wal").uid(OTHER_USER).gid(OTHER_USER);
-    let mut writer = Writer::start(command);
-    writer.until_stalled();
-    assert_eq!(world.last().await, SMALL);
-    drop(writer);
-    // SQLite rebuilds the index of the log if it is missing.
+    drop(Writer::stalled(&world.database(), "wal"));
     fs::remove_file(&sidecars(&world.database())[2]).unwrap();
+    let before = world.files();
     assert_eq!(world.last().await, SMALL);
-    for entry in fs::read_dir(&folder).unwrap() {
-        assert_eq!(entry.unwrap().metadata().unwrap().uid(), OTHER_USER);
-    }
+    assert!(world.files() == before);
 }
 
 #[tokio::test]

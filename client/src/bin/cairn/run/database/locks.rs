@@ -1,0 +1,69 @@
+//! The POSIX locks of an SQLite reader. Each lasts until its file is closed.
+//!
+//! The locks only keep the application from changing the files. The copy detects such changes in any case, so a file
+//! system without locks is read without them.
+
+use std::ffi::{c_int, c_short};
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+use cairn_client::database::{PENDING_BYTE, RESERVED_BYTE, SHARED_BYTES, is_locked, sidecars};
+use cairn_store::disk::open_regular;
+use rustix::process::FlockType;
+
+/// Byte of the log's index that a checkpoint locks while it writes to the database file.
+const CHECKPOINT_BYTE: u32 = 123;
+/// One of the four bytes of the log's index that a writer locks before it reuses the log from its start.
+const RESTART_BYTE: u32 = 127;
+
+/// Takes the shared lock of a database. It blocks commits with a rollback journal, and the removal of a log. Returns
+/// false if a writer holds the exclusive lock or is waiting for it.
+pub(super) fn lock_database(database: &File) -> bool {
+    let is_held = set(database, byte(PENDING_BYTE), libc::F_RDLCK) && set(database, SHARED_BYTES, libc::F_RDLCK);
+    set(database, byte(PENDING_BYTE), libc::F_UNLCK);
+    is_held
+}
+
+/// Opens the index of a database's log, if it exists and is readable.
+pub(super) fn open_index(database: &Path) -> Option<File> {
+    let [.., index] = sidecars(database);
+    open_regular(&index).ok()
+}
+
+/// Blocks checkpoints and restarts of the log, but no commits. Returns false while either is in progress.
+pub(super) fn lock_log(index: &File) -> bool {
+    set(index, byte(RESTART_BYTE), libc::F_RDLCK) && set(index, byte(CHECKPOINT_BYTE), libc::F_RDLCK)
+}
+
+/// Returns whether another process is in a transaction with a rollback journal. It cannot change the database file
+/// while this process holds the shared lock.
+pub(super) fn is_reserved(database: &File) -> bool {
+    is_locked(database, byte(RESERVED_BYTE), FlockType::ReadLock)
+}
+
+/// Returns whether another process holds the shared lock, as every connection with a write-ahead log does.
+pub(super) fn is_shared(database: &File) -> bool {
+    is_locked(database, SHARED_BYTES, FlockType::WriteLock)
+}
+
+fn byte(offset: u32) -> Range<u32> {
+    offset..offset + 1
+}
+
+/// Sets or releases a lock without waiting. Returns false only if another process holds a conflicting lock.
+#[expect(unsafe_code, reason = "rustix locks only whole files")]
+fn set(file: &File, bytes: Range<u32>, kind: c_int) -> bool {
+    let lock = libc::flock {
+        l_type: kind as c_short,
+        l_whence: libc::SEEK_SET as c_short,
+        l_start: bytes.start as libc::off_t,
+        l_len: bytes.len() as libc::off_t,
+        l_pid: 0,
+    };
+    // SAFETY: the descriptor is open while it is borrowed, and `lock` outlives the call, which only reads it.
+    let done = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLK, &raw const lock) };
+    done != -1 || !matches!(io::Error::last_os_error().raw_os_error(), Some(libc::EAGAIN | libc::EACCES))
+}
