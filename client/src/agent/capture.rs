@@ -42,8 +42,15 @@ pub(super) type Failed = BTreeSet<Method>;
 pub(super) struct Cuts {
     /// Whether the command's state is captured by cuts, so that a kill leaves a state that is as good as a version.
     captured: bool,
-    /// The newest version when the command started.
-    run_after: Version,
+    /// Whether the path has the state of a captured command that crashed, and no version has it yet.
+    has_unsaved_crash: bool,
+    /// The newest version when the command was last started.
+    started_after: Version,
+    /// The same for the last run that was saved while it ran. A restart that fails before its first save belongs to
+    /// that run, so that a command which a crash has left unable to start can go back to the cut before the crash.
+    run_after: Option<Version>,
+    /// Whether the newest version was saved while the command ran.
+    has_saved_live: bool,
     /// Time before which no periodic save pauses the command.
     rest_until: Duration,
     /// Number of cuts in a row that were dropped.
@@ -57,7 +64,31 @@ impl Cuts {
     /// Records that a command starts while `head` is the newest version.
     pub(super) fn start_run(&mut self, settings: &Settings, head: Option<Version>) {
         self.captured = settings.capture == Capture::Pause;
-        self.run_after = head.unwrap_or_default();
+        self.started_after = head.unwrap_or_default();
+        self.run_after.get_or_insert(self.started_after);
+    }
+
+    /// Records that the command has crashed while it was captured.
+    pub(super) fn set_crashed(&mut self) {
+        self.has_unsaved_crash = true;
+    }
+
+    /// Records that a version has the state at the path. `is_live`: the running command was saved just now.
+    pub(super) fn set_saved(&mut self, is_live: bool) {
+        self.has_unsaved_crash = false;
+        self.has_saved_live = is_live;
+        if is_live {
+            self.run_after = Some(self.started_after);
+        }
+    }
+
+    /// Records that the state at the path is still that of the newest version.
+    pub(super) fn set_unchanged(&mut self) {
+        self.has_unsaved_crash = false;
+    }
+
+    pub(super) fn has_saved_live(&self) -> bool {
+        self.has_saved_live
     }
 
     /// Records a look at the state of the running command.
@@ -71,11 +102,12 @@ impl Cuts {
     }
 
     pub(super) fn is_captured(&self) -> bool {
-        self.captured
+        self.captured || self.has_unsaved_crash
     }
 
-    pub(super) fn run_after(&self) -> Version {
-        self.run_after
+    /// Returns the version after which the run began that the next version belongs to.
+    pub(super) fn run_after(&self, is_live: bool) -> Version {
+        self.run_after.filter(|_| !is_live).unwrap_or(self.started_after)
     }
 
     pub(super) fn cause(&self) -> Option<&str> {
@@ -103,7 +135,9 @@ impl Cuts {
         self.rest_until = context.now + pause * (REST_PER_PAUSE << self.dropped.min(REST_DOUBLINGS_MAX));
         self.dropped = self.dropped.saturating_add(1);
         let instead = match look.has_database {
-            true => "databases are read through SQLite, read-only, and other files only while they hold still",
+            true => {
+                "SQLite databases are copied read-only, under a read lock, and other files only while they hold still"
+            }
             false => "files are saved only while they hold still",
         };
         self.report(context, format!("no cut was taken: {cause}. Without a cut, {instead}"));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_store::digest::Digest;
+use cairn_store::id::SegmentId;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
 use rustix::process::Signal;
@@ -32,6 +33,8 @@ pub enum Event {
     },
     /// Reply to `Claim`: this node owns the name.
     Claimed {
+        /// The registration of the name, if the claim has created it.
+        registered: Option<SegmentId>,
         /// The epoch of the ownership.
         epoch: Epoch,
         /// The newest version.
@@ -126,6 +129,8 @@ pub enum Task {
 /// A segment, as seen by a standby.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
+    /// The registration of the name.
+    pub segment: SegmentId,
     /// The current epoch.
     pub epoch: Epoch,
     /// The current owner, if there is one.
@@ -293,7 +298,7 @@ pub struct Look {
     pub has_database: bool,
     /// Whether the newest version is a cut.
     pub follows_cut: bool,
-    /// Whether the state is a single file, and the command keeps writing to a side file that is not saved.
+    /// Whether the state is a single file, and the command has kept writing to a side file that is not saved.
     pub has_side_file: bool,
 }
 
@@ -312,6 +317,8 @@ pub enum Unsaved {
     Lost(Fault),
     /// The state could not be copied, for example because it changed meanwhile. A cut may succeed.
     NotCopied(Fault),
+    /// The application has saved a version itself, which may be newer than the cut. Another cut may succeed.
+    Overtaken(Fault),
     /// A later save may succeed.
     Failed(Fault),
 }

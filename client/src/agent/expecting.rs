@@ -75,7 +75,7 @@ impl Expecting {
             (Step::Pausing(at), Event::Tick) if at <= context.now => self.look(context),
             (Step::Looking, Event::Seen(seen, here)) => return self.seen(context, seen, here),
             // The application is already running, so nothing is written to the path.
-            (Step::Claiming, Event::Claimed { epoch, head }) => {
+            (Step::Claiming, Event::Claimed { epoch, head, .. }) => {
                 return Next::Forward(Transition::Running(Own::start(context, epoch, head)), self.leaving);
             }
             // Another node may have registered the name.

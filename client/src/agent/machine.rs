@@ -63,8 +63,11 @@ impl Machine {
 
     /// Handles an event and returns the resulting actions.
     pub fn handle(&mut self, now: Duration, event: Event) -> Vec<Action> {
-        if let Event::Order(Order::Promote | Order::Demote) = event {
-            self.memory.trouble = None;
+        match &event {
+            Event::Order(Order::Promote | Order::Demote) => self.memory.trouble = None,
+            Event::Seen(seen, _) => self.memory.segment = seen.as_ref().map(|seen| seen.segment),
+            Event::Claimed { registered: Some(segment), .. } => self.memory.segment = Some(*segment),
+            _ => {}
         }
         self.step(now, |context, phase| phase.handle(context, event))
     }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use cairn_store::digest::Digest;
+use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,8 @@ pub struct Mark {
 /// A state that a command left at its end, and that became a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Left {
+    /// The registration of the name.
+    pub segment: SegmentId,
     /// The epoch in which it was saved.
     pub epoch: Epoch,
     /// The [`Print::content`] of the path.
@@ -101,11 +104,11 @@ impl Mark {
         }
     }
 
-    /// Returns whether the state with this fingerprint is the saved last state of a command. A cluster that was
-    /// restored since may have lost that version.
+    /// Returns whether the state with this fingerprint is the saved last state of a command. A name that was removed
+    /// or restored since may have lost that version.
     pub fn is_saved(&self, print: Print, seen: &Seen) -> bool {
-        self.left
-            .is_some_and(|left| left.content == print.content && left.epoch.generation() == seen.epoch.generation())
+        let is_kept = |left: Left| left.segment == seen.segment && left.epoch.generation() == seen.epoch.generation();
+        self.left.is_some_and(|left| left.content == print.content && is_kept(left))
     }
 
     /// Returns whether no other node has owned the name since the mark was written.

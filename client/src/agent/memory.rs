@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use cairn_store::digest::Digest;
+use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 
+use super::event::Print;
 use super::mark::{Held, Left, Mark};
 
 /// The name, and the mark next to the path.
@@ -14,6 +16,8 @@ pub(super) struct Memory {
     pub(super) name: Name,
     pub(super) mark: Option<Mark>,
     written: Option<Mark>,
+    /// The registration of the name, as last seen.
+    pub(super) segment: Option<SegmentId>,
     /// Whether the first standby claims the name again. See [`Settings::resumed`].
     pub(super) resumed: bool,
     /// The reason why the last order has not completed, or why the ownership ended.
@@ -22,7 +26,7 @@ pub(super) struct Memory {
 
 impl Memory {
     pub(super) fn new(name: Name, mark: Option<Mark>, resumed: bool) -> Self {
-        Self { name, written: mark.clone(), mark, resumed, trouble: None }
+        Self { name, written: mark.clone(), mark, segment: None, resumed, trouble: None }
     }
 
     /// Returns the mark if it has changed since it was last written, and records it as written.
@@ -97,9 +101,10 @@ impl Memory {
     }
 
     /// Records that the last state of a command is saved, so that a newer version may replace it without a copy.
-    pub(super) fn set_left(&mut self, left: Left) {
-        if let Some(mark) = &mut self.mark {
-            mark.left = Some(left);
+    pub(super) fn set_left(&mut self, epoch: Epoch, print: Print) {
+        // A state that could not be examined has the fingerprint 0.
+        if let (Some(mark), Some(segment), 1..) = (&mut self.mark, self.segment, print.content) {
+            mark.left = Some(Left { segment, epoch, content: print.content });
         }
     }
 

@@ -4,6 +4,8 @@
 //! - *base*: the running command started from it. It may still become proven.
 //! - *whole*: the newest version saved while no process had the file open for writing. It is pinned while newer
 //!   versions are cuts or may be partially written, until one of them is proven.
+//! - *before the crash*: the last version that the command is known to have worked with. The states of a crash loop
+//!   would otherwise displace it.
 //! - *skipped*: the agent rolled back past it, because the command kept failing.
 //! - *inherited*: pinned for an earlier ownership or run, and kept until a command has run successfully since. Newer
 //!   versions may be partially written.
@@ -30,6 +32,7 @@ pub(super) struct Good {
     /// Whether the command started from exactly that version.
     exact: bool,
     whole: Option<Version>,
+    before_crash: Option<Version>,
     skipped: Option<Version>,
     inherited: BTreeSet<Version>,
     /// Whether a version that may be partially written is being saved, or was saved after `whole`.
@@ -81,6 +84,7 @@ impl Good {
             self.whole = self.whole.filter(|whole| Some(*whole) >= self.base);
         }
         self.base = None;
+        self.before_crash = None;
         self.skipped = None;
         self.inherited.clear();
     }
@@ -88,6 +92,13 @@ impl Good {
     /// Records that the agent rolled back past this version.
     pub(super) fn skip(&mut self, version: Option<Version>) {
         self.skipped = version;
+    }
+
+    /// Records that the state of a crash is about to follow `head`. Unless the command was running when `head` was
+    /// saved, that version may itself be the cause, so the one before it is kept as well.
+    pub(super) fn expect_crash(&mut self, head: Option<Version>, was_running: bool) {
+        let before = head.and_then(|head| head.0.checked_sub(1)).filter(|number| *number > 0).map(Version);
+        self.before_crash = if was_running { head } else { self.before_crash.or(before) };
     }
 
     /// Records that the next version may be partially written.
@@ -138,7 +149,7 @@ impl Good {
 
     fn wanted(&self) -> BTreeSet<Version> {
         let whole = self.whole.filter(|_| self.unfinished);
-        let present = [self.proven, self.base, self.skipped, whole].into_iter().flatten();
+        let present = [self.proven, self.base, self.before_crash, self.skipped, whole].into_iter().flatten();
         present.chain(self.inherited.iter().copied()).collect()
     }
 

@@ -28,7 +28,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Delay before a failed update of the pins is retried.
 const TIDY_BACKOFF: Backoff = Backoff::constant(RETRY_MAX);
 /// The reason why a state with a side file never counts as saved.
-const SIDE_FILE: &str = "the command writes to a file beside it; give --state their directory";
+pub(super) const SIDE_FILE: &str = "the command writes to a file beside it; give --state their directory";
 
 /// The reason for a save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +99,8 @@ pub(super) struct Saves {
     doubtful: Option<Print>,
     /// Whether a signal terminated the command. Its last state is saved although it may be partially written.
     interrupted: bool,
+    /// Whether the command works on from a doubtful state, and has not yet run for long enough to prove it.
+    unproven: bool,
     /// The last look at the state.
     look: Option<Look>,
     /// Whether the last save was that of a snapshot.
@@ -128,6 +130,7 @@ impl Saves {
             open: None,
             doubtful: None,
             interrupted: false,
+            unproven: false,
             look: None,
             is_snapshot: false,
             is_moving: false,
@@ -146,6 +149,11 @@ impl Saves {
         !is_sound && (!self.cuts.is_captured() || self.saved.is_some() && (is_older || self.is_snapshot))
     }
 
+    /// Returns whether the last look found a side file that is not saved.
+    pub(super) fn has_side_file(&self) -> bool {
+        self.look.is_some_and(|look| look.has_side_file)
+    }
+
     /// Returns whether the newest version is a snapshot.
     pub(super) fn is_snapshot(&self) -> bool {
         self.is_snapshot
@@ -153,7 +161,7 @@ impl Saves {
 
     /// Returns the path's fingerprint when its own files were last saved.
     pub(super) fn saved_files(&self) -> Option<Print> {
-        self.saved.filter(|_| !self.is_snapshot)
+        self.saved.filter(|_| !self.is_snapshot && !self.has_side_file())
     }
 
     /// Records that the newest version is at the path.
@@ -162,6 +170,7 @@ impl Saves {
         self.doubtful = None;
         self.open = None;
         self.is_snapshot = false;
+        self.cuts.set_saved(false);
     }
 
     /// Records that a crashed command left the state at the path. A state that is captured by cuts is not doubtful.
@@ -171,6 +180,7 @@ impl Saves {
             return;
         }
         self.doubtful = None;
+        self.cuts.set_crashed();
         // Writes through a memory map leave the fingerprint as it is, so it only decides against a snapshot.
         self.saved =
             self.saved.filter(|saved| self.is_snapshot && print.is_none_or(|now| now.content == saved.content));
@@ -184,6 +194,7 @@ impl Saves {
     /// Records that the command has run successfully for a minute with the state at the path.
     pub(super) fn trust(&mut self, context: &mut Context<'_>) {
         self.doubtful = None;
+        self.unproven = false;
         self.good.prove();
         context.memory.set_good(self.good.known());
         context.write();
@@ -333,9 +344,14 @@ impl Saves {
             (Step::Saving(attempt), Event::NotSaved(Unsaved::NotCopied(fault))) => {
                 self.not_copied(context, attempt, fault)
             }
+            (Step::Saving(attempt), Event::NotSaved(Unsaved::Overtaken(fault))) => {
+                self.cut_again(context, attempt, fault)
+            }
             (Step::Inspecting(_) | Step::Saving(_), Event::NotSaved(unsaved)) => match unsaved {
                 Unsaved::Lost(fault) => Progress::Lost(fault),
-                Unsaved::Failed(fault) | Unsaved::NotCopied(fault) => Progress::Failed(fault),
+                Unsaved::Failed(fault) | Unsaved::NotCopied(fault) | Unsaved::Overtaken(fault) => {
+                    Progress::Failed(fault)
+                }
             },
             (Step::Closing(progress), Event::AfterSaved) => progress,
             _ => Progress::Pending,
@@ -360,9 +376,7 @@ impl Saves {
         }
         match progress {
             Progress::Done if tidied => {}
-            Progress::Done if self.look.is_some_and(|look| look.has_side_file) => {
-                self.unsaved.hold(context, SIDE_FILE)
-            }
+            Progress::Done if self.has_side_file() => self.unsaved.hold(context, SIDE_FILE),
             Progress::Done => self.unsaved.clear(context.now),
             Progress::Held(why) => {
                 if why == CHECKPOINT {

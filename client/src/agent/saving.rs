@@ -7,9 +7,8 @@ use cairn_store::segment::Ack;
 use super::action::{Exit, Topic};
 use super::context::Context;
 use super::event::{Event, Order, Task};
-use super::mark::Left;
 use super::own::Own;
-use super::saves::{Goal, Progress};
+use super::saves::{Goal, Progress, SIDE_FILE};
 use super::transition::{Departure, LastSave, Next, Transition};
 use crate::api::Code;
 use crate::backoff::Backoff;
@@ -77,7 +76,11 @@ impl Saving {
             }
             event => match self.own.saves.handle(context, event) {
                 Progress::Pending => {}
-                Progress::Done => return self.leave(context, None),
+                Progress::Done => {
+                    // A killed command could not merge its side file into the state.
+                    let is_partial = self.goal == Goal::Killed && !self.gave_up && self.own.saves.has_side_file();
+                    return self.leave(context, is_partial.then(|| SIDE_FILE.into()));
+                }
                 Progress::Held(why) => return self.leave(context, Some(why)),
                 Progress::Lost(fault) => return self.lost(&fault),
                 Progress::Failed(fault) => return self.failed(context, &fault),
@@ -158,7 +161,7 @@ impl Saving {
     fn note_saved(&self, context: &mut Context<'_>) {
         let saves = &self.own.saves;
         if let Some(print) = saves.saved_files() {
-            context.memory.set_left(Left { epoch: self.own.epoch, content: print.content });
+            context.memory.set_left(self.own.epoch, print);
             context.write();
         } else if let Some(version) = saves.version.filter(|_| saves.is_snapshot()) {
             let text = format!(

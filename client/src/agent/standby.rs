@@ -26,6 +26,8 @@ const MISSING_VERSIONS_MAX: u64 = 5;
 /// Delays before retrying a claim that was refused although no other node holds the lease. They start short, because a
 /// move to another node ends within moments.
 const REFUSED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(200), Duration::from_secs(3));
+/// Time for which a name that was released for a move is reserved for its target.
+const MOVE_MAX: Duration = Duration::from_secs(10);
 /// Number of refused claims after which an agent without `--standby` gives up.
 const REFUSALS_MAX: u32 = 5;
 
@@ -51,6 +53,8 @@ pub(super) struct Standby {
     free_since: Option<Duration>,
     /// Whether the name that is being claimed has had another owner.
     has_run_elsewhere: bool,
+    /// Time until which a refused claim is not reported, because the name may have been released for a move.
+    quiet_until: Option<Duration>,
     refusals: u32,
     /// The epoch in which another node has a newer pin than this agent, and the time when that was first seen.
     newer: Option<(Epoch, Duration)>,
@@ -100,6 +104,7 @@ impl Standby {
             backoff: RETRY_BACKOFF,
             free_since: None,
             has_run_elsewhere: false,
+            quiet_until: None,
             refusals: 0,
             newer: None,
             refused: None,
@@ -152,7 +157,7 @@ impl Standby {
                 context.write();
                 self.claim(context, Some(epoch), here);
             }
-            (Step::Claiming(_, here), Event::Claimed { epoch, head }) => {
+            (Step::Claiming(_, here), Event::Claimed { epoch, head, .. }) => {
                 if matches!(here, Here::Ours { .. }) {
                     context.memory.set_claimed(epoch);
                     context.write();
@@ -281,6 +286,7 @@ impl Standby {
 
     /// Loads the newest version while another node owns the name.
     fn follow(&mut self, context: &mut Context<'_>, seen: Option<&Seen>, here: Here) {
+        self.quiet_until = None;
         let Some(seen) = seen else { return self.look(context, true) };
         match Good::outdated(&context.memory.pins(), &seen.pinned) {
             None => self.newer = None,
@@ -316,13 +322,18 @@ impl Standby {
     /// Loads the newest version before the claim, so that the takeover needs no transfer.
     fn prepare(&mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) {
         let if_epoch = seen.as_ref().map(|seen| seen.epoch);
+        let is_released = seen.as_ref().is_some_and(|seen| seen.owner.is_none());
+        self.quiet_until = is_released.then(|| self.quiet_until.unwrap_or(context.now + MOVE_MAX));
         self.has_run_elsewhere = seen.as_ref().is_some_and(|seen| !seen.ours);
         let ours = matches!(here, Here::Ours { .. });
         let Some(seen) = seen.filter(|seen| seen.head.is_some() && !ours) else {
             return self.claim(context, if_epoch, here);
         };
         self.step = Step::Preparing(seen.epoch, here);
-        receive(context, &seen, may_replace(context, here));
+        // The target of a move has only seconds to claim the released name, which is too short to unpack a large
+        // directory. A standby that has written earlier versions to the path does that after the claim.
+        let is_handed_over = is_released && self.received.is_some() && here == Here::Copy;
+        receive(context, &seen, may_replace(context, here) && !is_handed_over);
     }
 
     fn claim(&mut self, context: &mut Context<'_>, if_epoch: Option<Epoch>, here: Here) {
@@ -354,7 +365,9 @@ impl Standby {
             }
         }
         if again {
-            context.say_once(Topic::Waiting, None, format!("cannot claim the name: {fault}"));
+            if self.quiet_until.is_none_or(|until| until <= context.now) {
+                context.say_once(Topic::Waiting, None, format!("cannot claim the name: {fault}"));
+            }
             self.step = Step::Pausing(context.now + self.refused_backoff.next_delay());
         } else {
             self.refused_backoff.reset();

@@ -7,11 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_store::digest::Digest;
+use cairn_store::id::SegmentId;
 use cairn_store::segment::{Ack, Epoch, Version};
 
 use super::*;
 use crate::api::{Code, Error};
 use crate::fault::{Fault, FileFault};
+
+const SEGMENT: SegmentId = SegmentId(uuid::Uuid::from_u128(1));
 
 #[test]
 fn golden_scripts() {
@@ -31,6 +34,21 @@ fn golden_scripts() {
     }
     assert!(count > 10, "there are {count} scripts");
     assert!(wrong.is_empty(), "{} scripts differ (UPDATE=1 rewrites them)\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn saved_last_state_is_a_copy_only_while_its_version_can_exist() {
+    let left = Some(Left { segment: SEGMENT, epoch: Epoch(1), content: 7 });
+    let mark = Mark { left, ..Words(&["mark=finished"]).mark().unwrap() };
+    let seen = Words(&["epoch=2", "owner=n2", "head=9"]).seen().unwrap();
+    let judge = |content, seen: Seen| {
+        let found = Found::State { digest: None, print: Print { file: 1, content, sure: true } };
+        Mark::judge(Some(&mark), found, Some(&seen), None)
+    };
+    assert_eq!(judge(7, seen.clone()), Here::Copy);
+    assert_eq!(judge(8, seen.clone()), Here::Outdated);
+    assert_eq!(judge(7, Seen { segment: SegmentId(uuid::Uuid::nil()), ..seen.clone() }), Here::Outdated);
+    assert_eq!(judge(7, Seen { epoch: seen.epoch.next_generation(), ..seen }), Here::Outdated);
 }
 
 #[derive(Default)]
@@ -196,6 +214,7 @@ impl Words<'_> {
         let epoch = Epoch(self.get("epoch")?.parse().unwrap());
         let owner = self.get("owner").map(|name| name.parse().unwrap());
         Some(Seen {
+            segment: SEGMENT,
             epoch,
             ours: self.get("owner") == Some("n1"),
             owner,
@@ -239,6 +258,7 @@ impl Words<'_> {
                 print: self.print(),
             },
             "claimed" => Event::Claimed {
+                registered: Some(SEGMENT),
                 epoch: Epoch(self.get("epoch").unwrap().parse().unwrap()),
                 head: self.version("head"),
             },
@@ -271,6 +291,7 @@ impl Words<'_> {
             "dropped" => Event::Cut(Cut::Dropped("why".into()), self.get("pause").map(time).unwrap_or_default()),
             "interrupted" => Event::Cut(Cut::Interrupted, Duration::ZERO),
             "not-copied" => Event::NotSaved(Unsaved::NotCopied(self.fault())),
+            "overtaken" => Event::NotSaved(Unsaved::Overtaken(self.fault())),
             "after-saved" => Event::AfterSaved,
             "saved" => Event::Saved {
                 version: self.version("version").unwrap(),

@@ -74,9 +74,8 @@ impl Content {
         must_stop: &dyn Fn() -> bool,
     ) -> Result<u64, Unread> {
         self.stamp = None;
-        self.extents = extent::of(file, stamp.size).map_err(Unread::Source)?;
-        let chunks = chunks_of(&self.extents).map_err(Unread::Source)?;
-        self.pages.arrange(store, &chunks);
+        let extents = extent::of(file, stamp.size).map_err(Unread::Source)?;
+        let chunks = self.arrange(store, extents)?;
         let mut copied = 0;
         for (at, index) in chunks.into_iter().enumerate() {
             if must_stop() {
@@ -94,10 +93,23 @@ impl Content {
         Ok(copied)
     }
 
+    /// Gives the file these extents, with room for them in the store. Returns the numbers of their chunks.
+    pub(super) fn arrange(&mut self, store: &mut Store, extents: Vec<Extent>) -> Result<Vec<u32>, Unread> {
+        let chunks = chunks_of(&extents).map_err(Unread::Source)?;
+        store.resize(self.data_bytes(), bytes_of(&extents)).map_err(Unread::Store)?;
+        self.extents = extents;
+        self.pages.arrange(store, &chunks);
+        Ok(chunks)
+    }
+
     /// Returns the number of bytes outside holes.
     pub(super) fn data_bytes(&self) -> u64 {
-        self.extents.iter().map(|extent| extent.length).sum()
+        bytes_of(&self.extents)
     }
+}
+
+fn bytes_of(extents: &[Extent]) -> u64 {
+    extents.iter().map(|extent| extent.length).sum()
 }
 
 /// Returns the numbers of the chunks that contain data, in order.

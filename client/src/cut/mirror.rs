@@ -164,7 +164,8 @@ impl Mirror {
         })?;
         let scans = self.scans;
         for (_, mut gone) in self.contents.extract_if(|_, content| content.scan != scans) {
-            gone.pages.arrange(&mut self.store, &[]);
+            // Giving up all room cannot fail.
+            let _ = gone.arrange(&mut self.store, Vec::new());
         }
         Ok(())
     }
@@ -234,23 +235,25 @@ impl Mirror {
         let own_use = scan.handles.own_use(&found.stat);
         let is_current = content.is_current(stamp) && !own_use.is_some_and(|used| used.may_be_mapped);
         let is_audited = is_current && scan.is_ahead && self.audits(content);
-        if is_current && !is_audited {
+        let is_skipped = is_current && !is_audited;
+        // An encrypted database is recognised only once it has a log, and a lock changes no times.
+        if is_skipped && !content.is_database && self.source.kind == Kind::Tree {
             content.used = own_use.unwrap_or(Use::CLOSED);
-            if self.source.kind == Kind::File {
-                // An encrypted database is recognised only once it has a log.
-                content.is_database = is_database(&self.path_of(found.path), &self.open(found)?);
-            }
             return Ok(());
         }
         let (path, hash) = (self.path_of(found.path), content.hash);
         let file = self.open(found)?;
-        content.used = scan.handles.use_of(&found.stat, &file);
-        content.is_settled = !content.used.may_be_mapped && stamp.is_settled(scan.handles.at, content.used.is_open());
         content.is_database = is_database(&path, &file);
-        content.stamp = None;
         if content.is_database && !scan.is_ahead && is_in_unjournaled_write(&path, &file) {
             return Err(Dropped::Unjournaled(path));
         }
+        if is_skipped {
+            content.used = own_use.unwrap_or(Use::CLOSED);
+            return Ok(());
+        }
+        content.stamp = None;
+        content.used = scan.handles.use_of(&found.stat, &file);
+        content.is_settled = !content.used.may_be_mapped && stamp.is_settled(scan.handles.at, content.used.is_open());
         content.attributes =
             Attributes::read(&file, &mut self.accounts).map_err(|error| self.failed(found.path, error))?;
         scan.copied += self.read(content, found, &file, scan.must_stop)?;

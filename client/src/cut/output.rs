@@ -17,7 +17,7 @@ use super::mirror::{Body, Entry, Fingerprint, Limit, Mirror};
 use super::stamp::{self, Inode, Stamp};
 use crate::database::fold;
 use crate::durable::sync_tree;
-use crate::files::{BUFFER_BYTES, check_room};
+use crate::files::BUFFER_BYTES;
 use crate::tree::extent::Extent;
 use crate::tree::{Attributes, Head, Stream, Warnings, shown};
 
@@ -48,8 +48,7 @@ impl Mirror {
 
     /// Checks that the version fits on the mirror's file system.
     pub fn check_room(&self) -> io::Result<()> {
-        let data: u64 = self.contents.values().map(Content::data_bytes).sum();
-        check_room(self.store.file(), data + self.entries.len() as u64 * ENTRY_BYTES)
+        self.store.check_room(self.entries.len() as u64 * ENTRY_BYTES)
     }
 
     /// Takes the warnings about the last version that was written.

@@ -7,6 +7,8 @@ use std::os::unix::fs::FileExt;
 use rustix::rand::{GetRandomFlags, getrandom};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_secret};
 
+use crate::files::check_room;
+
 /// The unit that is compared and copied, in bytes.
 const PAGE_BYTES: usize = 4096;
 /// The unit that is read and allocated. Its hashes and its place take 0.4 % of its size.
@@ -25,6 +27,8 @@ pub(super) struct Store {
     key: [u8; KEY_BYTES],
     slots: u32,
     free: Vec<u32>,
+    /// The number of bytes of data in all files.
+    bytes: u64,
 }
 
 impl Store {
@@ -32,11 +36,22 @@ impl Store {
         let mut key = [0; KEY_BYTES];
         // A request of up to 256 bytes is never cut short.
         getrandom(&mut key, GetRandomFlags::empty())?;
-        Ok(Self { file, key, slots: 0, free: Vec::new() })
+        Ok(Self { file, key, slots: 0, free: Vec::new(), bytes: 0 })
     }
 
-    pub(super) fn file(&self) -> &File {
-        &self.file
+    /// Checks that the file system has room for a version with all data and `more` bytes.
+    pub(super) fn check_room(&self, more: u64) -> io::Result<()> {
+        check_room(&self.file, self.bytes.saturating_add(more))
+    }
+
+    /// Records that the data of a file changes from `before` to `after` bytes. Fails if the store and a version would
+    /// then not both fit, so the store never fills the disk that it shares with the node.
+    pub(super) fn resize(&mut self, before: u64, after: u64) -> io::Result<()> {
+        if after > before {
+            self.check_room((after - before).saturating_mul(2))?;
+        }
+        self.bytes = self.bytes - before + after;
+        Ok(())
     }
 
     pub(super) fn hasher(&self) -> Xxh3 {

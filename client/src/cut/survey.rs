@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsStr;
+use std::io::Read;
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
 use rustix::fs::FileType;
 
@@ -99,8 +101,23 @@ impl Survey {
 
     /// Returns whether a file may change without a change of its times.
     pub fn may_hide_changes(&self) -> bool {
+        self.mapped().next().is_some()
+    }
+
+    /// Reads the files that may change without a change of their times, and returns their paths and hashes.
+    pub fn hash_mapped(&self, source: &Source) -> Vec<(PathBuf, Option<blake3::Hash>)> {
+        let hash = |path: &Path| {
+            let file = open_regular(&path.canonicalize().ok()?).ok()?;
+            let size = file.metadata().ok()?.len();
+            Some(blake3::Hasher::new().update_reader(file.take(size)).ok()?.finalize())
+        };
+        let paths = self.mapped().map(|path| source.folder().join(OsStr::from_bytes(path)));
+        paths.map(|path| (path.clone(), hash(&path))).collect()
+    }
+
+    fn mapped(&self) -> impl Iterator<Item = &Vec<u8>> {
         // SQLite does not write through maps.
-        self.files.values().any(|file| file.used.may_be_mapped && !file.is_sqlite)
+        self.ordinary().filter(|(_, file)| file.used.may_be_mapped).map(|(path, _)| path)
     }
 
     /// Returns the relative path of a file other than a database that was changed, added or removed since `before`.

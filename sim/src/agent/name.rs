@@ -88,6 +88,7 @@ impl Follower {
     fn seen(&self, site: &Site) -> Option<Seen> {
         let shown = self.shown.as_ref()?;
         Some(Seen {
+            segment: shown.segment,
             epoch: shown.summary.epoch,
             ours: shown.summary.owner.as_ref() == Some(&site.node),
             owner: shown.summary.owner.clone(),
@@ -193,7 +194,7 @@ pub(super) async fn claim(site: &Rc<Site>, if_epoch: Option<Epoch>) -> (Event, O
     match site.client(REQUEST_MAX).claim(options).await {
         Ok(claimed) => {
             let keeper = Keeper::start(site, claimed.epoch, asked);
-            (Event::Claimed { epoch: claimed.epoch, head: claimed.head }, Some(keeper))
+            (Event::Claimed { registered: None, epoch: claimed.epoch, head: claimed.head }, Some(keeper))
         }
         Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => (Event::Refused(error.into()), None),
         Err(error) => (Event::Failed(error.into()), None),

@@ -19,6 +19,9 @@ pub(super) const CHECKPOINT_POLL: Duration = Duration::from_millis(250);
 /// The wait for a checkpoint ends this long before the change would be reported as overdue.
 const OVERDUE_MARGIN: Duration = Duration::from_secs(2);
 
+/// Maximum number of further cuts in one save, while the application's own saves overtake them.
+const RETAKES_MAX: u32 = 3;
+
 /// A save of a state that has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Attempt {
@@ -30,6 +33,7 @@ pub(super) struct Attempt {
     fault: Option<Fault>,
     /// The time for which the command was paused.
     pause: Duration,
+    retakes: u32,
 }
 
 impl Attempt {
@@ -53,10 +57,18 @@ impl Saves {
         let same =
             |saved: Print| look.print.is_still(&saved) || !goal.is_live() && look.print.content == saved.content;
         if self.saved.is_some_and(same) {
+            self.cuts.set_unchanged();
             return Progress::Done;
         }
-        let attempt =
-            Attempt { goal, look, method: Method::Copy, failed: Failed::new(), fault: None, pause: Duration::ZERO };
+        let attempt = Attempt {
+            goal,
+            look,
+            method: Method::Copy,
+            failed: Failed::new(),
+            fault: None,
+            pause: Duration::ZERO,
+            retakes: 0,
+        };
         if attempt.is_snapshot(context) {
             return self.pin_or_save(context, attempt);
         }
@@ -72,7 +84,7 @@ impl Saves {
         if self.version.is_none() || context.settings.live_snapshot {
             if self.version.is_none() && goal != Goal::Killed {
                 let path = context.settings.state.display();
-                context.say_once(Topic::Waiting, None, format!("nothing is saved: there is nothing at {path}"));
+                context.say_once(Topic::Waiting, None, format!("nothing is saved: there is no state at {path} yet"));
             }
             return Progress::Done;
         }
@@ -98,6 +110,9 @@ impl Saves {
         let recovers = look.follows_cut || look.has_database || context.settings.capture == Capture::Pause;
         if rewritten || finished || is_captured && recovers {
             self.doubtful = None;
+        } else if context.settings.capture == Capture::Auto && goal.is_live() && look.print.content != left.content {
+            // The restarted command works with this state, and its new writes must not wait for a minute.
+            (self.doubtful, self.unproven) = (None, true);
         }
         self.doubtful.map(|_| "it was left by a crashed command and may be half written")
     }
@@ -124,9 +139,19 @@ impl Saves {
         if context.settings.capture == Capture::Closed && self.is_being_written(context, &attempt) {
             return Progress::Held(self.open_reason());
         }
+        self.take_cut(context, attempt)
+    }
+
+    fn take_cut(&mut self, context: &mut Context<'_>, attempt: Attempt) -> Progress {
+        context.act(Action::Cut { pause: attempt.method == Method::PausedCut });
         self.step = Step::Cutting(attempt);
-        context.act(Action::Cut { pause: method == Method::PausedCut });
         Progress::Pending
+    }
+
+    /// Takes another cut, because the application has saved a version that may be newer than the last one.
+    pub(super) fn cut_again(&mut self, context: &mut Context<'_>, mut attempt: Attempt, fault: Fault) -> Progress {
+        attempt.retakes += 1;
+        if attempt.retakes > RETAKES_MAX { Progress::Failed(fault) } else { self.take_cut(context, attempt) }
     }
 
     fn next_method(&self, context: &Context<'_>, attempt: &Attempt) -> Option<Method> {
@@ -201,7 +226,7 @@ impl Saves {
     fn may_be_partial(&self, attempt: &Attempt) -> bool {
         let Attempt { goal, look, .. } = attempt;
         let is_open = if attempt.is_cut() { look.open != Open::Nothing } else { look.writer == Writer::Open };
-        !look.sound && (is_open || self.interrupted || *goal == Goal::Killed)
+        !look.sound && (is_open || self.interrupted || self.unproven || *goal == Goal::Killed)
     }
 
     fn origin(&self, context: &Context<'_>, attempt: &Attempt) -> Origin {
@@ -216,13 +241,16 @@ impl Saves {
             (Goal::Request, Open::Checkpoint) => attempt.is_cut() && self.cuts.is_captured(),
             (_, open) => attempt.is_cut() && open != Open::Nothing,
         };
-        if is_cut { Origin::Cut(self.cuts.run_after()) } else { Origin::Plain }
+        if is_cut { Origin::Cut(self.cuts.run_after(attempt.goal.is_live())) } else { Origin::Plain }
     }
 
     /// Saves the state. If it may be partial, the last whole version is pinned first.
     fn keep_whole_and_save(&mut self, context: &mut Context<'_>, attempt: Attempt) -> Progress {
         if self.may_be_partial(&attempt) {
             self.good.expect_unfinished();
+            if attempt.goal == Goal::Killed {
+                self.good.expect_crash(self.version, self.cuts.has_saved_live());
+            }
             context.memory.set_good(self.good.known());
             context.write();
         }
@@ -259,6 +287,7 @@ impl Saves {
     ) {
         (self.version, self.saved) = (Some(version), Some(attempt.look.print));
         self.is_snapshot = attempt.is_snapshot(context);
+        self.cuts.set_saved(attempt.goal.is_live());
         if context.settings.live_snapshot {
             context.memory.set_snapshot(attempt.look.print.content);
             context.write();

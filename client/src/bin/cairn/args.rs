@@ -35,7 +35,6 @@ use clap_complete::Shell;
 use crate::bench::BenchCommand;
 use crate::output::{Format, Output};
 use crate::report::Report;
-#[cfg(feature = "sqlite")]
 use crate::run::DatabaseArgs;
 
 pub(crate) use access::{AccessCommand, CloseArgs, InviteArgs, KeyCommand, KeyNewArgs, KeyRenewArgs, KeyRmArgs};
@@ -195,7 +194,6 @@ pub(crate) enum Command {
     #[command(hide = true)]
     Order(OrderArgs),
     /// Write a snapshot of an SQLite database.
-    #[cfg(feature = "sqlite")]
     #[command(hide = true)]
     Database(DatabaseArgs),
     /// Show, invite, drain and remove nodes.

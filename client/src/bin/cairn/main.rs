@@ -73,7 +73,6 @@ fn main() -> ExitCode {
         // These helper processes must run without the async runtime.
         Command::Guard(guard) => return run::guard(guard),
         Command::Ward(ward) => return run::become_ward(ward),
-        #[cfg(feature = "sqlite")]
         Command::Database(database) => return run::take_snapshot(&database),
         command => Args { command, ..args },
     };
@@ -207,7 +206,6 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Follow(args) => follow::run(&client, &globals, args, output, waiting).await,
         // Handled in `main`.
         Command::Guard(_) | Command::Ward(_) => Ok(0),
-        #[cfg(feature = "sqlite")]
         Command::Database(_) => Ok(0),
         Command::Node { command: NodeCommand::Ls(args) } => node::ls(&client, args, output).await,
         Command::Node { command: NodeCommand::Show(args) } => node::show(&client, args, output).await,

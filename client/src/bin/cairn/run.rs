@@ -21,7 +21,6 @@ mod agent;
 mod attend;
 mod capture;
 mod cutter;
-#[cfg(feature = "sqlite")]
 mod database;
 mod descendants;
 mod guard;
@@ -67,7 +66,6 @@ use signals::Signals;
 use state::StatePath;
 
 pub(crate) use attend::{attend, order};
-#[cfg(feature = "sqlite")]
 pub(crate) use database::{DatabaseArgs, run as take_snapshot};
 pub(crate) use guard::{become_ward, run as guard};
 

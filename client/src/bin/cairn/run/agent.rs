@@ -358,10 +358,10 @@ impl Driver {
             self.replies.push_back(Event::NotStarted(why));
             return Ok(());
         }
-        // If the lease is already lost, the keeper reports that as the next event.
-        let Some(term) = self.keeper.as_ref().and_then(Keeper::term) else { return Ok(()) };
         self.name.set_used().await;
         self.saver.begin_run(agent, version).await;
+        // If the lease is already lost, the keeper reports that as the next event.
+        let Some(term) = self.keeper.as_ref().and_then(Keeper::term) else { return Ok(()) };
         let lock = agent.home.guard_lock(&agent.job.name);
         let variables = agent.variables(Some((epoch, version)));
         let started = Ward::start(&agent.job, &variables, &lock, term).await;

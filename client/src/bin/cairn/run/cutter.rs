@@ -11,6 +11,8 @@ use cairn_client::cut::{Dropped, Fingerprint, Handles, Limit, Mirror, Source, Su
 use cairn_client::fault::{Cause, Fault, FileFault};
 use cairn_client::spool::Spool;
 use cairn_store::segment::Kind;
+use rustix::fs::statvfs;
+use rustix::io::Errno;
 
 use super::agent::Agent;
 use super::orders::PauseEnd;
@@ -20,6 +22,9 @@ use super::stage::Staged;
 /// Reading ahead is repeated while it copies more than this many bytes, for at most this many rounds.
 const AHEAD_BYTES_MAX: u64 = 64 << 20;
 const AHEAD_ROUNDS_MAX: u32 = 3;
+/// Time for which no mirror is begun after the spool was too small for one, unless it gains this many free bytes.
+const NO_ROOM_WAIT: Duration = Duration::from_secs(60);
+const NO_ROOM_GAIN_BYTES: u64 = 1 << 20;
 /// Attempts to find a database without a journal between two writes, and the delays between them.
 const UNJOURNALED_TRIES: u32 = 32;
 const UNJOURNALED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(1), Duration::from_millis(20));
@@ -30,6 +35,8 @@ pub(super) struct Cutter {
     mirror: Option<Mirror>,
     /// The last cut. It is in the mirror until the next one is begun.
     last: Option<Fingerprint>,
+    /// The time at which the spool was last too small, and its free bytes then.
+    no_room: Option<(Instant, u64)>,
     /// The time at which the state was last read.
     pub(super) read_at: Option<Instant>,
 }
@@ -56,9 +63,16 @@ impl Cutter {
     pub(super) fn cut(&mut self, request: &Request<'_>, paused: &mut Duration) -> Result<Survey, Uncut> {
         let Request { agent, is_cancelled, .. } = *request;
         let source = agent.state.source().ok_or_else(|| Uncut::Dropped("the state is gone".into()))?;
+        let spool = &agent.home.spool;
+        if self
+            .no_room
+            .is_some_and(|(at, free)| at.elapsed() < NO_ROOM_WAIT && free_bytes(spool) < free + NO_ROOM_GAIN_BYTES)
+        {
+            return Err(request.explain(Dropped::Store(Errno::NOSPC.into())));
+        }
         let mut mirror = match self.mirror.take().filter(|mirror| *mirror.source() == source) {
             Some(mirror) => mirror,
-            None => new_mirror(&agent.home.spool, source).map_err(|error| request.explain(Dropped::Store(error)))?,
+            None => new_mirror(spool, source).map_err(|error| request.explain(Dropped::Store(error)))?,
         };
         let last = self.last.take();
         self.read_at = Some(Instant::now());
@@ -74,6 +88,7 @@ impl Cutter {
         self.last = result.is_ok().then(|| mirror.fingerprint());
         // A full spool needs the mirror's space for a plain copy.
         self.mirror = Some(mirror).filter(|_| !matches!(result, Err(Failure::Scan(Dropped::Store(_)))));
+        self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(spool)));
         match result {
             Ok(()) => Ok(survey),
             Err(_) if is_cancelled() => Err(Uncut::Interrupted),
@@ -180,6 +195,10 @@ impl Request<'_> {
 
 fn new_mirror(spool: &Spool, source: Source) -> io::Result<Mirror> {
     Mirror::new(source, scratch(spool)?)
+}
+
+fn free_bytes(spool: &Spool) -> u64 {
+    statvfs(spool.dir()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Creates a private file without a name in the spool. It vanishes with this process.

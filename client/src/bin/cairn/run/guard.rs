@@ -108,7 +108,15 @@ async fn guard(args: GuardArgs) -> io::Result<()> {
     let begun = begin(&args, &mut agent).await?;
     let Some((_lock, stop, kill)) = begun else { return Ok(()) };
     let alarms = Alarms { stop: Alarm::new()?, kill: Alarm::new()? };
-    let mut guard = Guard { main: None, ended: None, alarms, children, stop_signal: args.stop_signal, pause: None };
+    let mut guard = Guard {
+        main: None,
+        ended: None,
+        alarms,
+        children,
+        stop_signal: args.stop_signal,
+        pause: None,
+        skips_pause: false,
+    };
     guard.alarms.stop.set(stop)?;
     guard.alarms.kill.set(kill)?;
     let message = match guard.start(&args) {
@@ -175,6 +183,8 @@ struct Guard {
     children: tokio::signal::unix::Signal,
     stop_signal: i32,
     pause: Option<Pause>,
+    /// Whether to refuse the next pause. Its cut may have been begun before the command was asked to stop.
+    skips_pause: bool,
 }
 
 impl Guard {
@@ -211,6 +221,9 @@ impl Guard {
                     Some(Order::Pause { number, limit }) => {
                         self.resume(agent, PauseEnd::Interrupted).await;
                         self.pause = Some(Pause::new(number, limit));
+                        if std::mem::take(&mut self.skips_pause) {
+                            self.resume(agent, PauseEnd::Interrupted).await;
+                        }
                     }
                     Some(Order::Resume { number }) => {
                         if self.pause.as_ref().is_some_and(|pause| pause.number == number) {
@@ -278,6 +291,7 @@ impl Guard {
             let _ = kill_process_group(pid, signal);
         }
         if is_ending(number, self.stop_signal) {
+            self.skips_pause = self.pause.is_none();
             self.resume(agent, PauseEnd::Interrupted).await;
             // A process that a hook or a user has stopped could not react to the signal.
             for pid in descendants::descendants(getpid()).into_iter().rev() {

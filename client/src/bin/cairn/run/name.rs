@@ -195,6 +195,7 @@ async fn is_as_loaded(agent: &Agent) -> bool {
 
 fn seen(agent: &Agent, known: &Standing, pinned: BTreeSet<Version>) -> Seen {
     Seen {
+        segment: known.segment,
         epoch: known.epoch,
         ours: known.owner.as_ref() == Some(&agent.home.node),
         owner: known.owner.clone(),
@@ -223,7 +224,9 @@ pub(super) async fn claim(agent: &Agent, if_epoch: Option<Epoch>) -> Claim {
                 let client = agent.home.any((span / RENEWALS).max(RENEWAL_MIN));
                 Keeper::start(client, name, claimed.epoch, Term::new(asked, span))
             });
-            return Claim { event: Event::Claimed { epoch: claimed.epoch, head: claimed.head }, keeper };
+            let shown = if if_epoch.is_none() { agent.client.show(&agent.job.name).await.ok() } else { None };
+            let registered = shown.filter(|shown| shown.summary.epoch == claimed.epoch).map(|shown| shown.segment);
+            return Claim { event: Event::Claimed { registered, epoch: claimed.epoch, head: claimed.head }, keeper };
         }
         Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => Event::Refused(error.into()),
         Err(error) => Event::Failed(error.into()),

@@ -165,10 +165,9 @@ impl Saver {
             let staged = self.take(agent, save, &mut newest).await?;
             self.reader.warn(&staged.warnings);
             // `cairn move` recognises the last snapshot by its label, so that must become a version.
-            if save.origin != Origin::LastSnapshot
-                && is_version(&staged, &newest).await
-                && !newest.is_behind(agent).await?
-            {
+            let is_new =
+                save.origin == Origin::LastSnapshot || cut.zip(newest.cut).is_some_and(|(cut, last)| cut != last);
+            if !is_new && is_version(&staged, &newest).await && !newest.is_behind(agent).await? {
                 newest.cut = cut;
                 return Ok(newest.unchanged());
             }
@@ -179,9 +178,11 @@ impl Saver {
                     return Ok(event);
                 }
                 Err(Fault::Request(error)) if matches!(error.code, Code::Conflict | Code::NotFound) => {
-                    // A cut cannot be repeated here, and may be older than the application's own version.
-                    if !newest.catch_up(agent, save.epoch, kind).await? || save.cut {
+                    if !newest.catch_up(agent, save.epoch, kind).await? {
                         return Err(Unsaved::Failed(error.into()));
+                    }
+                    if save.cut && save.live {
+                        return Err(Unsaved::Overtaken(error.into()));
                     }
                 }
                 Err(fault) => return Err(Unsaved::Failed(fault)),

@@ -20,11 +20,14 @@ const HARMLESS: [&str; 9] = [".pid", ".lock", "-lock", ".tmp", ".temp", ".new", 
 pub(super) struct SideFiles {
     /// The candidates of the last look, with their inode numbers.
     open: HashSet<(PathBuf, u64)>,
+    /// The last side file that was found.
+    found: Option<PathBuf>,
 }
 
 impl SideFiles {
     /// Returns a file whose name begins with that of `state`, that is not saved, and that was open for writing at this
-    /// look and the one before. `written` has the command's open files, or is `None` if any writer counts.
+    /// look and the one before. It remains a side file for as long as it has content.
+    /// `written` has the command's open files, or is `None` if any writer counts.
     pub(super) fn find(
         &mut self,
         state: &Path,
@@ -51,7 +54,9 @@ impl SideFiles {
         };
         let open: HashSet<_> = fs::read_dir(folder).ok()?.take(ENTRIES_MAX).flatten().filter_map(candidate).collect();
         let before = std::mem::replace(&mut self.open, open);
-        self.open.intersection(&before).map(|(path, _)| path.clone()).min()
+        let left = self.found.take().filter(|path| fs::metadata(path).is_ok_and(|there| there.len() > 0));
+        self.found = self.open.intersection(&before).map(|(path, _)| path.clone()).min().or(left);
+        self.found.clone()
     }
 }
 

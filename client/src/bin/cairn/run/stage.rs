@@ -103,13 +103,17 @@ impl Stager {
         let source = Source { path: path.into(), kind, selection: self.selection.clone() };
         let survey = || Survey::of(&source, &Handles::of(&[]));
         let before = survey();
+        let hashes = before.hash_mapped(&source);
         let staged = if there.is_dir() { self.folder(path) } else { self.file(path) }?;
         let after = survey();
         let is_open = !may_be_open && [&before, &after].iter().any(|survey| survey.writer() == Writer::Open);
         // Packing accepts a file that grew, but the files after it may then refer to bytes that were left out. A single
         // file that was replaced by a rename is consistent, whether the old or the new one was copied.
         let changed = after.changed_since(&before).filter(|_| there.is_dir()).map(|file| path.join(file));
-        let Some(changed) = changed.or(is_open.then(|| path.into())) else { return Ok(staged) };
+        let mapped = || {
+            before.hash_mapped(&source).into_iter().zip(hashes).find(|(now, was)| now != was).map(|(now, _)| now.0)
+        };
+        let Some(changed) = changed.or_else(mapped).or(is_open.then(|| path.into())) else { return Ok(staged) };
         let message = format!("{} changed while it was saved", changed.display());
         Err(FileFault::other(message).hint("wait: the state is saved once no process writes to it").into())
     }
@@ -139,7 +143,6 @@ impl Stager {
     }
 
     /// Takes a snapshot, if the file is a database.
-    #[cfg(feature = "sqlite")]
     fn snapshot(&self, path: &Path, file: &File) -> Result<Option<SpoolFile>, Fault> {
         if !is_database(path, file) {
             return Ok(None);
@@ -149,12 +152,6 @@ impl Stager {
         let taken = self.runtime.block_on(taken);
         let stopped = || FileFault::other("the snapshot is no longer needed");
         Ok(taken.ok_or_else(stopped)??.then_some(target))
-    }
-
-    #[cfg(not(feature = "sqlite"))]
-    fn snapshot(&self, path: &Path, file: &File) -> Result<Option<SpoolFile>, Fault> {
-        let message = format!("{} is an SQLite database, and this build can save one only by a cut", path.display());
-        if is_database(path, file) { Err(FileFault::other(message).into()) } else { Ok(None) }
     }
 
     /// Returns an error once the copy is cancelled, which aborts it.

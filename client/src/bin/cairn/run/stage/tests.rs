@@ -1,6 +1,5 @@
 //! Tests of staging files, directories and databases.
 
-#[cfg(feature = "sqlite")]
 mod databases;
 
 use std::future::Future;
