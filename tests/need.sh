@@ -2,7 +2,15 @@
 need() {
     command -v "$1" >/dev/null 2>&1 && return
     printf 'installing %s\n' "$2" >&2
-    apt-get update -qq && apt-get install -y -qq "$2" >/dev/null
+    (
+        # Debian starts the servers that it installs, unless this file forbids it. The tests start their own.
+        policy=/usr/sbin/policy-rc.d
+        if [ ! -e $policy ]; then
+            trap 'rm -f $policy' EXIT
+            printf '#!/bin/sh\nexit 101\n' > $policy && chmod 755 $policy
+        fi
+        apt-get update -qq && apt-get install -y -qq "$2" >/dev/null
+    )
 }
 
 # `want PROGRAM PACKAGE` takes a program that Debian lacks from conda-forge, if micromamba is installed, and adds it to
