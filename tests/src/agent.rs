@@ -25,6 +25,9 @@ pub const COUNTER: &str = r#"
     done
 "#;
 
+/// Number of an agent's lines that a failed test prints.
+const TAIL_LINES: usize = 40;
+
 /// An agent process. Dropping it kills the agent, and with it the agent's command.
 pub struct Agent {
     child: Child,
@@ -132,7 +135,14 @@ impl Agent {
 }
 
 impl Drop for Agent {
+    #[allow(clippy::print_stderr, reason = "prints the agent's last lines when a test fails")]
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            let lines = self.all();
+            for line in &lines[lines.len().saturating_sub(TAIL_LINES)..] {
+                eprintln!("agent {}: {line}", self.child.id());
+            }
+        }
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

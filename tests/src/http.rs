@@ -7,11 +7,15 @@ use crate::wait::WAIT_TIMEOUT;
 
 /// Sends one request, such as `GET /livez`, with these header lines. Returns the status and the body.
 pub fn request(address: &str, line: &str, headers: &[&str]) -> io::Result<(u16, String)> {
+    exchange(address, line, headers, &[])
+}
+
+fn exchange(address: &str, line: &str, headers: &[&str], body: &[u8]) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     // Version 1.0 rules out chunked replies.
-    stream.write_all(format!("{line} HTTP/1.0\r\n{headers}\r\n").as_bytes())?;
+    stream.write_all(&[format!("{line} HTTP/1.0\r\n{headers}\r\n").as_bytes(), body].concat())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
@@ -22,4 +26,10 @@ pub fn request(address: &str, line: &str, headers: &[&str]) -> io::Result<(u16, 
 /// Sends a GET request that names `address` as its host.
 pub fn get(address: &str, path: &str) -> io::Result<(u16, String)> {
     request(address, &format!("GET {path}"), &[&format!("Host: {address}")])
+}
+
+/// Sends a POST request that names `address` as its host.
+pub fn post(address: &str, path: &str, body: &[u8]) -> io::Result<(u16, String)> {
+    let headers = [&format!("Host: {address}"), &format!("Content-Length: {}", body.len())];
+    exchange(address, &format!("POST {path}"), &headers.map(String::as_str), body)
 }

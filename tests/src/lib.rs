@@ -6,6 +6,7 @@
 //! - [`store`]: global storage in a directory, or on an S3 server with fault injection;
 //! - [`mounts`]: small and read-only file systems, and files with a bad sector;
 //! - [`confined`]: runs a command in namespaces of its own, or under `strace`;
+//! - [`account`]: runs a command as an ordinary user;
 //! - [`run`]: the exit code and output of a program; [`released`]: the interfaces of the releases;
 //! - [`agent`]: the failover agent and its events; [`follower`]: `cairn follow` and its output;
 //! - [`peer`]: other people's programs; [`browser`]: a page in Chromium; [`http`]: single requests;
@@ -22,6 +23,7 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
+pub mod account;
 pub mod agent;
 pub mod bins;
 pub mod browser;
