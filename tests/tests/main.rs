@@ -56,6 +56,7 @@ mod ocf;
 mod operations;
 mod page;
 mod partial_states;
+mod pauses;
 mod pipes;
 mod placement;
 mod primary;
