@@ -129,6 +129,33 @@ END
     [ ! -e /srv/public/escaped ]
 }
 
+# `has_whole_cut NAME` succeeds if the newest version is a cut in which the two logs differ by at most their last line.
+has_whole_cut() {
+    cairn show "$1" | grep cut-after && cairn load "$1" --out /srv/cut --force || return
+    local first second
+    first=$(wc -l < /srv/cut/first) second=$(wc -l < /srv/cut/second)
+    ((second > 0 && first >= second && first <= second + 1))
+}
+
+open_files_are_cut_in_the_sandbox() {
+    install /dev/stdin /usr/local/bin/logs <<'END'
+#!/bin/sh
+exec 3>> "$CAIRN_STATE/first" 4>> "$CAIRN_STATE/second"
+setsid sh -c 'while :; do echo >&3; sleep 0.01; echo >&4; done' &
+trap 'kill $!; wait; exit 0' TERM
+wait
+END
+    install -D -m 0644 /dev/stdin /etc/cairn/run/app/logs.env <<'END'
+CAIRN_RUN_COMMAND=/usr/local/bin/logs
+CAIRN_RUN_STATE=/var/lib/cairn-run/app-logs/state/
+CAIRN_RUN_OPTIONS=--replicas 0 --every 200ms --lease 1m
+END
+    systemctl start cairn-run@app-logs
+    eventually has_whole_cut app/logs
+    systemctl stop cairn-run@app-logs
+    exits 1 systemctl is-failed cairn-run@app-logs
+}
+
 deb_update_keeps_everything_and_restarts_nothing() {
     sed -i 's/^#zone = .*/zone = "edited"/' /etc/cairn/cairnd.toml
     { fingerprint; pid_of cairn-run@app-starts; } > before
@@ -263,6 +290,7 @@ debian_boot h1
 check h1 two_commands_start_a_node
 check h1 root_and_the_group_save_and_load_but_others_cannot
 check h1 application_runs_in_its_sandbox_and_reload_saves
+check h1 open_files_are_cut_in_the_sandbox
 check h1 deb_update_keeps_everything_and_restarts_nothing
 debian_kill h1
 debian_boot h1
