@@ -114,7 +114,7 @@ impl Cuts {
         self.cause.as_deref()
     }
 
-    /// Returns the earliest time of the next periodic save. After a dropped cut, copies go on at the usual interval.
+    /// Returns the earliest time of the next periodic save. After a dropped cut, copies continue at the usual interval.
     pub(super) fn next_at(&self) -> Duration {
         if self.dropped == 0 { self.rest_until } else { Duration::ZERO }
     }

@@ -14,7 +14,7 @@ pub(super) struct Own {
     pub(super) epoch: Epoch,
     /// `None` if the name was claimed without a lease.
     pub(super) lease: Option<Lease>,
-    pub(super) saves: Saves,
+    pub(super) saves: Box<Saves>,
 }
 
 impl Own {
@@ -23,6 +23,6 @@ impl Own {
         context.epoch = Some(epoch);
         context.say(Topic::Claimed, head, format!("this node owns the name, in epoch {epoch}"));
         let saves = Saves::new(head, Good::new(context.memory.mark.as_ref()), context.settings.every);
-        Self { epoch, lease: None, saves }
+        Self { epoch, lease: None, saves: Box::new(saves) }
     }
 }

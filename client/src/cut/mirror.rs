@@ -170,7 +170,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Visits each entry of the state, except the indexes of the databases that the last scan has found so far.
+    /// Visits each entry of the state, except the indexes of the databases in the survey.
     fn walk(&mut self, visit: &mut dyn FnMut(&mut Self, &Found<'_>) -> Result<(), Dropped>) -> Result<(), Dropped> {
         let mut visited = Ok(());
         let walked = self.source.clone().walk(&mut |found| {

@@ -23,7 +23,7 @@ const UNKNOWN: Hash = [0; 16];
 #[derive(Debug)]
 pub(super) struct Store {
     file: File,
-    /// The secret of the hash, so that whoever supplies a program's data cannot make two pages collide.
+    /// The secret of the hash, so that a program's clients cannot make two pages collide.
     key: [u8; KEY_BYTES],
     slots: u32,
     free: Vec<u32>,

@@ -1,4 +1,4 @@
-//! Which files of a state are being written, and whether they look like a checkpoint in progress.
+//! The files of a state that are being written, and the test for a checkpoint in progress.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsStr;

@@ -97,7 +97,8 @@ impl Reader {
             let is_audit_due =
                 |cutter: MutexGuard<'_, Cutter>| cutter.read_at.is_some_and(|at| at.elapsed() >= AUDIT_INTERVAL);
             let is_open = survey.writer() == Writer::Open || survey.has_database();
-            print.sure &= !survey.may_hide_changes() && !(is_open && self.cutter.try_lock().is_ok_and(is_audit_due));
+            let must_read = survey.may_hide_changes() || is_open && self.cutter.try_lock().is_ok_and(is_audit_due);
+            print.sure &= !must_read;
         }
         let mut side_file = None;
         if is_for_save && source.kind == Kind::File && !agent.job.terms.hooks.has_snapshot() {

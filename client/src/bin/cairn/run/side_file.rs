@@ -26,7 +26,7 @@ pub(super) struct SideFiles {
 
 impl SideFiles {
     /// Returns a file whose name begins with that of `state`, that is not saved, and that was open for writing at this
-    /// look and the one before. It remains a side file for as long as it has content.
+    /// look and the one before. It remains a side file while it has content.
     /// `written` has the command's open files, or is `None` if any writer counts.
     pub(super) fn find(
         &mut self,

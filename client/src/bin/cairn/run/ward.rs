@@ -152,7 +152,7 @@ async fn sort(
 ) {
     let mut lines = BufReader::new(socket).lines();
     while let Some(line) = lines.next_line().await.ok().flatten().and_then(|line| serde_json::from_str(&line).ok()) {
-        // A report that nobody waits for is dropped.
+        // A report without a reader is dropped.
         match line {
             Line::Command(word) => drop(about_command.send(word).await),
             Line::Pause(number, report) => drop(about_pauses.try_send((number, report))),

@@ -25,7 +25,7 @@ pub(super) struct Pause {
     pub(super) number: u64,
     begun: Instant,
     ends_at: Instant,
-    /// All processes found so far, parents first.
+    /// The processes that have been found, parents first.
     found: Vec<Pid>,
     /// Those that were sent SIGSTOP, parents first. A process that was stopped before stays stopped.
     signalled: Vec<Pid>,
@@ -42,7 +42,7 @@ pub(super) enum Progress {
     Stopped(Vec<Pid>),
     /// The command cannot be stopped, for this reason.
     Failed(String),
-    /// The processes have been stopped for as long as they may be.
+    /// The processes have been stopped for the limit of the pause.
     Expired,
 }
 
