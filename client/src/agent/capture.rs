@@ -144,9 +144,10 @@ impl Cuts {
         self.cause = Some(cause);
     }
 
-    /// Reports a message once.
+    /// Reports a message, unless an earlier one differed only in its paths, processes and numbers.
     pub(super) fn report(&mut self, context: &mut Context<'_>, text: String) {
-        if self.reported.len() < CAUSES_MAX && self.reported.insert(text.clone()) {
+        let cause = text.split(' ').filter(|word| word.starts_with(char::is_alphabetic)).collect();
+        if self.reported.len() < CAUSES_MAX && self.reported.insert(cause) {
             context.say(Topic::SaveFailed, None, text);
         }
     }

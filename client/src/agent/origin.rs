@@ -3,7 +3,7 @@
 use cairn_store::segment::Version;
 use cairn_store::steering::Labels;
 
-/// Label of a cut. Its value is the newest version at the start of the run that the cut belongs to.
+/// Label of a cut. Its value is the newest version that a failing command must not go back to.
 const CUT_AFTER: &str = "cut-after";
 /// Label of the last snapshot before a move.
 const SNAPSHOT: (&str, &str) = ("snapshot-before", "move");
@@ -14,7 +14,8 @@ pub enum Origin {
     /// A copy of closed files, or an ordinary snapshot.
     #[default]
     Plain,
-    /// A cut of open files, or the state that a killed command left. Its run began after this version.
+    /// A cut of open files, or the state that their writer left. The version is the newest one at the start of its
+    /// run or, for the state after a stop, the one before it.
     Cut(Version),
     /// The snapshot that was taken just before the command was stopped for a move.
     LastSnapshot,

@@ -398,7 +398,8 @@ impl Running {
     }
 
     /// Saves the state of a command that was stopped, and then executes the task or exits.
-    fn save_last(self, goal: Goal, exit: Exit) -> Next<Self> {
+    fn save_last(mut self, goal: Goal, exit: Exit) -> Next<Self> {
+        self.own.saves.is_stopped = true;
         Next::save(self.own, self.task.map_or(LastSave::Exit(goal, exit), |task| LastSave::Task(goal, task)))
     }
 

@@ -107,6 +107,8 @@ pub(super) struct Saves {
     is_snapshot: bool,
     /// Whether the command is about to be stopped for a move.
     pub(super) is_moving: bool,
+    /// Whether the command has been stopped or has completed, as opposed to a crash.
+    pub(super) is_stopped: bool,
     /// Time at which a failed update of the pins is retried.
     tidy_at: Duration,
     tidy_backoff: Backoff,
@@ -134,6 +136,7 @@ impl Saves {
             look: None,
             is_snapshot: false,
             is_moving: false,
+            is_stopped: false,
             tidy_at: Duration::ZERO,
             tidy_backoff: TIDY_BACKOFF,
             backoff: Backoff::constant(every.map_or(RETRY_MAX, |every| every.min(RETRY_MAX))),

@@ -235,8 +235,10 @@ impl Saves {
                 return if self.is_moving { Origin::LastSnapshot } else { Origin::Plain };
             }
             _ if context.settings.capture == Capture::Closed => false,
+            // A planned stop loses nothing, even if the next start fails.
+            _ if self.is_stopped && self.cuts.is_captured() => return Origin::Cut(self.version.unwrap_or_default()),
             (Goal::Killed, _) => self.cuts.is_captured(),
-            (Goal::Finished, _) => self.cuts.is_captured() && self.interrupted,
+            (Goal::Finished, _) => false,
             // A request does not wait, so its version may have half a checkpoint.
             (Goal::Request, Open::Checkpoint) => attempt.is_cut() && self.cuts.is_captured(),
             (_, open) => attempt.is_cut() && open != Open::Nothing,
@@ -248,7 +250,7 @@ impl Saves {
     fn keep_whole_and_save(&mut self, context: &mut Context<'_>, attempt: Attempt) -> Progress {
         if self.may_be_partial(&attempt) {
             self.good.expect_unfinished();
-            if attempt.goal == Goal::Killed {
+            if self.cuts.is_captured() && !attempt.goal.is_live() {
                 self.good.expect_crash(self.version, self.cuts.has_saved_live());
             }
             context.memory.set_good(self.good.known());

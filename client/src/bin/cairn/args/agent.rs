@@ -49,7 +49,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "MODE", value_enum, default_value_t = CaptureArg::Auto)]
     pub(crate) capture: CaptureArg,
     /// Longest pause of the command for one cut: 1ms to 1h. A cut that needs longer is dropped.
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = pause_max)]
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = pause_max, allow_hyphen_values = true)]
     pub(crate) pause_max: Duration,
     /// Lease duration, 1s to 1h. The agent renews the lease. Other nodes cannot take over until it expires.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = lease)]
@@ -66,7 +66,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "USER[:GROUP]")]
     pub(crate) owner: Option<Owner>,
     /// Signal that asks the command to stop, such as INT or QUIT. Default: the signal that stops the agent, or else TERM.
-    #[arg(long, value_name = "SIGNAL", value_parser = stop_signal)]
+    #[arg(long, value_name = "SIGNAL", value_parser = stop_signal, allow_hyphen_values = true)]
     pub(crate) stop_signal: Option<i32>,
     /// Time the command gets to exit before it is killed, when the agent is stopped or cannot renew its lease in
     /// time.
@@ -182,12 +182,8 @@ fn grace(text: &str) -> Result<Duration, String> {
 
 /// Parses `--pause-max`.
 fn pause_max(text: &str) -> Result<Duration, String> {
-    let span = humantime::parse_duration(text).map_err(|e| e.to_string())?;
-    if (PAUSE_MIN..=PAUSE_MAX).contains(&span) {
-        Ok(span)
-    } else {
-        Err("the pause must be between 1ms and 1h".into())
-    }
+    let span = humantime::parse_duration(text).ok().filter(|span| (PAUSE_MIN..=PAUSE_MAX).contains(span));
+    span.ok_or_else(|| "expected a duration from 1ms to 1h; use --capture closed for no pauses".into())
 }
 
 /// Parses `--stop-signal`: a name in either case, with or without `SIG`, or a number.
@@ -196,7 +192,9 @@ fn stop_signal(text: &str) -> Result<i32, String> {
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     let found = STOP_SIGNALS.iter().find(|(known, signal)| *known == name || upper.parse() == Ok(signal.as_raw()));
     let names = || STOP_SIGNALS.map(|(name, _)| name).join(", ");
-    found.map(|(_, signal)| signal.as_raw()).ok_or_else(|| format!("expected one of {}, or its number", names()))
+    found
+        .map(|(_, signal)| signal.as_raw())
+        .ok_or_else(|| format!("expected one of {}, or the number of one of them", names()))
 }
 
 /// Parses an interval that cannot be `never`.
@@ -221,5 +219,16 @@ impl FromStr for Every {
         }
         let [least, most] = [EVERY_MIN, EVERY_MAX].map(humantime::format_duration);
         Err(format!("the interval must be between {least} and {most}, or `never`"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stop_signal_is_a_name_or_a_number_of_a_signal_that_can_be_handled() {
+        assert_eq!(["INT", "sigint", "2"].map(stop_signal), [Ok(2), Ok(2), Ok(2)]);
+        assert!(["KILL", "9", "STOP", "-15", ""].iter().all(|text| stop_signal(text).is_err()));
     }
 }
