@@ -3,13 +3,14 @@
 #
 #   tests/capture-bench.sh [DIRECTORY-OF-PROGRAMS]      # default: BIN, or a release build
 #
-# Variables: RUNS (3) runs of each kind, of DURATION (20) seconds, at SCALE (10), with CLIENTS (2) connections.
+# Variables: RUNS (3) runs of each kind, of DURATION (20) seconds, at SCALE (10), with CLIENTS (2) connections,
+# and a save EVERY (1s). NODES_DIR puts the nodes' data into a directory on another file system.
 #
 # Prints one line of JSON: the median and the longest pause, the transactions per second of each run and the ratio of
 # their means, the versions and failed saves while pgbench ran, and the agent's peak memory beside its bound of 64 MiB
 # plus 0.5 % of the state. Root runs everything as the user postgres.
 set -euo pipefail
-runs=${RUNS:-3} duration=${DURATION:-20} scale=${SCALE:-10} clients=${CLIENTS:-2}
+runs=${RUNS:-3} duration=${DURATION:-20} scale=${SCALE:-10} clients=${CLIENTS:-2} every=${EVERY:-1s}
 programs=${1:-${BIN:-}}
 programs=${programs:+$(realpath "$programs")}
 cd "$(dirname "$0")/.."
@@ -23,9 +24,10 @@ if [ -z "$programs" ]; then
 fi
 
 dir=$(mktemp -d)
+nodes_dir=$(mktemp -d -p "${NODES_DIR:-$dir}")
 server='' nodes=''
 # The agent needs the nodes until it has exited.
-trap 'stop "$server"; stop "$nodes"; rm -rf "$dir"' EXIT
+trap 'stop "$server"; stop "$nodes"; rm -rf "$nodes_dir" "$dir"' EXIT
 stop() { [ -z "$1" ] || { kill -INT "$1" 2> /dev/null; wait "$1"; } || true; }
 
 # `await PID LOG COMMAND…` repeats a command until it succeeds, and fails if the process exits first.
@@ -42,15 +44,15 @@ cd "$dir"
 # A background job of a script ignores SIGINT unless its default is restored.
 as=(env --default-signal=INT)
 if [ "$EUID" = 0 ]; then
-    chown -R postgres: .
+    chown -R postgres: . "$nodes_dir"
     as+=(setpriv --reuid postgres --regid postgres --clear-groups)
 fi
 export CAIRN_RUNTIME_DIR=$dir/run PGHOST=$dir PGPORT=5432 PGUSER=postgres PGDATABASE=postgres
 postgres=(postgres -D "$dir/data" -k "$dir" -h '')
 
-"${as[@]}" ./cairnd dev --nodes 3 --storage-nodes 0 --dir cluster --base-port 0 > dev 2>&1 & nodes=$!
+"${as[@]}" ./cairnd dev --nodes 3 --storage-nodes 0 --dir "$nodes_dir" --base-port 0 > dev 2>&1 & nodes=$!
 await "$nodes" dev grep -qs ^ready dev
-CAIRN_ENDPOINTS=$(jq -r '[.nodes[].endpoint] | join(",")' cluster/cluster.json)
+CAIRN_ENDPOINTS=$(jq -r '[.nodes[].endpoint] | join(",")' "$nodes_dir/cluster.json")
 export CAIRN_ENDPOINTS
 
 start() {
@@ -78,7 +80,7 @@ for run in $(seq "$runs"); do
     finish
 
     reset
-    start ./cairn -o json run "bench/$run" --state "$dir/data/" --every 1s --lease 30s --stop-signal INT \
+    start ./cairn -o json run "bench/$run" --state "$dir/data/" --every "$every" --lease 30s --stop-signal INT \
         -- "${postgres[@]}"
     before=$(wc -l < log)
     throughput >> with
