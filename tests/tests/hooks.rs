@@ -70,3 +70,40 @@ fn application_that_fails_its_health_check_is_restarted() {
     fs::remove_file(path.with_extension("sick")).unwrap();
     agent.until("started");
 }
+
+#[test]
+fn hooks_run_for_an_unchanged_state_and_only_warn_once_the_command_has_ended() {
+    let cluster = Cluster::start(1, 0);
+    let hooks = [
+        "--before-save",
+        r#"[ -e "$CAIRN_STATE.running" ]"#,
+        "--after-save",
+        r#"echo "saved $CAIRN_SAVED" >> "$CAIRN_STATE.log""#,
+    ];
+    let script = r#"trap 'echo two > "$CAIRN_STATE"; rm "$CAIRN_STATE.running"; exit 0' TERM
+        echo one > "$CAIRN_STATE"; : > "$CAIRN_STATE.running"; while :; do sleep 0.05; done"#;
+    let (agent, path) = start(&cluster, &hooks, script);
+    let log = || fs::read_to_string(path.with_extension("log")).unwrap_or_default();
+    until("the hooks have run three times for version 1", || (log().matches("saved 1\n").count() >= 3).then_some(()));
+    agent.signal(Signal::TERM);
+    let ended = agent.end().expect(0);
+    assert!(ended.stderr.contains("saving anyway"), "{ended:?}");
+    assert!(log().ends_with("saved 2\n"), "{}", log());
+}
+
+#[test]
+fn snapshot_that_is_empty_or_of_another_kind_is_refused() {
+    let cluster = Cluster::start(1, 0);
+    let script = r#"echo 'echo live > "$CAIRN_SNAPSHOT"' > "$CAIRN_STATE.sh"; exec sleep 1000"#;
+    let (mut agent, path) = start(&cluster, &["--snapshot", r#"sh "$CAIRN_STATE.sh""#], script);
+    agent.until("saved");
+    for (command, expected) in
+        [("touch", "wrote an empty file"), ("mkdir", "wrote a directory, but app holds a file")]
+    {
+        fs::write(path.with_extension("new"), format!(r#"{command} "$CAIRN_SNAPSHOT""#)).unwrap();
+        fs::rename(path.with_extension("new"), path.with_extension("sh")).unwrap();
+        let failed = agent.until("save_failed");
+        assert!(failed["message"].as_str().unwrap().contains(&format!("--snapshot command {expected}")), "{failed}");
+    }
+    assert_eq!(cluster.show("n1", "app")["head"], 1);
+}

@@ -82,6 +82,7 @@ mod soak;
 mod spool;
 mod sqlite;
 mod state_origin;
+mod stops;
 mod storage_only;
 mod systemd;
 mod takeover;
