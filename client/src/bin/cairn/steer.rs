@@ -80,10 +80,10 @@ pub(crate) async fn move_to(client: &Client, MoveArgs { name, to }: MoveArgs, ou
         && let Ok(steered) = client.steering(&name).await
         && steered.labels.get(&head).map(Origin::of) == Some(Origin::LastSnapshot)
     {
-        output.note(format!(
-            "warning: version {head} is a snapshot from before the stop, and the application left no newer state: \
-             writes after that snapshot are lost"
-        ));
+        tracing::warn!(
+            "version {head} is a snapshot from before the stop, and the application left no newer state: writes after \
+             that snapshot are lost"
+        );
     }
     Ok(0)
 }
