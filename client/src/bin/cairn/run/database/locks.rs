@@ -5,13 +5,13 @@
 
 use std::ffi::{c_int, c_short};
 use std::fs::File;
-use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use cairn_client::database::{PENDING_BYTE, RESERVED_BYTE, SHARED_BYTES, is_locked, sidecars};
 use cairn_store::disk::open_regular;
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, fcntl};
 use rustix::process::FlockType;
 
 /// Byte of the log's index that a checkpoint locks while it writes to the database file.
@@ -54,7 +54,6 @@ fn byte(offset: u32) -> Range<u32> {
 }
 
 /// Sets or releases a lock without waiting. Returns false only if another process holds a conflicting lock.
-#[expect(unsafe_code, reason = "rustix locks only whole files")]
 fn set(file: &File, bytes: Range<u32>, kind: c_int) -> bool {
     let lock = libc::flock {
         l_type: kind as c_short,
@@ -63,7 +62,5 @@ fn set(file: &File, bytes: Range<u32>, kind: c_int) -> bool {
         l_len: bytes.len() as libc::off_t,
         l_pid: 0,
     };
-    // SAFETY: the descriptor is open while it is borrowed, and `lock` outlives the call, which only reads it.
-    let done = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLK, &raw const lock) };
-    done != -1 || !matches!(io::Error::last_os_error().raw_os_error(), Some(libc::EAGAIN | libc::EACCES))
+    !matches!(fcntl(file, FcntlArg::F_SETLK(&lock)), Err(Errno::EAGAIN | Errno::EACCES))
 }
