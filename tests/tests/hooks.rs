@@ -34,7 +34,8 @@ fn save_happens_only_if_the_before_save_hook_succeeds() {
     agent.until("saved");
     agent.signal(Signal::TERM);
     agent.end().expect(0);
-    assert!(fs::read_to_string(path.with_extension("log")).unwrap().starts_with("saved 1\n"));
+    let log = fs::read_to_string(path.with_extension("log")).unwrap();
+    assert!(log.starts_with("saved \n") && log.ends_with("saved 1\n"), "{log}");
 }
 
 #[test]
