@@ -184,7 +184,7 @@ impl Request<'_> {
                 humantime::format_duration(self.agent.job.pause_max)
             ),
             Dropped::Store(error) => format!(
-                "the spool {} cannot take two copies of the state: {}",
+                "the spool {} cannot take two copies of the state: {}; free some disk space",
                 self.agent.home.spool.dir().display(),
                 Cause(&error)
             ),
