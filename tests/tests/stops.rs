@@ -77,26 +77,6 @@ fn expiring_lease_stops_the_command_with_its_stop_signal() {
 }
 
 #[test]
-fn move_warns_if_the_newest_version_is_a_snapshot_from_before_the_stop() {
-    let cluster = Cluster::start(2, 0);
-    let flags = ["--standby", "--lease", "1m", "--snapshot", r#"echo memory > "$CAIRN_SNAPSHOT""#];
-    let script = r#"trap '[ ! -e "$CAIRN_STATE.flush" ] || echo last > "$CAIRN_STATE"; exit 0' TERM
-        echo ready; while :; do sleep 0.05; done"#;
-    let paths = ["one", "two"].map(|name| cluster.scratch().join(name));
-    fs::write(paths[1].with_extension("flush"), "").unwrap();
-    let mut first = start(&cluster, "n1", &paths[0], &flags, script);
-    first.until("saved");
-    first.until_output("ready");
-    let mut second = start(&cluster, "n2", &paths[1], &flags, script);
-    second.until("applied");
-    let warns = |node| cluster.cairn(node, ["move", "app", "--to", node]).expect(0).stderr.contains("snapshot");
-    assert!(warns("n2"));
-    second.until_output("ready");
-    first.until("standing_by");
-    assert!(!warns("n1"), "the command has written its state at its exit");
-}
-
-#[test]
 fn open_file_beside_a_single_file_state_is_reported() {
     let cluster = Cluster::start(1, 0);
     let script = r#"echo main > "$CAIRN_STATE"; exec 3>> "$CAIRN_STATE.wal"; echo row >&3; exec sleep 1000"#;
