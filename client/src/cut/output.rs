@@ -56,7 +56,7 @@ impl Mirror {
         std::mem::take(&mut self.warnings)
     }
 
-    /// Writes the cut of a directory as a tar stream. It has the same bytes as [`pack`](crate::tree::pack) gives.
+    /// Writes the cut of a directory as a tar stream. It has the same bytes as `tree::pack` gives.
     pub fn write_tree(&mut self, target: &File, must_stop: &Limit<'_>) -> io::Result<()> {
         let (mut stream, mut warnings) = (Stream::new(target), Warnings::default());
         let mut buffer = vec![0; BUFFER_BYTES];
