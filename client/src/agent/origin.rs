@@ -14,9 +14,12 @@ pub enum Origin {
     /// A copy of closed files, or an ordinary snapshot.
     #[default]
     Plain,
-    /// A cut of open files, or the state that their writer left. The version is the newest one at the start of its
-    /// run or, for the state after a stop, the one before it.
+    /// A cut of open files, or the state that their writer left in a crash. The version is the newest one at the start
+    /// of its run.
     Cut(Version),
+    /// The state that such a writer left at a planned stop, after the given version. It is recorded as a cut that
+    /// forms a run of its own, so a failing command never goes back from it.
+    Stop(Version),
     /// The snapshot that was taken just before the command was stopped for a move.
     LastSnapshot,
 }
@@ -38,10 +41,20 @@ impl Origin {
         removed.into_iter().chain(self.label()).collect()
     }
 
+    /// Returns whether a state of this origin needs a version of its own, although the newest version, `head`, has the
+    /// same bytes. That is so if a reader depends on a label which `head` lacks.
+    pub fn needs_version(self, head: Version, of_head: Self) -> bool {
+        match self {
+            Self::Plain | Self::Cut(_) => false,
+            Self::Stop(_) => !matches!(of_head, Self::Cut(after) if after.0.saturating_add(1) >= head.0),
+            Self::LastSnapshot => true,
+        }
+    }
+
     fn label(self) -> Option<(String, String)> {
         match self {
             Self::Plain => None,
-            Self::Cut(after) => Some((CUT_AFTER.into(), after.to_string())),
+            Self::Cut(after) | Self::Stop(after) => Some((CUT_AFTER.into(), after.to_string())),
             Self::LastSnapshot => Some((SNAPSHOT.0.into(), SNAPSHOT.1.into())),
         }
     }
@@ -70,6 +83,14 @@ mod tests {
             assert_eq!(Origin::of(&segment), origin, "after {before:?}");
         }
         assert!(Origin::Plain.labels_after(Origin::Plain).is_empty());
+    }
+
+    #[test]
+    fn unchanged_state_of_a_stop_becomes_a_version_unless_nothing_can_go_back_from_the_head() {
+        let needs_version = |of_head| Origin::Stop(Version(8)).needs_version(Version(8), of_head);
+        assert!(needs_version(Origin::Cut(Version(3))) && needs_version(Origin::Plain));
+        assert!(!needs_version(Origin::of(&Origin::Stop(Version(7)).labels_after(Origin::Plain))));
+        assert!(!Origin::Cut(Version(8)).needs_version(Version(8), Origin::Plain));
     }
 
     #[test]

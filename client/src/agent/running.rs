@@ -377,6 +377,7 @@ impl Running {
         let (ended, version) = (&finish.ended, self.own.saves.version);
         let how = ended.describe();
         context.say(Topic::Ended, version, format!("the command {how}"));
+        self.own.saves.is_aborted = ended.code != Some(0);
         if !finish.orderly {
             let why = format!("the command {how} and did not shut down cleanly");
             self.own.saves.set_crashed(finish.print);

@@ -109,6 +109,8 @@ pub(super) struct Saves {
     pub(super) is_moving: bool,
     /// Whether the command has been stopped or has completed, as opposed to a crash.
     pub(super) is_stopped: bool,
+    /// Whether the command has answered its stop with anything but exit code 0.
+    pub(super) is_aborted: bool,
     /// Time at which a failed update of the pins is retried.
     tidy_at: Duration,
     tidy_backoff: Backoff,
@@ -137,6 +139,7 @@ impl Saves {
             is_snapshot: false,
             is_moving: false,
             is_stopped: false,
+            is_aborted: false,
             tidy_at: Duration::ZERO,
             tidy_backoff: TIDY_BACKOFF,
             backoff: Backoff::constant(every.map_or(RETRY_MAX, |every| every.min(RETRY_MAX))),

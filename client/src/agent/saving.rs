@@ -77,8 +77,9 @@ impl Saving {
             event => match self.own.saves.handle(context, event) {
                 Progress::Pending => {}
                 Progress::Done => {
-                    // A killed command could not merge its side file into the state.
-                    let is_partial = self.goal == Goal::Killed && !self.gave_up && self.own.saves.has_side_file();
+                    // A command that was ended by a signal could not merge its side file into the state.
+                    let is_abrupt = self.goal == Goal::Killed || self.own.saves.is_aborted;
+                    let is_partial = is_abrupt && !self.gave_up && self.own.saves.has_side_file();
                     return self.leave(context, is_partial.then(|| SIDE_FILE.into()));
                 }
                 Progress::Held(why) => return self.leave(context, Some(why)),
@@ -157,7 +158,7 @@ impl Saving {
         Next::leave(Departure::Exit(exit))
     }
 
-    /// Records that the path holds a saved state, or warns that the newest version was taken before the stop.
+    /// Records that the path holds a saved state, or warns that the newest version lacks some writes.
     fn note_saved(&self, context: &mut Context<'_>) {
         let saves = &self.own.saves;
         if let Some(print) = saves.saved_files() {
@@ -170,6 +171,8 @@ impl Saving {
                 context.settings.state.display()
             );
             context.say(Topic::Ended, saves.version, text);
+        } else if saves.has_side_file() {
+            context.say(Topic::Ended, saves.version, format!("warning: some writes may not be saved: {SIDE_FILE}"));
         }
     }
 

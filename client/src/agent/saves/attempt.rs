@@ -229,14 +229,20 @@ impl Saves {
         !look.sound && (is_open || self.interrupted || self.unproven || *goal == Goal::Killed)
     }
 
+    /// Returns whether the state is the one that a captured command left at a planned stop, under this agent or the
+    /// one before it. Such a stop loses nothing, even if the next start fails.
+    fn is_left_by_a_stop(&self, attempt: &Attempt) -> bool {
+        let is_complete = attempt.goal == Goal::Finished && !self.interrupted;
+        self.is_stopped && self.cuts.is_captured() || is_complete && attempt.look.follows_cut
+    }
+
     fn origin(&self, context: &Context<'_>, attempt: &Attempt) -> Origin {
         let is_cut = match (attempt.goal, attempt.look.open) {
             _ if attempt.is_snapshot(context) => {
                 return if self.is_moving { Origin::LastSnapshot } else { Origin::Plain };
             }
             _ if context.settings.capture == Capture::Closed => false,
-            // A planned stop loses nothing, even if the next start fails.
-            _ if self.is_stopped && self.cuts.is_captured() => return Origin::Cut(self.version.unwrap_or_default()),
+            _ if self.is_left_by_a_stop(attempt) => return Origin::Stop(self.version.unwrap_or_default()),
             (Goal::Killed, _) => self.cuts.is_captured(),
             (Goal::Finished, _) => false,
             // A request does not wait, so its version may have half a checkpoint.

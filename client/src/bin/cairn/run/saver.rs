@@ -159,14 +159,13 @@ impl Saver {
         let mut newest = self.newest.lock().await;
         let cut = self.reader.last_cut().filter(|_| save.cut);
         for _ in 0..TRIES {
-            if cut.is_some() && cut == newest.cut && !newest.is_behind(agent).await? {
+            let needs_version = save.origin.needs_version(newest.version.unwrap_or_default(), newest.origin());
+            if !needs_version && cut.is_some() && cut == newest.cut && !newest.is_behind(agent).await? {
                 return Ok(newest.unchanged());
             }
             let staged = self.take(agent, save, &mut newest).await?;
             self.reader.warn(&staged.warnings);
-            // `cairn move` recognises the last snapshot by its label, so that must become a version.
-            let is_new =
-                save.origin == Origin::LastSnapshot || cut.zip(newest.cut).is_some_and(|(cut, last)| cut != last);
+            let is_new = needs_version || cut.zip(newest.cut).is_some_and(|(cut, last)| cut != last);
             if !is_new && is_version(&staged, &newest).await && !newest.is_behind(agent).await? {
                 newest.cut = cut;
                 return Ok(newest.unchanged());
@@ -218,8 +217,12 @@ impl Saver {
 }
 
 impl Newest {
+    fn origin(&self) -> Origin {
+        Origin::of(&self.labels)
+    }
+
     fn is_cut(&self) -> bool {
-        matches!(Origin::of(&self.labels), Origin::Cut(_))
+        matches!(self.origin(), Origin::Cut(_))
     }
 
     /// Returns the reply to a save of the same content.
@@ -231,7 +234,7 @@ impl Newest {
     async fn commit(&mut self, agent: &Agent, save: Save, staged: Staged) -> Result<Event, Fault> {
         let Staged { spooled, size, attributes, .. } = staged;
         let terms = &agent.job.terms;
-        let mut labels = save.origin.labels_after(Origin::of(&self.labels));
+        let mut labels = save.origin.labels_after(self.origin());
         // A segment with as many labels as possible is saved without another one.
         labels.retain(|key, _| self.labels.len() < LABELS_MAX || self.labels.contains_key(key));
         let options = SaveOptions {
