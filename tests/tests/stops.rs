@@ -77,12 +77,58 @@ fn expiring_lease_stops_the_command_with_its_stop_signal() {
 }
 
 #[test]
+fn move_warns_if_the_newest_version_is_a_snapshot_from_before_the_stop() {
+    let cluster = Cluster::start(2, 0);
+    let flags = ["--standby", "--lease", "1m", "--snapshot", r#"echo memory > "$CAIRN_SNAPSHOT""#];
+    let script = r#"trap '[ ! -e "$CAIRN_STATE.flush" ] || echo last > "$CAIRN_STATE"; exit 0' TERM
+        echo ready; while :; do sleep 0.05; done"#;
+    let paths = ["one", "two"].map(|name| cluster.scratch().join(name));
+    fs::write(paths[1].with_extension("flush"), "").unwrap();
+    let mut first = start(&cluster, "n1", &paths[0], &flags, script);
+    first.until("saved");
+    first.until_output("ready");
+    let mut second = start(&cluster, "n2", &paths[1], &flags, script);
+    second.until("applied");
+    let warns = |node| cluster.cairn(node, ["move", "app", "--to", node]).expect(0).stderr.contains("snapshot");
+    assert!(warns("n2"));
+    second.until_output("ready");
+    first.until("standing_by");
+    assert!(!warns("n1"), "the command has written its state at its exit");
+}
+
+#[test]
 fn open_file_beside_a_single_file_state_is_reported() {
     let cluster = Cluster::start(1, 0);
     let script = r#"echo main > "$CAIRN_STATE"; exec 3>> "$CAIRN_STATE.wal"; echo row >&3; exec sleep 1000"#;
     let agent = start(&cluster, "n1", &cluster.scratch().join("db"), &[], script);
     let warning = until("the agent warns", || agent.all().iter().find_map(|line| line.as_str().map(str::to_owned)));
-    assert!(warning.contains("db.wal is open for writing and is not saved: name the directory"), "{warning}");
+    assert!(warning.contains("db.wal belongs to the state and is not saved: name the directory"), "{warning}");
+}
+
+#[test]
+fn side_file_that_no_save_has_seen_declines_a_move_and_is_not_replayed_onto_a_newer_version() {
+    let cluster = Cluster::start(2, 0);
+    let script = r#"echo "in epoch $CAIRN_EPOCH" >> "$CAIRN_STATE"; echo row >> "$CAIRN_STATE.wal"
+        echo ready; exec sleep 1000"#;
+    let flags = ["--standby", "--every", "1h", "--replicas", "1"];
+    let paths = ["one", "two"].map(|name| cluster.scratch().join(name));
+    let start = |node, path| Agent::start(cluster.command(node, words("app", path, &flags, script)));
+    let first = start("n1", &paths[0]);
+    first.until_output("ready");
+    let mut second = start("n2", &paths[1]);
+    second.until("standing_by");
+    let error = cluster.cairn("n1", ["move", "app", "--to", "n2"]).expect(4).error();
+    assert!(error["message"].as_str().unwrap().contains("a file beside it"), "{error}");
+
+    until("the command runs again", || (first.output().len() == 2).then_some(()));
+    first.signal(Signal::TERM);
+    first.end().expect(1);
+    second.until_output("ready");
+    second.signal(Signal::USR1);
+    second.until("saved");
+    start("n1", &paths[0]).until("applied");
+    assert!(!paths[0].with_extension("wal").exists());
+    assert_eq!(fs::read_to_string(paths[0].with_extension("wal.replaced")).unwrap(), "row\nrow\n");
 }
 
 #[test]

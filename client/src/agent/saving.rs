@@ -77,7 +77,7 @@ impl Saving {
             event => match self.own.saves.handle(context, event) {
                 Progress::Pending => {}
                 Progress::Done => {
-                    // A command that was ended by a signal could not merge its side file into the state.
+                    // A command that did not exit with 0 may not have merged its side file into the state.
                     let is_abrupt = self.goal == Goal::Killed || self.own.saves.is_aborted;
                     let is_partial = is_abrupt && !self.gave_up && self.own.saves.has_side_file();
                     return self.leave(context, is_partial.then(|| SIDE_FILE.into()));

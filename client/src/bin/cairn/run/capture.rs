@@ -101,14 +101,15 @@ impl Reader {
             print.sure &= !must_read;
         }
         let mut side_file = None;
-        if is_for_save && source.kind == Kind::File && !agent.job.terms.hooks.has_snapshot() {
+        if source.kind == Kind::File && !agent.job.terms.hooks.has_snapshot() {
             let written = (!agent.job.command.is_empty()).then(|| handles.data_files());
-            side_file = lock(&self.side_files).find(&source.path, survey.has_database(), written.as_ref());
+            side_file =
+                lock(&self.side_files).find(&source.path, survey.has_database(), written.as_ref(), is_for_save);
         }
         if let Some((file, folder)) = side_file.as_ref().zip(source.path.parent()) {
             let (file, folder) = (file.display(), folder.display());
             self.warn(&[format!(
-                "{file} is open for writing and is not saved: name the directory, with --state {folder}/"
+                "{file} belongs to the state and is not saved: name the directory, with --state {folder}/"
             )]);
         }
         let mut known = lock(&self.known);

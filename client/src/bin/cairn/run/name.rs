@@ -23,6 +23,7 @@ use tokio::sync::Mutex;
 
 use super::agent::{Agent, RELEASE_MAX};
 use super::renewal::Keeper;
+use super::side_file;
 use super::stage::sidecars;
 
 /// Shortest time-out of a renewal. The cluster remembers the reply a little longer (R6).
@@ -114,6 +115,9 @@ async fn receive(agent: &Agent, standby: &mut Standby, to_path: bool) -> Result<
                 give_up_saved(agent, standby)?;
             }
             put_aside(agent, here, known.head)?;
+            if known.kind == Kind::File {
+                put_logs_aside(agent, known.head)?;
+            }
             aside::make_room(agent.state.path(), known.size.unwrap_or_default())?;
         } else if known.received.is_some() {
             let version = known.head;
@@ -167,6 +171,17 @@ fn put_aside(agent: &Agent, here: Here, head: Option<Version>) -> Result<(), Fau
         let message =
             format!("the state at {path} has been superseded, and may have unsaved changes: moved it to {aside}");
         agent.notes.say(Topic::Replaced, None, head, &message);
+    }
+    Ok(())
+}
+
+/// Moves the unsaved logs of a single file aside, so that the command does not replay them onto another version.
+fn put_logs_aside(agent: &Agent, head: Option<Version>) -> Result<(), FileFault> {
+    for log in side_file::logs_of(agent.state.path()) {
+        if let Some(aside) = aside::put_aside(&log)? {
+            let message = format!("{} belongs to an older state: moved it to {}", log.display(), aside.display());
+            agent.notes.say(Topic::Replaced, None, head, &message);
+        }
     }
     Ok(())
 }
