@@ -49,7 +49,7 @@ impl Account {
         Run::of(Command::new("chown").arg("-R").arg(format!("{}:{}", self.user, self.group)).arg(path)).expect(0);
     }
 
-    /// Returns a `cairn` command for `node` that runs as this user. It gets what the node's group gets on an installed
+    /// Returns a `cairn` command for `node` that runs as this user. It has what the node's group has on an installed
     /// machine: the program, the application key and the spool. The key is put into `home`.
     pub fn cairn(self, cluster: &Cluster, node: &str, home: &Path) -> Command {
         let node = cluster.node(node);

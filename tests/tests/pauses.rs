@@ -467,7 +467,7 @@ fn shell_with_job_control_survives_pauses() {
         return;
     }
     let app = App::new("job-control", SMALL);
-    // The shell would go on to `exit` if it saw its job stop.
+    // The shell would continue to `exit` if it saw its job stop.
     app.assert_undisturbed(&app.start(&NO_LIMIT, r#"exec bash -c 'set -m; sh -c "$WRITER"; exit 9'"#));
 }
 

@@ -218,7 +218,7 @@ impl World {
 }
 
 /// Waits until a database in write-ahead-log mode is closed.
-pub(crate) fn until_idle(database: &Path) {
+fn until_idle(database: &Path) {
     let [_, log, _] = sidecars(database);
     while log.exists() {
         std::thread::yield_now();

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use cairn_client::tree::unpack;
 use tokio::runtime::Runtime;
 
-use super::super::super::database::tests::{Writer, last_of, until_idle};
+use super::super::super::database::tests::{Writer, last_of};
 use super::*;
 
 /// Rows per transaction.
@@ -76,9 +76,6 @@ async fn directory_with_closed_databases_is_staged_identically_twice() {
         database.pragma_update(None, "journal_mode", mode).unwrap();
         database.execute_batch("create table entry (number integer)").unwrap();
         drop(database);
-        if mode == "wal" {
-            until_idle(&path);
-        }
         let bytes = |staged: Staged| fs::read(staged.spooled.path()).unwrap();
         let first = bytes(world.stage().await.unwrap());
         assert!(first == bytes(world.stage().await.unwrap()), "{mode}");
