@@ -4,14 +4,23 @@
 //!   leader's side of a proposal;
 //! - [`members`]: requests to other members;
 //! - [`links`]: connections to other members; [`idle`]: those kept between transfers; [`contact`]: their reachability;
-//! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind.
+//! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind;
+//!   `framing`: splits it into frames;
+//! - [`identity`]: the node's cluster, id and incarnation; [`keyring`]: its secret keys; [`encrypted`]: connections
+//!   inside TLS;
+//! - [`planning`]: the planners' view of the replicated state.
 
 mod append;
 pub mod contact;
+pub mod encrypted;
+pub(crate) mod framing;
+pub mod identity;
 pub mod idle;
+pub mod keyring;
 pub mod links;
 pub mod members;
 pub mod network;
+pub mod planning;
 pub mod propose;
 mod reads;
 pub mod snapshot;
@@ -28,12 +37,12 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::{Mutex, watch};
 
+use crate::cluster::identity::Identity;
 use crate::env::Env;
-use crate::identity::Identity;
-use crate::limits::Limits;
 use crate::raft::{Raft, Types, View};
-use crate::space::Space;
-use crate::stop::Stop;
+use crate::support::limits::Limits;
+use crate::support::space::Space;
+use crate::support::stop::Stop;
 use contact::Unreachable;
 use links::Links;
 

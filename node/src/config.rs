@@ -32,8 +32,8 @@ pub use values::{Origin, Value, Values};
 
 use crate::env::Objects;
 use crate::env::real::StoredObjects;
-use crate::limits::Limits;
 use crate::node::{RaftTimes, Settings};
+use crate::support::limits::Limits;
 
 /// The contents of `deploy/config.example.toml`: every key with its default and a description.
 pub const EXAMPLE: &str = include_str!("../config.example.toml");

@@ -1,4 +1,11 @@
 //! The parts of a running node, assembled for the request handlers and the background loops.
+//!
+//! - [`name_locks`]: lets saves of one name run in order; [`repair_jobs`]: the leader's running repairs;
+//! - [`agent_status`]: the failover agents on this machine.
+
+pub mod agent_status;
+pub mod name_locks;
+pub mod repair_jobs;
 
 use std::sync::Arc;
 
@@ -8,21 +15,21 @@ use cairn_store::level::Level;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use crate::agents::Agents;
+use crate::access::gate::Gate;
 use crate::cluster::Cluster;
-use crate::data::Transfers;
+use crate::core::agent_status::Agents;
+use crate::core::name_locks::Turns;
+use crate::core::repair_jobs::RepairJobs;
 use crate::env::Env;
-use crate::errand::Errands;
-use crate::gate::Gate;
-use crate::jobs::Jobs;
-use crate::limits::Limits;
-use crate::metrics::Metrics;
-use crate::name_locks::Turns;
+use crate::global::Tier;
 use crate::raft::View;
-use crate::repair_jobs::RepairJobs;
-use crate::stop::Stop;
 use crate::storage::Storage;
-use crate::tier::Tier;
+use crate::support::jobs::Jobs;
+use crate::support::limits::Limits;
+use crate::support::metrics::Metrics;
+use crate::support::stop::Stop;
+use crate::transfer::Transfers;
+use crate::transfer::remote_task::Errands;
 
 /// Maximum number of concurrent requests that scan all segments. Each keeps one processor busy.
 const SCANS_MAX: usize = 2;

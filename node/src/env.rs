@@ -8,12 +8,13 @@
 //! | [`Spawn`] | tokio's tasks and blocking threads | tasks; blocking work runs as a delayed task |
 //! | [`Net`], [`Stream`] | TCP and Unix sockets, `sendfile` | turmoil's sockets, buffered copies |
 //! | [`Disk`] | segment files on the real file system | segment files on an in-memory file system that loses unsynced data |
-//! | [`Catalogue`] | sled | in memory |
+//! | [`Catalogue`], the index of copies | sled | in memory |
 //! | [`Objects`] | an object store, if configured | an in-memory store with realistic failures |
 //! | the Raft log | `raft-log` | an in-memory log that loses unflushed data |
 //!
 //! `clippy.toml` forbids direct access. The real implementations are in [`real`].
 
+pub mod catalogue;
 mod objects;
 mod pace;
 pub mod real;
@@ -33,7 +34,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use cairn_store::disk::{Disk, ReadAt, SegmentWriter};
 
-pub use crate::catalogue::Catalogue;
+pub use crate::env::catalogue::Catalogue;
 pub use objects::{Listed, ObjectError, Objects, PART_BYTES, Upload};
 pub use pace::Pace;
 pub use seeded::seeded;

@@ -4,22 +4,22 @@
 //! - `finding`: the reported findings;
 //! - `state`: identity, Raft log and snapshot, and the copies that they expect on this node;
 //! - `copies`: every block of every copy, quarantined copies, and missing copies;
-//! - `tier`: the cluster's objects in global storage;
+//! - `global`: the cluster's objects in global storage;
 //! - `temp_copy`: a temporary copy of the log, which cannot be opened without writing.
 //!
 //! The catalogue is not checked, because a start never reads the previous one.
 //!
 //! The check needs as much memory as a start: the replicated state and one block. With global storage it also holds one
-//! backup. The findings describe the behaviour of `node::tidy`, `work::collect` and `storage::verify`, so update their
-//! texts when that changes.
+//! backup. The findings describe the behaviour of `node::tidy`, `background::local::collect` and `storage::verify`,
+//! so update their texts when that changes.
 
 #![allow(clippy::disallowed_methods, reason = "checks real files and never runs in the simulation")]
 
 mod copies;
 mod finding;
+mod global;
 mod state;
 mod temp_copy;
-mod tier;
 
 use std::io;
 use std::path::Path;
@@ -29,7 +29,7 @@ use cairn_store::meta::State;
 use serde::Serialize;
 
 pub use finding::{Finding, What};
-pub use tier::{TierSummary, check as check_tier};
+pub use global::{TierSummary, check as check_tier};
 
 /// Callback that receives each finding.
 pub type OnFinding<'a> = dyn FnMut(Finding) + 'a;

@@ -16,23 +16,23 @@ use openraft::storage::RaftLogStorage;
 use openraft::{Config, RaftLogReader, SnapshotPolicy};
 use tokio::sync::{oneshot, watch};
 
-use crate::catalogue::Held;
+use crate::background;
 use crate::cluster::Cluster;
+use crate::cluster::encrypted::Port;
+use crate::cluster::identity::Identity;
+use crate::cluster::keyring::KeyStore;
 use crate::cluster::links::Links;
 use crate::cluster::network::Network;
 use crate::core::Core;
-use crate::encrypted::Port;
+use crate::env::catalogue::Held;
 use crate::env::{Env, Listener, seeded};
-use crate::http;
-use crate::identity::Identity;
-use crate::keyring::KeyStore;
-use crate::limits::Limits;
-use crate::listen::listen;
 use crate::raft::machine::Machine;
 use crate::raft::types::{LogId, Peer, Vote};
 use crate::raft::{Raft, Types, View};
-use crate::stop::Fault;
-use crate::work;
+use crate::service::http;
+use crate::service::listen::listen;
+use crate::support::limits::Limits;
+use crate::support::stop::Fault;
 
 /// Settings for starting a node.
 #[derive(Clone, Debug)]
@@ -182,10 +182,10 @@ impl Node {
         }
         core.env.spawn(watch_raft(core.clone()));
         core.env.spawn(found(core.clone()));
-        work::start(&core);
+        background::start(&core);
         let RaftTimes { heartbeat, election_max, .. } = settings.raft;
-        core.env.spawn(work::succession::watch_leader(core.clone(), heartbeat, election_max));
-        Self { journal: work::journal::start(&core).shared(), core }
+        core.env.spawn(background::member::succession::watch_leader(core.clone(), heartbeat, election_max));
+        Self { journal: background::local::journal::start(&core).shared(), core }
     }
 
     /// Runs until a shutdown is requested or a fault occurs.

@@ -1,46 +1,31 @@
 //! The RPC service. A handler decodes a request, consults the planners, acts and encodes the reply.
 //!
+//! - [`listen`]: accepts connections; [`http`]: the endpoints for probes and monitoring;
 //! - [`client`], [`json`]: the requests of 0.1.0 and those added since; `guard`: the check of the caller's rights;
-//! - [`save`], [`load`]: the two main operations;
-//! - [`global`]: the status of global storage, for operators;
-//! - [`names`]: claim, release, pin, remove;
-//! - `steer`: rules, and orders to agents; `rollback`: commits an older version's bytes again;
-//! - [`show`]: lists and describes segments;
-//! - [`watch`]: reports changes to segments as they are committed;
-//! - [`cluster`]: members and health;
-//! - [`peers`]: which members this node can reach directly;
-//! - [`drain`], [`removal`]: draining, removing or temporarily stopping a member;
-//! - [`repairs`]: running, planned and stuck repairs;
-//! - [`join`]: adds a node; [`access`]: manages keys;
-//! - [`member`]: the requests of other members;
-//! - [`upgrade`]: which releases the members run;
+//! - [`member_requests`]: the requests of other members;
+//! - [`save`], [`load`]: the two main operations; [`segments`]: the other requests about segments;
+//! - [`members`]: requests about members; [`access`]: manages keys;
+//! - [`global`]: the status of global storage; [`repairs`]: running, planned and stuck repairs;
 //! - [`recovery`]: restoring another cluster's metadata;
 //! - [`step`]: commands that the cluster applies once per request;
 //! - [`errors`]: translates rejections of the state machine into errors of the public API.
 
 pub mod access;
 pub mod client;
-pub mod cluster;
-pub mod drain;
 pub mod errors;
 pub mod global;
 mod guard;
-pub mod join;
+pub mod http;
 pub mod json;
+pub mod listen;
 pub mod load;
-pub mod member;
-pub mod names;
-pub mod peers;
+pub mod member_requests;
+pub mod members;
 pub mod recovery;
-pub mod removal;
 pub mod repairs;
-mod rollback;
 pub mod save;
-pub mod show;
-mod steer;
+pub mod segments;
 pub mod step;
-pub mod upgrade;
-pub mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,14 +37,14 @@ use cairn_store::access::{Names, Right};
 use futures::StreamExt;
 use tarpc::server::{BaseChannel, Channel, Config};
 
-use crate::admit::Speaker;
+use crate::access::admit::Speaker;
+use crate::access::gate::caller::Caller;
 use crate::core::Core;
-use crate::data::upload;
 use crate::env::Stream;
-use crate::gate::caller::Caller;
 use crate::raft::rpc::Peer;
+use crate::transfer::spool_upload;
 use json::JsonServer;
-use member::PeerServer;
+use member_requests::PeerServer;
 
 /// Idle time-out of a client connection. It is longer than any request may take.
 const CLIENT_IDLE: Duration = Duration::from_secs(900);
@@ -99,7 +84,8 @@ impl Service {
                 self.run(CLIENT_IDLE, requests.execute(JsonServer(self.clone()).serve())).await;
             }
             Speaker::Uploader => {
-                if let Err(error) = upload::serve(&self.core.transfers, self.core.process, stream, &self.caller).await
+                if let Err(error) =
+                    spool_upload::serve(&self.core.transfers, self.core.process, stream, &self.caller).await
                 {
                     tracing::debug!(%error, "an upload failed");
                 }

@@ -2,12 +2,14 @@
 //!
 //! - [`journal`]: makes many small copies durable with one fsync;
 //! - [`verify`]: verifies a copy that is suspect or about to be relied on;
-//! - `twin`: makes a copy for a rollback from an existing one;
-//! - [`foreign`]: the copies of former clusters that are waiting for adoption.
+//! - `linked_copy`: makes a copy for a rollback from an existing one;
+//! - [`foreign`]: the copies of former clusters that are waiting for adoption;
+//! - [`in_use`]: the versions that operations are working on.
 
 pub mod foreign;
+pub mod in_use;
 pub mod journal;
-mod twin;
+mod linked_copy;
 pub mod verify;
 
 use std::io;
@@ -24,15 +26,14 @@ use cairn_store::meta::state::COMMIT_WINDOW;
 use cairn_store::segment::{Receipt, Standing, Version};
 use cairn_store::time::LogTime;
 
-use crate::catalogue::Held;
 use crate::cluster::Cluster;
-use crate::env::is_transient;
-use crate::env::{Disk, Env, SegmentWriter};
-use crate::limits::Limits;
-use crate::metrics::Metrics;
+use crate::env::catalogue::Held;
+use crate::env::{Disk, Env, SegmentWriter, is_transient};
 use crate::raft::rpc::Renewal;
-use crate::space::Space;
-use crate::versions::{Hold, Versions};
+use crate::storage::in_use::{Hold, Versions};
+use crate::support::limits::Limits;
+use crate::support::metrics::Metrics;
+use crate::support::space::Space;
 use foreign::ForeignCopies;
 use verify::Verifications;
 

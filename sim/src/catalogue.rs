@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use cairn_node::catalogue::{Catalogue, Held};
+use cairn_node::env::catalogue::{Catalogue, Held};
 use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::segment::Version;
 

@@ -35,7 +35,7 @@ mod zone;
 
 use std::time::Duration;
 
-use cairn_node::limits::Limits;
+use cairn_node::support::limits::Limits;
 use cairn_store::level::Level;
 use futures::FutureExt as _;
 

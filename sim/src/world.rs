@@ -18,8 +18,8 @@ use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, anyhow};
-use cairn_node::limits::Limits;
 use cairn_node::node::RaftTimes;
+use cairn_node::support::limits::Limits;
 use cairn_store::level::Level;
 use cairn_store::node::Role;
 use futures::future::LocalBoxFuture;

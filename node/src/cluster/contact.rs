@@ -2,7 +2,7 @@
 //!
 //! Addresses are part of the replicated state. If all addresses change together, no node can reach another one to
 //! register the change, and no leader is elected. [`explain`] reports this condition and
-//! [`work::seek`](crate::work::seek) resolves it.
+//! [`member::seek`](crate::background::member::seek) resolves it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -19,11 +19,11 @@ use tokio::sync::watch;
 
 use super::contact::Contacts;
 use super::idle::Idle;
-use crate::encrypted;
-pub use crate::encrypted::Port;
+use crate::cluster::encrypted;
+pub use crate::cluster::encrypted::Port;
+use crate::cluster::identity::Identity;
+use crate::cluster::keyring::KeyStore;
 use crate::env::{Env, Stream};
-use crate::identity::Identity;
-use crate::keyring::KeyStore;
 use crate::raft::View;
 use crate::raft::rpc::PeerClient;
 use crate::raft::types::Peer;

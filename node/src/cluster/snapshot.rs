@@ -10,12 +10,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Cluster;
+use crate::cluster::framing;
 use crate::env::{Disk, Env, Stream};
-use crate::pieces;
 use crate::raft::machine::{SNAPSHOT_MARGIN, Snapshot};
 use crate::raft::message::{SnapshotHeader, SnapshotReply};
 use crate::raft::types::Vote;
-use crate::stop::Fault;
+use crate::support::stop::Fault;
 
 /// Sends a snapshot and waits until it is installed. `limit` is the time-out for each frame.
 pub async fn send(
@@ -30,7 +30,7 @@ pub async fn send(
     let head = encode(&SnapshotHeader::new(vote, snapshot.meta))?;
     let begun = wire::send_bytes(&mut stream, Kind::Snapshot, &head);
     env.timeout(limit, begun).await.ok_or_else(late)?.map_err(text)?;
-    pieces::send(env, &mut stream, Kind::SnapshotPiece, snapshot.snapshot.records(), limit).await?;
+    framing::send(env, &mut stream, Kind::SnapshotPiece, snapshot.snapshot.records(), limit).await?;
     let (kind, body) = env.timeout(limit, wire::receive_bytes(&mut stream)).await.ok_or_else(late)?.map_err(text)?;
     if kind != Kind::SnapshotDone as u16 {
         return Err("the member replied with an unexpected frame".into());

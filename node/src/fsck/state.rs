@@ -14,7 +14,7 @@ use openraft::EntryPayload;
 
 use super::temp_copy::{Copied, copied, ours};
 use super::{Finding, OnFinding, What};
-use crate::identity::Identity;
+use crate::cluster::identity::Identity;
 use crate::raft::View;
 use crate::raft::log::{LogTuning, Span, WalLog};
 use crate::raft::types::LogId;

@@ -10,7 +10,7 @@ use cairn_store::segment::CopyState;
 use futures::StreamExt;
 
 use super::Service;
-use crate::planning::backlog;
+use crate::cluster::planning::backlog;
 use crate::raft::rpc::{self, TierWord};
 
 /// Time-out for a member's status reply.

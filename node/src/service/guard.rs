@@ -8,8 +8,8 @@ use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 
 use super::Service;
+use crate::access::gate::caller::Share;
 use crate::cluster::propose::denied;
-use crate::gate::caller::Share;
 
 /// Maximum length of an error's message in a reply, in characters.
 const MESSAGE_CHARS_MAX: usize = 16 << 10;

@@ -14,15 +14,15 @@ use cairn_store::node::Role;
 use cairn_store::segment::{CopyState, Epoch, Segment, Standing, Version, VersionRecord};
 
 use super::errors::{self, no_such_name, no_such_node, unexpected, without_version};
-use super::names::claim_of;
+use super::segments::ownership::claim_of;
 use super::step::{in_time, until};
 use super::{Service, WAIT_MAX};
 use crate::cluster::links::AskError;
 use crate::core::Core;
-use crate::fetch::{Delivered, Fetch, Obtained, Sources};
-use crate::jobs::Meter;
 use crate::raft::rpc;
 use crate::storage::RENEW_BEFORE;
+use crate::support::jobs::Meter;
+use crate::transfer::fetch::{Delivered, Fetch, Obtained, Sources};
 
 /// Time-out of a forwarded load request, as a multiple of `POLL`.
 const FORWARD_TIMEOUT_FACTOR: u32 = 4;

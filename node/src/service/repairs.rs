@@ -11,7 +11,7 @@ use cairn_store::plan::repair::{Case, Rule, Step, Why};
 use cairn_store::segment::Version;
 
 use super::Service;
-use crate::planning::{deferred, shortfall, survey};
+use crate::cluster::planning::{deferred, shortfall, survey};
 use crate::raft::rpc;
 
 /// Time-out for the leader's list of running repairs.

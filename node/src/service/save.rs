@@ -38,13 +38,13 @@ use uuid::Uuid;
 use super::errors::{self, unexpected};
 use super::step::{Answered, in_time, propose_step, until};
 use super::{Service, WAIT_MAX};
+use crate::access::gate::caller::{Caller, Share};
+use crate::cluster::planning::candidates;
 use crate::core::Core;
-use crate::data::small::Small;
 use crate::env::{Disk, ReadAt, is_transient};
-use crate::gate::caller::{Caller, Share};
-use crate::jobs::Meter;
-use crate::planning::candidates;
 use crate::storage::free_for_copies;
+use crate::support::jobs::Meter;
+use crate::transfer::small::Small;
 use checks::{check, check_new, check_pin, check_segment, check_tier};
 use transfer::{Order, Source, Transfer, source_failed};
 

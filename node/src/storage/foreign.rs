@@ -1,4 +1,4 @@
-//! The copies of former clusters on this node, and the progress of their adoption (R12). `work::adopt` adopts them.
+//! The copies of former clusters on this node, and the progress of their adoption (R12). `background::local::adopt` adopts them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,5 @@
 //! Group commit of small copies. One writer appends the copies that have arrived to the journal, syncs it once, and
-//! only then writes or defers their files and issues their receipts (R10). `work::journal` retires the parts that it
+//! only then writes or defers their files and issues their receipts (R10). `background::local::journal` retires the parts that it
 //! closes.
 
 use std::io::{self, ErrorKind};
@@ -13,7 +13,7 @@ use cairn_store::segment::Receipt;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::{Storage, free_for_copies};
-use crate::catalogue::Held;
+use crate::env::catalogue::Held;
 use crate::env::{Catalogue, Disk, is_transient};
 
 /// Maximum number of copies in the queue, and in one batch.

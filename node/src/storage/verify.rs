@@ -12,8 +12,8 @@ use cairn_store::segment::{Copy, CopyState, Segment};
 
 use super::Storage;
 use crate::env::{Disk, Pace, PayloadLimits, ReadAt, is_transient};
-use crate::jobs::Meter;
 use crate::raft::rpc::Verdict;
+use crate::support::jobs::Meter;
 
 /// Maximum number of concurrent background verifications. Further requests are dropped, and recur later.
 const VERIFICATIONS_MAX: usize = 8;
@@ -229,7 +229,7 @@ impl Storage {
             // The `.toc` itself may be corrupt, in which case only the catalogue describes the copy.
             let held = match referenced {
                 Some((segment, version)) => catalogue.find(segment, version)?.into_iter().find(|h| h.copy == copy),
-                None => disk.read_toc(copy).ok().map(|toc| crate::catalogue::Held::from(&toc)),
+                None => disk.read_toc(copy).ok().map(|toc| crate::env::catalogue::Held::from(&toc)),
             };
             match disk.quarantine(copy) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_node::limits::Limits;
 use cairn_node::node::RaftTimes;
+use cairn_node::support::limits::Limits;
 use cairn_store::disk::SMALL_BYTES_MAX;
 
 use crate::rng::SplitMix;

@@ -13,10 +13,9 @@ use cairn_store::segment::{Ack, Epoch, Version};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::sleep;
 
-use super::CALLS_MIN;
 use super::client::{Desk, Known, TIMEOUT, file_of};
 use super::plan::{Act, STEPS, Step};
-use super::probe;
+use super::{CALLS_MIN, probe};
 use crate::history::{Ask, Reply};
 use crate::rng::SplitMix;
 use crate::world::Machine;

@@ -15,7 +15,7 @@ use cairn_client::introduction::{First, Introduction};
 use cairn_client::key::{Key, Secret};
 use cairn_client::tls::KeyPair;
 use cairn_client::wire::{self, Welcome};
-use cairn_node::keyring::Purpose;
+use cairn_node::cluster::keyring::Purpose;
 use cairn_store::access::{Right, Rights, Who};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use cairn_client::key::{Key, Secret};
 use cairn_client::tls::KeyPair;
+use cairn_node::cluster::keyring::{Keyring, Keys};
 use cairn_node::core::Core;
-use cairn_node::keyring::{Keyring, Keys};
 use cairn_node::raft::View;
 use cairn_node::raft::types::Vote;
-use cairn_node::stop::Fault;
+use cairn_node::support::stop::Fault;
 use cairn_store::id::{ClusterId, CopyId, Incarnation};
 use cairn_store::level::Level;
 use cairn_store::node::{NodeName, Profile, Role};

@@ -1,6 +1,6 @@
 //! Fuzz target for a node's identity file, `node.toml`.
 
-use cairn_node::identity::Identity;
+use cairn_node::cluster::identity::Identity;
 use cairn_store::id::{ClusterId, Incarnation, NodeId};
 use uuid::Uuid;
 

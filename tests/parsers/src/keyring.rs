@@ -1,7 +1,7 @@
 //! Fuzz target for a node's secret keys, the file `keyring`.
 
 use cairn_client::key::Secret;
-use cairn_node::keyring::{KEYRING_KIND, Keyring, Keys};
+use cairn_node::cluster::keyring::{KEYRING_KIND, Keyring, Keys};
 use cairn_store::access::PublicKey;
 use cairn_store::id::Incarnation;
 use cairn_store::record;

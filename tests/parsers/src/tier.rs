@@ -1,6 +1,6 @@
 //! Fuzz target for the contents of global storage: keys, manifests, and the marker object that identifies it.
 
-use cairn_node::tier::mark;
+use cairn_node::global::mark;
 use cairn_store::archive::key::{KEY_BYTES_MAX, Key, Part, Stem};
 use cairn_store::archive::manifest::{MANIFEST_BYTES_MAX, Manifest};
 use cairn_store::digest::Digest;

@@ -1,4 +1,17 @@
 //! A node's data directory: creating and locking it, and reading its identity and markers.
+//!
+//! - `owner`: the user who owns it; `role`: the role that the node joined with; `local_keys`: the keys for local users;
+//! - `spool`: leftovers of dead clients, and the status of agents;
+//! - `former`: a lost cluster's data; `relocate`: moves that data aside;
+//! - `durable`: files that survive a power cut.
+
+pub(crate) mod durable;
+pub(crate) mod former;
+pub(crate) mod local_keys;
+pub(crate) mod owner;
+pub(crate) mod relocate;
+pub(crate) mod role;
+pub(crate) mod spool;
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -6,16 +19,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_client::backoff::Backoff;
+use cairn_node::cluster::identity::{Identity, IdentityError};
 use cairn_node::env::real::{SystemClock, SystemRng};
 use cairn_node::env::{Clock, Rng};
-use cairn_node::identity::{Identity, IdentityError};
 use cairn_store::disk::{Disk, SPOOL_MARK};
 use cairn_store::id::Incarnation;
 use uuid::Uuid;
 
-use crate::durable;
+use crate::data_dir::relocate::contents;
 use crate::failure::{CONFLICT, Failure};
-use crate::relocate::contents;
 
 /// Number of attempts to take the lock, which a daemon that was just killed may still hold.
 const LOCK_TRIES: u32 = 20;

@@ -1,55 +1,26 @@
 //! `cairnd`: runs one node of a cluster, or a whole local cluster for testing.
 //!
-//! - `args`: the command line;
-//! - `init`, `join`, `start`: set up and run a node; `data_dir`: its data directory; `owner`: the user who owns it;
-//!   `role`: the role that it joined with; `logs`: logging; `descriptors`: the limit on open files; `spool`:
-//!   leftovers of dead clients, and the status of agents;
-//! - `access`: the keys with which a node creates or joins a cluster; `local_keys`: the keys for local users;
-//! - `recover`: creates a new cluster from a node of a lost one; `former`: the lost cluster's data in the data
-//!   directory; `relocate`: moves that data aside;
-//! - `dev`, `demo`: a local cluster on loopback; `cluster`: plans, starts, monitors and stops it;
-//! - `crash`: crash points, in test builds;
-//! - `config`: checks and prints a configuration; `fsck`: checks a stopped node; `man`: manual pages;
-//!   `completions`: shell completions;
-//! - `output`: printing; `failure`: errors and exit codes; `durable`: files that survive a power cut; `parent`: exit
-//!   with the parent process; `signals`: shutdown signals.
+//! - `args`: the command line; `commands`: one module for each command;
+//! - `data_dir`: a node's data directory; `process`: the set-up of its process;
+//! - `local_cluster`: plans, starts, monitors and stops the processes of `dev` and `demo`;
+//! - `output`: printing; `failure`: errors and exit codes.
 
 // The binary builds the real `Env` and never runs in the simulation, so it may bypass `Env`.
 #![allow(clippy::disallowed_methods)]
 
-mod access;
 mod args;
-mod cluster;
-mod completions;
-mod config;
-#[cfg(all(feature = "crash-points", debug_assertions))]
-mod crash;
+mod commands;
 mod data_dir;
-mod demo;
-mod descriptors;
-mod dev;
-mod durable;
 mod failure;
-mod former;
-mod fsck;
-mod init;
-mod join;
-mod local_keys;
-mod logs;
-mod man;
+mod local_cluster;
 mod output;
-mod owner;
-mod parent;
-mod recover;
-mod relocate;
-mod role;
-mod signals;
-mod spool;
-mod start;
+mod process;
 
 use std::process::ExitCode;
 
 use crate::args::Command;
+use crate::commands::{completions, config, demo, dev, fsck, init, join, man, recover, start};
+use crate::data_dir::local_keys;
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -86,7 +57,7 @@ fn run(command: Command, format: Format) -> Result<u8, Failure> {
         Command::Recover(args) => recover::run(&args, format).map(|()| 0),
         Command::Fsck(args) => fsck::run(&args, format),
         #[cfg(all(feature = "crash-points", debug_assertions))]
-        Command::CrashPoints => Ok(crash::list()),
+        Command::CrashPoints => Ok(process::crash::list()),
         Command::Completions { shell } => Ok(completions::run(shell)),
         Command::Man { dir } => man::run(&dir).map(|()| 0),
         Command::DemoApp(args) => demo::app::run(args).map(|()| 0),

@@ -4,15 +4,15 @@ use std::io::{self, Write};
 use std::sync::OnceLock;
 
 use cairn_client::views;
+use cairn_node::cluster::identity::Identity;
 use cairn_node::config::Config;
-use cairn_node::identity::Identity;
 use clap::ValueEnum;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::failure::{Failure, UNAVAILABLE};
-use crate::logs::StderrWriter;
+use crate::process::logs::StderrWriter;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {

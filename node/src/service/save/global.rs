@@ -12,12 +12,12 @@ use cairn_store::segment::{Ack, Version};
 
 use super::Save;
 use super::transfer::Transfer;
-use crate::archive::archive;
+use crate::cluster::planning::candidates;
 use crate::core::Core;
-use crate::planning::candidates;
+use crate::global::TierError;
+use crate::global::upload::deposit;
 use crate::raft::rpc::{Errand, Report};
-use crate::tier::TierError;
-use crate::tier::deposit::deposit;
+use crate::transfer::archive::archive;
 
 impl Save {
     /// Checks that some node can write to global storage, before any data is copied. Otherwise each retry during an

@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use super::no_room;
 use super::transfer::{Order, source_failed};
 use crate::core::Core;
-use crate::data::small::Small;
 use crate::env::Disk;
+use crate::transfer::small::Small;
 
 /// Publishes the owner's copy once the digest is known, unless the save has ended and closed `listener`.
 pub(super) async fn keep_own<T>(order: Order, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {

@@ -12,9 +12,9 @@ use cairn_store::plan::route::{Hop, Site, route};
 use cairn_store::segment::Receipt;
 
 use crate::core::Core;
-use crate::data::push::{PushError, Pushing};
-use crate::data::small::{self, Small};
-use crate::jobs::Meter;
+use crate::support::jobs::Meter;
+use crate::transfer::push::{PushError, Pushing};
+use crate::transfer::small::{self, Small};
 
 /// Number of pushes to a busy target before it is replaced.
 const BUSY_TRIES: u32 = 4;

@@ -17,20 +17,19 @@ use cairn_store::plan::place::{Wish, able, place_again, unable};
 use cairn_store::segment::{Ack, CopyState, Receipt, Version};
 use tokio::sync::mpsc;
 
-use super::Permit;
 use super::global::archivist_for;
 use super::own::keep_own;
 use super::push::{Leg, legs, push_with_retries, until_lost};
-use super::{Target, describe_unable};
+use super::{Permit, Target, describe_unable};
+use crate::cluster::planning::candidates;
 use crate::core::Core;
-use crate::data::digest::PendingTable;
-use crate::data::push::{PushError, Pushing};
-use crate::data::small::Small;
 use crate::env::ReadAt;
-use crate::jobs::Meter;
-use crate::planning::candidates;
 use crate::raft::rpc::{self, Renewal};
 use crate::storage::RENEW_BEFORE;
+use crate::support::jobs::Meter;
+use crate::transfer::digest::PendingTable;
+use crate::transfer::push::{PushError, Pushing};
+use crate::transfer::small::Small;
 
 /// Interval at which a waiting save checks for receipts that are about to expire.
 const RENEW_EVERY: Duration = Duration::from_secs(300);

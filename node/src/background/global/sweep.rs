@@ -1,0 +1,170 @@
+//! The collector for global storage: compares its objects with the applied state, and is the only code that deletes
+//! them.
+//!
+//! It follows the rule for orphaned copies (R1). An object does not record until when it may become referenced, so
+//! that window starts at the log time of a state read after the object was first seen. The uploader read its own log
+//! time earlier than that.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_store::archive::key::{Key, Part, Stem, folder, probes};
+use cairn_store::crash_point;
+use cairn_store::id::TierId;
+use cairn_store::meta::state::COMMIT_WINDOW;
+use cairn_store::meta::{Finding, State};
+use cairn_store::plan::collect::{Found, collectable};
+use cairn_store::segment::{CopyState, Standing};
+use cairn_store::time::LogTime;
+use futures::TryStreamExt;
+
+use crate::core::Core;
+use crate::env::Objects;
+use crate::global::{Parts, TierError, call, is_missing, is_there};
+
+/// Maximum number of unexpired orphaned objects that are remembered. Others count as new in the next pass.
+const SEEN_MAX: usize = 1 << 20;
+/// Number of failed deletions between two checks that the store is still reachable.
+const FAILURES_PER_CHECK: u64 = 16;
+/// Maximum delay of the first pass, so that a node that restarts often still sweeps.
+const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
+
+/// Sweeps periodically until the node stops.
+pub async fn sweep(core: Arc<Core>) {
+    let Some(objects) = core.tier.objects() else { return };
+    let mut seen: BTreeMap<Stem, LogTime> = BTreeMap::new();
+    let mut due = core.env.clock.now() + core.limits.sweep_every.min(FIRST_DELAY_MAX);
+    while !core.stop.is_set() {
+        core.env.clock.sleep(core.limits.work).await;
+        if core.env.clock.now() < due {
+            continue;
+        }
+        due = core.env.clock.now() + core.limits.sweep_every;
+        if core.tier.is_keeper()
+            && let Err(error) = pass(&core, &*objects, &mut seen).await
+        {
+            tracing::warn!(%error, "failed to sweep global storage; will retry");
+        }
+    }
+}
+
+/// Makes one pass over all of this cluster's objects.
+async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogTime>) -> Result<(), TierError> {
+    let (cluster, (_, tier)) = (core.cluster.id(), core.tier.readable()?);
+    // List each part separately, to find the remains of incomplete objects too.
+    let mut there: BTreeMap<Stem, Parts> = BTreeMap::new();
+    let before = core.now().state;
+    for part in Part::ALL {
+        let mut listed = objects.list(&folder(cluster, part));
+        while let Some(one) = call(&core.env, async { listed.try_next().await }).await? {
+            // Ignore keys that Cairn did not create.
+            if let Ok(Key::Object(stem, part)) = one.key.parse() {
+                there.entry(stem).or_default().add(part, one.size);
+            }
+        }
+    }
+    // An unmounted directory also yields an empty listing.
+    if !is_there(&core.tier, objects, tier).await {
+        return Ok(());
+    }
+    report_lost_objects(core, &before, objects, tier, &there).await;
+    // Read the state after the listing, so that no receipt for a listed object is based on a later log time.
+    let Ok(view) = core.cluster.read(core.env.clock.now() + core.limits.idle).await else { return Ok(()) };
+    if let Some((stem, _)) = there.iter().find(|(stem, there)| there.manifest && is_ahead(&view.state, stem)) {
+        tracing::error!(
+            key = %stem.key(Part::Manifest),
+            "global storage has a newer version than this cluster, whose disks went back in time: the sweep deletes nothing"
+        );
+        return Ok(());
+    }
+    seen.retain(|stem, _| there.contains_key(stem));
+    let mut failed: u64 = 0;
+    for stem in there.into_keys() {
+        let state = core.now().state;
+        if state.is_recovering() || core.stop.is_set() {
+            return Ok(());
+        }
+        let standing = state.object_standing(stem.segment, stem.version, stem.object);
+        let first = match seen.get(&stem) {
+            Some(first) => *first,
+            None => {
+                if standing == Standing::Open && seen.len() < SEEN_MAX {
+                    seen.insert(stem, view.state.time);
+                }
+                view.state.time
+            }
+        };
+        let found = Found { cluster: stem.cluster, standing, until: first.after(COMMIT_WINDOW) };
+        if collectable(found, cluster, state.time) {
+            tracing::info!(key = %stem.key(Part::Bytes), ?standing, "deleting an object from global storage");
+            crash_point!("sweep.decided");
+            if let Err(error) = remove(core, objects, &stem).await {
+                // Failed deletions do not block the others, but an unreachable store ends the pass.
+                tracing::warn!(key = %stem.key(Part::Bytes), %error, "failed to delete an object from global storage");
+                failed += 1;
+                if failed.is_multiple_of(FAILURES_PER_CHECK) && !is_there(&core.tier, objects, tier).await {
+                    return Err(error);
+                }
+                continue;
+            }
+            seen.remove(&stem);
+        }
+    }
+    let mut tried = objects.list(&probes(cluster));
+    while let Some(one) = call(&core.env, async { tried.try_next().await }).await? {
+        call(&core.env, objects.delete(&one.key)).await?;
+    }
+    Ok(())
+}
+
+/// Whether an object's version is newer than the segment's head. Manifests are written after the commit, so this
+/// means that the state has lost acknowledged commits, and global storage may have the only copy.
+fn is_ahead(state: &State, stem: &Stem) -> bool {
+    state.segments.get(&stem.segment).is_some_and(|segment| stem.version > segment.head)
+}
+
+/// Deletes an object, starting with its manifest so that no manifest refers to missing data.
+async fn remove(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<(), TierError> {
+    for part in Part::ALL {
+        call(&core.env, objects.delete(&stem.key(part).to_string())).await?;
+        crash_point!("sweep.removed");
+    }
+    Ok(())
+}
+
+/// Reports referenced objects that are corrupt or missing. `state` must predate the listing `there`, so that every
+/// object it refers to was uploaded before the listing began.
+async fn report_lost_objects(
+    core: &Core,
+    state: &State,
+    objects: &dyn Objects,
+    tier: TierId,
+    there: &BTreeMap<Stem, Parts>,
+) {
+    let cluster = core.cluster.id();
+    for (id, archive) in &state.archives {
+        let Some(segment) = state.segments.get(id) else { continue };
+        for (version, object) in &archive.objects {
+            let Some(record) = segment.versions.get(version) else { continue };
+            if object.state != CopyState::Durable || object.tier != tier || object.cluster != cluster {
+                continue;
+            }
+            let stem = object.stem(*id, *version, record.digest);
+            let missing = match there.get(&stem).copied().unwrap_or_default() {
+                Parts { bytes: Some(size), .. } if size != record.size => {
+                    core.tier.lose_object(&stem, Finding::Corrupt).await;
+                    continue;
+                }
+                Parts { bytes: None, .. } => Part::Bytes,
+                Parts { table: false, .. } => Part::Table,
+                Parts { manifest: false, .. } if object.published => Part::Manifest,
+                Parts { .. } => continue,
+            };
+            // Check again: the store may have been briefly unavailable during the listing.
+            if is_missing(&core.tier, objects, tier, &stem.key(missing).to_string()).await {
+                core.tier.lose_object(&stem, Finding::Missing).await;
+            }
+        }
+    }
+}

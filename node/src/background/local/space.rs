@@ -1,0 +1,41 @@
+//! Measures free disk space on behalf of commands, health checks and probes. They use the latest measurement and its
+//! age, or wait for the next one. A hung disk then blocks only this task, not one thread per request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::core::Core;
+use crate::env::Disk;
+use crate::support::limits::Limits;
+use crate::support::space::Measurement;
+
+/// Space kept free for snapshots, as a multiple of the latest snapshot's size.
+const SNAPSHOTS: u64 = 2;
+/// Interval between measurements.
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
+
+/// Measures free space periodically until the node stops.
+pub async fn watch_space(core: Arc<Core>) {
+    while !core.stop.is_set() {
+        let at = core.env.clock.now();
+        let snapshot = core.env.on_disk(Disk::snapshot_bytes).await;
+        let reserve = snapshot.map_or(core.storage.space.reserve(), |size| reserve(&core.limits, size));
+        if let Some(free) = core.storage.free_for_copies().await {
+            let low = free < reserve;
+            let before = core.storage.space.record(Measurement { free: Some(free), reserve, low, at });
+            if before.low != low {
+                tracing::warn!(low, free, reserve, "free disk space crossed the reserve");
+            }
+        }
+        tokio::select! {
+            biased;
+            () = core.storage.space.requested() => {}
+            () = core.env.clock.sleep(MEASURE_EVERY) => {}
+        }
+    }
+}
+
+/// Returns a reserve that fits the next snapshot. Without snapshots, the log would grow until it fills the disk.
+fn reserve(limits: &Limits, snapshot: u64) -> u64 {
+    limits.reserve.max(snapshot.saturating_mul(SNAPSHOTS))
+}

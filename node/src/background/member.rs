@@ -1,0 +1,14 @@
+//! Loops that keep this node a working member of its cluster.
+//!
+//! - [`describe`]: registers this node's profile if it has changed;
+//! - [`keys`]: registers this node's keys, and fetches the secret of the cluster's key;
+//! - [`seek`]: finds members whose addresses have all changed; [`quorum`]: logs why there is no quorum;
+//! - [`succession`]: starts an election early when the leader has evidently failed;
+//! - [`leave`]: stops the node after its removal.
+
+pub mod describe;
+pub mod keys;
+pub mod leave;
+pub mod quorum;
+pub mod seek;
+pub mod succession;

@@ -1,0 +1,19 @@
+//! One module for each command.
+//!
+//! - `init`, `join`, `start`: set up and run a node; `first_keys`: the keys with which it creates or joins a cluster;
+//! - `recover`: creates a new cluster from a node of a lost one;
+//! - `dev`, `demo`: a local cluster on loopback;
+//! - `config`: checks and prints a configuration; `fsck`: checks a stopped node;
+//! - `man`: manual pages; `completions`: shell completions.
+
+pub(crate) mod completions;
+pub(crate) mod config;
+pub(crate) mod demo;
+pub(crate) mod dev;
+pub(crate) mod first_keys;
+pub(crate) mod fsck;
+pub(crate) mod init;
+pub(crate) mod join;
+pub(crate) mod man;
+pub(crate) mod recover;
+pub(crate) mod start;

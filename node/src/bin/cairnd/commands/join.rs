@@ -1,0 +1,270 @@
+//! `cairnd join`: adds this node to an existing cluster.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::api::{Code, NodeState, Outcome};
+use cairn_client::dial::{Client, KeyConnect};
+use cairn_client::key::Key;
+use cairn_node::cluster::identity::Identity;
+use cairn_node::config::Config;
+use cairn_store::id::{ClusterId, Incarnation};
+use futures::{StreamExt, stream};
+
+use crate::args::JoinArgs;
+use crate::commands::first_keys;
+use crate::data_dir::former::{Former, clusters};
+use crate::data_dir::owner::act_as_owner;
+use crate::data_dir::{Folder, Joining, check_unused, identity, new_id, role};
+use crate::failure::{CONFLICT, DENIED, Failure, UNAVAILABLE, USAGE};
+use crate::output::{self, Format};
+use crate::small_runtime;
+
+/// Time-out of requests to the cluster.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of seeds that are contacted concurrently.
+const CONCURRENT_SEEDS_MAX: usize = 16;
+/// Time-out of the first request to a seed.
+const SEED_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) fn run(args: &JoinArgs, format: Format) -> Result<(), Failure> {
+    let mut config = Config::read(&args.node.config, &args.node.set)?;
+    config.warnings.extend(config.dir_warning());
+    let token = args.token.as_deref().map(parse_token).transpose()?;
+    // The files may be readable only by root.
+    let keys = first_keys::join_keys(&config, token.as_ref())?;
+    config.warnings.extend(act_as_owner(&config.dir)?);
+    output::warn(&config.warnings, format);
+    let addresses = token.as_ref().filter(|_| args.seed.is_empty()).map_or(&args.seed, |token| &token.endpoints);
+    let runtime = small_runtime()?;
+    let dir = config.dir.display().to_string();
+    let mut known = identity(&config.dir)?;
+    if known.is_none() {
+        check_unused(&config.dir)?;
+    }
+    // Contact the seeds before creating anything, so that wrong seeds leave the directory free for another `join` or
+    // `init`.
+    let (cluster, seeds) = runtime.block_on(first_contact_with(keys, addresses, known.is_some()))?;
+    if !runtime.block_on(seeds.is_closed())? {
+        let warnings = config.allow_open()?;
+        output::warn(&warnings, format);
+        config.warnings.extend(warnings);
+    }
+    let mut set_aside = None;
+    if let Some(former) = &known
+        && args.adopt
+        && former.cluster != cluster
+    {
+        runtime.block_on(check_descends(former, &config.dir, &seeds))?;
+        runtime.block_on(check_name(&config, &seeds))?;
+        if let Some(former) = Former::of(&config.dir)? {
+            set_aside = Some(former.back_up_and_set_aside(format, &mut config.warnings)?);
+        }
+        known = None;
+    }
+    let (identity, what) = if let Some(known) = known {
+        runtime.block_on(check_member(&config, &known, cluster, &seeds))?;
+        let what = format!("{dir} has already joined as node {} of cluster {}", known.node, known.cluster);
+        (known, what)
+    } else {
+        runtime.block_on(check_name(&config, &seeds))?;
+        let joined = runtime.block_on(join(&config, Prepared::make(&config.dir)?, &seeds))?;
+        let what = format!("node {} has joined cluster {} as {}", config.name, joined.cluster, joined.node);
+        (joined, what)
+    };
+    output::made(&config, &identity, set_aside.as_ref(), &what, format);
+    Ok(())
+}
+
+fn parse_token(text: &str) -> Result<Key, Failure> {
+    Key::parse(text).map_err(|why| {
+        Failure::new(format!("cannot use --token: {why}"))
+            .exit(DENIED)
+            .hint("copy the whole output of `cairn node invite`")
+    })
+}
+
+/// Tries each key until the seeds accept one. Returns their cluster, and a client with that key.
+async fn first_contact_with(
+    keys: Vec<KeyConnect>,
+    seeds: &[String],
+    has_joined: bool,
+) -> Result<(ClusterId, Client), Failure> {
+    let (mut first_failure, mut used) = (None, None);
+    for key in keys.into_iter().map(Arc::new) {
+        let client = Client::with_connect(key.clone(), seeds.to_vec(), REQUEST_TIMEOUT);
+        match first_contact(seeds, &key).await {
+            // A used invitation can still connect, but cannot check an existing membership.
+            Ok(cluster) if has_joined && client.nodes().await.is_err_and(|error| error.code == Code::Denied) => {
+                used = Some((cluster, client));
+            }
+            Ok(cluster) => return Ok((cluster, client)),
+            Err(failure) if failure.exit == DENIED => drop(first_failure.get_or_insert(failure)),
+            Err(failure) => return Err(first_failure.unwrap_or(failure)),
+        }
+    }
+    used.ok_or_else(|| first_failure.unwrap_or_else(|| Failure::new("no key specified")))
+}
+
+/// Returns the cluster of the seeds that reply. Fails if they belong to different clusters.
+async fn first_contact(seeds: &[String], key: &Arc<KeyConnect>) -> Result<ClusterId, Failure> {
+    let asked = seeds.iter().map(|seed| async move {
+        let hello = Client::with_connect(key.clone(), vec![seed.clone()], SEED_TIMEOUT).hello().await;
+        (seed, hello)
+    });
+    // Contact them concurrently, so that the time-outs of unreachable seeds do not add up.
+    let mut answers = stream::iter(asked).buffered(CONCURRENT_SEEDS_MAX);
+    let (mut found, mut failed): (Option<(&String, ClusterId)>, Option<Failure>) = (None, None);
+    while let Some((seed, answer)) = answers.next().await {
+        match (answer, found) {
+            (Ok(hello), None) => found = Some((seed, hello.cluster)),
+            (Ok(hello), Some((first, cluster))) if hello.cluster != cluster => {
+                let theirs = hello.cluster;
+                let message =
+                    format!("the seeds belong to two clusters: {first} to {cluster}, and {seed} to {theirs}");
+                return Err(Failure::new(message)
+                    .exit(CONFLICT)
+                    .hint("specify only seeds of the cluster to join; nothing was changed"));
+            }
+            (Ok(_), Some(_)) => {}
+            (Err(error), _) if error.code == Code::Denied => {
+                let hint =
+                    "run `cairn node invite` on a member, and use the command that it prints; nothing was changed";
+                failed = Some(Failure::from(error).hint(hint));
+            }
+            (Err(error), _) => {
+                let mistyped = error.code == Code::Invalid;
+                let failure = Failure::new(format!("--seed {}: {}", seeds.join(","), error.message))
+                    .exit(if mistyped { USAGE } else { UNAVAILABLE })
+                    .hint("pass the listen.rpc address of a running member as --seed HOST:PORT; nothing was changed");
+                failed.get_or_insert(failure);
+            }
+        }
+    }
+    found.map(|(_, cluster)| cluster).ok_or_else(|| failed.unwrap_or_else(|| Failure::new("no seed specified")))
+}
+
+/// Checks that the seeds' cluster was restored from the data directory's former cluster.
+async fn check_descends(former: &Identity, dir: &Path, seeds: &Client) -> Result<(), Failure> {
+    let ancestors = seeds.recovery().await?.map(|recovery| recovery.ancestors).unwrap_or_default();
+    // An earlier cluster of this directory also counts, so that two nodes that were both recovered can join one
+    // cluster.
+    if clusters(dir).iter().chain([&former.cluster]).any(|cluster| ancestors.contains(cluster)) {
+        return Ok(());
+    }
+    let message = format!("the seeds' cluster was not restored from cluster {}", former.cluster);
+    Err(Failure::new(message).exit(CONFLICT).hint(
+        "run `cairn meta restore` first, or keep this directory and set node.dir to an empty one; nothing was changed",
+    ))
+}
+
+/// Checks that no other member has this name or address. This is only a pre-check: the cluster makes the final
+/// decision.
+async fn check_name(config: &Config, seeds: &Client) -> Result<(), Failure> {
+    // An unfinished join may have succeeded, in which case the name belongs to this node.
+    if Joining::of(&config.dir).read()?.is_some() {
+        return Ok(());
+    }
+    let nodes = seeds.nodes().await?;
+    if let Some(other) = nodes.iter().find(|node| node.name == config.name) {
+        let message =
+            format!("the cluster already has a node named {}: {}, at {}", other.name, other.id, other.endpoint);
+        let hint = format!(
+            "choose another node.name; or, if this is the same machine and its disk was lost, first run \
+             `cairn node remove {}`",
+            other.name
+        );
+        return Err(Failure::new(message).exit(CONFLICT).hint(hint));
+    }
+    let [own, ..] = &config.listen.advertised;
+    if let Some(other) = nodes.iter().find(|node| node.endpoint == *own && node.state != NodeState::Down) {
+        let message = format!("node {} already uses the address {own}", other.name);
+        let hint = format!(
+            "set node.advertise to the address at which other nodes reach this machine, or choose other ports in \
+             [listen]; if {0} was this machine, first run `cairn node remove {0}`",
+            other.name
+        );
+        return Err(Failure::new(message).exit(CONFLICT).hint(hint));
+    }
+    Ok(())
+}
+
+/// A data directory that is ready to join, and its incarnation.
+pub(crate) struct Prepared {
+    folder: Folder,
+    joining: Joining,
+    incarnation: Incarnation,
+    /// Whether this is the first attempt, so that no cluster can know the incarnation yet.
+    fresh: bool,
+}
+
+impl Prepared {
+    /// Creates the data directory, blocking for a few hundred fsyncs. The incarnation is durable before it is sent,
+    /// so a join that is repeated after a crash gets the same node id.
+    pub(crate) fn make(dir: &Path) -> Result<Self, Failure> {
+        check_unused(dir)?;
+        let joining = Joining::of(dir);
+        let begun = joining.read()?;
+        let (fresh, incarnation) = (begun.is_none(), begun.unwrap_or_else(|| Incarnation(new_id())));
+        let folder = Folder::make(dir, incarnation)?;
+        if identity(dir)?.is_some() {
+            return Err(Failure::new(format!("another node has just taken {}", dir.display())).exit(CONFLICT));
+        }
+        joining.write(incarnation)?;
+        Ok(Self { folder, joining, incarnation, fresh })
+    }
+}
+
+/// Joins the cluster of `seeds` and writes the node's identity.
+pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) -> Result<Identity, Failure> {
+    let incarnation = prepared.incarnation;
+    let ring = first_keys::prepare_join(&prepared.folder.disk)?;
+    let admitted = match seeds.join_with(incarnation, config.profile()?, Some(ring.node_keys(incarnation))).await {
+        Ok(admitted) => admitted,
+        Err(error) => {
+            if prepared.fresh && error.outcome == Outcome::None {
+                // The join certainly had no effect, so the directory is free for another `join` or an `init`.
+                prepared.joining.remove()?;
+            }
+            return Err(error.into());
+        }
+    };
+    first_keys::finish_join(config, &prepared.folder.disk, ring, incarnation, &admitted)?;
+    let joined = admitted.joined;
+    let identity = Identity { cluster: joined.cluster, node: joined.id, incarnation, founder: false };
+    // An earlier attempt may have joined with another role.
+    if prepared.fresh {
+        role::record(&config.dir, incarnation, config.role);
+    }
+    prepared.folder.identify(&identity)?;
+    prepared.joining.remove()?;
+    Ok(identity)
+}
+
+/// Checks that the existing identity is a member of the seeds' cluster.
+async fn check_member(config: &Config, known: &Identity, theirs: ClusterId, seeds: &Client) -> Result<(), Failure> {
+    let dir = config.dir.display();
+    if theirs != known.cluster {
+        let message = format!("{dir} holds a node of cluster {}, but the seeds belong to {theirs}", known.cluster);
+        return Err(Failure::new(message).exit(CONFLICT).hint(
+            "specify other seeds, or set node.dir to an empty directory; if the seeds' cluster was restored from the \
+             lost one, join with --adopt",
+        ));
+    }
+    let nodes = seeds.nodes().await?;
+    let Some(member) = nodes.iter().find(|node| node.id == known.node) else {
+        let message = format!("{dir} holds node {}, which was removed from cluster {theirs}", known.node);
+        return Err(Failure::new(message)
+            .exit(CONFLICT)
+            .hint("set node.dir to an empty directory to join as a new node"));
+    };
+    if member.name != config.name {
+        let (name, file) = (&member.name, config.file.display());
+        let message = format!("{dir} holds node {name}, but {file} configures node {}", config.name);
+        return Err(Failure::new(message)
+            .exit(CONFLICT)
+            .hint(format!("give {} its own node.dir; or, to rename {name}, just start the node", config.name)));
+    }
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! The repair steps that this node has delegated as the leader. `background::leader::repair` plans and runs them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_store::id::{NodeId, SegmentId};
+use cairn_store::plan::repair::{Case, Rule, Step};
+use cairn_store::segment::Version;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+/// Maximum number of steps in a plan.
+const STEPS_MAX: usize = 4096;
+/// Time for which this leader must have seen the need for a step before it acts. A save's last pushes may still be
+/// running, and a node that is marked down may return.
+const SETTLE: Duration = Duration::from_secs(5);
+/// Back-off before a node that failed to take or retire a copy gets the same step again.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
+/// Maximum number of failures that are remembered.
+const FAILED_MAX: usize = 4096;
+
+type Key = (SegmentId, Version);
+
+/// The repair steps that this leader has delegated.
+#[derive(Clone, Debug, Default)]
+pub struct RepairJobs {
+    inner: Arc<Mutex<Inner>>,
+    /// Notified when a step has ended.
+    ended: Arc<Notify>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// Running steps. A step that makes a copy has its target node and size in bytes.
+    steps: BTreeMap<Key, Option<(NodeId, u64)>>,
+    /// End of the back-off for each failed step.
+    failed: BTreeMap<(SegmentId, Version, NodeId), Duration>,
+    /// Permits for each node, separately for making copies (`true`) and for retiring them (`false`). A retirement
+    /// lasts as long as the verification of the remaining copies.
+    permits: BTreeMap<(NodeId, bool), Arc<Semaphore>>,
+    /// When this leader first saw that each version needs a step.
+    seen: BTreeMap<Key, Duration>,
+}
+
+impl RepairJobs {
+    /// Returns the versions that have a running step.
+    pub fn at_work(&self) -> Vec<(SegmentId, Version)> {
+        self.lock().steps.keys().copied().collect()
+    }
+
+    /// Returns the parameters for the next plan.
+    pub(crate) fn rule(&self, now: Duration) -> Rule {
+        let mut inner = self.lock();
+        inner.failed.retain(|_, until| *until > now);
+        let mut arriving: BTreeMap<NodeId, u64> = BTreeMap::new();
+        for (node, bytes) in inner.steps.values().flatten() {
+            *arriving.entry(*node).or_default() += bytes;
+        }
+        let busy = inner.steps.keys().copied().collect();
+        let failed = inner.failed.keys().copied().collect();
+        Rule { most: STEPS_MAX, busy, arriving, failed, ..Rule::default() }
+    }
+
+    /// Returns the steps that have been planned continuously for at least `SETTLE`.
+    pub(crate) fn settled(&self, steps: Vec<Step>, now: Duration) -> Vec<Step> {
+        let mut inner = self.lock();
+        let keys: BTreeSet<Key> = steps.iter().map(|step| key(step.case())).collect();
+        inner.seen.retain(|key, _| keys.contains(key));
+        let mut due = |step: &Step| now.saturating_sub(*inner.seen.entry(key(step.case())).or_insert(now)) >= SETTLE;
+        steps.into_iter().filter(|step| due(step)).collect()
+    }
+
+    /// Marks a step as running. `None` if its node has no free permit.
+    pub(crate) fn begin(&self, step: &Step, transfers: usize) -> Option<Begun> {
+        let (node, bytes) = match step {
+            Step::Make { of, to } => (*to, Some((*to, of.size))),
+            Step::Retire { node, .. } => (*node, None),
+        };
+        let mut inner = self.lock();
+        let permits =
+            inner.permits.entry((node, bytes.is_some())).or_insert_with(|| Arc::new(Semaphore::new(transfers)));
+        let permit = permits.clone().try_acquire_owned().ok()?;
+        inner.steps.insert(key(step.case()), bytes);
+        Some(Begun { repair_jobs: self.clone(), key: key(step.case()), _permit: permit })
+    }
+
+    pub(crate) fn note_failure(&self, of: &Case, node: NodeId, now: Duration) {
+        let mut inner = self.lock();
+        if inner.failed.len() < FAILED_MAX {
+            inner.failed.insert((of.segment, of.version, node), now + FAILURE_BACKOFF);
+        }
+    }
+
+    /// Forgets when steps were first seen: observations from an earlier term must not trigger action in the next.
+    pub(crate) fn forget(&self) {
+        self.lock().seen.clear();
+    }
+
+    /// Waits until a step has ended.
+    pub(crate) async fn ended(&self) {
+        self.ended.notified().await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn key(of: &Case) -> Key {
+    (of.segment, of.version)
+}
+
+/// Marks a step as running until it is dropped.
+pub(crate) struct Begun {
+    repair_jobs: RepairJobs,
+    key: Key,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Drop for Begun {
+    fn drop(&mut self) {
+        self.repair_jobs.lock().steps.remove(&self.key);
+        self.repair_jobs.ended.notify_one();
+    }
+}

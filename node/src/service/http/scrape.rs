@@ -1,0 +1,151 @@
+//! `/metrics`: the node's counters, and gauges that are computed on request. No label ever contains a segment name.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use cairn_client::status::CODES;
+use cairn_store::disk::direct_bytes;
+use cairn_store::plan::archive::Plan;
+use openraft::async_runtime::WatchReceiver;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
+use tokio::sync::Mutex;
+
+use super::census::Census;
+use crate::cluster::planning::backlog;
+use crate::core::Core;
+use crate::core::agent_status::Totals;
+use crate::env::real::sendfile_bytes;
+use crate::service::members::status::state_of;
+use crate::service::repairs;
+
+/// Time to wait for the leader's reply before reporting that there is no leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Whole = Gauge<u64, AtomicU64>;
+type Seconds = Gauge<f64, AtomicU64>;
+
+/// Returns all metrics of this node in OpenMetrics format. `counting` is locked while the segments are scanned.
+///
+/// # Errors
+/// The node is stopping.
+pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<String> {
+    // A leader that has lost its quorum still considers itself the leader, so only a fresh read index counts.
+    let committed = core.cluster.read_index(core.env.clock.now() + LEADER_TIMEOUT).await.ok();
+    let alone = counting.clone().lock_owned().await;
+    let (view, now) = (core.now(), core.env.clock.wall());
+    let applied = view.applied.map_or(0, |log| log.index());
+    let rule = core.tier.archive_rule(&view.state, false);
+    let nodes =
+        by_state(["up", "down", "draining"], view.state.members.values().map(|member| state_of(member).to_string()));
+    let (after, running) = (core.limits.repair_after, core.repair_jobs.at_work().into_iter().collect());
+    let census = core.env.blocking(move || {
+        // Hold the lock until the scan ends, even if the request is cancelled.
+        let _alone = alone;
+        let waiting = if view.state.tiers.is_empty() { Plan::default() } else { backlog(&view.state, &rule) };
+        (Census::of(&view.state, now), waiting, repairs::describe(&view.state, after, &running).repairs)
+    });
+    let (census, waiting, repairs) = census.await?;
+    let known = core.cluster.raft_metrics.borrow_watched().last_log_index.unwrap_or(0);
+    let newest = committed.flatten().map_or(0, |log| log.index()).max(known);
+
+    let mut registry = Registry::default();
+    let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION")), ("commit", cairn_client::COMMIT)]);
+    registry.register("cairn_build", "Version and commit of cairnd", build);
+    let mut whole = |name, help, value| {
+        let gauge = Whole::default();
+        gauge.set(value);
+        registry.register(name, help, gauge);
+    };
+    whole("cairn_raft_has_leader", "1 if this node can reach a leader that has a quorum", committed.is_some().into());
+    let help = "Log entries that this node knows of but has not applied";
+    whole("cairn_raft_applied_lag_entries", help, newest.saturating_sub(applied));
+    let help = "Segments of the cluster whose newest version has too few copies";
+    whole("cairn_segments_under_replicated", help, census.under_replicated());
+    let help = "Bytes to copy until every newest version has all its copies";
+    whole("cairn_replication_queue_bytes", help, census.queue_bytes);
+    let help = "1 if this node can write to global storage; 0 if it cannot, or if none is configured";
+    whole("cairn_global_reached", help, core.tier.reached().is_ok().into());
+    let help = "Versions in the cluster that are waiting for upload to global storage";
+    whole("cairn_global_backlog_versions", help, waiting.waiting);
+    whole("cairn_global_backlog_bytes", "Bytes that are waiting for upload to global storage", waiting.bytes);
+    if let Some(free) = core.storage.space.seen().free {
+        whole("cairn_store_free_bytes", "Free bytes on the file system of this node's data directory", free);
+    }
+    let lag = Seconds::default();
+    lag.set(Duration::from_millis(census.lag_ms).as_secs_f64());
+    let age = Seconds::default();
+    age.set(Duration::from_millis(waiting.oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0))).as_secs_f64());
+    let help = "Age of the oldest version that is waiting for upload to global storage; 0 if there is none";
+    registry.register("cairn_global_backlog_seconds", help, age);
+    let help = "Highest age among the newest versions that lack copies; 0 if there is none";
+    registry.register("cairn_replication_lag_seconds", help, lag);
+    registry.register("cairn_segments", "Segments in the cluster, by replication state", segments(&census));
+    registry.register("cairn_nodes", "Members of the cluster, by state", nodes);
+    let repairs = by_state(["running", "planned", "stuck"], repairs.iter().map(|repair| repair.state.to_string()));
+    registry.register("cairn_repairs", "Listed repairs, by state. Only the leader knows which are running", repairs);
+    core.metrics.register(&mut registry);
+    register_agents(&mut registry, &core.agents.totals(now));
+    let help = "Bytes of copies that this process sent with sendfile";
+    registry.register("cairn_sendfile_bytes", help, ConstCounter::new(sendfile_bytes()));
+    let help = "Bytes of copies that this process wrote with direct IO";
+    registry.register("cairn_direct_write_bytes", help, ConstCounter::new(direct_bytes()));
+
+    let mut text = String::new();
+    encode(&mut text, &registry).map_err(io::Error::other)?;
+    Ok(text)
+}
+
+fn register_agents(registry: &mut Registry, totals: &Totals) {
+    let mut whole = |name, help, value| {
+        let gauge = Whole::default();
+        gauge.set(value);
+        registry.register(name, help, gauge);
+    };
+    whole("cairn_agents", "Failover agents running on this machine", totals.running);
+    let help =
+        "Agents whose application has changed its state and could not save it for more than 3 intervals and 30 s";
+    whole("cairn_agents_overdue", help, totals.overdue);
+    let unsaved = Seconds::default();
+    unsaved.set(totals.unsaved.as_secs_f64());
+    let help = "Longest time for which an agent has not saved a changed state; 0 if every change is saved";
+    registry.register("cairn_agent_unsaved_seconds", help, unsaved);
+    let failed = Family::<[(&str, &str); 1], Counter>::default();
+    for code in CODES {
+        let count = totals.failed_saves.get(code).copied().unwrap_or(0);
+        failed.get_or_create(&[("code", code)]).inc_by(count);
+    }
+    registry.register("cairn_agent_failed_saves", "Failed saves of agents on this machine, by error code", failed);
+}
+
+/// Counts how often each of the `states` occurs.
+fn by_state(
+    states: [&'static str; 3],
+    found: impl Iterator<Item = String>,
+) -> Family<[(&'static str, &'static str); 1], Whole> {
+    let (found, family): (Vec<_>, Family<_, Whole>) = (found.collect(), Family::default());
+    for state in states {
+        family.get_or_create(&[("state", state)]).set(found.iter().filter(|one| *one == state).count() as u64);
+    }
+    family
+}
+
+fn segments(census: &Census) -> Family<[(&'static str, &'static str); 1], Whole> {
+    let segments = Family::<[(&str, &str); 1], Whole>::default();
+    let states = [
+        ("empty", census.empty),
+        ("replicated", census.replicated),
+        ("under_replicated", census.thin),
+        ("lost", census.lost),
+    ];
+    for (state, count) in states {
+        segments.get_or_create(&[("state", state)]).set(count);
+    }
+    segments
+}

@@ -1,0 +1,143 @@
+//! Serves the requests of other members.
+
+use cairn_client::api::access::AccessReport;
+use cairn_client::api::{Adopted, LoadRequest, Loaded, Progress};
+use cairn_client::key::Secret;
+use cairn_store::access::Who;
+use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
+use cairn_store::meta::Command;
+use cairn_store::name::Name;
+use cairn_store::segment::Version;
+use cairn_store::time::LogTime;
+use tarpc::context::Context;
+
+use super::Service;
+use crate::raft::message::{AppendReply, AppendRequest, TransferRefusal, TransferRequest, VoteReply, VoteRequest};
+use crate::raft::rpc::{Decided, Errand, NotNow, Peer, Renewal, Report, Stopped, TierWord};
+use crate::raft::types::LogId;
+use crate::support::stop::Fault;
+
+/// The server side of [`Peer`].
+#[derive(Clone)]
+pub struct PeerServer(pub Service);
+
+fn stopped(error: impl std::fmt::Display) -> Stopped {
+    Stopped(error.to_string())
+}
+
+impl Peer for PeerServer {
+    async fn append(self, _: Context, request: AppendRequest) -> Result<AppendReply, Stopped> {
+        let core = &self.0.core;
+        core.cluster.note_leader();
+        let replaced = {
+            let view = core.cluster.view.borrow();
+            let sent = request.prev_log_id.iter().copied().chain(request.entries.iter().map(|entry| entry.log_id));
+            sent.take_while(|id| view.covers(id)).any(|id| view.is_replaced_by(&id))
+        };
+        let reply = core.cluster.raft.append_entries(request.into()).await.map_err(stopped)?.into();
+        // A former leader may still send entries that were never committed.
+        if replaced && !matches!(reply, AppendReply::HigherVote(_)) {
+            core.stop.fault(Fault::Forgotten);
+            // The leader must not count this node for entries that it does not have.
+            return Err(stopped(Fault::Forgotten));
+        }
+        Ok(reply)
+    }
+
+    async fn vote(self, _: Context, request: VoteRequest) -> Result<VoteReply, Stopped> {
+        self.0.core.cluster.raft.vote(request.into()).await.map(Into::into).map_err(stopped)
+    }
+
+    async fn pre_vote(self, _: Context, request: VoteRequest) -> Result<VoteReply, Stopped> {
+        self.0.core.cluster.raft.pre_vote(request.into()).await.map(Into::into).map_err(stopped)
+    }
+
+    async fn transfer(self, _: Context, request: TransferRequest) -> Result<Result<(), TransferRefusal>, Stopped> {
+        let reply = self.0.core.cluster.raft.handle_transfer_leader(request.into()).await.map_err(stopped)?;
+        Ok(reply.map_err(Into::into))
+    }
+
+    async fn propose(self, _: Context, command: Command) -> Result<Decided, NotNow> {
+        self.0.core.cluster.propose_for(command, || self.0.caller.is_admitted()).await
+    }
+
+    async fn read_index(self, _: Context) -> Result<Option<LogId>, NotNow> {
+        self.0.core.cluster.read_index_here().await
+    }
+
+    async fn heard(self, _: Context) -> Result<Vec<(NodeId, u64)>, NotNow> {
+        self.0.core.cluster.heartbeat_ages()
+    }
+
+    async fn suspect(self, _: Context, copy: CopyId) {
+        self.0.core.storage.suspect(copy);
+    }
+
+    async fn renew(self, _: Context, copy: CopyId, time: LogTime) -> Renewal {
+        self.0.core.storage.renew(copy, time).await
+    }
+
+    async fn load(self, _: Context, request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::api::Error> {
+        self.0.load_here(request).await
+    }
+
+    async fn ping(self, _: Context) {}
+
+    async fn has_room(self, _: Context) -> bool {
+        self.0.core.storage.space.has_room_now(&self.0.core.env).await
+    }
+
+    async fn errand(
+        self,
+        _: Context,
+        request: RequestId,
+        errand: Errand,
+    ) -> Result<Progress<Report>, cairn_client::api::Error> {
+        self.0.core.errands.run(request, errand).await
+    }
+
+    async fn is_pushed(self, _: Context, segment: SegmentId, version: Version) -> bool {
+        self.0.core.transfers.pushed.is_held(segment, version)
+    }
+
+    async fn repairing(self, _: Context) -> Vec<(SegmentId, Version)> {
+        self.0.core.repair_jobs.at_work()
+    }
+
+    async fn tier(self, _: Context) -> TierWord {
+        self.0.core.tier.status()
+    }
+
+    async fn adopted(self, _: Context) -> Adopted {
+        self.0.core.storage.foreign_copies.report()
+    }
+
+    async fn load_for(
+        self,
+        _: Context,
+        who: Who,
+        request: LoadRequest,
+    ) -> Result<Progress<Loaded>, cairn_client::api::Error> {
+        let Service { core, caller } = self.0;
+        Service { core, caller: caller.forwarding(who).into() }.load_here(request).await
+    }
+
+    async fn cluster_secrets(self, _: Context) -> Vec<Secret> {
+        let Service { core, caller } = &self.0;
+        let (keys, state) = (core.cluster.links.keys.now(), core.now().state);
+        let is_member = caller.proven_member().is_some_and(|node| state.members.contains_key(&node));
+        if is_member && !keys.ring.is_ahead_of(&state) {
+            keys.secrets_up_to(state.access.cluster_key)
+        } else {
+            Vec::new()
+        }
+    }
+
+    async fn access_report(self, _: Context) -> AccessReport {
+        self.0.core.gate.report().await
+    }
+
+    async fn runs_agent(self, _: Context, name: Name) -> bool {
+        self.0.core.agents.runs(&name)
+    }
+}

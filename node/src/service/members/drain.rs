@@ -1,0 +1,116 @@
+//! Starts and cancels the drain of a node, and reports its progress.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::api::{BLOCKS_MAX, Block, Code, Drain, Error};
+use cairn_store::id::SegmentId;
+use cairn_store::meta::{Command, Rejection, State};
+use cairn_store::node::{Member, NodeName};
+use cairn_store::plan::drain::ties;
+use cairn_store::plan::repair::{Plan, Rule, Step};
+use cairn_store::segment::Version;
+
+use crate::cluster::planning::survey_of;
+use crate::service::Service;
+use crate::service::errors::no_such_node;
+use crate::service::repairs::why;
+
+impl Service {
+    pub(crate) async fn drain_node(&self, node: NodeName, draining: bool, wait: Duration) -> Result<(), Error> {
+        let deadline = self.deadline(wait);
+        let state = self.core.cluster.read(deadline).await?.state;
+        let member = state.node_named(&node).ok_or_else(|| no_such_node(&node))?;
+        let command = Command::Drain { node: member.id, draining }.by(self.caller.who());
+        let reply = self.core.cluster.propose(command, deadline).await?;
+        reply.map(drop).map_err(|rejection| refused(&node, &rejection))
+    }
+
+    pub(crate) async fn drain_progress(
+        &self,
+        node: NodeName,
+        foretell: bool,
+        wait: Duration,
+    ) -> Result<Drain, Error> {
+        let state = self.core.cluster.read(self.deadline(wait)).await?.state;
+        let member = state.node_named(&node).ok_or_else(|| no_such_node(&node))?.clone();
+        let begun = member.draining;
+        let foretold = || state.preview_drain(member.id).map_err(|rejection| refused(&node, &rejection));
+        let asked = if foretell { foretold()? } else { state };
+        let after = self.core.limits.repair_after;
+        let status = self.blocking(move || {
+            let rule = Rule { most: BLOCKS_MAX, ..Rule::default() };
+            drain_status(&asked, &member, &survey_of(&asked, after, &rule, member.id))
+        });
+        let status = status.await?;
+        // A dry run does not start the drain.
+        Ok(Drain { draining: begun, ..status })
+    }
+}
+
+/// Converts the rejection of a drain or a removal into an error.
+pub(crate) fn refused(node: &NodeName, rejection: &Rejection) -> Error {
+    match rejection {
+        Rejection::NoSuchNode(_) => no_such_node(node),
+        Rejection::LastNode => Error::new(Code::Conflict, format!("{node} is the last node that accepts copies"))
+            .hint("add a node first with `cairnd join`, or cancel another drain with `cairn node undrain`"),
+        Rejection::Recovering => {
+            Error::new(Code::Conflict, format!("{node} cannot be drained or removed yet: {rejection}"))
+                .hint("see `cairn cluster recovery`, and end the recovery with --end once all copies have been found")
+        }
+        rejection => Error::new(Code::Conflict, format!("{node}: {rejection}")),
+    }
+}
+
+fn drain_status(state: &State, member: &Member, plan: &Plan) -> Drain {
+    let steps: BTreeMap<(SegmentId, Version), &Step> =
+        plan.steps.iter().map(|step| ((step.case().segment, step.case().version), step)).collect();
+    let stuck: BTreeMap<(SegmentId, Version), &'static str> =
+        plan.stuck.iter().map(|stuck| ((stuck.of.segment, stuck.of.version), why(stuck.why))).collect();
+    let name_of = |id| state.name_of(id).map_or_else(|| "another node".into(), ToString::to_string);
+    let segments = || state.segments.values().map(Arc::as_ref);
+    let copies = ties(segments(), member.id, |node| state.stays(node)).map(|tie| {
+        let key = (tie.segment, tie.version);
+        let reason = match (stuck.get(&key), steps.get(&key)) {
+            (Some(why), _) => (*why).to_owned(),
+            (None, Some(Step::Make { to, .. })) => format!("a copy is planned on {}", name_of(*to)),
+            (None, Some(Step::Retire { .. })) => "enough other copies exist, but they must be verified first".into(),
+            (None, None) => "queued, or waiting for nodes that are temporarily down".into(),
+        };
+        let stuck = stuck.contains_key(&key);
+        Block { name: tie.name, version: Some(tie.version), size: tie.size, stuck, reason }
+    });
+    let owned = state.owned_by(member.id).map(|segment| {
+        let lease = state.lease(segment.id).map(|lease| lease.remaining(state.time));
+        let reason = match lease {
+            None => "the node still owns it; the ownership will be released shortly".into(),
+            Some(left) => format!(
+                "the node owns it under a lease, for another {} unless it is renewed: stop the application that holds it",
+                humantime::format_duration(left)
+            ),
+        };
+        Block { name: segment.name.clone(), version: None, size: 0, stuck: lease.is_some(), reason }
+    });
+    // A node that is not draining has no blockers. List stuck ones first: there may be a million of either kind.
+    let draining = state.members.get(&member.id).is_some_and(|member| member.draining);
+    let (mut blocks, mut others) = (Vec::new(), Vec::new());
+    for block in copies.chain(owned).take_while(|_| draining) {
+        let list = if block.stuck { &mut blocks } else { &mut others };
+        if list.len() < BLOCKS_MAX {
+            list.push(block);
+        }
+    }
+    blocks.append(&mut others);
+    blocks.truncate(BLOCKS_MAX);
+    let usage = state.usage_of(member.id);
+    let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
+    Drain {
+        node: member.profile.name.clone(),
+        draining,
+        copies: usage.copies,
+        bytes: usage.bytes,
+        owned: count(state.owned_by(member.id).count()),
+        blocks,
+    }
+}

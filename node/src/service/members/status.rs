@@ -1,0 +1,254 @@
+//! Members and health.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_client::api::{ClusterStatus, Error, Health, NodeInfo, NodeState};
+use cairn_store::id::NodeId;
+use cairn_store::meta::State;
+use cairn_store::node::Member;
+use cairn_store::segment::CopyState;
+
+use openraft::async_runtime::WatchReceiver;
+
+use crate::cluster::planning::{deferral, deferred};
+use crate::raft::{View, rpc};
+use crate::service::Service;
+use crate::service::access::expiring;
+
+/// Time that a health check waits for the leader.
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(1500);
+
+impl Service {
+    /// Describes the members.
+    ///
+    /// # Errors
+    /// There is no quorum.
+    pub async fn list_nodes(&self, wait: Duration) -> Result<Vec<NodeInfo>, Error> {
+        let view = self.core.cluster.read(self.deadline(wait)).await?;
+        let (leader, heard) = (self.core.cluster.leader(), self.last_contacts().await.unwrap_or_default());
+        let voters = voters(&view);
+        let info = |m: &std::sync::Arc<Member>| {
+            let usage = view.state.usage_of(m.id);
+            NodeInfo {
+                id: m.id,
+                name: m.profile.name.clone(),
+                role: m.profile.role,
+                zone: m.profile.zone.clone(),
+                state: state_of(m),
+                voter: voters.contains(&m.id),
+                leader: leader == Some(m.id),
+                endpoint: m.profile.rpc.clone(),
+                data_endpoint: m.profile.data.clone(),
+                copies: usage.copies,
+                bytes: usage.bytes,
+                capacity: m.profile.capacity,
+                last_seen_ms: if leader == Some(m.id) { Some(0) } else { heard.get(&m.id).copied() },
+            }
+        };
+        Ok(view.state.members.values().map(info).collect())
+    }
+
+    /// Returns the cluster in numbers.
+    ///
+    /// # Errors
+    /// There is no quorum, or too many scans are running.
+    pub async fn cluster_status(&self, wait: Duration) -> Result<ClusterStatus, Error> {
+        let view = self.core.cluster.read(self.deadline(wait)).await?;
+        let state = &view.state;
+        let Some(cluster) = state.cluster else {
+            return Err(Error::unavailable("the cluster has not been created yet"));
+        };
+        let leader = self.core.cluster.leader().and_then(|id| state.members.get(&id));
+        let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
+        let scanned = state.clone();
+        let thin = move || scanned.segments.values().filter(|segment| scanned.lacks_copies(segment)).count();
+        let thin = self.blocking(thin).await?;
+        Ok(ClusterStatus {
+            cluster,
+            leader: leader.map(|m| m.profile.name.clone()),
+            term: self.core.cluster.raft_metrics.borrow_watched().current_term,
+            nodes: count(state.members.len()),
+            voters: count(voters(&view).len()),
+            segments: count(state.segments.len()),
+            bytes: state.usage.values().map(|usage| usage.bytes).sum(),
+            under_replicated: count(thin),
+            quorum_margin: quorum_margin(&view),
+        })
+    }
+
+    /// Returns the cluster's problems, as seen from this node. Without `with_names`, segments are only counted.
+    pub async fn cluster_health(&self, with_names: bool) -> Health {
+        let core = &self.core;
+        let mut reasons = Vec::new();
+        let deadline = core.env.clock.now() + HEALTH_TIMEOUT;
+        let read = core.cluster.read(deadline).await;
+        if let Err(error) = &read {
+            reasons.push(format!("no leader with a quorum: {}", error.message));
+        }
+        // Without a leader, no member gets marked down.
+        let is_stale = read.is_err();
+        let view = read.unwrap_or_else(|_| core.now());
+        let state = &view.state;
+        // Query the members now, because their state may just have changed. Members marked down are reported anyway.
+        let asked = || state.members.values().filter(|member| member.up || member.id == core.me()).map(|m| m.id);
+        let (answers, too_old) = tokio::join!(core.cluster.with_room(asked()), core.cluster.too_old(state));
+        for member in state.members.values() {
+            let name = &member.profile.name;
+            if !member.up {
+                let why = too_old.get(&member.id).map_or_else(String::new, |why| format!(": {why}"));
+                reasons.push(format!("node {name} is down{why}"));
+            }
+            let used = state.usage_of(member.id).bytes;
+            if used.saturating_mul(100) >= member.profile.capacity.saturating_mul(FULL_PERCENT) {
+                reasons.push(format!("node {name} is full: {used} of {} bytes", member.profile.capacity));
+            }
+        }
+        if state.is_recovering() {
+            reasons.push(RECOVERING.into());
+        }
+        if let Err(error) = core.storage.check_restored().await {
+            reasons.push(error.message);
+        }
+        for node in asked() {
+            match answers.get(&node) {
+                Some(true) => {}
+                Some(false) => {
+                    reasons.push(format!("the disk of node {} is below its reserve", core.cluster.name_of(node)))
+                }
+                None if is_stale => {
+                    reasons.push(format!("node {} is down: it does not answer", core.cluster.name_of(node)))
+                }
+                None => {}
+            }
+        }
+        reasons.extend(named_reason(with_names, "keys expire soon, see `cairn key renew`", expiring(state)));
+        reasons.extend(core.agents.reasons(core.cluster.profile.name.as_str(), core.env.clock.wall(), with_names));
+        reasons.extend(self.tier_reasons(state, with_names).await);
+        let (state, after) = (view.state.clone(), core.limits.repair_after);
+        match self
+            .blocking(move || {
+                let deferral = deferral_reason(&state, after, with_names);
+                segment_reasons(&state, with_names).into_iter().chain(deferral).collect::<Vec<_>>()
+            })
+            .await
+        {
+            Ok(found) => reasons.extend(found),
+            Err(error) => reasons.push(error.message),
+        }
+        Health { reasons }
+    }
+
+    /// Returns the milliseconds since the leader's last contact with each member.
+    pub(crate) async fn last_contacts(&self) -> Option<BTreeMap<NodeId, u64>> {
+        let core = &self.core;
+        let leader = core.cluster.leader()?;
+        if leader == core.me() {
+            return core.cluster.heartbeat_ages().ok().map(|heard| heard.into_iter().collect());
+        }
+        let ask = |peer: rpc::PeerClient| async move { peer.heard(rpc::context()).await };
+        let heard = core.cluster.links.ask(leader, HEALTH_TIMEOUT, ask).await.ok()?.ok()?;
+        Some(heard.into_iter().collect())
+    }
+}
+
+/// Health reason for a cluster that is recovering from a backup.
+const RECOVERING: &str = "the cluster is recovering: nothing is repaired or deleted until `cairn cluster recovery --end` (see `cairn cluster recovery`)";
+
+/// Percentage of its capacity at which a node counts as full.
+const FULL_PERCENT: u64 = 95;
+
+/// Returns the state in which operators see a member.
+pub fn state_of(member: &Member) -> NodeState {
+    match (member.up, member.draining) {
+        (false, _) => NodeState::Down,
+        (true, true) => NodeState::Draining,
+        (true, false) => NodeState::Up,
+    }
+}
+
+/// Returns the ids of the voters.
+pub(crate) fn voters(view: &View) -> std::collections::BTreeSet<NodeId> {
+    view.membership.voter_ids().map(NodeId).collect()
+}
+
+/// Returns how many more voters can fail without losing the quorum.
+fn quorum_margin(view: &View) -> i64 {
+    let voters = voters(view);
+    let up = voters.iter().filter(|id| view.state.is_up(**id)).count();
+    let signed = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+    signed(up) - signed(voters.len() / 2 + 1)
+}
+
+/// Maximum number of segments or copies named in a reason. The rest are only counted.
+const NAMED_MAX: usize = 3;
+
+/// Where an under-replicated version still has good copies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Left {
+    /// On nodes.
+    Some,
+    /// Only in global storage.
+    Tier,
+    Nothing,
+}
+
+fn segment_reasons(state: &State, with_names: bool) -> Vec<String> {
+    // Check all versions, not only the newest: an older one may be pinned.
+    let versions =
+        || state.segments.values().flat_map(|s| s.versions.iter().map(move |(v, record)| (&**s, v, &**record)));
+    let lacking = |left: Left| {
+        let some = versions().filter(move |(segment, version, record)| {
+            let found = match record.durable().next() {
+                Some(_) => Left::Some,
+                None if state.is_archived(segment.id, **version) => Left::Tier,
+                None => Left::Nothing,
+            };
+            found == left && state.lacking_copies(segment, record) > 0
+        });
+        some.map(|(segment, version, _)| format!("version {version} of {}", segment.name))
+    };
+    let in_state = |wanted: CopyState| {
+        let copies = versions().flat_map(|(s, v, record)| record.copies.iter().map(move |copy| (s, v, copy)));
+        copies.filter(move |(_, _, copy)| copy.state == wanted).map(|(segment, version, copy)| {
+            let node = state.name_of(copy.node).map_or_else(|| copy.node.to_string(), ToString::to_string);
+            format!("version {version} of {} on {node}", segment.name)
+        })
+    };
+    let reasons = [
+        named_reason(with_names, "under-replicated, and no good copy is left", lacking(Left::Nothing)),
+        named_reason(with_names, "under-replicated, and only global storage has a good copy", lacking(Left::Tier)),
+        named_reason(with_names, "under-replicated", lacking(Left::Some)),
+        named_reason(with_names, "corrupt", in_state(CopyState::Corrupt)),
+        named_reason(with_names, "missing", in_state(CopyState::Missing)),
+    ];
+    reasons.into_iter().flatten().collect()
+}
+
+/// Returns the versions whose repair waits for a node that is down.
+fn deferral_reason(state: &State, after: Duration, with_names: bool) -> Option<String> {
+    if state.members.values().all(|member| member.up) {
+        return None;
+    }
+    let waiting =
+        deferred(state, after).map(|(segment, version, _)| format!("version {version} of {}", segment.name));
+    named_reason(with_names, &deferral(after), waiting)
+}
+
+/// Formats `what` followed by the first items of `found`, or else only by their number. `None` if there are none.
+fn named_reason(with_names: bool, what: &str, found: impl Iterator<Item = String>) -> Option<String> {
+    if with_names {
+        return reason(what, found);
+    }
+    Some(found.count()).filter(|count| *count > 0).map(|count| format!("{what}: {count} in all"))
+}
+
+/// Formats `what` followed by the first items of `found`. `None` if `found` is empty.
+pub(crate) fn reason(what: &str, mut found: impl Iterator<Item = String>) -> Option<String> {
+    let mut named: Vec<String> = found.by_ref().take(NAMED_MAX).collect();
+    match found.count() {
+        0 => {}
+        more => named.push(format!("{more} more")),
+    }
+    (!named.is_empty()).then(|| format!("{what}: {}", named.join(", ")))
+}

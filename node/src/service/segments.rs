@@ -1,0 +1,11 @@
+//! Requests about segments that transfer no bytes.
+//!
+//! - [`ownership`]: claims, leases, pins and removals;
+//! - `orders`: a segment's rules, and the orders to its agent; `rollback`: commits an older version's bytes again;
+//! - [`show`]: lists and describes segments; [`watch`]: reports their changes as they are committed.
+
+pub(crate) mod orders;
+pub mod ownership;
+pub(crate) mod rollback;
+pub mod show;
+pub mod watch;

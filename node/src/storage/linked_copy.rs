@@ -1,0 +1,54 @@
+//! Twins: the copies of a rollback. Each is a second name for the file of an older version, with its own `.toc`.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use cairn_client::api::Error;
+use cairn_store::disk::Toc;
+use cairn_store::id::CopyId;
+use cairn_store::segment::{Epoch, Version};
+
+use super::Storage;
+use super::verify::verify;
+use crate::env::Disk;
+use crate::raft::rpc::{Report, Verdict};
+use crate::support::jobs::Meter;
+
+impl Storage {
+    /// Verifies `copy`, and makes a durable copy of `version` from it. A bad copy is reported, and gets no twin.
+    ///
+    /// # Errors
+    /// The copy was deleted meanwhile, or the disk is full or has failed.
+    pub async fn twin(
+        &self,
+        copy: CopyId,
+        version: Version,
+        epoch: Epoch,
+        meter: &Arc<Meter>,
+    ) -> Result<Report, Error> {
+        let verdict = verify(self, copy, meter.clone()).await;
+        if verdict != Verdict::Good {
+            self.act_on(copy, None, verdict).await;
+            return Ok(Report::Verified(verdict));
+        }
+        let (twin, spare) = (self.env.copy_id(), self.space.reserve());
+        let made = async {
+            let link =
+                move |disk: &Disk| disk.read_toc(copy).and_then(|toc| disk.twin(copy, twin, spare).map(|()| toc));
+            let old = self.env.on_disk(link).await?;
+            self.publish(Toc { copy: twin, version, epoch, until: self.cluster.commit_window(), ..old }).await
+        };
+        match meter.while_ticking(&self.env, made).await {
+            Ok(receipt) => Ok(Report::Twinned(receipt)),
+            Err(error) => {
+                self.discard(twin).await;
+                Err(match error.kind() {
+                    ErrorKind::NotFound | ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
+                        Error::unavailable(error.to_string())
+                    }
+                    _ => self.storage_failed(&error, "free space before you retry"),
+                })
+            }
+        }
+    }
+}

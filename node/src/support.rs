@@ -1,0 +1,10 @@
+//! Small services that every part of a node uses.
+//!
+//! - [`limits`]: limits, time-outs and intervals; [`space`]: the latest measurement of free disk space;
+//! - [`jobs`]: work that outlives its request; [`stop`]: shutdown and faults; [`metrics`]: counters.
+
+pub mod jobs;
+pub mod limits;
+pub mod metrics;
+pub mod space;
+pub mod stop;

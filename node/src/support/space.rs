@@ -1,0 +1,74 @@
+//! The latest measurement of free disk space. `background::local::space` takes the measurements.
+
+use crate::env::Env;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// Time that a caller waits for a new measurement before it uses the previous one.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A measurement of free disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Measurement {
+    /// Free bytes. `None` before the first measurement.
+    pub free: Option<u64>,
+    /// Bytes that saves must leave free.
+    pub reserve: u64,
+    /// Whether less than the reserve is free.
+    pub low: bool,
+    /// Time of the measurement, by the node's clock.
+    pub at: Duration,
+}
+
+/// The latest measurement of free disk space.
+#[derive(Debug)]
+pub struct Space {
+    seen: watch::Sender<Measurement>,
+    asked: Notify,
+}
+
+impl Space {
+    /// Creates the initial state: nothing is measured, and space is not considered low.
+    pub fn new(now: Duration, reserve: u64) -> Self {
+        Self {
+            seen: watch::Sender::new(Measurement { free: None, reserve, low: false, at: now }),
+            asked: Notify::new(),
+        }
+    }
+
+    /// Returns the latest measurement.
+    pub fn seen(&self) -> Measurement {
+        *self.seen.borrow()
+    }
+
+    /// Returns the number of bytes that saves must leave free.
+    pub fn reserve(&self) -> u64 {
+        self.seen().reserve
+    }
+
+    /// Returns whether the disk is below its reserve. A leader then accepts only commands that free space or keep the
+    /// cluster running (R17).
+    pub fn is_low(&self) -> bool {
+        self.seen().low
+    }
+
+    /// Requests a measurement and returns whether the disk is above its reserve. Uses the previous measurement if the
+    /// disk is slow.
+    pub async fn has_room_now(&self, env: &Env) -> bool {
+        let (asked, mut seen) = (env.clock.now(), self.seen.subscribe());
+        self.asked.notify_one();
+        // Use the latest measurement, even after a time-out.
+        let _ = env.timeout(MEASURE_TIMEOUT, seen.wait_for(|seen| seen.at >= asked)).await;
+        !self.is_low()
+    }
+
+    /// Waits until a caller requests a measurement.
+    pub async fn requested(&self) {
+        self.asked.notified().await;
+    }
+
+    /// Records a measurement and returns the previous one.
+    pub fn record(&self, measurement: Measurement) -> Measurement {
+        self.seen.send_replace(measurement)
+    }
+}

@@ -1,0 +1,119 @@
+//! Copies of at most one block. They travel in one message on a kept connection, stay in memory, and go through the
+//! journal.
+
+use std::io;
+
+use bytes::Bytes;
+use cairn_client::wire::ranges::{HoleList, SmallPush};
+use cairn_client::wire::{self, Push, WireError};
+use cairn_store::crash_point;
+use cairn_store::digest::BlockTable;
+use cairn_store::disk::{Holes, SMALL_BYTES_MAX, SmallCopy};
+use cairn_store::id::NodeId;
+use cairn_store::segment::Receipt;
+use tokio::io::AsyncReadExt;
+
+use super::push::{PushError, accept_receipt};
+use super::{Transfers, digest, receive, too_busy};
+use crate::env::{ReadAt, Stream};
+use crate::support::jobs::Meter;
+
+/// The content of a small file.
+#[derive(Clone)]
+pub struct Small {
+    /// The bytes.
+    pub bytes: Bytes,
+    /// The holes.
+    pub holes: Holes,
+    /// The block table.
+    pub table: BlockTable,
+}
+
+impl Small {
+    /// Reads a source of at most [`SMALL_BYTES_MAX`]. This call blocks.
+    ///
+    /// # Errors
+    /// The source cannot be read, or has changed since it was opened.
+    pub fn read(source: &dyn ReadAt) -> io::Result<Self> {
+        let mut bytes = vec![0; length_of(source.size())?];
+        digest::read_block(source, &mut bytes, 0)?;
+        let holes = source.holes();
+        if !source.unchanged()? {
+            return Err(digest::changed());
+        }
+        Ok(Self { table: BlockTable::of(&bytes), bytes: bytes.into(), holes })
+    }
+}
+
+/// Returns the length of a buffer for a small copy. Fails if the copy is not small.
+pub(super) fn length_of(size: u64) -> io::Result<usize> {
+    usize::try_from(size).ok().filter(|_| size <= SMALL_BYTES_MAX).ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{size} bytes exceed the limit of {SMALL_BYTES_MAX} for a small copy"),
+        )
+    })
+}
+
+/// Sends a small version to `target` and waits for its receipt.
+pub async fn push(
+    transfers: &Transfers,
+    target: NodeId,
+    push: &Push,
+    small: &Small,
+    meter: &Meter,
+) -> Result<Receipt, PushError> {
+    let _permit =
+        meter.while_queued(&transfers.env, transfers.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
+    let time = transfers.cluster.view.borrow().state.time;
+    let header =
+        SmallPush { push: push.clone(), holes: HoleList::of(&small.holes), digest: small.table.digest(), time };
+    let mut message = Vec::new();
+    wire::send(&mut message, &header).await?;
+    message.extend_from_slice(&small.bytes);
+    let exchanged = transfers.exchange::<_, PushError>(target, &message, transfers.receipt_timeout());
+    let (stream, done) = meter.while_ticking(&transfers.env, exchanged).await?.ok_or(PushError::Silent)?;
+    meter.add(push.size);
+    transfers.metrics.sent.inc_by(push.size);
+    accept_receipt(transfers, target, push.copy, stream, done)
+}
+
+/// Receives a small copy.
+pub(super) async fn receive(
+    transfers: &Transfers,
+    mut stream: Box<dyn Stream>,
+    SmallPush { push, holes, digest, time }: SmallPush,
+) -> Result<Box<dyn Stream>, WireError> {
+    let (length, holes) = (length_of(push.size)?, holes.checked(push.size)?);
+    // The permits bound the memory. Without one, the bytes are read only to reach the next request.
+    let permit = transfers.acquire_serve_permit().await;
+    let mut bytes = Vec::with_capacity(if permit.is_some() { length } else { 0 });
+    let read = async {
+        let mut payload = (&mut stream).take(push.size);
+        match permit {
+            Some(_) => while payload.limit() > 0 && payload.read_buf(&mut bytes).await? > 0 {},
+            None => drop(tokio::io::copy(&mut payload, &mut tokio::io::sink()).await?),
+        }
+        if payload.limit() == 0 { Ok(()) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
+    };
+    transfers
+        .env
+        .timeout(transfers.time_limit_for(push.size), read)
+        .await
+        .ok_or(io::Error::from(io::ErrorKind::TimedOut))??;
+    transfers.metrics.received.inc_by(push.size);
+    let store = async {
+        permit.as_ref().ok_or_else(too_busy)?;
+        receive::check(transfers, &push)?;
+        let table = BlockTable::of(&bytes);
+        if table.digest() != digest {
+            transfers.metrics.checksum_failures.inc();
+            return Err(receive::corrupted());
+        }
+        crash_point!("receive.arrived");
+        let copy = SmallCopy { toc: receive::toc_of(transfers, &push, table, time), holes, bytes: bytes.into() };
+        transfers.storage.store_small(copy).await.map_err(|error| transfers.storage.refuse_io(&error))
+    };
+    receive::reply(transfers, &mut stream, &push, store.await).await?;
+    Ok(stream)
+}
