@@ -1,62 +1,11 @@
-//! The life cycle of a failover agent, as a pure function of events.
+//! The failover agent.
 //!
-//! ```text
-//! standby ──claim──► claimed ──state at the path──► running ──asked to end──► stopping
-//!    ▲                  │                              │                         │
-//!    │◄────lease lost───┴──────────────────────────────┤ command done            │
-//!    │                                                 ▼                         ▼
-//!    └◄──────(a cluster manager demoted it)────────── saving ──release──► done ◄─┘
-//! ```
+//! - [`machine`]: its decisions, as a state machine without IO;
+//! - [`cut`]: reads all files of a running program as of one instant;
+//! - [`status_file`]: reports unsaved state to the node.
 //!
-//! An operator's [`Task`] also stops the command and saves. A hand-over then releases the name. A rollback keeps it, and
-//! continues at `claimed`.
-//!
-//! A driver passes each [`Event`] and the current time to [`Machine::handle`], and executes the [`Action`]s that it
-//! returns. The machine has no IO, clock or randomness. `cairn run`, `cairn attend` and the simulation are drivers.
-//!
-//! - `standby`, `claimed`, `expecting`, `running`, `saving`, `executing`, `leaving`: one phase each. No phase
-//!   imports another. `up`: the running command.
-//! - `transition`: the value with which a phase names its successor. `machine` starts that phase.
-//! - `context`: the time, settings and actions of one event. `own`: the state of one ownership. `memory`: the state
-//!   that outlives it.
-//! - `saves`: when to save the state and when to defer a save. `capture`: how to read it. `changes`: how long it has
-//!   been unsaved. `pins`: which versions to pin. [`Origin`]: the labels of a version.
-//! - `restarts`: when to restart a failed command, and from which state. `health`: when it counts as failed.
-//! - [`Mark`]: the file next to the state that records its origin.
+//! `cairn run` executes the machine's actions.
 
-mod action;
-mod capture;
-mod changes;
-mod claimed;
-mod context;
-mod event;
-mod executing;
-mod expecting;
-mod health;
-mod leaving;
-mod machine;
-mod mark;
-mod memory;
-mod origin;
-mod own;
-mod pins;
-mod restarts;
-mod role;
-mod running;
-mod saves;
-mod saving;
-mod settings;
-mod standby;
-#[cfg(test)]
-mod tests;
-mod transition;
-mod up;
-
-pub use action::{Action, Exit, Note, Topic};
-pub use changes::Status;
-pub use event::{Cut, Ended, Event, Here, Lease, Look, Open, Order, Print, Seen, Task, Unsaved, Writer};
-pub use machine::Machine;
-pub use mark::{Found, Held, Left, Mark};
-pub use origin::Origin;
-pub use role::Role;
-pub use settings::{Capture, Settings};
+pub mod cut;
+pub mod machine;
+pub mod status_file;

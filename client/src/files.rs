@@ -1,4 +1,27 @@
-//! Basic file system operations and definitions that the modules for local files share.
+//! Local files and directories. This file has the basic operations that the modules share.
+//!
+//! **Reading**
+//! - [`source`]: a file that is checked for changes while it is read; [`tree`]: a directory as a tar stream;
+//! - [`writers`]: whether a file is open for writing; [`fcntl`]: the system calls for that;
+//! - [`sqlite`]: recognises databases and their side files, and folds them into one.
+//!
+//! **Writing**, from the top layer down
+//! - `atomic_file`: creates a file or a directory beside its destination, and then renames it;
+//! - [`replaced`]: keeps the content that it replaces; [`sync`]: makes a tree durable;
+//! - `temporary`: the names and the removal of temporary files.
+//!
+//! `blocking` runs such work on a thread that does not outlive its caller.
+
+pub(crate) mod atomic_file;
+pub(crate) mod blocking;
+pub mod fcntl;
+pub mod replaced;
+pub mod source;
+pub mod sqlite;
+pub mod sync;
+pub(crate) mod temporary;
+pub mod tree;
+pub mod writers;
 
 use std::fs::{self, File};
 use std::io;
@@ -7,7 +30,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, RenameFlags, fstatvfs, renameat_with};
 use rustix::io::Errno;
 
-use crate::fault::{Fault, FileFault};
+use crate::protocol::fault::{Fault, FileFault};
 
 /// Size of the copy buffer, in bytes.
 pub const BUFFER_BYTES: usize = 1 << 20;

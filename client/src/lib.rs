@@ -28,117 +28,43 @@
 //! All operations are methods of [`Client`] and fail with an [`Error`]. The example `tour` shows more of them, and
 //! `primes` is a whole application that survives the loss of its node.
 //!
-//! The modules of release 0.1.0, such as `cairn_client::dial`, still work but are hidden from this documentation.
+//! The modules of release 0.1.0, such as `cairn_client::connection::dial`, still work but are hidden from this documentation.
 
-// The modules:
+// Each module imports only those listed before it. All but `facade` are internal: they are public for the programs.
 //
-// - `facade`: the interface for applications, exported here. It wraps the modules below, which the programs use too.
-// - `api`: the contract: the tarpc service with its requests, replies and errors. `codec`: its size-limited encoding.
-// - `wire`: the opening frames of every connection, and the frames of the data plane. `introduction`: the opening
-//   frame added in 0.2.0.
-// - `dial`: connecting to nodes, with endpoint failover and one shared connection.
-// - `retry`: the deadline of a retried request. `backoff`: the delays of every retry loop. `request`: request ids.
-// - `ask`: the short requests, one method each. `json_calls`: the requests added since 0.2.0.
-// - `key`: secret keys and their files. `tls`: the handshake. `access`: the requests that manage keys.
-// - `spool`, `source`: the directory into which local applications write, and the inputs that are placed in it.
-// - `save`, `load`, `fetch`, `deliver`: saving and loading versions. `observe`: their progress.
-// - `poll`, `blocking`: long-running work on a node and on this machine.
-// - `claim`, `lease`: ownership, and the lease holder's clock.
-// - `watch`: following committed changes. `standby`: keeping a node's copy up to date with them.
-// - `agent`: the state machine of the failover agent. `status`: the file in which it reports unsaved state.
-// - `steer`: rules, moves and rollbacks. `views`: the JSON documents and tables of `cairn` and of the HTTP port.
-// - `backup`: backing up a cluster's metadata and restoring it into another cluster.
-// - `part`: atomic creation of files and directories. `aside`: backup copies of what they replace.
-// - `temporary`: the names and the removal of temporary files.
-// - `tree`: packing a directory into a tar stream and unpacking it. `files`: basic file system operations.
-// - `database`: recognising and recovering SQLite files. `writers`: detecting files that are open for writing.
-// - `fault`: errors from requests and from local files. `hangup`: handling of SIGHUP.
+// - `protocol`: the contract between clients and nodes.
+// - `files`: reading and writing local files and directories safely.
+// - `connection`: sending a request to whichever node replies.
+// - `requests`: saves, loads and the other operations.
+// - `agent`: the failover agent's decisions, and its cuts.
+// - `views`: the JSON documents and tables of `cairn` and of the HTTP port.
+// - `facade`: the interface for applications, exported here.
+// - `v0_1`: the paths under which release 0.1.0 offered these modules.
+// - `hangup`: the handling of SIGHUP, which both programs share.
 
-mod access;
 #[doc(hidden)]
 pub mod agent;
 #[doc(hidden)]
-pub mod api;
-#[doc(hidden)]
-pub mod aside;
-#[doc(hidden)]
-pub mod ask;
-#[doc(hidden)]
-pub mod backoff;
-#[doc(hidden)]
-pub mod backup;
-mod blocking;
-#[doc(hidden)]
-pub mod claim;
-#[doc(hidden)]
-pub mod codec;
-#[doc(hidden)]
-pub mod cut;
-#[doc(hidden)]
-pub mod database;
-#[doc(hidden)]
-pub mod deliver;
-#[doc(hidden)]
-pub mod dial;
-#[doc(hidden)]
-pub mod durable;
+pub mod connection;
 mod facade;
 #[doc(hidden)]
-pub mod fault;
-#[doc(hidden)]
-pub mod fcntl;
-#[doc(hidden)]
-pub mod fetch;
-mod files;
+pub mod files;
 #[doc(hidden)]
 pub mod hangup;
 #[doc(hidden)]
-pub mod introduction;
-mod json_calls;
+pub mod protocol;
 #[doc(hidden)]
-pub mod key;
-#[doc(hidden)]
-pub mod lease;
-#[doc(hidden)]
-pub mod load;
-#[doc(hidden)]
-pub mod observe;
-mod part;
-mod poll;
-#[doc(hidden)]
-pub mod request;
-#[doc(hidden)]
-pub mod retry;
-#[doc(hidden)]
-pub mod save;
-#[doc(hidden)]
-pub mod source;
-#[doc(hidden)]
-pub mod spool;
-#[doc(hidden)]
-pub mod standby;
-#[doc(hidden)]
-pub mod status;
-#[doc(hidden)]
-pub mod steer;
-mod temporary;
-#[doc(hidden)]
-pub mod tls;
-#[doc(hidden)]
-pub mod tree;
+pub mod requests;
+mod v0_1;
 #[doc(hidden)]
 pub mod views;
-#[doc(hidden)]
-pub mod watch;
-#[doc(hidden)]
-pub mod wire;
-#[doc(hidden)]
-pub mod writers;
 
 pub use facade::{
     Ack, Archive, Change, ClaimOptions, Claimed, Client, Digest, Epoch, Error, ErrorKind, Event, Kind, LoadOptions,
     Loaded, SaveOptions, Saved, Segment, SegmentSummary, Source, Update, Version, VersionInfo, Watch,
 };
+#[doc(hidden)]
+pub use v0_1::*;
 
 /// Version of this build, with its commit if that is known.
 #[doc(hidden)]

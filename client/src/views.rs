@@ -17,7 +17,7 @@ mod watch;
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::api;
+use crate::protocol::api;
 use cairn_store::node::NodeName;
 use cairn_store::segment::CopyState;
 use cairn_store::time::WallTime;

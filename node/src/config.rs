@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::fault::Cause;
+use cairn_client::protocol::fault::Cause;
 use cairn_store::level::Level;
 use cairn_store::node::{NodeName, Profile, Role};
 use tracing_subscriber::EnvFilter;

@@ -9,7 +9,7 @@ pub mod repair_jobs;
 
 use std::sync::Arc;
 
-use cairn_client::api::{Loaded, Saved};
+use cairn_client::protocol::api::{Loaded, Saved};
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::level::Level;
 use tokio::sync::Semaphore;

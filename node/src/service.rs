@@ -30,9 +30,9 @@ pub mod step;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::api::json::CairnJson;
-use cairn_client::api::{Cairn, Error, FRAME_BYTES_MAX, WAIT_MAX};
-use cairn_client::codec;
+use cairn_client::protocol::api::json::CairnJson;
+use cairn_client::protocol::api::{Cairn, Error, FRAME_BYTES_MAX, WAIT_MAX};
+use cairn_client::protocol::codec;
 use cairn_store::access::{Names, Right};
 use futures::StreamExt;
 use tarpc::server::{BaseChannel, Channel, Config};

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! supervisor ─────restarts──────► driver ──orders──► guard ──► application
-//!                                   │ the real cairn_client::agent::Machine: events in, actions out
+//!                                   │ the real cairn_client::agent::machine::Machine: events in, actions out
 //!                                   ├─ name, keeper, saver: the cluster's own client requests
 //!                                   └─ home: the path of the state and its mark, on the machine's disk
 //! ```

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::api::{Error, LoadRequest, Loaded, Progress, SaveRequest, Saved, SegmentDetail};
-use cairn_client::dial::Client;
-use cairn_client::key::Key;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Error, LoadRequest, Loaded, Progress, SaveRequest, Saved, SegmentDetail};
+use cairn_client::protocol::key::Key;
 use cairn_store::digest::Digest;
 use cairn_store::disk::Ticket;
 use cairn_store::id::RequestId;

@@ -14,14 +14,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cairn_client::api::{Code, SegmentDetail};
-use cairn_client::claim::ClaimOptions;
-use cairn_client::deliver::Output;
-use cairn_client::dial::Client;
-use cairn_client::fault::Fault;
-use cairn_client::load::LoadOptions;
-use cairn_client::request;
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, SegmentDetail};
+use cairn_client::protocol::fault::Fault;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::claim::ClaimOptions;
+use cairn_client::requests::deliver::Output;
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_sim::expect::{Expected, Listed};
 use cairn_sim::history::History;
 use cairn_sim::invariants::acknowledged::{self, Kept};
@@ -117,7 +117,7 @@ impl Checker {
     pub fn close(&mut self, site: &mut Site, names: &[Name]) -> anyhow::Result<()> {
         let client = site.client(CALL_TIMEOUT);
         for name in names {
-            match site.wait(client.remove(request::new_id(), name, None)) {
+            match site.wait(client.remove(request_id::new_id(), name, None)) {
                 Err(error) if error.code != Code::NotFound => {
                     return Err(error).with_context(|| format!("G: {name} cannot be removed"));
                 }

@@ -97,13 +97,13 @@ impl Book {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_client::request;
+    use cairn_client::protocol::request_id;
 
     #[test]
     fn replies_to_calls_that_overlap_a_freeze_are_ignored() {
         let book = Book::default();
         let (node, name) = ("n1".parse().unwrap(), "a".parse().unwrap());
-        let ask = || book.record_call(&node, request::new_id(), &name, Ask::Claim);
+        let ask = || book.record_call(&node, request_id::new_id(), &name, Ask::Claim);
         let (before, across, within) = (ask(), ask(), {
             book.record_reply(CallIndex(0), Reply::Done);
             book.freeze();

@@ -12,8 +12,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use cairn_client::api::{NodeInfo, NodeState};
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{NodeInfo, NodeState};
 use cairn_store::node::{NodeName, Role};
 use tokio::runtime::{Handle, Runtime};
 
@@ -203,7 +203,7 @@ impl Site {
                         nodes = members;
                     }
                     Err(error) => {
-                        let error: cairn_client::api::Error = error;
+                        let error: cairn_client::protocol::api::Error = error;
                         why = format!("{name}: {error}");
                         return Ok(None);
                     }

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::Mutex;
 
-use cairn_client::tree::{pack, unpack};
+use cairn_client::files::tree::{pack, unpack};
 use cairn_tests::released::Release;
 use cairn_tests::store::{self, Tiered};
 use cairn_tests::{Cluster, Run, files, prepared, run, test_each_release};

@@ -3,11 +3,11 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_client::api::Code;
-use cairn_client::dial::Client;
-use cairn_client::fault::Fault;
-use cairn_client::load::LoadOptions;
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::Code;
+use cairn_client::protocol::fault::Fault;
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_tests::{Cluster, Run, Shared, files};
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use cairn_client::status::{AgentStatus, StatusFile};
+use cairn_client::agent::status_file::{AgentStatus, StatusFile};
 use cairn_store::time::WallTime;
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Shared};

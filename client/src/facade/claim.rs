@@ -5,7 +5,8 @@ use std::time::Duration;
 use cairn_store::name::Name;
 
 use super::value::{Epoch, Kind, Version};
-use crate::{api, claim};
+use crate::protocol::api;
+use crate::requests::claim;
 
 /// Options of [`Client::claim_with`](super::Client::claim_with).
 ///

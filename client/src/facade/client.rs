@@ -15,10 +15,10 @@ use super::save::{SaveOptions, Saved, Source};
 use super::segment::{Segment, SegmentSummary};
 use super::value::{Epoch, Version};
 use super::watch::Watch;
-use crate::deliver::Output;
-use crate::dial::{self, KeyConnect};
-use crate::key;
-use crate::request::new_id;
+use crate::connection::dial::{self, KeyConnect};
+use crate::protocol::key;
+use crate::protocol::request_id::new_id;
+use crate::requests::deliver::Output;
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:7420";
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);

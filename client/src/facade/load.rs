@@ -7,9 +7,10 @@ use cairn_store::name::Name;
 
 use super::error::Error;
 use super::value::{Digest, Epoch, Kind, Version, node_name};
-use crate::deliver::Output;
-use crate::tree::Owner;
-use crate::{api, load};
+use crate::files::tree::Owner;
+use crate::protocol::api;
+use crate::requests::deliver::Output;
+use crate::requests::load;
 
 /// Options of [`Client::load_with`](super::Client::load_with).
 ///

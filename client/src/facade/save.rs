@@ -10,8 +10,9 @@ use cairn_store::segment;
 
 use super::error::Error;
 use super::value::{Digest, Epoch, Version, durable_nodes};
-use crate::tree::Selection;
-use crate::{api, request, save};
+use crate::files::tree::Selection;
+use crate::protocol::{api, request_id};
+use crate::requests::save;
 
 /// The content to save. The path of a file or a directory converts into a source.
 #[derive(Debug)]
@@ -226,7 +227,7 @@ impl SaveOptions {
     }
 
     pub(super) async fn into_inner(self, name: Name, source: Source) -> Result<save::SaveOptions, Error> {
-        let request = self.request_id.as_deref().map(request::id_of).transpose();
+        let request = self.request_id.as_deref().map(request_id::id_of).transpose();
         let request = request.map_err(|error| Error::invalid(error.to_string(), "choose another id"))?;
         let defaults = save::SaveOptions::new(name, source.resolve().await);
         Ok(save::SaveOptions {

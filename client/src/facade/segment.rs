@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use super::value::{Digest, Epoch, Kind, Version, durable_nodes, node_name, system_time};
-use crate::api;
+use crate::protocol::api;
 
 /// A segment as [`Client::list`](super::Client::list) returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]

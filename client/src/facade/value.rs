@@ -9,7 +9,7 @@ use cairn_store::node::NodeName;
 use cairn_store::time::WallTime;
 use cairn_store::{digest, segment};
 
-use crate::api::Replica;
+use crate::protocol::api::Replica;
 
 /// Defines a public number that wraps the type of the same name in `cairn_store::segment`.
 macro_rules! number {

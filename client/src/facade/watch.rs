@@ -6,8 +6,8 @@ use cairn_store::meta;
 
 use super::error::Error;
 use super::value::{Epoch, Version, node_name, system_time};
-use crate::api;
-use crate::watch::{self, News};
+use crate::protocol::api;
+use crate::requests::watch::{self, News};
 
 /// A stream of committed changes, from [`Client::watch`](super::Client::watch).
 ///

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api::access as api;
+use crate::protocol::api::access as api;
 use cairn_store::access::{KeyKind, KeyName, Right};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api;
+use crate::protocol::api;
 use cairn_store::id::{ClusterId, NodeId};
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};

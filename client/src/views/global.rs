@@ -1,6 +1,6 @@
 //! Output of `cairn global status`.
 
-use crate::api;
+use crate::protocol::api;
 use cairn_store::id::TierId;
 use cairn_store::node::NodeName;
 use serde::Serialize;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use cairn_store::time::WallTime;
 
-use crate::api::SegmentSummary;
+use crate::protocol::api::SegmentSummary;
 
 /// The order of a list of segments. Ties are ordered by name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Output of `cairn node drain`, `undrain`, `remove` and `check`.
 
-use crate::api;
+use crate::protocol::api;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::Version;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::api;
+use crate::protocol::api;
 use cairn_store::id::ClusterId;
 use cairn_store::meta::{self, Phase};
 use cairn_store::name::Name;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::steer::Rules;
-use crate::api::steer::Steered;
-use crate::api::{self, NodeState};
+use crate::protocol::api::steer::Steered;
+use crate::protocol::api::{self, NodeState};
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::text::{View, facts};
 use super::{millis, or_dash, span, yes_or};
-use crate::steer::Executed;
+use crate::requests::orders::Executed;
 
 /// A segment's rules, as part of another document.
 #[derive(Debug, Default, Serialize)]

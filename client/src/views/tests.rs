@@ -391,11 +391,11 @@ fn watch_event_and_relist_print_every_key() {
     };
     let line = |news| serde_json::to_string(&News::new(&news)).unwrap();
     assert_eq!(
-        line(crate::watch::News::Event(event)),
+        line(crate::requests::watch::News::Event(event)),
         r#"{"revision":7,"type":"version","name":"db/main","version":3,"epoch":1,"owner":"n1","at":"2026-01-01T00:00:00.123Z"}"#
     );
     assert_eq!(
-        line(crate::watch::News::Relist(9)),
+        line(crate::requests::watch::News::Relist(9)),
         r#"{"revision":9,"type":"relist","name":null,"version":null,"epoch":null,"owner":null,"at":null}"#
     );
 }

@@ -1,6 +1,6 @@
 //! Output of `cairn cluster upgrade`.
 
-use crate::api::json;
+use crate::protocol::api::json;
 use cairn_store::level::Level;
 use cairn_store::node::NodeName;
 use serde::Serialize;

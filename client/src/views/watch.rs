@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::path::Path;
 
-use crate::standby::Standing;
-use crate::{api, watch};
+use crate::protocol::api;
+use crate::requests::standby::Standing;
+use crate::requests::watch;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};

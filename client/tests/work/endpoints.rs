@@ -1,7 +1,7 @@
 //! Tests of endpoints that cannot lead to a node.
 
-use cairn_client::api::Code;
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::Code;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 

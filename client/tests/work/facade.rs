@@ -1,6 +1,6 @@
 //! Tests of the interface at the crate's root. `tests/tests/examples.rs` runs it against a real cluster.
 
-use cairn_client::api::{self, Code, NodeState, Progress};
+use cairn_client::protocol::api::{self, Code, NodeState, Progress};
 use cairn_client::{Ack, Client, Epoch, ErrorKind, LoadOptions, SaveOptions, Source};
 
 use crate::fake::{Fake, Script, bytes, loaded, saved};

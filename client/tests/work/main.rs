@@ -14,14 +14,14 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use cairn_client::api::{Code, Error, Event, ListRequest, Outcome, Progress, Saved, Watched};
-use cairn_client::claim::ClaimOptions;
-use cairn_client::dial::Client;
-use cairn_client::fault::Fault;
-use cairn_client::request;
-use cairn_client::save::{SaveOptions, Source};
-use cairn_client::spool::Spool;
-use cairn_client::watch::News;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Error, Event, ListRequest, Outcome, Progress, Saved, Watched};
+use cairn_client::protocol::fault::Fault;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::claim::ClaimOptions;
+use cairn_client::requests::save::{SaveOptions, Source};
+use cairn_client::requests::spool::Spool;
+use cairn_client::requests::watch::News;
 use cairn_store::disk::SPOOL_MARK;
 use cairn_store::id::ClusterId;
 use cairn_store::meta::Change;
@@ -340,7 +340,7 @@ async fn read_fails_over_to_a_node_that_replies() {
 async fn claim_uses_a_different_request_id_on_each_node() {
     let first = Fake::start(Script { break_after: Some(1), ..Script::default() }).await;
     let second = Fake::start(Script::default()).await;
-    let request = request::new_id();
+    let request = request_id::new_id();
     client(&[&first, &second]).claim(ClaimOptions { request, ..ClaimOptions::new(name()) }).await.unwrap();
     let (first, second) = (first.claims(), second.claims());
     assert_eq!(second.len(), 1);

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::fault::Cause;
-use cairn_client::wire::RefusalCode;
+use cairn_client::protocol::fault::Cause;
+use cairn_client::protocol::wire::RefusalCode;
 use cairn_store::id::NodeId;
 
 use super::links::LinkError;
@@ -96,7 +96,7 @@ pub fn explain(voters: usize, unreachable: &[Unreachable], moved: Option<(&str, 
 mod tests {
     use std::io;
 
-    use cairn_client::wire::Refusal;
+    use cairn_client::protocol::wire::Refusal;
 
     use super::*;
 

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::api::{CairnClient, Hello};
-use cairn_client::codec;
-use cairn_client::fault::Cause;
-use cairn_client::introduction::{First, Introduction};
-use cairn_client::tls::{KeyPair, Pin};
-use cairn_client::wire::{self, Greeting, Refusal, RefusalCode, Welcome, WireError};
+use cairn_client::protocol::api::{CairnClient, Hello};
+use cairn_client::protocol::codec;
+use cairn_client::protocol::fault::Cause;
+use cairn_client::protocol::introduction::{First, Introduction};
+use cairn_client::protocol::tls::{KeyPair, Pin};
+use cairn_client::protocol::wire::{self, Greeting, Refusal, RefusalCode, Welcome, WireError};
 use cairn_store::id::{Incarnation, NodeId};
 use cairn_store::level::Level;
 use tarpc::client::RpcError;

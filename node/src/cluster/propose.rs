@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bincode::Options;
-use cairn_client::api::{Code, Error};
-use cairn_client::backoff::Backoff;
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::protocol::api::{Code, Error};
 use cairn_store::access::Denial;
 use cairn_store::digest::Digest;
 use cairn_store::id::{NodeId, SegmentId};

@@ -1,13 +1,13 @@
 //! Status of the failover agents on this machine. Health checks and metrics use it to report agents that cannot save.
 //!
-//! `cairnd` reads the status files ([`cairn_client::status`]) and calls [`Agents::replace`]. The status is not shared
+//! `cairnd` reads the status files ([`cairn_client::agent::status_file`]) and calls [`Agents::replace`]. The status is not shared
 //! with other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
-use cairn_client::status::AgentStatus;
+use cairn_client::agent::status_file::AgentStatus;
 use cairn_store::name::Name;
 use cairn_store::time::WallTime;
 use uuid::Uuid;

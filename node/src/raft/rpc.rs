@@ -1,9 +1,9 @@
 //! The contract between members: Raft's messages, and requests to the leader or to a holder. `service::member`
 //! serves it.
 
-use cairn_client::api::access::AccessReport;
-use cairn_client::api::{Adopted, LoadRequest, Loaded, Progress};
-use cairn_client::key::Secret;
+use cairn_client::protocol::api::access::AccessReport;
+use cairn_client::protocol::api::{Adopted, LoadRequest, Loaded, Progress};
+use cairn_client::protocol::key::Secret;
 use cairn_store::access::Who;
 use cairn_store::archive::ObjectReceipt;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::message::{AppendReply, AppendRequest, TransferRefusal, TransferRequest, VoteReply, VoteRequest};
 use super::types::LogId;
 
-pub use cairn_client::codec::context;
+pub use cairn_client::protocol::codec::context;
 
 /// Raft has stopped on the other node, which is shutting down.
 #[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
@@ -65,13 +65,16 @@ pub trait Peer {
     /// To a holder: renews the receipt of a copy that is not referenced yet.
     async fn renew(copy: CopyId, time: LogTime) -> Renewal;
     /// To any node: loads a version there, for a client that is connected to another node.
-    async fn load(request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::api::Error>;
+    async fn load(request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error>;
     /// To any node: replies immediately.
     async fn ping();
     /// To any node: checks whether its disk has free space above the reserve (R17).
     async fn has_room() -> bool;
     /// To any node: starts or polls a task of a repair or an upload.
-    async fn errand(request: RequestId, errand: Errand) -> Result<Progress<Report>, cairn_client::api::Error>;
+    async fn errand(
+        request: RequestId,
+        errand: Errand,
+    ) -> Result<Progress<Report>, cairn_client::protocol::api::Error>;
     /// To the node that saved a version: returns whether it is still pushing copies.
     async fn is_pushed(segment: SegmentId, version: Version) -> bool;
     /// To the leader: returns the versions that are being repaired.
@@ -81,7 +84,8 @@ pub trait Peer {
     /// To any node: reports whether it reaches global storage.
     async fn tier() -> TierWord;
     /// Like `load`, for a client whose rights the sender has checked. Since level 3.
-    async fn load_for(who: Who, request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::api::Error>;
+    async fn load_for(who: Who, request: LoadRequest)
+    -> Result<Progress<Loaded>, cairn_client::protocol::api::Error>;
     /// To any node: returns the secrets of the cluster's keys, if the sender has proved its own key. Since level 3.
     async fn cluster_secrets() -> Vec<Secret>;
     /// To any node: reports on its keys and its callers without one. Since level 3.

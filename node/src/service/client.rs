@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_client::api::file::SaveDetails;
-use cairn_client::api::json::Join;
-use cairn_client::api::{
+use cairn_client::protocol::api::file::SaveDetails;
+use cairn_client::protocol::api::json::Join;
+use cairn_client::protocol::api::{
     Cairn, ClaimRequest, Claimed, ClusterStatus, Drain, Error, GlobalStatus, HEALTH_DENIED, Health, Hello,
     JoinRequest, Joined, ListRequest, LoadRequest, Loaded, NodeInfo, PeerInfo, PinRequest, Progress, Recovery,
     ReleaseRequest, Removal, RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs, RestoreRequest, SaveRequest,

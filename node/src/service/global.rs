@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::api::{Error, GlobalStatus, TierNode};
+use cairn_client::protocol::api::{Error, GlobalStatus, TierNode};
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::plan::archive::Plan;

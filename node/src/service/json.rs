@@ -1,10 +1,14 @@
 //! The requests added since 0.2.0, encoded as JSON documents.
 
-use cairn_client::api::access::{AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess};
-use cairn_client::api::file::{RestoreAttributes, Save, ShowAttributes};
-use cairn_client::api::json::{CairnJson, Call, FinishUpgrade, Join, ShowUpgrade};
-use cairn_client::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RestoreKept, RollBack, SetRule, ShowSteering};
-use cairn_client::api::{Code, Error};
+use cairn_client::protocol::api::access::{
+    AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess,
+};
+use cairn_client::protocol::api::file::{RestoreAttributes, Save, ShowAttributes};
+use cairn_client::protocol::api::json::{CairnJson, Call, FinishUpgrade, Join, ShowUpgrade};
+use cairn_client::protocol::api::steer::{
+    AdvanceOrder, AwaitOrder, PostOrder, RestoreKept, RollBack, SetRule, ShowSteering,
+};
+use cairn_client::protocol::api::{Code, Error};
 use cairn_store::access::Right;
 use cairn_store::meta::{Command, SteerCommand};
 use cairn_store::steering::{Rule, Task};

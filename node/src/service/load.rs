@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::api::{self, Code, Error, LoadRequest, Loaded, POLL, Progress, Source};
+use cairn_client::protocol::api::{self, Code, Error, LoadRequest, Loaded, POLL, Progress, Source};
 use cairn_store::access::{Names, Right, Who};
 use cairn_store::crash_point;
 use cairn_store::id::{CopyId, NodeId, RequestId};

@@ -1,8 +1,8 @@
 //! Serves the requests of other members.
 
-use cairn_client::api::access::AccessReport;
-use cairn_client::api::{Adopted, LoadRequest, Loaded, Progress};
-use cairn_client::key::Secret;
+use cairn_client::protocol::api::access::AccessReport;
+use cairn_client::protocol::api::{Adopted, LoadRequest, Loaded, Progress};
+use cairn_client::protocol::key::Secret;
 use cairn_store::access::Who;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::Command;
@@ -77,7 +77,11 @@ impl Peer for PeerServer {
         self.0.core.storage.renew(copy, time).await
     }
 
-    async fn load(self, _: Context, request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::api::Error> {
+    async fn load(
+        self,
+        _: Context,
+        request: LoadRequest,
+    ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
         self.0.load_here(request).await
     }
 
@@ -92,7 +96,7 @@ impl Peer for PeerServer {
         _: Context,
         request: RequestId,
         errand: Errand,
-    ) -> Result<Progress<Report>, cairn_client::api::Error> {
+    ) -> Result<Progress<Report>, cairn_client::protocol::api::Error> {
         self.0.core.errands.run(request, errand).await
     }
 
@@ -117,7 +121,7 @@ impl Peer for PeerServer {
         _: Context,
         who: Who,
         request: LoadRequest,
-    ) -> Result<Progress<Loaded>, cairn_client::api::Error> {
+    ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
         let Service { core, caller } = self.0;
         Service { core, caller: caller.forwarding(who).into() }.load_here(request).await
     }

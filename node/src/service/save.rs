@@ -20,8 +20,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::api::file::SaveDetails;
-use cairn_client::api::{self, Code, Error, Progress, SaveRequest, Saved};
+use cairn_client::protocol::api::file::SaveDetails;
+use cairn_client::protocol::api::{self, Code, Error, Progress, SaveRequest, Saved};
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
 use cairn_store::disk::Ticket;

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use cairn_client::api::Error;
+use cairn_client::protocol::api::Error;
 use cairn_store::disk::Toc;
 use cairn_store::id::CopyId;
 use cairn_store::segment::{Epoch, Version};

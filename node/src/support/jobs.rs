@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::api::{Code, Error, Outcome, POLL, Progress};
+use cairn_client::protocol::api::{Code, Error, Outcome, POLL, Progress};
 use cairn_store::id::RequestId;
 use tokio::sync::watch;
 

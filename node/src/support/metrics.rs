@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use cairn_client::api::Code;
-use cairn_client::status::CODES;
+use cairn_client::agent::status_file::CODES;
+use cairn_client::protocol::api::Code;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};

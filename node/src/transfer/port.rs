@@ -2,8 +2,12 @@
 
 use std::io::ErrorKind;
 
-use cairn_client::wire::ranges::{Follow, PROBE, RangePull, RangePush, RangesSupported, SmallPull, SmallPush};
-use cairn_client::wire::{self, AskBackup, AskWholeBackup, Frame, Kind, Pull, Push, Refusal, RefusalCode, WireError};
+use cairn_client::protocol::wire::ranges::{
+    Follow, PROBE, RangePull, RangePush, RangesSupported, SmallPull, SmallPush,
+};
+use cairn_client::protocol::wire::{
+    self, AskBackup, AskWholeBackup, Frame, Kind, Pull, Push, Refusal, RefusalCode, WireError,
+};
 use cairn_store::level::Level;
 
 use super::{Transfers, backup, receive, relay, serve, small};

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client::wire::ranges::{Ask, Checksums, HoleList, RangePush, Shortcuts};
-use cairn_client::wire::{self, Frame, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
+use cairn_client::protocol::wire::ranges::{Ask, Checksums, HoleList, RangePush, Shortcuts};
+use cairn_client::protocol::wire::{
+    self, Frame, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError,
+};
 use cairn_store::crash_point;
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::segment::Receipt;

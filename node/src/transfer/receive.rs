@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use cairn_client::wire::ranges::{RangePush, Shortcuts};
-use cairn_client::wire::{Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
+use cairn_client::protocol::wire::ranges::{RangePush, Shortcuts};
+use cairn_client::protocol::wire::{Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::{BlockTable, TableBuilder, table_len};
 use cairn_store::disk::{Allocation, Toc};

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::wire::ranges::{Ask, HoleList, RangePull, SmallPull};
-use cairn_client::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+use cairn_client::protocol::wire::ranges::{Ask, HoleList, RangePull, SmallPull};
+use cairn_client::protocol::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, block_count};

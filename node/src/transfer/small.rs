@@ -4,8 +4,8 @@
 use std::io;
 
 use bytes::Bytes;
-use cairn_client::wire::ranges::{HoleList, SmallPush};
-use cairn_client::wire::{self, Push, WireError};
+use cairn_client::protocol::wire::ranges::{HoleList, SmallPush};
+use cairn_client::protocol::wire::{self, Push, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::BlockTable;
 use cairn_store::disk::{Holes, SMALL_BYTES_MAX, SmallCopy};

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use cairn_client::agent::{Action, Event, Exit, Look, Machine, Mark, Order, Topic};
+use cairn_client::agent::machine::{Action, Event, Exit, Look, Machine, Mark, Order, Topic};
 use cairn_store::segment::{Epoch, Version};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::agent::Ended;
-use cairn_client::lease::Term;
+use cairn_client::agent::machine::Ended;
+use cairn_client::protocol::lease::Term;
 use cairn_store::segment::Epoch;
 use rustix::process::Signal;
 use tokio::sync::mpsc;

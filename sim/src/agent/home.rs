@@ -6,8 +6,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::agent::{Mark, Print};
-use cairn_client::fault::{Fault, FileFault};
+use cairn_client::agent::machine::{Mark, Print};
+use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_store::digest::Digest;
 
 use super::content::Content;

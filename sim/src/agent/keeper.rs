@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::api::{Code, Error};
-use cairn_client::lease::{Moment, RENEWALS, Term};
+use cairn_client::protocol::api::{Code, Error};
+use cairn_client::protocol::lease::{Moment, RENEWALS, Term};
 use cairn_store::segment::Epoch;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;

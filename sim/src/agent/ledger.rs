@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use cairn_client::agent::{Ended, Exit};
+use cairn_client::agent::machine::{Ended, Exit};
 use cairn_store::digest::Digest;
 use cairn_store::meta::Change;
 use cairn_store::name::Name;

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::agent::{Event, Found, Here, Mark, Print, Seen};
-use cairn_client::api::{Code, Error, LoadRequest, Loaded, Progress, SegmentDetail};
-use cairn_client::claim::ClaimOptions;
-use cairn_client::fault::Fault;
-use cairn_client::watch::{News, Watch};
+use cairn_client::agent::machine::{Event, Found, Here, Mark, Print, Seen};
+use cairn_client::protocol::api::{Code, Error, LoadRequest, Loaded, Progress, SegmentDetail};
+use cairn_client::protocol::fault::Fault;
+use cairn_client::requests::claim::ClaimOptions;
+use cairn_client::requests::watch::{News, Watch};
 use cairn_store::segment::{Epoch, Kind, Version};
 use tokio::time::{Instant, timeout_at};
 

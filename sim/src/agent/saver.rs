@@ -2,9 +2,9 @@
 
 use std::cell::Cell;
 
-use cairn_client::agent::{Event, Look, Unsaved, Writer};
-use cairn_client::api::{Code, Error, Progress, SaveRequest, Saved, SegmentDetail};
-use cairn_client::fault::{Fault, FileFault};
+use cairn_client::agent::machine::{Event, Look, Unsaved, Writer};
+use cairn_client::protocol::api::{Code, Error, Progress, SaveRequest, Saved, SegmentDetail};
+use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_store::digest::Digest;
 use cairn_store::disk::Ticket;
 use cairn_store::segment::{Ack, Epoch, Kind, Version};

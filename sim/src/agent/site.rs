@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::{Order, Settings};
-use cairn_client::dial::Client;
+use cairn_client::agent::machine::{Order, Settings};
+use cairn_client::connection::dial::Client;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::api::{
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{
     ClaimRequest, Code, Error, LoadRequest, Loaded, PinRequest, Progress, ReleaseRequest, RemoveRequest, SaveRequest,
     UnpinRequest,
 };
-use cairn_client::dial::Client;
 use cairn_store::digest::Digest;
 use cairn_store::disk::Ticket;
 use cairn_store::id::RequestId;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::api::Code;
+use cairn_client::protocol::api::Code;
 use cairn_store::digest::Digest;
 use cairn_store::id::CopyId;
 use cairn_store::meta::state::COMMIT_WINDOW;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use cairn_client::agent::{Capture, Order, Settings};
+use cairn_client::agent::machine::{Capture, Order, Settings};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use cairn_client::api::json::Admitted;
-use cairn_client::api::{Code, Error, JoinRequest};
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::json::Admitted;
+use cairn_client::protocol::api::{Code, Error, JoinRequest};
 use cairn_node::cluster::identity::Identity;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::env::{Env, Objects};

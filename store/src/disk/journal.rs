@@ -14,9 +14,8 @@ use super::layout::{Disk, at};
 use super::small::{Place, SMALL_BYTES_MAX, SmallCopy};
 use super::system::Appender;
 use super::{TOC_KIND, Toc, forget_cached, is_unreadable};
-use crate::crash_point;
 use crate::id::CopyId;
-use crate::record;
+use crate::{crash_point, record};
 
 /// Extension of a part.
 const PART: &str = "journal";

@@ -10,9 +10,8 @@ use super::layout::{Disk, SEG, TOC, at};
 use super::read::check_plain;
 use super::system::NewFile;
 use super::{Allocation, ReadAt, TOC_KIND, Toc};
-use crate::crash_point;
 use crate::id::CopyId;
-use crate::record;
+use crate::{crash_point, record};
 
 /// Size of the write buffer for a snapshot, in bytes.
 const SNAPSHOT_BUFFER_BYTES: usize = 1 << 20;

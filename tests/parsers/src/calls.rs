@@ -4,17 +4,19 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bincode::Options;
-use cairn_client::api::access::{
+use cairn_client::protocol::api::access::{
     Access, AccessReport, AddKey, Close, IsClosed, Issued, KeyInfo, NodeAccess, RemoveKey, RenewKey, RestoreKeys,
     Rotate, ShowAccess,
 };
-use cairn_client::api::json::{CairnJsonRequest, CairnJsonResponse, Call, FinishUpgrade, Join, ShowUpgrade};
-use cairn_client::api::{
+use cairn_client::protocol::api::json::{
+    CairnJsonRequest, CairnJsonResponse, Call, FinishUpgrade, Join, ShowUpgrade,
+};
+use cairn_client::protocol::api::{
     CairnRequest, CairnResponse, Code, Error, FRAME_BYTES_MAX, JoinRequest, LoadRequest, Progress, SaveRequest,
     WatchRequest,
 };
-use cairn_client::codec;
-use cairn_client::key::Secret;
+use cairn_client::protocol::codec;
+use cairn_client::protocol::key::Secret;
 use cairn_node::raft::message::{AppendRequest, VoteRequest};
 use cairn_node::raft::rpc::{self, NotNow, PeerRequest, PeerResponse, Stopped};
 use cairn_node::raft::types::Vote;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bincode::Options;
-use cairn_client::introduction::{self, First, Introduction};
-use cairn_client::wire::ranges::{
+use cairn_client::protocol::introduction::{self, First, Introduction};
+use cairn_client::protocol::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, SmallPull, SmallPush, Span,
     Written, check_ranges,
 };
-use cairn_client::wire::upload::{Admission, Held, Upload, UploadAnswer, UploadDone, UploadEnd};
-use cairn_client::wire::{
+use cairn_client::protocol::wire::upload::{Admission, Held, Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client::protocol::wire::{
     self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Frame, Greeting, HEADER_BYTES, Header, Kind, Offer,
     Pull, PullAnswer, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, Welcome,
 };

@@ -4,7 +4,7 @@ use std::fmt::{Debug, Display};
 use std::path::{Component, Path};
 use std::str::FromStr;
 
-use cairn_client::request;
+use cairn_client::protocol::request_id;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, RequestId, SegmentId};
 use cairn_store::name::Name;
@@ -39,9 +39,9 @@ pub fn run(bytes: &[u8]) {
     same::<CopyId>(text);
     same::<RequestId>(text);
     same::<Digest>(text);
-    let id = request::id_of(text);
-    assert_eq!(id.is_ok(), (1..=request::TEXT_BYTES_MAX).contains(&text.len()));
-    assert_eq!(id, request::id_of(text));
+    let id = request_id::id_of(text);
+    assert_eq!(id.is_ok(), (1..=request_id::TEXT_BYTES_MAX).contains(&text.len()));
+    assert_eq!(id, request_id::id_of(text));
 }
 
 /// Asserts that a parsed value survives printing and parsing again.

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use cairn_client::tree::{pack, unpack};
+use cairn_client::files::tree::{pack, unpack};
 use rustix::fs::{XattrFlags, setxattr};
 use tempfile::TempDir;
 

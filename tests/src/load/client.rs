@@ -5,21 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_client::api::{Code, Outcome};
-use cairn_client::claim::ClaimOptions;
-use cairn_client::deliver::Output;
-use cairn_client::dial::Client;
-use cairn_client::fault::Fault;
-use cairn_client::load::LoadOptions;
-use cairn_client::request;
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Outcome};
+use cairn_client::protocol::fault::Fault;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::claim::ClaimOptions;
+use cairn_client::requests::deliver::Output;
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_sim::history::{Ask, Reply};
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Ack, Version};
 
-use super::Shared;
-use super::Sink;
 use super::names::{Asked, KEEP_LARGE, KEEP_SMALL, Slot};
+use super::{Shared, Sink};
 use crate::chance::Chance;
 
 /// Size of the smallest large segment, in bytes. It is above the size from which writes bypass the page cache.
@@ -99,7 +98,7 @@ impl Worker {
             },
             _ => Ask::Remove { version: None },
         };
-        Asked { node, request: request::new_id(), ask, bytes }
+        Asked { node, request: request_id::new_id(), ask, bytes }
     }
 
     async fn carry_out(&mut self, client: &Client, slot: &Slot, asked: &Asked) -> Result<Reply, Fault> {

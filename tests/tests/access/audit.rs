@@ -1,8 +1,8 @@
 //! With `log.audit`, a node logs each change and each refusal with its caller.
 
-use cairn_client::api::{Code, SaveRequest};
-use cairn_client::request;
-use cairn_client::tls::KeyPair;
+use cairn_client::protocol::api::{Code, SaveRequest};
+use cairn_client::protocol::request_id;
+use cairn_client::protocol::tls::KeyPair;
 use cairn_store::segment::{Ack, Kind};
 use cairn_tests::Cluster;
 use cairn_tests::wait::until;
@@ -71,7 +71,7 @@ fn name_of_a_spool_file_does_not_let_a_key_save_it() {
     let client = user.client(&cluster.node("n1").endpoint);
     let spooled = block_on(client.spool()).unwrap().writer().unwrap().commit();
     let request = SaveRequest {
-        request: request::new_id(),
+        request: request_id::new_id(),
         wait: client.wait(),
         name: "curious/stolen".parse().unwrap(),
         file: spooled.name().into(),

@@ -4,10 +4,10 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
-use cairn_client::dial::{Client, Connect, DialError};
-use cairn_client::introduction::{First, Introduction};
-use cairn_client::key::{Key, Secret};
-use cairn_client::wire::{self, PullAnswer, Welcome};
+use cairn_client::connection::dial::{Client, Connect, DialError};
+use cairn_client::protocol::introduction::{First, Introduction};
+use cairn_client::protocol::key::{Key, Secret};
+use cairn_client::protocol::wire::{self, PullAnswer, Welcome};
 use cairn_store::level::Level;
 use cairn_tests::wait::{WAIT_TIMEOUT, until};
 use cairn_tests::{Cluster, Run, bins};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::wire::{BackupAnswer, PullAnswer};
+use cairn_client::protocol::wire::{BackupAnswer, PullAnswer};
 use cairn_store::access::Right;
 use cairn_tests::follower::Follower;
 use cairn_tests::wait::until;

@@ -2,11 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use cairn_client::api::json::CairnJsonClient;
-use cairn_client::codec;
-use cairn_client::dial::Connect;
-use cairn_client::introduction::{First, Introduction};
-use cairn_client::wire::{self, RefusalCode, Welcome};
+use cairn_client::connection::dial::Connect;
+use cairn_client::protocol::api::json::CairnJsonClient;
+use cairn_client::protocol::codec;
+use cairn_client::protocol::introduction::{First, Introduction};
+use cairn_client::protocol::wire::{self, RefusalCode, Welcome};
 use cairn_tests::wait::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};

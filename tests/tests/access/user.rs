@@ -8,10 +8,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::dial::{self, Client, Connect, DialError, KeyConnect, Stream};
-use cairn_client::key::local::RUNTIME_VARIABLE;
-use cairn_client::key::{KEY_VARIABLE, Key};
-use cairn_client::wire::{self, Body, Pull, Refusal, RefusalCode};
+use cairn_client::connection::dial::{self, Client, Connect, DialError, KeyConnect, Stream};
+use cairn_client::protocol::key::local::RUNTIME_VARIABLE;
+use cairn_client::protocol::key::{KEY_VARIABLE, Key};
+use cairn_client::protocol::wire::{self, Body, Pull, Refusal, RefusalCode};
 use cairn_store::id::{CopyId, RequestId};
 use cairn_tests::wait::WAIT_TIMEOUT;
 use cairn_tests::{Run, files, run};

@@ -3,8 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-use cairn_client::dial::Client;
-use cairn_client::writers;
+use cairn_client::connection::dial::Client;
+use cairn_client::files::writers;
 use cairn_store::access::Rights;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 

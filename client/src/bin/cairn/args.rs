@@ -24,8 +24,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_client::dial::Client;
-use cairn_client::key;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::key;
 use cairn_store::segment::{Epoch, Version};
 use clap::builder::{Resettable, StyledStr};
 use clap::error::{ContextKind, ContextValue, ErrorKind};

@@ -1,8 +1,8 @@
 //! `cairn claim`
 
-use cairn_client::claim::ClaimOptions;
-use cairn_client::dial::Client;
-use cairn_client::request;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::claim::ClaimOptions;
 
 use crate::args::ClaimArgs;
 use crate::output::Output;
@@ -11,7 +11,7 @@ use crate::views;
 
 pub(crate) async fn run(client: &Client, args: ClaimArgs, output: &Output) -> Result<u8, Report> {
     let ClaimArgs { name, lease, if_epoch, request_id } = args;
-    let request = request_id.unwrap_or_else(request::new_id);
+    let request = request_id.unwrap_or_else(request_id::new_id);
     let claimed = client.claim(ClaimOptions { lease, if_epoch, request, ..ClaimOptions::new(name) }).await?;
     output.print(&views::Claimed::new(&claimed))?;
     Ok(0)

@@ -1,7 +1,7 @@
 //! `cairn cluster`
 
-use cairn_client::api::Code;
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::Code;
 
 use crate::args::UpgradeArgs;
 use crate::output::Output;

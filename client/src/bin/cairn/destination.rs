@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::aside::taken;
+use cairn_client::files::replaced::taken;
 use cairn_store::name::Name;
 use clap::ValueEnum;
 use rustix::fs::{FileType, fstat};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use cairn_client::api::{Code, Drain, Error};
-use cairn_client::backoff::Backoff;
-use cairn_client::dial::Client;
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Drain, Error};
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use tokio::time::{Instant, sleep};

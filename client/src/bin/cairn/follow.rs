@@ -5,12 +5,12 @@ use std::io::{self, Write};
 use std::path::{Path, absolute};
 use std::time::Duration;
 
-use cairn_client::api::Hello;
-use cairn_client::backoff::Backoff;
-use cairn_client::deliver::Output as Target;
-use cairn_client::dial::Client;
-use cairn_client::standby::{Standby, may_pass};
-use cairn_client::tree::Owner;
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::connection::dial::Client;
+use cairn_client::files::tree::Owner;
+use cairn_client::protocol::api::Hello;
+use cairn_client::requests::deliver::Output as Target;
+use cairn_client::requests::standby::{Standby, may_pass};
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use tokio::time::{Instant, sleep};

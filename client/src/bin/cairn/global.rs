@@ -2,15 +2,14 @@
 
 use std::io::{self, IsTerminal};
 
-use cairn_client::api::Code;
-use cairn_client::dial::Client;
-use cairn_client::wire::BackupOf;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::Code;
+use cairn_client::protocol::wire::BackupOf;
 
 use crate::args::{AdoptArgs, StoredArgs};
-use crate::meta;
 use crate::output::Output;
 use crate::report::Report;
-use crate::views;
+use crate::{meta, views};
 
 pub(crate) async fn status(client: &Client, output: &Output) -> Result<u8, Report> {
     output.print(&views::GlobalStatus::new(&client.global().await?))?;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use cairn_client::aside::Replaced;
-use cairn_client::deliver;
-use cairn_client::dial::Client;
-use cairn_client::fault::{Fault, FileFault};
-use cairn_client::load::LoadOptions;
-use cairn_client::request;
+use cairn_client::connection::dial::Client;
+use cairn_client::files::replaced::Replaced;
+use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::protocol::request_id;
+use cairn_client::requests::deliver;
+use cairn_client::requests::load::LoadOptions;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 
@@ -126,7 +126,7 @@ async fn load(
         from_tier: args.from == Some(FromArg::Global),
         output: destination,
         range: args.range,
-        request: args.request_id.unwrap_or_else(request::new_id),
+        request: args.request_id.unwrap_or_else(request_id::new_id),
         observer: progress.observer(),
         ..LoadOptions::new(name)
     };

@@ -49,8 +49,8 @@ mod watch;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_client::api::Outcome;
 use cairn_client::hangup::Hangup;
+use cairn_client::protocol::api::Outcome;
 use cairn_client::views;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

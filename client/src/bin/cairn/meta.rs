@@ -5,10 +5,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::api::{Code, Error};
-use cairn_client::backup::read_backup;
-use cairn_client::dial::Client;
-use cairn_client::wire::BackupOf;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Error};
+use cairn_client::protocol::wire::BackupOf;
+use cairn_client::requests::backup::read_backup;
 use cairn_store::meta::Backup;
 
 use crate::args::{BackupArgs, InspectArgs, RestoreArgs};

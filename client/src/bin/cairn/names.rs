@@ -1,7 +1,7 @@
 //! Commands on several segments: resolving the names and labels, and acting on each.
 
-use cairn_client::api::{Code, Error};
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Error};
 use cairn_client::views::counted;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_client::api::{Code, Error, NodeInfo, NodeState};
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Error, NodeInfo, NodeState};
 use futures::future::join_all;
 use tokio::time::timeout;
 

@@ -6,8 +6,8 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use cairn_client::api::{Error, ListRequest};
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Error, ListRequest};
 use tokio::time::sleep;
 
 use crate::args::Globals;

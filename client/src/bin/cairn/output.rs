@@ -6,8 +6,8 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client::api::Outcome;
-use cairn_client::fault::Cause;
+use cairn_client::protocol::api::Outcome;
+use cairn_client::protocol::fault::Cause;
 use cairn_client::views::{Document, View, escaped};
 use clap::ValueEnum;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -1,7 +1,7 @@
 //! `cairn cluster recovery`
 
-use cairn_client::api::{Error, Recovery};
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Error, Recovery};
 use cairn_store::meta::Phase;
 
 use crate::args::RecoveryArgs;

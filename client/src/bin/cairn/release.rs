@@ -1,7 +1,7 @@
 //! `cairn release`
 
-use cairn_client::dial::Client;
-use cairn_client::request;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::request_id;
 
 use crate::args::ReleaseArgs;
 use crate::output::Output;
@@ -9,7 +9,7 @@ use crate::report::Report;
 use crate::views;
 
 pub(crate) async fn run(client: &Client, args: ReleaseArgs, output: &Output) -> Result<u8, Report> {
-    client.release(request::new_id(), &args.name, args.epoch).await?;
+    client.release(request_id::new_id(), &args.name, args.epoch).await?;
     output.print(&views::Released { name: &args.name, owner: None, epoch: args.epoch })?;
     Ok(0)
 }

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::io;
 
-use cairn_client::api::{self, Code, Outcome};
-use cairn_client::fault::{Cause, Fault};
+use cairn_client::protocol::api::{self, Code, Outcome};
+use cairn_client::protocol::fault::{Cause, Fault};
 use cairn_store::name::InvalidName;
 use clap::error::ErrorKind;
 use serde::Serialize;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::api::{Code, SegmentDetail, VersionDetail};
-use cairn_client::dial::Client;
-use cairn_client::request;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, SegmentDetail, VersionDetail};
+use cairn_client::protocol::request_id;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{CopyState, Version};
@@ -60,7 +60,7 @@ async fn remove(
         confirm(format!("{preface}{question}"), format!("{name} was not removed")).await?;
     }
     if !dry_run {
-        client.remove(request::new_id(), &name, version).await?;
+        client.remove(request_id::new_id(), &name, version).await?;
     }
     if let Some(warning) = warning {
         output.note(warning);
@@ -116,7 +116,7 @@ fn places(detail: &VersionDetail) -> impl Iterator<Item = Place<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::api::{ObjectDetail, Replica};
+    use cairn_client::protocol::api::{ObjectDetail, Replica};
     use cairn_store::digest::Digest;
     use cairn_store::time::WallTime;
 

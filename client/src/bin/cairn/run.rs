@@ -1,7 +1,7 @@
 //! `cairn run`: the failover agent.
 //!
 //! ```text
-//! signals, guard, lease, replies ──event──► cairn_client::agent::Machine ──action──► this driver
+//! signals, guard, lease, replies ──event──► cairn_client::agent::machine::Machine ──action──► this driver
 //! ```
 //!
 //! - `agent`: the driver; `signals`: turns signals into orders; `note`, `status`: reports to the user and the node;
@@ -45,11 +45,11 @@ use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use cairn_client::agent::{Settings, Topic};
-use cairn_client::api::{Code, Error};
-use cairn_client::backoff::Backoff;
-use cairn_client::dial::TIMEOUT_MAX;
-use cairn_client::fault::Fault;
+use cairn_client::agent::machine::{Settings, Topic};
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::connection::dial::TIMEOUT_MAX;
+use cairn_client::protocol::api::{Code, Error};
+use cairn_client::protocol::fault::Fault;
 use cairn_store::name::Name;
 use rustix::process::Signal;
 use tokio::time::{Duration, Instant, sleep};

@@ -4,10 +4,10 @@ use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::time::Instant;
 
-use cairn_client::api::Saved;
-use cairn_client::dial::Client;
-use cairn_client::request;
-use cairn_client::save::{Degraded, MoreOptions, SaveOptions, Source};
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::Saved;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::save::{Degraded, MoreOptions, SaveOptions, Source};
 use cairn_store::node::NodeName;
 use tokio::sync::oneshot;
 
@@ -34,7 +34,7 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         epoch: args.epoch,
         labels: args.labels(),
         repeats: args.request_id.is_some(),
-        request: args.request_id.unwrap_or_else(request::new_id),
+        request: args.request_id.unwrap_or_else(request_id::new_id),
         observer: progress.observer(),
         ..SaveOptions::new(args.name, source)
     };

@@ -1,8 +1,8 @@
 //! `cairn show`, `cairn history`
 
-use cairn_client::api::steer::Steered;
-use cairn_client::api::{NodeInfo, SegmentDetail};
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::steer::Steered;
+use cairn_client::protocol::api::{NodeInfo, SegmentDetail};
 use cairn_store::name::Name;
 
 use crate::args::{HistoryArgs, NamesArgs};

@@ -1,7 +1,7 @@
 //! `cairn place`, `cairn maintenance`, `cairn retain`, `cairn move`, `cairn rollback`
 
-use cairn_client::agent::Origin;
-use cairn_client::dial::Client;
+use cairn_client::agent::machine::Origin;
+use cairn_client::connection::dial::Client;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use cairn_store::steering::{Placement, Retention, Rule, Rules};

@@ -1,8 +1,8 @@
 //! `cairn watch`
 
-use cairn_client::api::Code;
-use cairn_client::dial::{Client, TIMEOUT_MAX};
-use cairn_client::watch::{News, Watch};
+use cairn_client::connection::dial::{Client, TIMEOUT_MAX};
+use cairn_client::protocol::api::Code;
+use cairn_client::requests::watch::{News, Watch};
 use cairn_store::name::Name;
 
 use crate::args::{Globals, WatchArgs};

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::io;
 
-use cairn_client::api::{self, Outcome};
-use cairn_client::fault::{Cause, Fault};
+use cairn_client::protocol::api::{self, Outcome};
+use cairn_client::protocol::fault::{Cause, Fault};
 use cairn_node::config::ConfigError;
 
 /// Any error without a more specific code.

@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::api::{NodeInfo, NodeState};
-use cairn_client::dial::{Client, KeyConnect};
+use cairn_client::connection::dial::{Client, KeyConnect};
+use cairn_client::protocol::api::{NodeInfo, NodeState};
 use cairn_store::node::{NodeName, Role};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use cairn_client::status::CODES;
+use cairn_client::agent::status_file::CODES;
 use cairn_store::disk::direct_bytes;
 use cairn_store::plan::archive::Plan;
 use openraft::async_runtime::WatchReceiver;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_client::api::{ClusterStatus, Error, Health, NodeInfo, NodeState};
+use cairn_client::protocol::api::{ClusterStatus, Error, Health, NodeInfo, NodeState};
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::node::Member;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_client::api::{Code, Error, Saved};
+use cairn_client::protocol::api::{Code, Error, Saved};
 use cairn_store::archive::{Object, ObjectReceipt, Policy};
 use cairn_store::id::{NodeId, SegmentId};
 use cairn_store::level::Level;

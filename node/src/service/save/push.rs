@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cairn_client::api::SaveRequest;
-use cairn_client::backoff::Backoff;
-use cairn_client::wire::RefusalCode;
-use cairn_client::wire::ranges::Shortcuts;
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::protocol::api::SaveRequest;
+use cairn_client::protocol::wire::RefusalCode;
+use cairn_client::protocol::wire::ranges::Shortcuts;
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::meta::State;
 use cairn_store::plan::route::{Hop, Site, route};

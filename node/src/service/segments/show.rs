@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::api::file::{Recorded, ShowAttributes};
-use cairn_client::api::{
+use cairn_client::protocol::api::file::{Recorded, ShowAttributes};
+use cairn_client::protocol::api::{
     Error, ListRequest, ObjectDetail, PAGE_MAX, Replica, SegmentDetail, SegmentSummary, VersionDetail,
 };
 use cairn_client::views::Listing;

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::api::{ClaimRequest, Code, Error, LoadRequest, Progress, SaveRequest};
-use cairn_client::fetch::{Fetch, FetchError, Wanted};
-use cairn_client::key::Key;
+use cairn_client::protocol::api::{ClaimRequest, Code, Error, LoadRequest, Progress, SaveRequest};
+use cairn_client::protocol::key::Key;
+use cairn_client::requests::fetch::{Fetch, FetchError, Wanted};
 use cairn_store::access::{Right, Rights};
 use cairn_store::name::Name;
 use tokio::time::sleep;

@@ -15,8 +15,7 @@ use crate::meta::command::{Command, Commit, Entry, Finding, Request, Scope, Sour
 use crate::meta::invariant::violations;
 use crate::meta::snapshot::SnapshotError;
 use crate::meta::state::{Access, Origin, Phase, State};
-use crate::node::NodeName;
-use crate::node::Role;
+use crate::node::{NodeName, Role};
 use crate::segment::{Ack, CopyState, Epoch, Kind, Receipt, Version};
 use crate::steering::{Order, Placement, Retention, Rules, Stage, Steering, Task};
 use crate::time::{LogTime, WallTime};

@@ -3,12 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use cairn_client::api::access::{AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess};
-use cairn_client::api::file::{RestoreAttributes, Save, SaveDetails, ShowAttributes};
-use cairn_client::api::json::{Admitted, Call, FinishUpgrade, Join, ShowUpgrade};
-use cairn_client::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RestoreKept, RollBack, SetRule, ShowSteering};
-use cairn_client::api::{Error, Joined, SaveRequest};
-use cairn_client::introduction::Introduction;
+use cairn_client::protocol::api::access::{
+    AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess,
+};
+use cairn_client::protocol::api::file::{RestoreAttributes, Save, SaveDetails, ShowAttributes};
+use cairn_client::protocol::api::json::{Admitted, Call, FinishUpgrade, Join, ShowUpgrade};
+use cairn_client::protocol::api::steer::{
+    AdvanceOrder, AwaitOrder, PostOrder, RestoreKept, RollBack, SetRule, ShowSteering,
+};
+use cairn_client::protocol::api::{Error, Joined, SaveRequest};
+use cairn_client::protocol::introduction::Introduction;
 use cairn_store::access::PublicKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -16,12 +16,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bincode::Options;
-use cairn_client::api::{CairnRequest, CairnResponse, FRAME_BYTES_MAX};
-use cairn_client::wire::ranges::{
+use cairn_client::protocol::api::{CairnRequest, CairnResponse, FRAME_BYTES_MAX};
+use cairn_client::protocol::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, SmallPull, SmallPush, Written,
 };
-use cairn_client::wire::upload::{Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
-use cairn_client::wire::{
+use cairn_client::protocol::wire::upload::{Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client::protocol::wire::{
     self, AskBackup, AskWholeBackup, BackupAnswer, Frame, Greeting, HEADER_BYTES, Pull, PullAnswer, Push, PushAnswer,
     PushDone, Sealed, Welcome,
 };

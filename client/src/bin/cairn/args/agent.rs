@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use cairn_client::agent::Capture;
-use cairn_client::tree::Owner;
+use cairn_client::agent::machine::Capture;
+use cairn_client::files::tree::Owner;
 use cairn_store::name::Name;
 use rustix::process::Signal;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::request;
+use cairn_client::protocol::request_id;
 use cairn_store::id::RequestId;
 use cairn_store::lease::{LEASE_MAX, LEASE_MIN};
 use cairn_store::name::Name;
@@ -21,7 +21,7 @@ pub(crate) struct ClaimArgs {
     #[arg(long, allow_negative_numbers = true, value_name = "E", value_parser = epoch)]
     pub(crate) if_epoch: Option<Epoch>,
     /// Request id: a UUID or a text of at most 255 bytes. A retry with the same id returns the same result.
-    #[arg(long, value_name = "ID", value_parser = request::id_of)]
+    #[arg(long, value_name = "ID", value_parser = request_id::id_of)]
     pub(crate) request_id: Option<RequestId>,
 }
 

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cairn_client::fetch::Range;
-use cairn_client::request;
-use cairn_client::tree::Owner;
+use cairn_client::files::tree::Owner;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::fetch::Range;
 use cairn_client::views::{self, Order};
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
@@ -67,7 +67,7 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_name = "TIME", requires = "claim", value_parser = lease)]
     pub(crate) lease: Option<Duration>,
     /// Request id: a UUID or a text of at most 255 bytes. A retry with the same id returns the same result.
-    #[arg(long, value_name = "ID", value_parser = request::id_of)]
+    #[arg(long, value_name = "ID", value_parser = request_id::id_of)]
     pub(crate) request_id: Option<RequestId>,
     /// Load without a quorum. The version may be out of date, and the node does not become the owner. Without --out,
     /// the file at the printed path is deleted after an hour.

@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use cairn_client::api::Saved;
-use cairn_client::load::LoadOptions;
+use cairn_client::protocol::api::Saved;
+use cairn_client::requests::load::LoadOptions;
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::name::Name;
 use cairn_store::node::Role;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_client::api::NodeState;
-use cairn_client::dial::Client;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::NodeState;
 use cairn_store::node::NodeName;
 use tokio::time::sleep;
 

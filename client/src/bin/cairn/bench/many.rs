@@ -11,9 +11,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use cairn_client::api::CairnClient;
-use cairn_client::dial::{CONNECT_MAX, Client, channel, dial};
-use cairn_client::key::KEY_VARIABLE;
+use cairn_client::connection::dial::{CONNECT_MAX, Client, channel, dial};
+use cairn_client::protocol::api::CairnClient;
+use cairn_client::protocol::key::KEY_VARIABLE;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::{RestoreStep, Source};

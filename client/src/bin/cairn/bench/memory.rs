@@ -1,7 +1,7 @@
 //! `cairn bench memory`: each node's peak memory use after a large segment is saved and loaded.
 
-use cairn_client::load::LoadOptions;
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{SaveOptions, Source};
 use serde_json::json;
 
 use super::args::MemoryArgs;

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client::api::{CairnClient, ClaimRequest};
-use cairn_client::dial::{CONNECT_MAX, Client, channel, dial};
-use cairn_client::request;
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::connection::dial::{CONNECT_MAX, Client, channel, dial};
+use cairn_client::protocol::api::{CairnClient, ClaimRequest};
+use cairn_client::protocol::request_id;
+use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 
 use super::args::MetaArgs;
@@ -46,7 +46,7 @@ impl Claimant {
 
 impl Repeat for Claimant {
     async fn once(&mut self) -> Result<(), Report> {
-        let (request, name) = (request::new_id(), self.name.clone());
+        let (request, name) = (request_id::new_id(), self.name.clone());
         let request = ClaimRequest { request, wait: CLAIM_MAX, name, lease: None, if_epoch: None, create: None };
         let answer = self.rpc.claim(tarpc::context::current(), request).await;
         answer.map_err(|error| Report::internal(format!("a claim got no reply: {error}")))??;

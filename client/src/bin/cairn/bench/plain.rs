@@ -2,7 +2,7 @@
 
 use std::io;
 
-use cairn_client::dial::{Connect, Stream, connect_any};
+use cairn_client::connection::dial::{Connect, Stream, connect_any};
 use futures::future::BoxFuture;
 
 /// Connects over TCP and presents no key.

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_client::dial::Client;
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::connection::dial::Client;
+use cairn_client::requests::save::{SaveOptions, Source};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client::backoff::Backoff;
-use cairn_client::fault::{Fault, FileFault};
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::protocol::fault::{Fault, FileFault};
 use rustix::fs::{Advice, fadvise};
 use rustix::rand::{GetRandomFlags, getrandom};
 use uuid::Uuid;

@@ -7,11 +7,11 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_client::api::NodeInfo;
-use cairn_client::dial::{Client, Connect, KeyConnect, SocketConnect};
-use cairn_client::key::local::OPERATOR_FILE;
-use cairn_client::request;
-use cairn_client::spool::Spool;
+use cairn_client::connection::dial::{Client, Connect, KeyConnect, SocketConnect};
+use cairn_client::protocol::api::NodeInfo;
+use cairn_client::protocol::key::local::OPERATOR_FILE;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::spool::Spool;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -253,7 +253,7 @@ impl Site {
         let detail = self.client.show(name).await?;
         let holders: Vec<_> = detail.versions.iter().flat_map(|v| &v.holders).map(|holder| &holder.node).collect();
         let fits = |node: &NodeInfo| {
-            let up = node.state == cairn_client::api::NodeState::Up;
+            let up = node.state == cairn_client::protocol::api::NodeState::Up;
             up && node.role == Role::Executor && !holders.contains(&&node.name)
         };
         let found = self.client.nodes().await?.into_iter().find(fits);
@@ -275,7 +275,7 @@ impl Site {
 
     /// Removes `name`, and waits until the local nodes hold at most `left` copies.
     pub(super) async fn remove(&self, name: &Name, left: usize) -> Result<(), Report> {
-        self.client.remove(request::new_id(), name, None).await?;
+        self.client.remove(request_id::new_id(), name, None).await?;
         let deadline = Instant::now() + COLLECT_TIMEOUT;
         while self.copies().len() > left && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
@@ -305,7 +305,7 @@ impl Site {
         let left = self.client.list_all(&self.prefix, None).await?;
         let removed = stream::iter(left).map(|segment| {
             let client = &self.client;
-            async move { client.remove(request::new_id(), &segment.name, None).await }
+            async move { client.remove(request_id::new_id(), &segment.name, None).await }
         });
         let removed = removed.buffer_unordered(CONCURRENT_REMOVALS).try_collect::<()>().await;
         removed.map_err(|error| {

@@ -4,10 +4,10 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_client::dial::Client;
-use cairn_client::fault::{Fault, FileFault};
-use cairn_client::save::{SaveOptions, Source};
-use cairn_client::spool::Spool;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::requests::save::{SaveOptions, Source};
+use cairn_client::requests::spool::Spool;
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::name::Name;
 

@@ -5,9 +5,9 @@ use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cairn_client::api::Saved;
-use cairn_client::load::LoadOptions;
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::protocol::api::Saved;
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 
 use super::args::{SaveArgs, ShapedArgs, TransferArgs};

@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::{Action, Capture, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Task, Topic};
-use cairn_client::dial::Client;
-use cairn_client::lease::Moment;
-use cairn_client::tree::Owner;
+use cairn_client::agent::machine::{
+    Action, Capture, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Task, Topic,
+};
+use cairn_client::connection::dial::Client;
+use cairn_client::files::tree::Owner;
+use cairn_client::protocol::lease::Moment;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};

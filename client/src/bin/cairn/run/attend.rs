@@ -13,9 +13,9 @@ mod message;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client::agent::{Capture, Settings};
-use cairn_client::api::{Code, Error};
-use cairn_client::fault::Fault;
+use cairn_client::agent::machine::{Capture, Settings};
+use cairn_client::protocol::api::{Code, Error};
+use cairn_client::protocol::fault::Fault;
 
 use super::agent::{Agent, Driver, Job};
 use super::hook::Hooks;

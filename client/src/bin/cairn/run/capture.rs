@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::{Capture, Cut, Event, Look, Print, Writer};
-use cairn_client::cut::{Fingerprint, Handles, Limit, Survey};
-use cairn_client::fault::{Fault, FileFault};
+use cairn_client::agent::cut::{Fingerprint, Handles, Limit, Survey};
+use cairn_client::agent::machine::{Capture, Cut, Event, Look, Print, Writer};
+use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_store::segment::Kind;
 use tokio_util::sync::CancellationToken;
 

@@ -5,11 +5,11 @@ use std::io;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairn_client::aside::sync_folder_of;
-use cairn_client::backoff::Backoff;
-use cairn_client::cut::{Dropped, Fingerprint, Handles, Limit, Mirror, Source, Survey};
-use cairn_client::fault::{Cause, Fault, FileFault};
-use cairn_client::spool::Spool;
+use cairn_client::agent::cut::{Dropped, Fingerprint, Handles, Limit, Mirror, Source, Survey};
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::files::replaced::sync_folder_of;
+use cairn_client::protocol::fault::{Cause, Fault, FileFault};
+use cairn_client::requests::spool::Spool;
 use cairn_store::segment::Kind;
 use rustix::fs::statvfs;
 use rustix::io::Errno;

@@ -26,9 +26,9 @@ use std::process::{ExitCode, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairn_client::backoff::Backoff;
-use cairn_client::database::{fold, has_false_header, is_in_joint_commit};
-use cairn_client::fault::{Cause, Fault, FileFault};
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::files::sqlite::{fold, has_false_header, is_in_joint_commit};
+use cairn_client::protocol::fault::{Cause, Fault, FileFault};
 use cairn_store::disk::open_regular;
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};

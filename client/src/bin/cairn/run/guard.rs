@@ -20,10 +20,10 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
-use cairn_client::agent::Ended;
-use cairn_client::fault::Cause;
+use cairn_client::agent::machine::Ended;
 use cairn_client::hangup::Hangup;
-use cairn_client::lease::{Alarm, Moment};
+use cairn_client::protocol::fault::Cause;
+use cairn_client::protocol::lease::{Alarm, Moment};
 use rustix::process::{
     Pid, Signal, WaitStatus, geteuid, getpid, getppid, kill_process, kill_process_group,
     set_parent_process_death_signal,

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use cairn_client::agent::{Event, Topic};
-use cairn_client::fault::{Fault, FileFault};
-use cairn_client::tree;
+use cairn_client::agent::machine::{Event, Topic};
+use cairn_client::files::tree;
+use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_store::segment::{Epoch, Version};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;

@@ -4,10 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::api::{Code, Error, Hello};
-use cairn_client::dial::Client;
-use cairn_client::fault::FileFault;
-use cairn_client::spool::Spool;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Error, Hello};
+use cairn_client::protocol::fault::FileFault;
+use cairn_client::requests::spool::Spool;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use tokio::time::{Instant, sleep};

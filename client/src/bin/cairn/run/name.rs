@@ -4,18 +4,16 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use cairn_client::agent::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
-use cairn_client::api::Code;
-use cairn_client::aside;
-use cairn_client::claim::ClaimOptions;
-use cairn_client::database;
-use cairn_client::deliver::Output;
-use cairn_client::fault::{Fault, FileFault};
-use cairn_client::lease::{Moment, RENEWALS, Term};
-use cairn_client::load::LoadOptions;
-use cairn_client::request;
-use cairn_client::standby::{Standby, Standing};
-use cairn_client::tree;
+use cairn_client::agent::machine::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
+use cairn_client::files::{replaced, sqlite, tree};
+use cairn_client::protocol::api::Code;
+use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::protocol::lease::{Moment, RENEWALS, Term};
+use cairn_client::protocol::request_id;
+use cairn_client::requests::claim::ClaimOptions;
+use cairn_client::requests::deliver::Output;
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::standby::{Standby, Standing};
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Epoch, Kind, Version};
 use cairn_store::steering::Labels;
@@ -118,7 +116,7 @@ async fn receive(agent: &Agent, standby: &mut Standby, to_path: bool) -> Result<
             if known.kind == Kind::File {
                 put_logs_aside(agent, known.head)?;
             }
-            aside::make_room(agent.state.path(), known.size.unwrap_or_default())?;
+            replaced::make_room(agent.state.path(), known.size.unwrap_or_default())?;
         } else if known.received.is_some() {
             let version = known.head;
             return Ok(Event::Received { version, digest: known.digest, print });
@@ -150,7 +148,7 @@ fn give_up_saved(agent: &Agent, standby: &Standby) -> Result<(), FileFault> {
         }
     } else if !sidecars(path).is_empty() {
         // A load would move the side files of a database aside. The database goes first: it is useless without them.
-        let files = database::sidecars(path).into_iter().filter(|file| file.exists()).collect::<Vec<_>>();
+        let files = sqlite::sidecars(path).into_iter().filter(|file| file.exists()).collect::<Vec<_>>();
         for file in files.first().map(|_| path.to_owned()).iter().chain(&files) {
             fs::remove_file(file).map_err(|error| FileFault::new("remove", file, &error))?;
         }
@@ -163,8 +161,8 @@ fn put_aside(agent: &Agent, here: Here, head: Option<Version>) -> Result<(), Fau
     let path = agent.state.path();
     let moved = match here {
         Here::Nothing | Here::Newest | Here::Copy => return Ok(()),
-        Here::Foreign => aside::keep_aside(path)?,
-        Here::Ours { .. } | Here::Outdated => aside::put_aside(path)?,
+        Here::Foreign => replaced::keep_aside(path)?,
+        Here::Ours { .. } | Here::Outdated => replaced::put_aside(path)?,
     };
     if let Some(aside) = moved {
         let (path, aside) = (path.display(), aside.display());
@@ -228,7 +226,7 @@ pub(super) async fn claim(agent: &Agent, if_epoch: Option<Epoch>) -> Claim {
         lease: agent.job.lease,
         if_epoch,
         create: if_epoch.is_none().then(|| agent.state.kind().unwrap_or(Kind::File)),
-        request: request::new_id(),
+        request: request_id::new_id(),
         name: name.clone(),
     };
     // Count the term from before the request is sent (R5).
@@ -265,7 +263,7 @@ async fn bring_older(agent: &Agent, below: Option<Version>) -> Result<Option<(Ve
     let Some(version) = Origin::fallback(&versions, below) else { return Ok(None) };
     // Move the state aside instead of deleting it, in case the load fails.
     let (path, epoch) = (agent.state.path(), Some(shown.summary.epoch));
-    let aside = aside::put_aside(path)?;
+    let aside = replaced::put_aside(path)?;
     let output = Some(Output::File { path: path.into(), force: true, link: false });
     let options = LoadOptions { version: Some(version), output, ..LoadOptions::new(agent.job.name.clone()) };
     let loaded = agent.client.load(options).await?;
@@ -282,7 +280,7 @@ async fn bring_older(agent: &Agent, below: Option<Version>) -> Result<Option<(Ve
 /// Releases the name, so that other nodes need not wait for the lease to expire.
 pub(super) async fn release(agent: &Agent, epoch: Epoch) -> Event {
     let client = agent.home.any(RELEASE_MAX);
-    let released = client.release(request::new_id(), &agent.job.name, epoch).await;
+    let released = client.release(request_id::new_id(), &agent.job.name, epoch).await;
     Event::Released(released.map_err(Fault::from))
 }
 
@@ -293,7 +291,7 @@ pub(super) async fn pin(agent: &Agent, version: Version) -> Event {
         let shown = agent.client.show(&agent.job.name).await?;
         match shown.versions.iter().find(|detail| detail.version == version) {
             Some(detail) if !detail.pinned => {
-                agent.client.pin(request::new_id(), &agent.job.name, version).await.map(|()| true)
+                agent.client.pin(request_id::new_id(), &agent.job.name, version).await.map(|()| true)
             }
             // Retention has deleted the version, or it is already pinned.
             _ => Ok(false),
@@ -307,7 +305,7 @@ pub(super) async fn pin(agent: &Agent, version: Version) -> Event {
 
 /// Removes a pin.
 pub(super) async fn unpin(agent: &Agent, version: Version) -> Event {
-    match agent.client.unpin(request::new_id(), &agent.job.name, Some(version)).await {
+    match agent.client.unpin(request_id::new_id(), &agent.job.name, Some(version)).await {
         Ok(()) => Event::Unpinned(version),
         // The version was deleted, and its pin with it.
         Err(error) if error.code == Code::NotFound => Event::Unpinned(version),

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_client::agent::{Note, Topic};
+use cairn_client::agent::machine::{Note, Topic};
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use sd_notify::NotifyState;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::Ended;
-use cairn_client::lease::{Moment, Term};
+use cairn_client::agent::machine::Ended;
+use cairn_client::protocol::lease::{Moment, Term};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::OwnedWriteHalf;

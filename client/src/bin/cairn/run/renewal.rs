@@ -4,11 +4,11 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::api::{Code, Error};
-use cairn_client::backoff::Backoff;
-use cairn_client::dial::Client;
-use cairn_client::lease::{Alarm, Moment, Term};
-use cairn_client::request;
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Error};
+use cairn_client::protocol::lease::{Alarm, Moment, Term};
+use cairn_client::protocol::request_id;
 use cairn_store::name::Name;
 use cairn_store::segment::Epoch;
 use tokio::sync::watch;
@@ -95,7 +95,7 @@ async fn keep(renewal: Renewal, mut term: Term) -> io::Result<()> {
         alarm.ring().await?;
         // Count the term from before the request is first sent (R5).
         let asked = Moment::now();
-        match client.renew(request::new_id(), &name, epoch).await {
+        match client.renew(request_id::new_id(), &name, epoch).await {
             Ok(span) => {
                 term = Term::new(asked, span);
                 sender.send_replace(Held::Until(term));

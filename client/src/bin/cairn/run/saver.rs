@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client::agent::{Event, Look, Origin, Print, Unsaved, Writer};
-use cairn_client::api::{Code, Error, SegmentDetail};
-use cairn_client::cut::Fingerprint;
-use cairn_client::fault::{Fault, FileFault};
-use cairn_client::save::{Degraded, MoreOptions, SaveOptions, Source};
+use cairn_client::agent::cut::Fingerprint;
+use cairn_client::agent::machine::{Event, Look, Origin, Print, Unsaved, Writer};
+use cairn_client::protocol::api::{Code, Error, SegmentDetail};
+use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::requests::save::{Degraded, MoreOptions, SaveOptions, Source};
 use cairn_store::archive::Policy;
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;

@@ -7,8 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::database;
-use cairn_client::writers::{self, Writers};
+use cairn_client::files::sqlite;
+use cairn_client::files::writers::{self, Writers};
 use cairn_store::disk::open_regular;
 
 /// Maximum number of entries beside the state that are examined.
@@ -50,7 +50,7 @@ impl SideFiles {
         is_for_save: bool,
     ) -> Option<PathBuf> {
         let (folder, name) = state.parent().zip(state.file_name())?;
-        let saved = database::sidecars(state);
+        let saved = sqlite::sidecars(state);
         let is_open = |path: &Path, there: &fs::Metadata| match written {
             Some(written) => written.contains(&(there.dev(), there.ino())),
             None => open_regular(path).is_ok_and(|file| writers::of(file) == Writers::Present),

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use cairn_client::agent::Order;
+use cairn_client::agent::machine::Order;
 use cairn_client::hangup::Hangup;
 use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -11,13 +11,13 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cairn_client::agent::Writer;
-use cairn_client::cut::{Handles, Source, Survey};
-use cairn_client::database::{self, is_database};
-use cairn_client::fault::{Fault, FileFault};
-use cairn_client::source::SourceFile;
-use cairn_client::spool::{Spool, SpoolFile, Spooled};
-use cairn_client::tree::{Selection, describe_file, pack_with};
+use cairn_client::agent::cut::{Handles, Source, Survey};
+use cairn_client::agent::machine::Writer;
+use cairn_client::files::source::SourceFile;
+use cairn_client::files::sqlite::{self, is_database};
+use cairn_client::files::tree::{Selection, describe_file, pack_with};
+use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::requests::spool::{Spool, SpoolFile, Spooled};
 use cairn_store::attributes::Attributes;
 use cairn_store::segment::Kind;
 use tokio::runtime::Handle;
@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 /// A copy of the state in the spool.
 #[derive(Debug)]
 pub(super) struct Staged {
-    /// The copy, for [`Source::Spooled`](cairn_client::save::Source::Spooled). It is removed on drop.
+    /// The copy, for [`Source::Spooled`](cairn_client::requests::save::Source::Spooled). It is removed on drop.
     pub(super) spooled: Spooled,
     /// Size in bytes.
     pub(super) size: u64,
@@ -84,7 +84,7 @@ pub(super) async fn stage(
 /// otherwise. A change to the database may affect only these files.
 pub(super) fn sidecars(path: &Path) -> Vec<PathBuf> {
     let source = SourceFile::open(path).ok().filter(|source| is_database(path, source.file()));
-    let [journal, log, _index] = database::sidecars(path);
+    let [journal, log, _index] = sqlite::sidecars(path);
     source.map(|_| vec![journal, log]).unwrap_or_default()
 }
 

@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use cairn_client::agent::{Mark, Print};
-use cairn_client::aside::sync_folder_of;
-use cairn_client::cut::Source;
-use cairn_client::database::is_database;
-use cairn_client::deliver::Output;
-use cairn_client::durable::sync_tree;
-use cairn_client::fault::{Fault, FileFault};
-use cairn_client::tree::{self, Selection, pack_with, walk_selected};
+use cairn_client::agent::cut::Source;
+use cairn_client::agent::machine::{Mark, Print};
+use cairn_client::files::replaced::sync_folder_of;
+use cairn_client::files::sqlite::is_database;
+use cairn_client::files::sync::sync_tree;
+use cairn_client::files::tree::{self, Selection, pack_with, walk_selected};
+use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::requests::deliver::Output;
 use cairn_store::digest::Digest;
 use cairn_store::disk::{open_regular, read_text};
 use cairn_store::name::Name;
@@ -367,7 +367,7 @@ fn number(hasher: &blake3::Hasher) -> u64 {
 mod tests {
     use std::collections::BTreeSet;
 
-    use cairn_client::agent::Held;
+    use cairn_client::agent::machine::Held;
     use cairn_store::segment::Epoch;
 
     use super::*;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::Machine;
-use cairn_client::lease::Moment;
-use cairn_client::status::{AgentStatus, StatusFile};
+use cairn_client::agent::machine::Machine;
+use cairn_client::agent::status_file::{AgentStatus, StatusFile};
+use cairn_client::protocol::lease::Moment;
 use cairn_store::time::WallTime;
 
 use super::agent::Agent;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::{Event, Task};
-use cairn_client::api::Error;
-use cairn_client::backoff::Backoff;
+use cairn_client::agent::machine::{Event, Task};
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::protocol::api::Error;
 use cairn_store::id::RequestId;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::steering::{self, OrderStep, Stage};

@@ -11,8 +11,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use cairn_client::agent::Ended;
-use cairn_client::lease::{Alarm, Term};
+use cairn_client::agent::machine::Ended;
+use cairn_client::protocol::lease::{Alarm, Term};
 use rustix::process::Pid;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;

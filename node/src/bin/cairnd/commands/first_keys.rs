@@ -1,11 +1,11 @@
 //! The keys with which a node creates or joins a cluster.
 
-use cairn_client::api::json::Admitted;
-use cairn_client::backup::read_backup;
-use cairn_client::dial::KeyConnect;
-use cairn_client::key::local::OPERATOR_FILE;
-use cairn_client::key::{self, Key, KeyError, Secret};
-use cairn_client::tls::KeyPair;
+use cairn_client::connection::dial::KeyConnect;
+use cairn_client::protocol::api::json::Admitted;
+use cairn_client::protocol::key::local::OPERATOR_FILE;
+use cairn_client::protocol::key::{self, Key, KeyError, Secret};
+use cairn_client::protocol::tls::KeyPair;
+use cairn_client::requests::backup::read_backup;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::config::Config;
 use cairn_store::disk::Disk;

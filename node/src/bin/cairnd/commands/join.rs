@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::api::{Code, NodeState, Outcome};
-use cairn_client::dial::{Client, KeyConnect};
-use cairn_client::key::Key;
+use cairn_client::connection::dial::{Client, KeyConnect};
+use cairn_client::protocol::api::{Code, NodeState, Outcome};
+use cairn_client::protocol::key::Key;
 use cairn_node::cluster::identity::Identity;
 use cairn_node::config::Config;
 use cairn_store::id::{ClusterId, Incarnation};

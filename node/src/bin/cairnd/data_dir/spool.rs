@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_client::status;
+use cairn_client::agent::status_file;
 use cairn_node::core::Core;
 use cairn_node::env::Clock;
 use cairn_node::env::real::SystemClock;
@@ -23,7 +23,7 @@ pub(crate) async fn watch(core: Arc<Core>) {
         let disk = core.env.disk.clone();
         let scan = move || {
             let begun = Instant::now();
-            (tidy(&disk), status::read_all(&disk.spool()), begun.elapsed())
+            (tidy(&disk), status_file::read_all(&disk.spool()), begun.elapsed())
         };
         let mut rest = SCAN_INTERVAL;
         if let Ok((tidied, statuses, took)) = core.env.blocking(scan).await {

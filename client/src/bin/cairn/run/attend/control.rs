@@ -16,10 +16,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::{Machine, Order, Role};
-use cairn_client::api::{Code, Error};
-use cairn_client::backoff::Backoff;
-use cairn_client::dial::Client;
+use cairn_client::agent::machine::{Machine, Order, Role};
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Error};
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use rustix::process::geteuid;

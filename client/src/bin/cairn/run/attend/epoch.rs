@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use cairn_client::agent::{Machine, Role};
+use cairn_client::agent::machine::{Machine, Role};
 
 /// The epoch file and its last known content.
 pub(super) struct EpochFile {

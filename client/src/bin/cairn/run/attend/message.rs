@@ -4,9 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::agent::Role;
-use cairn_client::api::Error;
-use cairn_client::fault::Cause;
+use cairn_client::agent::machine::Role;
+use cairn_client::protocol::api::Error;
+use cairn_client::protocol::fault::Cause;
 use rustix::fs::{Mode, OFlags, open};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

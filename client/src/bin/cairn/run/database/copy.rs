@@ -14,8 +14,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use cairn_client::database::{JOURNAL_MAGIC, LOG_MAGIC_BIG_ENDIAN, LOG_MAGIC_LITTLE_ENDIAN, sidecars};
-use cairn_client::fault::Cause;
+use cairn_client::files::sqlite::{JOURNAL_MAGIC, LOG_MAGIC_BIG_ENDIAN, LOG_MAGIC_LITTLE_ENDIAN, sidecars};
+use cairn_client::protocol::fault::Cause;
 use cairn_store::disk::open_regular;
 
 use super::locks;

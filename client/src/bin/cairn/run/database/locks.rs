@@ -8,7 +8,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 
-use cairn_client::database::{PENDING_BYTE, RESERVED_BYTE, SHARED_BYTES, is_locked, sidecars};
+use cairn_client::files::sqlite::{PENDING_BYTE, RESERVED_BYTE, SHARED_BYTES, is_locked, sidecars};
 use cairn_store::disk::open_regular;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, ChildStdout};
 
-use cairn_client::database::{is_database, is_in_unjournaled_write, sidecars};
+use cairn_client::files::sqlite::{is_database, is_in_unjournaled_write, sidecars};
 use futures::future::join_all;
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 use tempfile::TempDir;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
-use cairn_client::fault::Cause;
-use cairn_client::fcntl::ResumeAtDeath;
+use cairn_client::files::fcntl::ResumeAtDeath;
+use cairn_client::protocol::fault::Cause;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpgid, getpid, kill_process};
 use tokio::time::Instant;

@@ -8,9 +8,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use cairn_client::agent::Print;
-use cairn_client::database;
-use cairn_client::tree::{Selection, walk_selected};
+use cairn_client::agent::machine::Print;
+use cairn_client::files::sqlite;
+use cairn_client::files::tree::{Selection, walk_selected};
 use rustix::fs::FileType;
 
 use super::{ENTRIES_MAX, TICK, add, is_index, number, sidecars};
@@ -26,7 +26,7 @@ pub(super) fn print(root: &Path, selection: &Selection, file: u64) -> io::Result
         }
         if found.kind() == FileType::RegularFile {
             // A database's commits are saved even if its log is excluded.
-            let [journal, log, _index] = database::sidecars(&path);
+            let [journal, log, _index] = sqlite::sidecars(&path);
             [journal, log].iter().for_each(|sidecar| scan.add(sidecar));
         }
         if let Some(Ok(target)) = found.is_followed().then(|| fs::canonicalize(&path)) {

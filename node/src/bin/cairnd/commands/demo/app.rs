@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use cairn_client::api::{Loaded, Saved};
-use cairn_client::deliver::Output;
-use cairn_client::dial::Client;
-use cairn_client::load::LoadOptions;
-use cairn_client::save::{SaveOptions, Source};
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Loaded, Saved};
+use cairn_client::requests::deliver::Output;
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -89,7 +89,7 @@ pub(super) async fn start(endpoint: &str, words: &[&OsStr]) -> Result<Report, Fa
     command
         .args(["demo-app", "--endpoint", endpoint, "--die-with-parent", &std::process::id().to_string()])
         .args(words)
-        .env_remove(cairn_client::key::KEY_VARIABLE)
+        .env_remove(cairn_client::protocol::key::KEY_VARIABLE)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -3,7 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
-use cairn_client::tree::unpack;
+use cairn_client::files::tree::unpack;
 use tokio::runtime::Runtime;
 
 use super::super::super::database::tests::{Writer, last_of};

@@ -1,0 +1,124 @@
+//! One regular file in the mirror.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::time::Instant;
+
+use super::handles::Use;
+use super::pages::{CHUNK_BYTES, Pages, Store};
+use super::stamp::Stamp;
+use crate::files::tree::extent::{self, Extent};
+use crate::files::tree::{Attributes, Extended};
+
+/// The mirrored content of an inode.
+#[derive(Debug)]
+pub(super) struct Content {
+    /// The file's stamp just before it was read. `None` while a read is incomplete.
+    pub(super) stamp: Option<Stamp>,
+    /// Whether any later write changes the stamp.
+    pub(super) is_settled: bool,
+    /// Whether the file was once found to have changed without a new stamp. It is then always read.
+    pub(super) hides_changes: bool,
+    pub(super) used: Use,
+    pub(super) is_database: bool,
+    pub(super) attributes: Attributes,
+    pub(super) extents: Vec<Extent>,
+    pub(super) pages: Pages,
+    /// The hash of `pages`.
+    pub(super) hash: u128,
+    pub(super) read_at: Instant,
+    /// The number of the last scan that found the file.
+    pub(super) scan: u64,
+}
+
+/// A failure to bring a file into the mirror.
+#[derive(Debug)]
+pub(super) enum Unread {
+    Source(io::Error),
+    Store(io::Error),
+    /// The caller's limit was reached.
+    Stopped,
+}
+
+impl Content {
+    pub(super) fn new() -> Self {
+        Self {
+            stamp: None,
+            is_settled: false,
+            hides_changes: false,
+            used: Use::CLOSED,
+            is_database: false,
+            attributes: Attributes { mode: 0, owner: None, extended: Extended::default() },
+            extents: Vec::new(),
+            pages: Pages::default(),
+            hash: 0,
+            read_at: Instant::now(),
+            scan: 0,
+        }
+    }
+
+    /// Returns whether the mirror certainly has the content of a file with this stamp.
+    pub(super) fn is_current(&self, stamp: Stamp) -> bool {
+        self.stamp == Some(stamp) && self.is_settled && !self.hides_changes
+    }
+
+    /// Reads the file, whose stamp was taken just now, and copies the pages that differ. Returns the number of bytes
+    /// copied. `buffer` holds one chunk.
+    pub(super) fn read(
+        &mut self,
+        store: &mut Store,
+        file: &File,
+        stamp: Stamp,
+        buffer: &mut [u8],
+        must_stop: &dyn Fn() -> bool,
+    ) -> Result<u64, Unread> {
+        self.stamp = None;
+        let extents = extent::of(file, stamp.size).map_err(Unread::Source)?;
+        let chunks = self.arrange(store, extents)?;
+        let mut copied = 0;
+        for (at, index) in chunks.into_iter().enumerate() {
+            if must_stop() {
+                return Err(Unread::Stopped);
+            }
+            let offset = u64::from(index) * CHUNK_BYTES as u64;
+            let length = (stamp.size - offset).min(CHUNK_BYTES as u64) as usize;
+            let bytes = buffer.get_mut(..length).unwrap_or_default();
+            file.read_exact_at(bytes, offset).map_err(Unread::Source)?;
+            copied += self.pages.update(store, at, bytes).map_err(Unread::Store)? as u64;
+        }
+        self.hash = self.pages.hash(store);
+        self.stamp = Some(stamp);
+        self.read_at = Instant::now();
+        Ok(copied)
+    }
+
+    /// Gives the file these extents, with room for them in the store. Returns the numbers of their chunks.
+    pub(super) fn arrange(&mut self, store: &mut Store, extents: Vec<Extent>) -> Result<Vec<u32>, Unread> {
+        let chunks = chunks_of(&extents).map_err(Unread::Source)?;
+        store.resize(self.data_bytes(), bytes_of(&extents)).map_err(Unread::Store)?;
+        self.extents = extents;
+        self.pages.arrange(store, &chunks);
+        Ok(chunks)
+    }
+
+    /// Returns the number of bytes outside holes.
+    pub(super) fn data_bytes(&self) -> u64 {
+        bytes_of(&self.extents)
+    }
+}
+
+fn bytes_of(extents: &[Extent]) -> u64 {
+    extents.iter().map(|extent| extent.length).sum()
+}
+
+/// Returns the numbers of the chunks that contain data, in order.
+fn chunks_of(extents: &[Extent]) -> io::Result<Vec<u32>> {
+    let number = |offset: u64| u32::try_from(offset / CHUNK_BYTES as u64).map_err(|_| io::ErrorKind::FileTooLarge);
+    let mut chunks = Vec::new();
+    for Extent { offset, length } in extents.iter().filter(|extent| extent.length > 0) {
+        chunks.extend(number(*offset)?..=number(offset + length - 1)?);
+    }
+    chunks.dedup();
+    Ok(chunks)
+}

@@ -1,0 +1,366 @@
+//! The mirror of a state, and the scans that bring it up to date.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use cairn_store::segment::Kind;
+use rustix::fs::{FileType, Stat, fstat};
+use rustix::time::{ClockId, clock_gettime};
+
+use super::content::{Content, Unread};
+use super::handles::{Handles, Use, Writer};
+use super::pages::{CHUNK_BYTES, Store};
+use super::source::{ENTRIES_MAX, Source};
+use super::stamp::{self, Inode, Stamp};
+use super::survey::Survey;
+use crate::files::sqlite::{is_database, is_in_unjournaled_write};
+use crate::files::tree::walk::open_root;
+use crate::files::tree::{self, Accounts, Attributes, Found, shown};
+use crate::protocol::fault::{Fault, FileFault};
+
+/// Files whose stamps show no change are read again after this time, at this average rate in bytes a second.
+const AUDIT_AFTER: Duration = Duration::from_secs(600);
+const AUDIT_BYTES_PER_SECOND: u64 = 4 << 20;
+/// Longest time for which an unused rate of the audit is saved up.
+const AUDIT_BURST: Duration = Duration::from_secs(60);
+/// Longest wait for the clock of file times to advance, and the interval at which it is read.
+const TICK_MAX: Duration = Duration::from_millis(20);
+const TICK_POLL: Duration = Duration::from_micros(200);
+
+/// The reason why a scan has not produced a cut.
+#[derive(Debug)]
+pub enum Dropped {
+    /// This entry changed during the scan.
+    Changed(PathBuf),
+    /// This SQLite database has no journal, and is in the middle of a write.
+    Unjournaled(PathBuf),
+    /// The [`Limit`] was reached.
+    Stopped,
+    /// The mirror could not be written.
+    Store(io::Error),
+    /// The state could not be read.
+    Unread(Fault),
+}
+
+/// A callback that returns true once a scan must stop.
+pub type Limit<'a> = dyn Fn() -> bool + 'a;
+
+/// A hash of everything that a cut would save. It is comparable only within one mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint(pub(super) u128);
+
+/// A directory, file or link, with its path relative to [`Source::folder`].
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) path: Vec<u8>,
+    pub(super) stat: Stat,
+    pub(super) is_followed: bool,
+    pub(super) body: Body,
+}
+
+#[derive(Debug)]
+pub(super) enum Body {
+    Folder(Attributes),
+    Link {
+        attributes: Attributes,
+        target: Vec<u8>,
+        leads_out: bool,
+    },
+    /// A regular file. Its [`Content`] is that of its inode.
+    File,
+    /// An entry that holds no data, and is not saved.
+    Pipe,
+}
+
+/// A private copy of a state.
+#[derive(Debug)]
+pub struct Mirror {
+    pub(super) source: Source,
+    pub(super) store: Store,
+    /// The entries that the last scan found, in its order.
+    pub(super) entries: Vec<Entry>,
+    pub(super) contents: HashMap<Inode, Content>,
+    /// The stamps and hashes of the entries when the state was last made durable.
+    pub(super) synced: HashMap<Inode, (Stamp, u128)>,
+    pub(super) warnings: Vec<String>,
+    survey: Survey,
+    accounts: Accounts,
+    buffer: Vec<u8>,
+    scans: u64,
+    /// The time after which an unchanged file is audited.
+    pub(super) audit_after: Duration,
+    /// The time up to which the audit has used its rate.
+    audited_until: Instant,
+}
+
+/// The inputs and the result of one scan.
+struct Scan<'a> {
+    handles: &'a Handles,
+    must_stop: &'a Limit<'a>,
+    /// Whether the scan only prepares a cut, so that files may change meanwhile.
+    is_ahead: bool,
+    copied: u64,
+}
+
+impl Mirror {
+    /// Creates an empty mirror that keeps its pages in `store`, an empty file.
+    pub fn new(source: Source, store: File) -> io::Result<Self> {
+        Ok(Self {
+            source,
+            store: Store::new(store)?,
+            entries: Vec::new(),
+            contents: HashMap::new(),
+            synced: HashMap::new(),
+            warnings: Vec::new(),
+            survey: Survey::default(),
+            accounts: Accounts::default(),
+            buffer: vec![0; CHUNK_BYTES],
+            scans: 0,
+            audit_after: AUDIT_AFTER,
+            audited_until: Instant::now(),
+        })
+    }
+
+    /// Returns the state that is mirrored.
+    pub fn source(&self) -> &Source {
+        &self.source
+    }
+
+    /// Returns the files as the last scan found them.
+    pub fn survey(&self) -> &Survey {
+        &self.survey
+    }
+
+    /// Copies what has changed while the program runs, so that a pause has less to do. Also audits some files that
+    /// seem unchanged. Returns the number of bytes copied.
+    pub fn read_ahead(&mut self, handles: &Handles, must_stop: &Limit<'_>) -> Result<u64, Dropped> {
+        let mut scan = Scan { handles, must_stop, is_ahead: true, copied: 0 };
+        self.scan(&mut scan).map(|()| scan.copied)
+    }
+
+    /// Takes a cut: scans the state, and checks that nothing has changed since `handles` were taken. `is_paused`
+    /// states whether their processes have been stopped since then.
+    pub fn cut(&mut self, handles: &Handles, is_paused: bool, must_stop: &Limit<'_>) -> Result<(), Dropped> {
+        await_tick(handles.at);
+        self.scan(&mut Scan { handles, must_stop, is_ahead: false, copied: 0 })?;
+        self.check(handles.at, is_paused, must_stop)
+    }
+
+    fn scan(&mut self, scan: &mut Scan<'_>) -> Result<(), Dropped> {
+        self.scans += 1;
+        self.entries.clear();
+        self.survey = Survey::default();
+        if self.source.kind == Kind::Tree {
+            let root = self.folder(open_root(&self.source.path), b"", false);
+            self.entries.push(root.map_err(|error| self.failed(b"", error))?);
+        }
+        self.walk(&mut |mirror, found| match mirror.add(scan, found) {
+            Err(Dropped::Changed(_)) if scan.is_ahead => Ok(()),
+            added => added,
+        })?;
+        let scans = self.scans;
+        for (_, mut gone) in self.contents.extract_if(|_, content| content.scan != scans) {
+            // Giving up all room cannot fail.
+            let _ = gone.arrange(&mut self.store, Vec::new());
+        }
+        Ok(())
+    }
+
+    /// Visits each entry of the state, except the indexes of the databases in the survey.
+    fn walk(&mut self, visit: &mut dyn FnMut(&mut Self, &Found<'_>) -> Result<(), Dropped>) -> Result<(), Dropped> {
+        let mut visited = Ok(());
+        let walked = self.source.clone().walk(&mut |found| {
+            if found.kind() != FileType::RegularFile || !self.survey.is_index(found.path) {
+                visited = visit(self, found);
+            }
+            if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        walked.map_err(|unread| Dropped::Unread(unread.into_fault(self.source.folder())))?;
+        visited
+    }
+
+    fn add(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<(), Dropped> {
+        if (scan.must_stop)() {
+            return Err(Dropped::Stopped);
+        }
+        if self.entries.len() >= ENTRIES_MAX {
+            let message = format!("{} has more than {ENTRIES_MAX} entries", self.source.path.display());
+            return Err(Dropped::Unread(FileFault::other(message).into()));
+        }
+        let entry = |stat, body| Entry { path: found.path.to_vec(), stat, is_followed: found.is_followed(), body };
+        let added = match found.kind() {
+            FileType::RegularFile => Ok(entry(self.file(scan, found)?, Body::File)),
+            FileType::Directory => self.folder(found.open(), found.path, found.is_followed()),
+            FileType::Symlink => found.target().map(|target| {
+                let attributes = Attributes::of(&found.stat, &mut self.accounts);
+                entry(found.stat, Body::Link { attributes, leads_out: found.leads_out(&target), target })
+            }),
+            FileType::Fifo => Ok(entry(found.stat, Body::Pipe)),
+            kind => return Err(Dropped::Unread(tree::unsupported(&self.path_of(found.path), kind))),
+        };
+        self.entries.push(added.map_err(|error| self.failed(found.path, error))?);
+        Ok(())
+    }
+
+    fn folder(&mut self, opened: io::Result<File>, path: &[u8], is_followed: bool) -> io::Result<Entry> {
+        let folder = opened?;
+        let stat = fstat(&folder)?;
+        let body = Body::Folder(Attributes::read(&folder, &mut self.accounts)?);
+        Ok(Entry { path: path.to_vec(), stat, is_followed, body })
+    }
+
+    /// Brings a regular file up to date, and returns the metadata that belongs to its content.
+    fn file(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<Stat, Dropped> {
+        let stamp = Stamp::of(&found.stat);
+        let mut content = self.contents.remove(&stamp.inode).unwrap_or_else(Content::new);
+        let updated = self.update(scan, found, &mut content);
+        content.scan = self.scans;
+        if updated.is_ok() {
+            self.survey.add(&self.source, found.path, stamp, content.used, content.is_database);
+        }
+        self.contents.insert(stamp.inode, content);
+        updated.map(|()| found.stat)
+    }
+
+    fn update(&mut self, scan: &mut Scan<'_>, found: &Found<'_>, content: &mut Content) -> Result<(), Dropped> {
+        let stamp = Stamp::of(&found.stat);
+        if content.scan == self.scans && content.stamp == Some(stamp) {
+            // Another name of the same file.
+            return Ok(());
+        }
+        let own_use = scan.handles.own_use(&found.stat);
+        let is_current = content.is_current(stamp) && !own_use.is_some_and(|used| used.may_be_mapped);
+        let is_audited = is_current && scan.is_ahead && self.audits(content);
+        let is_skipped = is_current && !is_audited;
+        // An encrypted database is recognised only once it has a log, and a lock changes no times.
+        if is_skipped && !content.is_database && self.source.kind == Kind::Tree {
+            content.used = own_use.unwrap_or(Use::CLOSED);
+            return Ok(());
+        }
+        let (path, hash) = (self.path_of(found.path), content.hash);
+        let file = self.open(found)?;
+        content.is_database = is_database(&path, &file);
+        if content.is_database && !scan.is_ahead && is_in_unjournaled_write(&path, &file) {
+            return Err(Dropped::Unjournaled(path));
+        }
+        if is_skipped {
+            content.used = own_use.unwrap_or(Use::CLOSED);
+            return Ok(());
+        }
+        content.stamp = None;
+        content.used = scan.handles.use_of(&found.stat, &file);
+        content.is_settled = !content.used.may_be_mapped && stamp.is_settled(scan.handles.at, content.used.is_open());
+        content.attributes =
+            Attributes::read(&file, &mut self.accounts).map_err(|error| self.failed(found.path, error))?;
+        scan.copied += self.read(content, found, &file, scan.must_stop)?;
+        if is_audited && content.hash != hash && fstat(&file).is_ok_and(|now| Stamp::of(&now) == stamp) {
+            content.hides_changes = true;
+            tracing::warn!(
+                "{} has changed although its times have not: it is now read for every cut",
+                path.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Opens the file that the walk has found, unless another one has replaced it.
+    fn open(&self, found: &Found<'_>) -> Result<File, Dropped> {
+        let file = found.open().map_err(|error| self.failed(found.path, error))?;
+        let is_same = fstat(&file).is_ok_and(|opened| stamp::inode(&opened) == stamp::inode(&found.stat));
+        if is_same { Ok(file) } else { Err(Dropped::Changed(self.path_of(found.path))) }
+    }
+
+    fn read(
+        &mut self,
+        content: &mut Content,
+        found: &Found<'_>,
+        file: &File,
+        must_stop: &Limit<'_>,
+    ) -> Result<u64, Dropped> {
+        let read = content.read(&mut self.store, file, Stamp::of(&found.stat), &mut self.buffer, must_stop);
+        read.map_err(|unread| match unread {
+            Unread::Source(error) => self.failed(found.path, error),
+            Unread::Store(error) => Dropped::Store(error),
+            Unread::Stopped => Dropped::Stopped,
+        })
+    }
+
+    /// Returns whether to read a file that seems unchanged, and charges the audit's rate for it.
+    fn audits(&mut self, content: &Content) -> bool {
+        let now = Instant::now();
+        let is_due = now - content.read_at >= self.audit_after && self.audited_until <= now;
+        if is_due {
+            let unused = (now - self.audited_until).min(AUDIT_BURST);
+            let cost = Duration::from_millis(content.data_bytes() / (AUDIT_BYTES_PER_SECOND / 1000));
+            self.audited_until = now - unused + cost;
+        }
+        is_due
+    }
+
+    /// Walks the state again, and checks that it is still as the scan found it and has not changed after `since`.
+    fn check(&mut self, since: Duration, is_paused: bool, must_stop: &Limit<'_>) -> Result<(), Dropped> {
+        let mut at = usize::from(self.source.kind == Kind::Tree);
+        self.walk(&mut |mirror, found| {
+            let changed = |mirror: &Self| Dropped::Changed(mirror.path_of(found.path));
+            let entry =
+                mirror.entries.get(at).filter(|entry| entry.path == found.path).ok_or_else(|| changed(mirror))?;
+            at += 1;
+            let (was, now) = (Stamp::of(&entry.stat), Stamp::of(&found.stat));
+            // The times of a directory also change with its excluded entries.
+            let has_times = matches!(entry.body, Body::File | Body::Link { .. });
+            let is_recent = since < now.changed && now.changed <= stamp::now();
+            if was.inode != now.inode
+                || has_times && (was != now || is_recent)
+                || mirror.differs(found, is_paused, must_stop)?
+            {
+                return Err(changed(mirror));
+            }
+            if must_stop() { Err(Dropped::Stopped) } else { Ok(()) }
+        })?;
+        self.entries.get(at).map_or(Ok(()), |gone| Err(Dropped::Changed(self.path_of(&gone.path))))
+    }
+
+    /// Reads a file again if a running process may have mapped it, and returns whether its bytes have changed.
+    fn differs(&mut self, found: &Found<'_>, is_paused: bool, must_stop: &Limit<'_>) -> Result<bool, Dropped> {
+        let inode = stamp::inode(&found.stat);
+        let is_exposed =
+            |content: &Content| content.used.may_be_mapped && (!is_paused || content.used.writer == Writer::Other);
+        if !self.contents.get(&inode).is_some_and(is_exposed) {
+            return Ok(false);
+        }
+        let file = self.open(found)?;
+        let Some(mut content) = self.contents.remove(&inode) else { return Ok(false) };
+        let copied = self.read(&mut content, found, &file, must_stop);
+        self.contents.insert(inode, content);
+        Ok(copied? > 0)
+    }
+
+    pub(super) fn path_of(&self, path: &[u8]) -> PathBuf {
+        if path.is_empty() { self.source.path.clone() } else { self.source.folder().join(shown(path)) }
+    }
+
+    fn failed(&self, path: &[u8], error: io::Error) -> Dropped {
+        // The entry has vanished, has shrunk, or was replaced by a link.
+        let is_change =
+            matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::NotADirectory)
+                || matches!(error.raw_os_error(), Some(libc::ELOOP | libc::ENXIO | libc::ESTALE));
+        match is_change {
+            true => Dropped::Changed(self.path_of(path)),
+            false => Dropped::Unread(FileFault::new("read", &self.path_of(path), &error).into()),
+        }
+    }
+}
+
+/// Waits until the coarse clock that file times come from has passed `at`. Every later write is then recognisable.
+fn await_tick(at: Duration) {
+    let start = Instant::now();
+    while Duration::try_from(clock_gettime(ClockId::RealtimeCoarse)).is_ok_and(|now| now <= at)
+        && start.elapsed() < TICK_MAX
+    {
+        std::thread::sleep(TICK_POLL);
+    }
+}

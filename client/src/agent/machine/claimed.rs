@@ -1,0 +1,179 @@
+//! Claimed: the agent owns the name, and writes the newest version to the path before it starts the command.
+//!
+//! State left by this agent's last command is kept if no other node has owned the name since, because it is newer
+//! than the newest version. If the name has no versions, the state at the path becomes the first one.
+
+use std::time::Duration;
+
+use cairn_store::segment::{Epoch, Version};
+
+use super::action::{Action, Exit, Topic};
+use super::context::{Context, RETRY_BACKOFF, STALLED_MAX};
+use super::event::{Event, Here, Lease, Order};
+use super::own::Own;
+use super::pins::Good;
+use super::saves::{Goal, Progress, Saves};
+use super::transition::{Departure, LastSave, Next, Transition};
+use crate::connection::backoff::Backoff;
+use crate::protocol::fault::Fault;
+
+/// The phase between a successful claim and the start of the command.
+#[derive(Debug)]
+pub(super) struct Claimed {
+    pub(super) own: Own,
+    step: Step,
+    here: Here,
+    /// Start of the current attempt.
+    begun: Duration,
+    /// Time at which the takeover is abandoned if it makes no progress.
+    until: Duration,
+    backoff: Backoff,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// The state at the path is being saved.
+    SavingFirst,
+    /// The newest version is being written to the path.
+    Receiving,
+    /// A step failed and is retried at this time.
+    Pausing(Duration),
+    /// The state is in place. If the claim used up too much of the lease, the agent waits for a renewal.
+    Settling,
+}
+
+impl Claimed {
+    pub(super) fn start(context: &mut Context<'_>, epoch: Epoch, head: Option<Version>, here: Here) -> Next<Self> {
+        let own = Own::start(context, epoch, head);
+        Self::with(context, own, here)
+    }
+
+    /// Starts again from `head` or from newer local state, after an operator's task.
+    pub(super) fn resume(context: &mut Context<'_>, mut own: Own, head: Option<Version>, here: Here) -> Next<Self> {
+        *own.saves = Saves::new(head, Good::new(context.memory.mark.as_ref()), context.settings.every);
+        Self::with(context, own, here)
+    }
+
+    fn with(context: &mut Context<'_>, mut own: Own, here: Here) -> Next<Self> {
+        if let Here::Ours { doubtful } = here {
+            own.saves.set_crashed(doubtful);
+        }
+        let until = context.now + STALLED_MAX;
+        Self { own, step: Step::Settling, here, begun: context.now, until, backoff: RETRY_BACKOFF }.prepare(context)
+    }
+
+    /// Starts the remaining work before the command can run.
+    fn prepare(mut self, context: &mut Context<'_>) -> Next<Self> {
+        self.begun = context.now;
+        match (self.here, self.own.saves.version) {
+            (Here::Nothing, None) | (Here::Ours { doubtful: Some(_) }, Some(_)) => return self.settle(context),
+            // Save the first state, or the unsaved last state of a command that exited cleanly.
+            (_, None) | (Here::Ours { doubtful: None }, Some(_)) => {
+                self.step = Step::SavingFirst;
+                self.own.saves.begin(context, Goal::Finished);
+            }
+            (_, Some(_)) => {
+                self.step = Step::Receiving;
+                context.act(Action::Receive { to_path: true });
+            }
+        }
+        Next::Stay(self)
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Duration> {
+        match (self.step, self.own.lease) {
+            (Step::Pausing(at), _) => Some(at),
+            (Step::Settling, Some(lease)) => Some(lease.kill_at),
+            _ => None,
+        }
+    }
+
+    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Next<Self> {
+        let epoch = self.own.epoch;
+        match (self.step, event) {
+            (_, Event::LeaseLost(fault)) => return Next::lost(epoch, &fault.to_string(), false),
+            (_, Event::Order(order @ (Order::End(_) | Order::Demote | Order::Cancel))) => {
+                return self.leave(order);
+            }
+            (step, Event::Renewed(lease)) => {
+                self.own.lease = Some(lease);
+                if step == Step::Settling {
+                    return self.settle(context);
+                }
+            }
+            (Step::Settling, Event::Tick) => return self.settle(context),
+            (Step::Pausing(at), Event::Tick) if at <= context.now => return self.prepare(context),
+            (Step::Receiving, Event::Received { version, print, .. }) => {
+                if version < self.own.saves.version {
+                    // A newer version is committed, but this node had not seen it when it loaded.
+                    self.step = Step::Pausing(context.now + self.backoff.next_delay());
+                    return Next::Stay(self);
+                }
+                self.own.saves.version = version;
+                self.own.saves.set_saved(print);
+                return self.settle(context);
+            }
+            (Step::Receiving, Event::Failed(fault)) => return self.failed(context, fault),
+            (Step::SavingFirst, event) => match self.own.saves.handle(context, event) {
+                Progress::Pending => {}
+                Progress::Done | Progress::Held(_) => return self.settle(context),
+                // Later saves may succeed.
+                Progress::Failed(_) if self.own.saves.version.is_some() => return self.settle(context),
+                Progress::Failed(fault) => return self.failed(context, fault),
+                Progress::Lost(fault) => return Next::lost(epoch, &fault.to_string(), false),
+            },
+            _ => {}
+        }
+        Next::Stay(self)
+    }
+
+    /// Releases the name before the command has started. State that is newer than the newest version is saved first.
+    fn leave(self, order: Order) -> Next<Self> {
+        match (order, self.here) {
+            (Order::End(_), Here::Ours { doubtful: Some(_) }) => {
+                Next::save(self.own, LastSave::Exit(Goal::Killed, Exit::Done))
+            }
+            (Order::End(_), Here::Ours { .. }) => Next::save(self.own, LastSave::Exit(Goal::Finished, Exit::Done)),
+            (Order::End(_), _) => Next::leave(Departure::Exit(Exit::Done)),
+            (_, Here::Ours { .. }) => Next::save(self.own, LastSave::Demote),
+            _ => Next::leave(Departure::Standby),
+        }
+    }
+
+    /// Retries after a transient error. A standby that keeps failing leaves the name to another node.
+    fn failed(mut self, context: &mut Context<'_>, fault: Fault) -> Next<Self> {
+        if context.now.saturating_sub(self.begun) > STALLED_MAX {
+            // The attempt made progress, or it would have failed sooner.
+            self.until = context.now + STALLED_MAX;
+        }
+        // A cluster manager may choose another node.
+        let may_wait = !context.settings.managed || fault.retryable();
+        if may_wait && context.may_pass(&fault) && context.now < self.until {
+            context.say_once(Topic::Waiting, self.own.saves.version, format!("retrying after an error: {fault}"));
+            self.step = Step::Pausing(context.now + self.backoff.next_delay());
+            return Next::Stay(self);
+        }
+        if context.settings.managed || context.may_pass(&fault) && context.settings.standby {
+            context.say(
+                Topic::Waiting,
+                self.own.saves.version,
+                format!("releasing the name so that another node can take over: {fault}"),
+            );
+            return Next::leave(Departure::Standby);
+        }
+        Next::leave(Departure::Exit(Exit::Fault(fault)))
+    }
+
+    /// Starts the command once enough of the lease remains.
+    fn settle(mut self, context: &mut Context<'_>) -> Next<Self> {
+        self.step = Step::Settling;
+        match self.own.lease {
+            Some(Lease { renew_at, .. }) if context.now < renew_at => Next::Enter(Transition::Running(self.own)),
+            None if !context.settings.leased => Next::Enter(Transition::Running(self.own)),
+            Some(Lease { kill_at, .. }) if kill_at <= context.now => {
+                Next::lost(self.own.epoch, "it could not be renewed in time", false)
+            }
+            _ => Next::Stay(self),
+        }
+    }
+}

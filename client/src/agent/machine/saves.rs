@@ -1,0 +1,402 @@
+//! Saves during one ownership: the state at the path is inspected, and saved if it has changed and is safe to save.
+//!
+//! ```text
+//! idle ──due, requested──► inspecting ──► (cutting) ──► pinning ──► saving ──► (--after-save) ──► idle
+//!                              └─ unchanged, still being written, or left by a crash ─►─┘
+//! ```
+//!
+//! `attempt` has the steps from an inspection to a version.
+
+mod attempt;
+
+use std::time::Duration;
+
+use cairn_store::segment::{Ack, Version};
+
+use super::action::{Action, Topic};
+use super::capture::Cuts;
+use super::changes::Changes;
+use super::context::Context;
+use super::event::{Event, Look, Print, Unsaved};
+use super::pins::Good;
+use crate::connection::backoff::Backoff;
+use crate::protocol::fault::Fault;
+use attempt::{Attempt, CHECKPOINT, CHECKPOINT_POLL};
+
+/// Maximum delay before a failed save is retried.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Delay before a failed update of the pins is retried.
+const TIDY_BACKOFF: Backoff = Backoff::constant(RETRY_MAX);
+/// The reason why a state with a side file never counts as saved.
+pub(super) const SIDE_FILE: &str = "the command writes to a file beside it; give --state their directory";
+
+/// The reason for a save.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// The save interval has elapsed.
+    Interval,
+    /// A user or the application requested the save.
+    Request,
+    /// No command is running, and the state at the path is complete.
+    Finished,
+    /// The command was killed or crashed: only a state that is always consistent, or captured by cuts, is saved.
+    Killed,
+}
+
+impl Goal {
+    /// Returns whether the application is running.
+    fn is_live(self) -> bool {
+        matches!(self, Self::Interval | Self::Request)
+    }
+}
+
+/// The progress of a save.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The save is in progress, or the event did not belong to a save.
+    Pending,
+    /// The newest version matches the path, or there is no state yet.
+    Done,
+    /// The state is not saved, for this reason.
+    Held(String),
+    /// The save failed, and may succeed later.
+    Failed(Fault),
+    /// The ownership has ended.
+    Lost(Fault),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Step {
+    Idle,
+    Inspecting(Goal),
+    Cutting(Attempt),
+    /// A version is being pinned so that the next save cannot evict it.
+    Pinning(Attempt),
+    Saving(Attempt),
+    /// `--after-save` is running. The save then ends with this result.
+    Closing(Progress),
+    /// Pins are being updated without a save.
+    Tidying,
+}
+
+/// The saves of one ownership.
+#[derive(Clone, Debug)]
+pub(super) struct Saves {
+    step: Step,
+    pub(super) good: Good,
+    pub(super) cuts: Cuts,
+    /// The newest version.
+    pub(super) version: Option<Version>,
+    /// The path's fingerprint when it was last saved or a version was written to it.
+    saved: Option<Print>,
+    /// Time of the next periodic save.
+    due: Option<Duration>,
+    /// Whether a save was requested while another one was in progress.
+    requested: bool,
+    /// The fingerprint, one interval ago, of a file that is open for writing.
+    open: Option<Print>,
+    /// The fingerprint of state left by a crashed command, which may be partially written.
+    doubtful: Option<Print>,
+    /// Whether a signal terminated the command. Its last state is saved although it may be partially written.
+    interrupted: bool,
+    /// Whether the command works on from a doubtful state, and has not yet run for long enough to prove it.
+    unproven: bool,
+    /// The last look at the state.
+    look: Option<Look>,
+    /// Whether the last save was that of a snapshot.
+    is_snapshot: bool,
+    /// Whether the command is about to be stopped for a move.
+    pub(super) is_moving: bool,
+    /// Whether the command has been stopped or has completed, as opposed to a crash.
+    pub(super) is_stopped: bool,
+    /// Whether the command has answered its stop with anything but exit code 0.
+    pub(super) is_aborted: bool,
+    /// Time at which a failed update of the pins is retried.
+    tidy_at: Duration,
+    tidy_backoff: Backoff,
+    /// Delays before a failed save is retried.
+    backoff: Backoff,
+    /// The copies to wait for, if fewer than the user chose.
+    pub(super) ack: Option<Ack>,
+    pub(super) unsaved: Changes,
+}
+
+impl Saves {
+    pub(super) fn new(version: Option<Version>, good: Good, every: Option<Duration>) -> Self {
+        Self {
+            step: Step::Idle,
+            good,
+            cuts: Cuts::default(),
+            version,
+            saved: None,
+            due: None,
+            requested: false,
+            open: None,
+            doubtful: None,
+            interrupted: false,
+            unproven: false,
+            look: None,
+            is_snapshot: false,
+            is_moving: false,
+            is_stopped: false,
+            is_aborted: false,
+            tidy_at: Duration::ZERO,
+            tidy_backoff: TIDY_BACKOFF,
+            backoff: Backoff::constant(every.map_or(RETRY_MAX, |every| every.min(RETRY_MAX))),
+            ack: None,
+            unsaved: Changes::default(),
+        }
+    }
+
+    /// Returns whether a failing command may be restarted from a version in place of the state that it left. An
+    /// SQLite database recovers by itself. A captured state is a cut, and is given up only for another one of its run.
+    pub(super) fn may_go_back(&self, is_older: bool) -> bool {
+        let is_sound = self.look.is_some_and(|look| look.sound || look.has_database);
+        !is_sound && (!self.cuts.is_captured() || self.saved.is_some() && (is_older || self.is_snapshot))
+    }
+
+    /// Returns whether the last look found a side file that is not saved.
+    pub(super) fn has_side_file(&self) -> bool {
+        self.look.is_some_and(|look| look.has_side_file)
+    }
+
+    /// Returns whether the newest version is a snapshot.
+    pub(super) fn is_snapshot(&self) -> bool {
+        self.is_snapshot
+    }
+
+    /// Returns the path's fingerprint when its own files were last saved.
+    pub(super) fn saved_files(&self) -> Option<Print> {
+        self.saved.filter(|_| !self.is_snapshot && !self.has_side_file())
+    }
+
+    /// Records that the newest version is at the path.
+    pub(super) fn set_saved(&mut self, print: Option<Print>) {
+        self.saved = print;
+        self.doubtful = None;
+        self.open = None;
+        self.is_snapshot = false;
+        self.cuts.set_saved(false);
+    }
+
+    /// Records that a crashed command left the state at the path. A state that is captured by cuts is not doubtful.
+    pub(super) fn set_crashed(&mut self, print: Option<Print>) {
+        if !self.cuts.is_captured() {
+            self.doubtful = print;
+            return;
+        }
+        self.doubtful = None;
+        self.cuts.set_crashed();
+        // Writes through a memory map leave the fingerprint as it is, so it only decides against a snapshot.
+        self.saved =
+            self.saved.filter(|saved| self.is_snapshot && print.is_none_or(|now| now.content == saved.content));
+    }
+
+    /// Records that a signal terminated the command, possibly in the middle of a write.
+    pub(super) fn set_interrupted(&mut self) {
+        self.interrupted = true;
+    }
+
+    /// Records that the command has run successfully for a minute with the state at the path.
+    pub(super) fn trust(&mut self, context: &mut Context<'_>) {
+        self.doubtful = None;
+        self.unproven = false;
+        self.good.prove();
+        context.memory.set_good(self.good.known());
+        context.write();
+    }
+
+    /// Restarts the interval.
+    pub(super) fn schedule(&mut self, context: &Context<'_>) {
+        self.due = context.settings.every.map(|every| (context.now + every).max(self.cuts.next_at()));
+    }
+
+    /// Returns the next time at which a save or a report is due.
+    pub(super) fn wake_at(&self) -> Option<Duration> {
+        let due = self.due.filter(|_| self.step == Step::Idle);
+        [due, self.unsaved.wake_at()].into_iter().flatten().min()
+    }
+
+    /// Starts any work that is due.
+    pub(super) fn tick(&mut self, context: &mut Context<'_>) {
+        self.unsaved.report(context, self.version);
+        if self.step != Step::Idle {
+            return;
+        }
+        if self.resume(context) {
+            return;
+        }
+        if self.due.is_some_and(|due| due <= context.now) {
+            self.begin(context, Goal::Interval);
+        } else {
+            self.tidy(context);
+        }
+    }
+
+    /// Saves now, or as soon as the current save has finished.
+    pub(super) fn request(&mut self, context: &mut Context<'_>) {
+        self.requested = true;
+        self.tick(context);
+    }
+
+    /// Returns whether no save is in progress.
+    pub(super) fn is_idle(&self) -> bool {
+        self.step == Step::Idle
+    }
+
+    /// Starts a save that was requested while another one was in progress. Returns whether there was one.
+    pub(super) fn resume(&mut self, context: &mut Context<'_>) -> bool {
+        let requested = std::mem::take(&mut self.requested);
+        if requested {
+            self.begin(context, Goal::Request);
+        }
+        requested
+    }
+
+    /// Returns whether the newest version is a snapshot that is newer than the state with this fingerprint.
+    pub(super) fn is_newer_than(&self, context: &Context<'_>, print: Option<Print>) -> bool {
+        let same = self.saved.zip(print).is_some_and(|(saved, print)| saved.content == print.content);
+        context.settings.live_snapshot && same
+    }
+
+    /// Returns whether the newest version is at the path, as far as the agent knows.
+    pub(super) fn is_at_path(&self) -> bool {
+        self.saved.is_some() && self.doubtful.is_none()
+    }
+
+    /// Starts a save, replacing any that is in progress.
+    pub(super) fn begin(&mut self, context: &mut Context<'_>, goal: Goal) {
+        if goal == Goal::Request || goal == Goal::Finished && !context.settings.live_snapshot {
+            // Writes through a memory map do not update timestamps, so force a comparison of the bytes.
+            self.saved = None;
+        }
+        self.step = Step::Inspecting(goal);
+        context.act(Action::Inspect { live: goal.is_live() });
+    }
+
+    /// Sets or removes one pin, if needed.
+    fn tidy(&mut self, context: &mut Context<'_>) {
+        if let Some(action) = self.good.next().filter(|_| self.tidy_at <= context.now) {
+            self.step = Step::Tidying;
+            self.change_pin(context, action);
+        }
+    }
+
+    /// Sets or removes a pin. The mark records a pin before it is set, because the reply may never arrive.
+    fn change_pin(&mut self, context: &mut Context<'_>, action: Action) {
+        if let Action::Pin(version) = action {
+            self.good.ask(version);
+            context.memory.set_pins(self.good.own());
+            context.write();
+        }
+        context.act(action);
+    }
+
+    /// Handles the reply to one of this save's actions.
+    pub(super) fn handle(&mut self, context: &mut Context<'_>, event: Event) -> Progress {
+        let step = self.step.clone();
+        let progress = self.advance(context, step.clone(), event);
+        if progress == Progress::Pending {
+            return progress;
+        }
+        let follows_hook = match step {
+            Step::Closing(_) | Step::Tidying => false,
+            Step::Saving(_) => true,
+            _ => context.settings.before_save,
+        };
+        if context.settings.after_save && follows_hook && !matches!(progress, Progress::Lost(_)) {
+            context.act(Action::AfterSave(self.version.filter(|_| progress == Progress::Done)));
+            self.step = Step::Closing(progress);
+            return Progress::Pending;
+        }
+        self.step = Step::Idle;
+        self.note(context, &progress, step == Step::Tidying);
+        progress
+    }
+
+    fn advance(&mut self, context: &mut Context<'_>, step: Step, event: Event) -> Progress {
+        match (step, event) {
+            (_, Event::Glanced(look)) => {
+                self.cuts.observe(context.settings, &look);
+                Progress::Pending
+            }
+            (Step::Inspecting(goal), Event::Inspected(look)) => self.inspected(context, goal, look),
+            (Step::Cutting(attempt), Event::Cut(cut, pause)) => self.cut(context, attempt, cut, pause),
+            (step, Event::Pinned(version, own)) => {
+                self.good.pinned(version, own);
+                self.after_pin(context, step)
+            }
+            (step, Event::Unpinned(version)) => {
+                self.good.unpinned(version);
+                self.after_pin(context, step)
+            }
+            (Step::Tidying, Event::NotPinned(_)) => {
+                self.tidy_at = context.now + self.tidy_backoff.next_delay();
+                Progress::Done
+            }
+            (Step::Pinning(attempt), Event::NotPinned(fault)) if !fault.retryable() => {
+                // The name has reached its pin limit. Saving without the pin is better than not saving.
+                if let Some(Action::Pin(version)) = self.good.next() {
+                    self.good.leave(version);
+                }
+                context.say_once(Topic::SaveFailed, self.version, format!("no version can be pinned: {fault}"));
+                self.pin_or_save(context, attempt)
+            }
+            (Step::Pinning(_), Event::NotPinned(fault)) => Progress::Failed(fault),
+            (Step::Saving(attempt), Event::Saved { version, new, under_replicated }) => {
+                self.saved(context, &attempt, version, new, under_replicated);
+                Progress::Done
+            }
+            (Step::Saving(attempt), Event::NotSaved(Unsaved::NotCopied(fault))) => {
+                self.not_copied(context, attempt, fault)
+            }
+            (Step::Saving(attempt), Event::NotSaved(Unsaved::Overtaken(fault))) => {
+                self.cut_again(context, attempt, fault)
+            }
+            (Step::Inspecting(_) | Step::Saving(_), Event::NotSaved(unsaved)) => match unsaved {
+                Unsaved::Lost(fault) => Progress::Lost(fault),
+                Unsaved::Failed(fault) | Unsaved::NotCopied(fault) | Unsaved::Overtaken(fault) => {
+                    Progress::Failed(fault)
+                }
+            },
+            (Step::Closing(progress), Event::AfterSaved) => progress,
+            _ => Progress::Pending,
+        }
+    }
+
+    fn after_pin(&mut self, context: &mut Context<'_>, step: Step) -> Progress {
+        context.memory.set_pins(self.good.own());
+        context.memory.set_good(self.good.known());
+        context.write();
+        match step {
+            Step::Pinning(attempt) => self.pin_or_save(context, attempt),
+            Step::Tidying => Progress::Done,
+            _ => Progress::Pending,
+        }
+    }
+
+    /// Schedules the next save, and records since when a change has been unsaved.
+    fn note(&mut self, context: &mut Context<'_>, progress: &Progress, tidied: bool) {
+        if !tidied {
+            self.schedule(context);
+        }
+        match progress {
+            Progress::Done if tidied => {}
+            Progress::Done if self.has_side_file() => self.unsaved.hold(context, SIDE_FILE),
+            Progress::Done => self.unsaved.clear(context.now),
+            Progress::Held(why) => {
+                if why == CHECKPOINT {
+                    self.due = self.due.min(Some((context.now + CHECKPOINT_POLL).max(self.cuts.next_at())));
+                }
+                self.unsaved.hold(context, why);
+            }
+            Progress::Failed(fault) => {
+                self.due = Some((context.now + self.backoff.next_delay()).max(self.cuts.next_at()));
+                self.unsaved.fail(context, fault);
+                let hint = fault.hint().map(|hint| format!(" ({hint})")).unwrap_or_default();
+                context.say_once(Topic::SaveFailed, self.version, format!("a save failed: {fault}{hint}"));
+            }
+            Progress::Pending | Progress::Lost(_) => {}
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Saving: the command has exited, and its last state is saved before the name is released.
+
+use std::time::Duration;
+
+use cairn_store::segment::Ack;
+
+use super::action::{Exit, Topic};
+use super::context::Context;
+use super::event::{Event, Order, Task};
+use super::own::Own;
+use super::saves::{Goal, Progress, SIDE_FILE};
+use super::transition::{Departure, LastSave, Next, Transition};
+use crate::connection::backoff::Backoff;
+use crate::protocol::api::Code;
+use crate::protocol::fault::Fault;
+
+/// Delay before the last save is retried.
+const LAST_SAVE_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(500));
+
+/// The last save of an ownership.
+#[derive(Debug)]
+pub(super) struct Saving {
+    pub(super) own: Own,
+    goal: Goal,
+    /// The agent's result if the last state is saved.
+    exit: Exit,
+    /// Time at which the save is abandoned.
+    until: Duration,
+    retry_at: Option<Duration>,
+    backoff: Backoff,
+    /// Whether to return to standby afterwards.
+    demoted: bool,
+    /// Whether the command failed too often. The newest version then takes precedence over unsaved state.
+    gave_up: bool,
+    /// The operator's task that follows the save.
+    task: Option<Task>,
+}
+
+impl Saving {
+    pub(super) fn start(context: &mut Context<'_>, mut own: Own, last_save: LastSave) -> Self {
+        let demoted = matches!(last_save, LastSave::Demote);
+        let gave_up = matches!(last_save, LastSave::GiveUp(_));
+        let task = if let LastSave::Task(_, task) = last_save { Some(task) } else { None };
+        let (goal, exit) = match last_save {
+            LastSave::Exit(goal, exit) => (goal, exit),
+            LastSave::GiveUp(exit) => (Goal::Killed, exit),
+            LastSave::Demote => (Goal::Finished, Exit::Done),
+            LastSave::Task(goal, _) => (goal, Exit::Done),
+        };
+        own.saves.begin(context, goal);
+        let until = context.now + context.settings.last_save;
+        Self { own, goal, exit, until, retry_at: None, backoff: LAST_SAVE_BACKOFF, demoted, gave_up, task }
+    }
+
+    /// Returns whether the agent exits after this save.
+    pub(super) fn is_exiting(&self) -> bool {
+        !self.demoted && self.task.is_none()
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Duration> {
+        self.retry_at
+    }
+
+    pub(super) fn handle(mut self, context: &mut Context<'_>, event: Event) -> Next<Self> {
+        match event {
+            Event::Renewed(lease) => self.own.lease = Some(lease),
+            Event::LeaseLost(fault) => return self.lost(&fault),
+            Event::Order(Order::End(_)) => {
+                self.demoted = false;
+                context.abandon(self.task.take());
+            }
+            Event::Order(Order::Cancel) => return self.leave(context, Some("the order timed out".into())),
+            Event::Tick if self.retry_at.is_some_and(|at| at <= context.now) => {
+                self.retry_at = None;
+                self.own.saves.begin(context, self.goal);
+            }
+            event => match self.own.saves.handle(context, event) {
+                Progress::Pending => {}
+                Progress::Done => {
+                    // A command that did not exit with 0 may not have merged its side file into the state.
+                    let is_abrupt = self.goal == Goal::Killed || self.own.saves.is_aborted;
+                    let is_partial = is_abrupt && !self.gave_up && self.own.saves.has_side_file();
+                    return self.leave(context, is_partial.then(|| SIDE_FILE.into()));
+                }
+                Progress::Held(why) => return self.leave(context, Some(why)),
+                Progress::Lost(fault) => return self.lost(&fault),
+                Progress::Failed(fault) => return self.failed(context, &fault),
+            },
+        }
+        Next::Stay(self)
+    }
+
+    fn lost(self, fault: &Fault) -> Next<Self> {
+        let why = format!("the last save was refused: {fault}");
+        Next::lost(self.own.epoch, &why, self.is_exiting())
+    }
+
+    fn failed(mut self, context: &mut Context<'_>, fault: &Fault) -> Next<Self> {
+        if self.accept_fewer_copies(context, fault) {
+            self.own.saves.begin(context, self.goal);
+        } else if may_pass(fault) && context.now < self.until && self.task.is_none() {
+            self.retry_at = Some(context.now + self.backoff.next_delay());
+        } else {
+            return self.leave(context, Some(fault.to_string()));
+        }
+        Next::Stay(self)
+    }
+
+    /// Lowers the acknowledgement level after a durability error, and returns whether it did. Saving the last state
+    /// on this node alone and replicating it later is better than not saving it.
+    fn accept_fewer_copies(&mut self, context: &Context<'_>, fault: &Fault) -> bool {
+        let fewer = match self.own.saves.ack.unwrap_or(context.settings.ack) {
+            Ack::All | Ack::Quorum => Ack::One,
+            Ack::One => Ack::Local,
+            Ack::Local | Ack::Global => return false,
+        };
+        let too_few = matches!(fault, Fault::Request(error) if error.code == Code::Durability);
+        if too_few {
+            self.own.saves.ack = Some(fewer);
+        }
+        too_few
+    }
+
+    /// Releases the name. `unsaved` is the reason why the last state was not saved, if it was not.
+    fn leave(mut self, context: &mut Context<'_>, unsaved: Option<String>) -> Next<Self> {
+        if unsaved.is_none() {
+            self.note_saved(context);
+        }
+        if let Some(task) = self.task {
+            return self.execute(context, task, unsaved);
+        }
+        let Some(why) = unsaved else {
+            return Next::leave(if self.demoted { Departure::Standby } else { Departure::Exit(self.exit) });
+        };
+        if self.gave_up {
+            context.memory.set_outdated(self.own.epoch);
+            context.write();
+            return Next::leave(Departure::Exit(self.exit));
+        }
+        let unsaved = format!("the last state could not be saved: {why}");
+        if self.demoted {
+            // The application has exited, but its state exists only here. The cluster manager must decide.
+            context.say(Topic::SaveFailed, self.own.saves.version, unsaved);
+            self.own.saves.ack = None;
+            return Next::Enter(Transition::Running(self.own));
+        }
+        let hint = format!(
+            "it is at {}; start an agent on this machine to continue from it",
+            context.settings.state.display()
+        );
+        let exit = match self.exit {
+            Exit::Done => Exit::Failed { code: 1, message: unsaved, hint },
+            Exit::Failed { code, message, .. } => {
+                Exit::Failed { code, message: format!("{message}; {unsaved}"), hint }
+            }
+            fault @ Exit::Fault(_) => fault,
+        };
+        Next::leave(Departure::Exit(exit))
+    }
+
+    /// Records that the path holds a saved state, or warns that the newest version lacks some writes.
+    fn note_saved(&self, context: &mut Context<'_>) {
+        let saves = &self.own.saves;
+        if let Some(print) = saves.saved_files() {
+            context.memory.set_left(self.own.epoch, print);
+            context.write();
+        } else if let Some(version) = saves.version.filter(|_| saves.is_snapshot()) {
+            let text = format!(
+                "warning: version {version} is a snapshot from before the command ended, and the command left no \
+                 newer state at {}: writes after that snapshot are lost",
+                context.settings.state.display()
+            );
+            context.say(Topic::Ended, saves.version, text);
+        } else if saves.has_side_file() {
+            context.say(Topic::Ended, saves.version, format!("warning: some writes may not be saved: {SIDE_FILE}"));
+        }
+    }
+
+    /// Continues with an operator's task. A hand-over must lose nothing, whereas a rollback discards the state anyway.
+    fn execute(self, context: &mut Context<'_>, task: Task, unsaved: Option<String>) -> Next<Self> {
+        let unsaved = unsaved.map(|why| format!("the last state could not be saved: {why}"));
+        if let Some(unsaved) = &unsaved {
+            context.say(Topic::SaveFailed, self.own.saves.version, unsaved);
+        }
+        let refusal =
+            unsaved.filter(|_| task == Task::HandOver).map(|why| format!("it stays where it is, because {why}"));
+        Next::Enter(Transition::Executing(self.own, refusal.map_or(Ok(task), Err)))
+    }
+}
+
+/// Returns whether the same save may succeed later.
+fn may_pass(fault: &Fault) -> bool {
+    !matches!(fault, Fault::Request(error) if matches!(error.code, Code::Invalid | Code::Conflict))
+}

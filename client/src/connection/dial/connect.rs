@@ -1,0 +1,131 @@
+//! Opening a connection: the socket, the choice of a key, and the TLS handshake.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use futures::future::{BoxFuture, select_ok};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::net::{TcpStream, UnixStream};
+
+use crate::protocol::fault::Cause;
+use crate::protocol::key::{self, Key, KeyError, local};
+use crate::protocol::tls::{self, KeyPair, Pin};
+
+/// Size of the read buffer below TLS, in bytes. The TLS library reads only 4 KiB at a time.
+const READ_BUFFER_BYTES: usize = 64 << 10;
+
+/// A bidirectional byte stream.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// A way to open connections, over real sockets or a simulated network.
+pub trait Connect: Send + Sync {
+    /// Connects to `HOST:PORT` or `unix:PATH`.
+    fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+}
+
+/// Connects over TCP and Unix sockets, with the key in the file that `CAIRN_KEY` names, or else with a
+/// [local](KeyConnect::Local) one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SocketConnect;
+
+impl Connect for SocketConnect {
+    fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        Box::pin(async move { key::named_file().map_or(KeyConnect::Local, KeyConnect::File).connect(endpoint).await })
+    }
+}
+
+/// Connects over TCP and Unix sockets, with a key from this source. A Unix socket needs no key.
+#[derive(Clone, Debug)]
+pub enum KeyConnect {
+    /// The key that a node on this machine has left for the address. Without one, the connection is plain.
+    Local,
+    /// Like [`KeyConnect::Local`], but the connection fails without a key.
+    OnlyLocal,
+    /// The key in this file. The file is read for each connection, so it can be replaced while a program runs.
+    File(PathBuf),
+    /// This key.
+    Given(Key),
+}
+
+impl Connect for KeyConnect {
+    fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        Box::pin(async move {
+            if let Some(path) = endpoint.strip_prefix("unix:") {
+                return Ok(Box::new(UnixStream::connect(path).await?) as Box<dyn Stream>);
+            }
+            match self {
+                Self::Given(key) => encrypt(connect_tcp(&resolve(endpoint).await?).await?, key, None).await,
+                Self::File(path) => {
+                    let key = Key::read(path)?;
+                    encrypt(connect_tcp(&resolve(endpoint).await?).await?, &key, Some(path.clone())).await
+                }
+                Self::Local | Self::OnlyLocal => {
+                    let resolved = resolve(endpoint).await?;
+                    let stream = connect_tcp(&resolved).await?;
+                    match local::find(&local::aliases(
+                        endpoint,
+                        &resolved,
+                        stream.local_addr()?,
+                        stream.peer_addr()?,
+                    ))? {
+                        Some((link, key)) => encrypt(stream, &key, Some(link)).await,
+                        None if matches!(self, Self::Local) => Ok(Box::new(stream) as Box<dyn Stream>),
+                        None => {
+                            Err(KeyError::new("this machine has no key for it", "use a token or CAIRN_KEY").into())
+                        }
+                    }
+                }
+            }
+        })
+    }
+}
+
+async fn resolve(endpoint: &str) -> io::Result<Vec<SocketAddr>> {
+    if endpoint.contains("://") {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "an endpoint cannot be a URL"));
+    }
+    Ok(tokio::net::lookup_host(endpoint).await?.collect())
+}
+
+async fn connect_tcp(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let stream = connect_any(addresses.iter().copied()).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Performs the TLS handshake with `key`. `file` is the key's origin, for error messages.
+///
+/// # Errors
+/// The connection broke, or the node does not belong to the key's cluster.
+pub async fn encrypt(stream: impl Stream + 'static, key: &Key, file: Option<PathBuf>) -> io::Result<Box<dyn Stream>> {
+    let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
+    let error = match tls::connect(stream, &KeyPair::of(&key.secret), Pin::Cluster(key.cluster)).await {
+        Ok(stream) => return Ok(Box::new(stream)),
+        Err(error) => error,
+    };
+    let origin = file.map_or_else(|| "the token or secret".into(), |file| file.display().to_string());
+    if tls::is_other_key(&error) {
+        let message = format!("it does not belong to the cluster for which {origin} was made");
+        let hint = "check the address, or use a key of that node's cluster; nothing was sent to it";
+        return Err(KeyError::new(message, hint).into());
+    }
+    let cause = Cause(&error);
+    let message = format!("the TLS handshake with the key in {origin} failed: {cause} (cairnd 0.1.0 has no TLS)");
+    Err(io::Error::new(io::ErrorKind::ConnectionAborted, message))
+}
+
+/// Connects to all addresses of a host concurrently and returns the first connection. An unreachable address could
+/// otherwise block for minutes.
+///
+/// # Errors
+/// `AddrNotAvailable` if there are no addresses, and otherwise the error of the last attempt to fail.
+pub async fn connect_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+    let tries: Vec<_> = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address))).collect();
+    if tries.is_empty() {
+        return Err(io::ErrorKind::AddrNotAvailable.into());
+    }
+    select_ok(tries).await.map(|(stream, _)| stream)
+}

@@ -1,0 +1,88 @@
+//! Polling a long-running request until it is done.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::connection::dial::{Client, Session};
+use crate::connection::retry::{Failure, Retry};
+use crate::protocol::api::{Error, Progress};
+use crate::protocol::fault::Fault;
+
+/// Time-out of a hello or a poll. A node replies to a hello immediately, and to a poll within
+/// [`POLL`](crate::protocol::api::POLL).
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Minimum interval between polls, in case a node replies immediately.
+pub(crate) const POLL_MIN: Duration = Duration::from_millis(20);
+
+/// The reason why an attempt ended.
+pub(crate) enum Stop {
+    /// A request failed. A retry may succeed.
+    Failure(Failure),
+    /// The error is final.
+    Fault(Fault),
+}
+
+impl Stop {
+    /// Returns whether the same request may succeed later or on another node.
+    pub(crate) fn is_retryable(&self) -> bool {
+        matches!(self, Self::Failure(failure) if failure.error.retryable)
+    }
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failure(failure)
+    }
+}
+
+impl<E: Into<Fault>> From<E> for Stop {
+    fn from(fault: E) -> Self {
+        Self::Fault(fault.into())
+    }
+}
+
+/// Polls on one connection until the work is done or the connection fails.
+pub(crate) async fn follow<T, F>(
+    client: &Client,
+    session: &Session,
+    retry: &mut Retry,
+    observe: impl Fn(u64, u64),
+    ask: impl Fn(crate::protocol::api::CairnClient, tarpc::context::Context) -> F,
+) -> Result<T, Stop>
+where
+    F: Future<Output = Result<Result<Progress<T>, Error>, tarpc::client::RpcError>>,
+{
+    // The first poll reports earlier work. Only later changes count as progress.
+    let mut joined = false;
+    loop {
+        let asked = Instant::now();
+        let answer = client.ask(session, ANSWER_MAX.min(retry.left()), &ask).await;
+        if joined && answer.is_err() && retry.left().is_zero() {
+            // The deadline cut the last poll short. The real cause is that the work has stalled.
+            return Err(Failure::unanswered(no_progress()).into());
+        }
+        // An earlier poll has started the work, even if this one was not sent.
+        match answer.map_err(|failure| Failure { sent: failure.sent || joined && !failure.answered, ..failure })? {
+            Progress::Done(result) => return Ok(result),
+            Progress::Running { done, total, steps } => {
+                observe(done, total);
+                if joined {
+                    retry.stands_at(steps);
+                } else {
+                    retry.begins_at(steps);
+                    joined = true;
+                }
+            }
+        }
+        if retry.left().is_zero() {
+            return Err(Failure::unanswered(no_progress()).into());
+        }
+        sleep_until(asked + POLL_MIN).await;
+    }
+}
+
+fn no_progress() -> Error {
+    Error::unavailable("the node is working on the request, but makes no progress")
+        .hint("check `cairn node ls` for a node that is down or stuck, or increase --timeout")
+}

@@ -1,0 +1,74 @@
+//! Claims: taking ownership of a segment without loading it.
+
+use std::time::Duration;
+
+use cairn_store::id::RequestId;
+use cairn_store::name::Name;
+use cairn_store::segment::{Epoch, Kind};
+
+use crate::connection::dial::Client;
+use crate::connection::retry::{Failure, Retry};
+use crate::protocol::api::{ClaimRequest, Claimed, Error};
+use crate::protocol::request_id;
+
+/// Options of [`Client::claim`].
+#[derive(Clone, Debug)]
+pub struct ClaimOptions {
+    /// The name to claim.
+    pub name: Name,
+    /// Lease duration. Other nodes cannot claim the name until the lease expires. `None` requests no lease.
+    pub lease: Option<Duration>,
+    /// Claim only if this is the current epoch. Of several claims with the same epoch, only the first succeeds.
+    pub if_epoch: Option<Epoch>,
+    /// Register the name with this kind if it does not exist.
+    pub create: Option<Kind>,
+    /// Request id. Retries must use the same id.
+    pub request: RequestId,
+}
+
+impl ClaimOptions {
+    /// Creates options that claim an existing name in any epoch, without a lease.
+    pub fn new(name: Name) -> Self {
+        Self { name, lease: None, if_epoch: None, create: None, request: request_id::new_id() }
+    }
+}
+
+impl Client {
+    /// Makes the node that replies the owner of a segment.
+    ///
+    /// The effect of a claim depends on the node that receives it, so each node gets its own request id, derived from
+    /// the one in `options`.
+    ///
+    /// ```no_run
+    /// # async fn example(client: cairn_client::connection::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use cairn_client::protocol::api::Code;
+    /// use cairn_client::requests::claim::ClaimOptions;
+    ///
+    /// match client.claim(ClaimOptions::new("jobs/one".parse()?)).await {
+    ///     Ok(claimed) => println!("{} owns it, in epoch {}", claimed.owner, claimed.epoch),
+    ///     Err(error) if error.code == Code::NotFound => println!("nothing was saved yet"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn claim(&self, options: ClaimOptions) -> Result<Claimed, Error> {
+        let mut retry = Retry::new(self.timeout(), true);
+        loop {
+            match self.claim_once(&mut retry, options.clone()).await {
+                Ok(claimed) => return Ok(claimed),
+                Err(failure) => retry.again(failure).await?,
+            }
+        }
+    }
+
+    async fn claim_once(&self, retry: &mut Retry, options: ClaimOptions) -> Result<Claimed, Failure> {
+        let session = self.session(retry.left()).await?;
+        let hello = self.greet(&session, retry).await?;
+        retry.at(hello.incarnation);
+        let ClaimOptions { name, lease, if_epoch, create, request } = options;
+        let request = request.step(&hello.incarnation.to_string());
+        let request = ClaimRequest { request, wait: self.wait_in_all(), name, lease, if_epoch, create };
+        let limit = self.share().min(retry.left());
+        self.ask(&session, limit, |client, context| async move { client.claim(context, request).await }).await
+    }
+}

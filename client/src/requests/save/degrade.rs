@@ -1,0 +1,188 @@
+//! Saving while a node is down.
+//!
+//! The save is first tried as requested. If it fails because too few other nodes are up, the same content is saved
+//! with one copy on another node. Its request id is derived from the first, so a retry finds the same result.
+//! `replicas` is unchanged, so the cluster creates the missing copies later. [`lost_nodes`] makes the decision
+//! without IO.
+
+use std::collections::BTreeSet;
+
+use cairn_store::node::NodeName;
+
+use super::job::Job;
+use super::{MoreOptions, SaveOptions};
+use crate::connection::dial::Client;
+use crate::protocol::api::{Code, NodeInfo, NodeState, Outcome, Saved};
+use crate::protocol::fault::Fault;
+
+/// A committed version, and whether it has the copies that were requested.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Degraded {
+    /// The committed version.
+    pub saved: Saved,
+    /// Whether the version was committed with only one copy on another node, because other nodes are down. The
+    /// cluster creates the missing copies later.
+    pub under_replicated: bool,
+    /// The nodes that were down. Empty if no copies are missing, or if the result is that of an earlier save.
+    pub down: Vec<NodeName>,
+    /// Warnings about the content, such as links that lead out of a directory.
+    pub warnings: Vec<String>,
+}
+
+impl Client {
+    /// Works like [`Client::save`], but retries with `Ack::One` if the save fails with `Code::Durability` because a
+    /// node is down.
+    ///
+    /// The save still fails if the cluster has too few members or no free space. Each of the two saves gets the
+    /// client's full time-out.
+    ///
+    /// ```no_run
+    /// # async fn example(client: cairn_client::connection::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use cairn_client::requests::save::{SaveOptions, Source};
+    ///
+    /// let source = Source::File { path: "state.db".into(), take: false };
+    /// let done = client.save_degraded(SaveOptions::new("jobs/one".parse()?, source)).await?;
+    /// if done.under_replicated {
+    ///     println!("version {} has one copy on another node: {:?} are down", done.saved.version, done.down);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn save_degraded(&self, options: SaveOptions) -> Result<Degraded, Fault> {
+        self.save_with(options, MoreOptions { may_degrade: true, ..MoreOptions::default() }).await
+    }
+
+    /// Works like [`Client::save`], with the options that were added later. Returns warnings instead of logging them.
+    pub async fn save_with(&self, options: SaveOptions, more: MoreOptions) -> Result<Degraded, Fault> {
+        let may_degrade = more.may_degrade;
+        let mut job = Job::open(options, more).await?;
+        let mut outcome = job.run(self).await;
+        let mut degraded = None;
+        if let Err(Fault::Request(refusal)) = &outcome
+            && may_degrade
+            && refusal.outcome == Outcome::None
+        {
+            let need = if refusal.code == Code::Durability { job.needed() } else { 0 };
+            let down = self.down_for(need, job.size()).await;
+            if !down.is_empty() {
+                job.weaken();
+                outcome = job.run(self).await;
+                degraded = Some(down);
+            } else if job.repeats() && matches!(refusal.code, Code::Durability | Code::Conflict) {
+                // An earlier save with this id may have succeeded in degraded mode.
+                job.weaken();
+                job.only_ask(refusal.clone().into());
+                match job.run(self).await {
+                    Err(fault) if !fault.retryable() => {}
+                    earlier => (outcome, degraded) = (earlier, Some(Vec::new())),
+                }
+            }
+        }
+        let warnings = job.take_warnings();
+        let saved = job.end(outcome).await?;
+        Ok(Degraded { saved, under_replicated: degraded.is_some(), down: degraded.unwrap_or_default(), warnings })
+    }
+
+    /// Returns the down nodes that caused a save to be refused. `need` is the number of other nodes that had to hold
+    /// a copy of `size` bytes.
+    async fn down_for(&self, need: usize, size: u64) -> Vec<NodeName> {
+        if need < 2 {
+            return Vec::new();
+        }
+        let (Ok(hello), Ok(members)) = (self.hello().await, self.nodes().await) else { return Vec::new() };
+        let lost = |silent: &BTreeSet<NodeName>| lost_nodes(&hello.node, need, size, &members, silent);
+        let down = lost(&BTreeSet::new());
+        if !down.is_empty() {
+            return down;
+        }
+        // The leader takes a few seconds to mark a node as down. Until then, ask which peers are unreachable.
+        let peers = self.peers().await.unwrap_or_default();
+        lost(&peers.into_iter().filter(|peer| peer.round_trip.is_none()).map(|peer| peer.node).collect())
+    }
+}
+
+/// Returns the nodes that are down or in `silent`, provided that their absence explains the failed save and another
+/// node can still take a copy. Otherwise returns an empty list.
+///
+/// `need` is the number of nodes besides `owner` that must hold a copy of `size` bytes.
+fn lost_nodes(
+    owner: &NodeName,
+    need: usize,
+    size: u64,
+    members: &[NodeInfo],
+    silent: &BTreeSet<NodeName>,
+) -> Vec<NodeName> {
+    let usable = members.iter().filter(|member| {
+        member.name != *owner
+            && member.state != NodeState::Draining
+            && member.bytes.saturating_add(size) <= member.capacity
+    });
+    let is_lost = |member: &&NodeInfo| member.state == NodeState::Down || silent.contains(&member.name);
+    let (lost, live): (Vec<_>, Vec<_>) = usable.partition(is_lost);
+    let is_reason = (1..need).contains(&live.len()) && live.len() + lost.len() >= need;
+    if is_reason { lost.into_iter().map(|member| member.name.clone()).collect() } else { Vec::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_store::id::NodeId;
+    use cairn_store::node::Role;
+
+    use super::*;
+
+    fn name(text: &str) -> NodeName {
+        text.parse().unwrap()
+    }
+
+    /// Returns members n1, n2 … in these states, each with a capacity of 100 bytes.
+    fn members(states: &[NodeState]) -> Vec<NodeInfo> {
+        let member = |(at, state): (usize, &NodeState)| NodeInfo {
+            id: NodeId(at as u64 + 1),
+            name: name(&format!("n{}", at + 1)),
+            role: Role::Executor,
+            zone: String::new(),
+            state: *state,
+            voter: true,
+            leader: at == 0,
+            endpoint: String::new(),
+            data_endpoint: String::new(),
+            copies: 0,
+            bytes: 0,
+            capacity: 100,
+            last_seen_ms: None,
+        };
+        states.iter().enumerate().map(member).collect()
+    }
+
+    #[test]
+    fn only_the_loss_of_a_node_is_a_reason_to_save_fewer_copies() {
+        use NodeState::{Down, Draining, Up};
+        let cases: [(&[NodeState], usize, &[&str]); 9] = [
+            (&[Up, Up, Down], 2, &["n3"]),
+            (&[Up, Up, Down, Down], 3, &["n3", "n4"]),
+            // Too few members, with or without the one that is down.
+            (&[Up, Up], 2, &[]),
+            (&[Up, Up, Down], 3, &[]),
+            (&[Up, Up, Draining], 2, &[]),
+            // Enough nodes are up, so the save failed for another reason, such as a full disk.
+            (&[Up, Up, Up], 2, &[]),
+            (&[Up, Up, Up, Down], 2, &[]),
+            // No other node could hold the copy.
+            (&[Up, Down, Down], 2, &[]),
+            (&[Up, Down], 1, &[]),
+        ];
+        for (states, need, expected) in cases {
+            let found = lost_nodes(&name("n1"), need, 10, &members(states), &BTreeSet::new());
+            assert_eq!(found, expected.iter().copied().map(name).collect::<Vec<_>>(), "{states:?}, {need} needed");
+        }
+    }
+
+    #[test]
+    fn unreachable_node_counts_as_down_and_full_node_is_ignored() {
+        let mut members = members(&[NodeState::Up; 3]);
+        let silent = BTreeSet::from([name("n3")]);
+        assert_eq!(lost_nodes(&name("n1"), 2, 10, &members, &silent), [name("n3")]);
+        members[1].bytes = 91;
+        assert_eq!(lost_nodes(&name("n1"), 2, 10, &members, &silent), []);
+    }
+}

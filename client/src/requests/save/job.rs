@@ -1,0 +1,477 @@
+//! The state of one save across its attempts.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_store::attributes::Attributes;
+use cairn_store::id::Incarnation;
+use cairn_store::segment::{Ack, Kind};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::route::{Route, Uploads, Way};
+use super::stream::Supply;
+use super::upload::{Uploaded, Uploading, explain};
+use super::{MoreOptions, SaveOptions, Source};
+use crate::connection::dial::{Client, Session};
+use crate::connection::json_calls::too_old;
+use crate::connection::poll::{Stop, follow};
+use crate::connection::retry::{Failure, Retry};
+use crate::files::blocking::{StopOnDrop, blocking};
+use crate::files::source::SourceFile;
+use crate::files::tree::describe_file;
+use crate::protocol::api::file::{Save, SaveDetails};
+use crate::protocol::api::{Code, Error, Hello, Outcome, SaveRequest, Saved};
+use crate::protocol::fault::{Fault, FileFault};
+use crate::protocol::wire::upload::Admission;
+use crate::requests::progress::{Observer, Phase, Step};
+use crate::requests::spool::{Spool, Spooled};
+
+/// A save in progress: its request and the current location of its content.
+pub(super) struct Job {
+    request: SaveRequest,
+    details: SaveDetails,
+    /// A read-once source that has not been spooled yet.
+    supply: Option<Supply>,
+    file: Option<Arc<SourceFile>>,
+    /// The error for a missing source file, which an earlier save with the same request id may have moved.
+    missing: Option<Fault>,
+    repeats: bool,
+    take: bool,
+    /// Whether the spooled or uploaded files are copies of a source file that still exists.
+    copied: bool,
+    /// The file in each spool that was used. All are kept until the save ends, because an earlier node may still be
+    /// working.
+    spooled: Vec<Spooled>,
+    /// A spool file that the application wrote itself. It is kept until the save ends, whichever node is used.
+    given: Option<Spooled>,
+    /// For each node, the process to which a file was last handed over.
+    handed: BTreeMap<Incarnation, Uuid>,
+    /// The files that were uploaded. They are kept for the same reason.
+    uploaded: Vec<Uploaded>,
+    route: Route,
+    observer: Option<Observer>,
+    /// Warnings about the content.
+    warnings: Vec<String>,
+}
+
+impl Job {
+    pub(super) async fn open(options: SaveOptions, more: MoreOptions) -> Result<Self, Fault> {
+        let MoreOptions { selection, keep_as_before, mut attributes, pin, upload, .. } = more;
+        let mut warnings = Vec::new();
+        let (mut supply, mut file, mut missing, mut take, mut given) = (None, None, None, false, None);
+        match options.source {
+            Source::File { path, take: wanted } => {
+                take = wanted;
+                let (opened, there) = blocking(move || (open_file(&path), is_there(&path))).await?;
+                match opened {
+                    Ok((opened, own, lost)) => {
+                        file = Some(Arc::new(opened));
+                        attributes.get_or_insert(own);
+                        warnings = lost;
+                    }
+                    Err(fault) if options.repeats && !there => missing = Some(fault),
+                    Err(fault) => return Err(fault),
+                }
+            }
+            Source::Spooled(spooled) => {
+                let path = spooled.path().to_owned();
+                file = Some(Arc::new(blocking(move || SourceFile::open_spooled(&path)).await??));
+                given = Some(spooled);
+            }
+            Source::Stream(stream) => supply = Some(Supply::Stream(stream)),
+            Source::Tree(path) => supply = Some(Supply::Tree(path, selection)),
+        }
+        let kind = supply.as_ref().map(Supply::kind).or_else(|| given.as_ref().map(Spooled::kind));
+        let uploads = match given {
+            // The agent saves through its own node, or not at all.
+            Some(_) => Uploads::Never,
+            None if upload => Uploads::Always,
+            None => Uploads::WithoutLocalNode,
+        };
+        let request = SaveRequest {
+            request: options.request,
+            wait: Duration::ZERO,
+            name: options.name,
+            file: String::new(),
+            kind: kind.unwrap_or(Kind::File),
+            replicas: options.replicas,
+            ack: options.ack,
+            keep: options.keep,
+            if_version: options.if_version,
+            epoch: options.epoch,
+            labels: options.labels,
+            archive: options.archive,
+        };
+        Ok(Self {
+            request,
+            details: SaveDetails { keep_as_before, attributes, pin, is_uploaded: false },
+            supply,
+            file,
+            missing,
+            repeats: options.repeats,
+            take,
+            copied: false,
+            spooled: Vec::new(),
+            given,
+            handed: BTreeMap::new(),
+            uploaded: Vec::new(),
+            route: Route::new(uploads),
+            observer: options.observer,
+            warnings,
+        })
+    }
+
+    /// Makes attempts until one has a final result or the client's time-out expires.
+    pub(super) async fn run(&mut self, client: &Client) -> Result<Saved, Fault> {
+        let mut retry = Retry::new(client.timeout(), true);
+        loop {
+            match self.attempt(client, &mut retry).await {
+                Ok(saved) => return Ok(saved),
+                Err(Stop::Fault(fault)) => return Err(retry.fault(fault)),
+                Err(Stop::Failure(failure)) => retry.again(failure).await?,
+            }
+        }
+    }
+
+    /// Removes the spooled files and returns the result.
+    pub(super) async fn end(mut self, outcome: Result<Saved, Fault>) -> Result<Saved, Fault> {
+        let compared = match outcome {
+            Ok(saved) => self.compare(&saved).await.map(|()| saved),
+            Err(fault) => Err(fault),
+        };
+        match compared {
+            Ok(saved) => {
+                self.finish();
+                Ok(saved)
+            }
+            Err(fault) => Err(self.abandon(fault)),
+        }
+    }
+
+    /// Returns the number of other nodes that must hold a copy before the save is acknowledged.
+    pub(super) fn needed(&self) -> usize {
+        self.request.ack.needed(self.request.replicas).into()
+    }
+
+    /// Returns the size of the content in bytes, or 0 if unknown.
+    pub(super) fn size(&self) -> u64 {
+        self.file.as_ref().map_or(0, |file| file.size())
+    }
+
+    /// Returns whether an earlier save may have used the same request id.
+    pub(super) fn repeats(&self) -> bool {
+        self.repeats
+    }
+
+    /// Takes the warnings about the content.
+    pub(super) fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
+    }
+
+    /// Changes the request to wait for one copy on another node, under an id derived from the original.
+    pub(super) fn weaken(&mut self) {
+        self.request.request = self.request.request.step("degraded");
+        self.request.ack = Ack::One;
+    }
+
+    /// Changes the request to only query the result of an earlier save. If there is none, the result is `fault`.
+    pub(super) fn only_ask(&mut self, fault: Fault) {
+        self.request.file = String::new();
+        self.missing = Some(fault);
+    }
+
+    async fn attempt(&mut self, client: &Client, retry: &mut Retry) -> Result<Saved, Stop> {
+        let session = client.session(retry.left()).await?;
+        let hello = client.greet(&session, retry).await?;
+        retry.at(hello.incarnation);
+        if self.details.pin && !hello.has_json_service() {
+            return Err(too_old(&hello).into());
+        }
+        match self.route.choose(client, &session, &hello).await? {
+            Way::Spool(spool) => self.spool(spool, &hello, retry).await?,
+            Way::Upload => self.upload(client, &session, &hello, retry).await?,
+        }
+        self.request.wait = client.wait_in_all();
+        self.spooled.iter_mut().for_each(Spooled::hand_over);
+        // Do not capture `self`: its stream is not `Sync`, and callers spawn this future.
+        let (observer, request) = (self.observer.clone(), self.request.clone());
+        let observe = move |done, total| {
+            if let Some(observer) = &observer {
+                observer(Step { phase: Phase::Sending, done, total });
+            }
+        };
+        if self.details != SaveDetails::default() && hello.has_json_service() {
+            let save = Save { save: request, process: hello.process, details: self.details.clone() };
+            let ask = |_, context| client.send_json(&session, context, &save);
+            return follow(client, &session, retry, observe, ask).await;
+        }
+        follow(client, &session, retry, observe, |rpc, context| {
+            let request = request.clone();
+            async move { rpc.save(context, request).await }
+        })
+        .await
+    }
+
+    async fn spool(&mut self, spool: Spool, hello: &Hello, retry: &mut Retry) -> Result<(), Fault> {
+        let (begun, first) = (Instant::now(), self.spooled.is_empty());
+        self.put(spool, hello).await?;
+        if first && !self.spooled.is_empty() {
+            // Spooling a large file takes time and counts as progress.
+            retry.progress();
+        } else {
+            // Spooling or syncing it again is not progress, but does not count against the time-out either.
+            retry.extend(begun.elapsed());
+        }
+        Ok(())
+    }
+
+    /// Ensures that the session's node has the content, unless it could not commit it.
+    async fn upload(
+        &mut self,
+        client: &Client,
+        session: &Session,
+        hello: &Hello,
+        retry: &mut Retry,
+    ) -> Result<(), Stop> {
+        if self.missing.is_some() {
+            return Ok(());
+        }
+        self.details.is_uploaded = true;
+        if let Some(uploaded) = self.uploaded.iter().find(|uploaded| uploaded.is_at(hello.process)) {
+            self.request.file = uploaded.ticket.clone();
+            return Ok(());
+        }
+        if let Some(supply) = self.supply.take() {
+            let stopped = StopOnDrop::default();
+            let mut report = self.spooling(&stopped, 0);
+            let (file, warnings) = blocking(move || supply.buffer(&mut report)).await??;
+            (self.file, self.warnings) = (Some(Arc::new(file)), warnings);
+            retry.progress();
+        }
+        let file = self.file.clone().ok_or_else(|| FileFault::other("there is no file to save"))?;
+        if self.take {
+            file.check_movable()?;
+        }
+        self.copied = true;
+        let (endpoint, observer) = (&*session.endpoint, self.observer.clone());
+        let uploading = Uploading { client, endpoint, process: hello.process, file, observer };
+        let uploaded = uploading.run(&self.request, retry).await;
+        if uploaded.as_ref().is_err_and(Stop::is_retryable) {
+            client.leave(session);
+        }
+        let declined = match uploaded? {
+            Ok(uploaded) => {
+                self.request.file = uploaded.ticket.clone();
+                self.uploaded.push(uploaded);
+                return Ok(());
+            }
+            Err(declined) => declined,
+        };
+        let error = explain(declined, hello, &self.request);
+        if declined == Admission::Elsewhere
+            && self.route.move_on(client, session, hello.role, self.request.epoch.is_some())
+        {
+            return Err(Failure::unreached(Error { retryable: true, ..error }).into());
+        }
+        // The node refuses the save in its usual words, unless an earlier attempt has committed it.
+        self.only_ask(error.into());
+        Ok(())
+    }
+
+    /// Ensures that the content is in this node's spool.
+    async fn put(&mut self, spool: Spool, hello: &Hello) -> Result<(), Fault> {
+        if self.missing.is_some() {
+            // Without a file, the node can only return an earlier result.
+            return Ok(());
+        }
+        let again = !self.handed.is_empty();
+        // A restarted node reads the file again, and the disk may have lost unsynced data in the meantime.
+        let stale =
+            self.handed.insert(spool.incarnation(), hello.process).is_some_and(|known| known != hello.process);
+        if let Some(supply) = self.supply.take() {
+            return self.fill(spool, hello, supply).await;
+        }
+        if let Some(file) = self.linked().filter(|_| again) {
+            // If the disk lost data during one node's sync, the next node would see no error. Sync here to detect the
+            // loss.
+            blocking(move || file.sync()).await??;
+        }
+        let mut known = self.spooled.iter().rev().chain(&self.given).filter(|_| !stale || !self.copied);
+        if let Some(here) = known.find(|spooled| spooled.incarnation() == spool.incarnation()) {
+            self.request.file = here.reference_for(hello);
+            return Ok(());
+        }
+        let file = self.file.clone().ok_or_else(|| FileFault::other("there is no file to save"))?;
+        // A file that was moved into another spool stays there and is copied from there.
+        let take = self.take && self.spooled.is_empty();
+        let stopped = StopOnDrop::default();
+        let mut report = self.spooling(&stopped, file.size());
+        let (spooled, copied) = blocking(move || {
+            if take && let Some(taken) = spool.take(&file)? {
+                return Ok::<_, Fault>((taken, false));
+            }
+            Ok((spool.copy(&file, &mut report)?, true))
+        })
+        .await??;
+        self.copied = copied;
+        self.request.file = spooled.reference_for(hello);
+        self.spooled.push(spooled);
+        Ok(())
+    }
+
+    /// Returns the source file if a node may have hard-linked it.
+    fn linked(&self) -> Option<Arc<SourceFile>> {
+        let mut spooled = self.spooled.iter().chain(&self.given);
+        self.file.clone().filter(|file| spooled.any(|spooled| file.is_named(spooled.path())))
+    }
+
+    /// Writes a read-once source into a spool. Other spools get a copy of that file.
+    async fn fill(&mut self, spool: Spool, hello: &Hello, supply: Supply) -> Result<(), Fault> {
+        // Keep the handle in this future, so that dropping it removes the file even while a read is blocked.
+        let (file, spooled) = blocking(move || spool.writer()).await??.into_parts();
+        let path = spooled.path().to_owned();
+        let stopped = StopOnDrop::default();
+        let mut report = self.spooling(&stopped, 0);
+        let filled = blocking(move || {
+            let warnings = supply.write_to(&file, &path, &mut report)?;
+            SourceFile::open_spooled(&path).map(|file| (Some(Arc::new(file)), warnings))
+        });
+        (self.file, self.warnings) = filled.await??;
+        self.request.file = spooled.reference_for(hello);
+        self.spooled.push(spooled);
+        Ok(())
+    }
+
+    /// Returns the progress callback for spooling. It notifies the observer, and aborts the work once the save is
+    /// cancelled.
+    fn spooling(&self, stopped: &StopOnDrop, total: u64) -> impl FnMut(u64) -> io::Result<()> + Send + 'static {
+        let (observer, stop) = (self.observer.clone(), Arc::clone(&stopped.0));
+        move |done| {
+            if let Some(observer) = &observer {
+                observer(Step { phase: Phase::Spooling, done, total });
+            }
+            if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
+        }
+    }
+
+    /// Checks that the result matches this content, since an earlier save may have used the request id.
+    async fn compare(&mut self, saved: &Saved) -> Result<(), Fault> {
+        let Some(file) = self.file.clone().filter(|_| self.repeats) else { return Ok(()) };
+        // Prefer the copy in the spool, unless it is a moved file, which may be readable only through this descriptor.
+        let copy = self.spooled.last().map(Spooled::path).filter(|path| !file.is_named(path)).map(Path::to_owned);
+        let (size, digest, sent) = (saved.size, saved.digest, self.uploaded.last().map(|uploaded| uploaded.digest));
+        let same = blocking(move || {
+            if let Some(sent) = sent {
+                return Ok(sent == digest);
+            }
+            let file = match copy {
+                Some(path) => Arc::new(SourceFile::open_spooled(&path)?),
+                None => file,
+            };
+            Ok::<_, Fault>(file.size() == size && file.digest()? == digest)
+        });
+        match same.await? {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Error::new(Code::Conflict, "this request id was used for another save")
+                .hint("use a new --request-id")
+                .into()),
+            Err(fault) => Err(fault.unknown()),
+        }
+    }
+
+    /// Cleans up after a successful save, and removes a moved source file. A source that was modified meanwhile is
+    /// replaced by a copy instead, because further writes to it would change the node's file.
+    fn finish(&mut self) {
+        let written = |file: &Arc<SourceFile>| file.is_named(file.path()) && !file.is_at(file.path());
+        if self.take && !self.copied && self.file.as_ref().is_some_and(written) {
+            tracing::warn!(
+                "saved, but the file was modified during the save, which may have changed this node's copy; save it again"
+            );
+            for stuck in self.spooled.drain(..).filter_map(|spooled| spooled.give_back(Outcome::Unknown).err()) {
+                tracing::warn!("{}", stuck.with_hint());
+            }
+            return;
+        }
+        self.spooled.drain(..).for_each(Spooled::keep);
+        if let (true, Some(file)) = (self.take, &self.file) {
+            // The file may have been copied instead of linked (another file system, or several hard links). Remove it
+            // only if it is unchanged, since it otherwise differs from what was saved.
+            if file.is_at(file.path())
+                && let Err(error) = std::fs::remove_file(file.path())
+            {
+                tracing::warn!("saved, but {}", FileFault::new("remove", file.path(), &error));
+            } else if written(file) {
+                // An SMB server may also update the time of the last write late.
+                tracing::warn!("saved, but {} was not removed: it changed during the save", file.path().display());
+            }
+        }
+    }
+
+    /// Cleans up after a failed save, and restores a moved source file.
+    fn abandon(&mut self, fault: Fault) -> Fault {
+        let fault = match (self.missing.take(), fault) {
+            // The node does not know the request, so the real error is the missing file.
+            (Some(missing), Fault::Request(error)) if error.code == Code::Invalid => missing,
+            // The node's hint is meant for its own machine.
+            (Some(Fault::Request(declined)), Fault::Request(error))
+                if self.details.is_uploaded && error.code == Code::Conflict =>
+            {
+                Error { hint: declined.hint.or(error.hint), ..error }.into()
+            }
+            (_, fault) => fault,
+        };
+        let outcome = fault.outcome();
+        // Run synchronously, however long it takes, so that it cannot be cancelled halfway.
+        let stuck: Vec<String> = self
+            .spooled
+            .drain(..)
+            .filter_map(|spooled| spooled.give_back(outcome).err())
+            .map(|stuck| stuck.with_hint())
+            .collect();
+        match (stuck.is_empty(), fault) {
+            (true, fault) => fault,
+            (false, Fault::Request(error)) => error.hint(stuck.join("; ")).into(),
+            (false, Fault::File(fault)) => fault.hint(stuck.join("; ")).into(),
+        }
+    }
+}
+
+/// Opens a file to save. Also returns its attributes, and a warning about those that are left out.
+fn open_file(path: &Path) -> Result<(SourceFile, Attributes, Vec<String>), Fault> {
+    let file = SourceFile::open(path)?;
+    let mut warnings = Vec::new();
+    let attributes = describe_file(file.file(), path, &mut warnings)?;
+    Ok((file, attributes, warnings))
+}
+
+/// Returns whether `path` exists, even if it cannot be opened.
+fn is_there(path: &Path) -> bool {
+    !std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use cairn_store::disk::SPOOL_MARK;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_spooled_tar_stream_is_saved_as_a_tree() {
+        let (dir, incarnation) = (tempfile::tempdir().unwrap(), Incarnation(Uuid::now_v7()));
+        fs::write(dir.path().join(SPOOL_MARK), incarnation.to_string()).unwrap();
+        let spool = Spool::recognise(dir.path(), incarnation).unwrap().unwrap();
+        for (spooled, kind) in
+            [(spool.writer().unwrap().commit(), Kind::File), (spool.writer().unwrap().commit_tree(), Kind::Tree)]
+        {
+            let options = SaveOptions::new("jobs/one".parse().unwrap(), Source::Spooled(spooled));
+            assert_eq!(Job::open(options, MoreOptions::default()).await.unwrap().request.kind, kind);
+        }
+    }
+}

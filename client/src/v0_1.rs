@@ -1,0 +1,8 @@
+//! The modules of release 0.1.0, under their paths of that release. Cairn itself does not use these paths.
+
+pub use crate::connection::{dial, retry};
+pub use crate::files::{source, tree};
+pub use crate::protocol::{api, codec, fault, lease, request_id as request, wire};
+pub use crate::requests::{
+    backup, claim, deliver, fetch, load, progress as observe, save, short as ask, spool, standby, watch,
+};
