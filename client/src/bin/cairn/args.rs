@@ -1,60 +1,36 @@
-//! Command-line arguments.
+//! The tree of commands, and its parser. A command's own arguments are beside its handler.
 //!
-//! - `agent`: `run` and `follow`; `attend`: the agent under a cluster manager;
-//! - `ownership`: claims and leases; `save`: saves and their replication options;
-//! - `segment`: loads, lists, removals and pins; `steer`: rules, moves and rollbacks;
-//! - `global`: global storage; `member`: nodes; `recovery`: metadata backups and restores;
-//! - `access`: keys and invitations;
-//! - `suggest`: suggestions for mistyped command lines.
+//! `suggest` corrects mistyped command lines.
 
-mod access;
-mod agent;
-mod attend;
-mod global;
-mod member;
-mod ownership;
-mod recovery;
-mod save;
-mod segment;
-mod steer;
 mod suggest;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
-use cairn_client::protocol::key;
-use cairn_store::segment::{Epoch, Version};
 use clap::builder::{Resettable, StyledStr};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+use crate::agent::DatabaseArgs;
+use crate::agent::args::{GuardArgs, RunArgs, WardArgs};
+use crate::agent::managed::args::{AttendArgs, OrderArgs};
 use crate::bench::BenchCommand;
-use crate::output::{Format, Output};
-use crate::report::Report;
-use crate::run::DatabaseArgs;
-
-pub(crate) use access::{AccessCommand, CloseArgs, InviteArgs, KeyCommand, KeyNewArgs, KeyRenewArgs, KeyRmArgs};
-pub(crate) use agent::{FollowArgs, GuardArgs, RunArgs, WardArgs};
-pub(crate) use attend::{AttendArgs, OrderArg, OrderArgs};
-pub(crate) use global::{AdoptArgs, GlobalCommand, StoredArgs};
-pub(crate) use member::{DrainArgs, NodeCheckArgs, NodeCommand, NodeLsArgs, NodeNameArgs, NodeRemoveArgs};
-pub(crate) use ownership::{ClaimArgs, ReleaseArgs, RenewArgs};
-pub(crate) use recovery::{BackupArgs, InspectArgs, MetaCommand, RecoverArgs, RecoveryArgs, RestoreArgs};
-pub(crate) use save::{CopiesArgs, SaveArgs, SelectionArgs};
-pub(crate) use segment::{
-    FromArg, HistoryArgs, LoadArgs, LsArgs, NamesArgs, PinArgs, RmArgs, UnpinArgs, WatchArgs, WhichArgs,
+use crate::commands::access::args::{AccessCommand, KeyCommand};
+use crate::commands::cluster::ClusterCommand;
+use crate::commands::global::args::GlobalCommand;
+use crate::commands::nodes::args::NodeCommand;
+use crate::commands::orders::args::{MaintenanceArgs, MoveArgs, PlaceArgs, RetainArgs, RollbackArgs};
+use crate::commands::ownership::args::{ClaimArgs, ReleaseArgs, RenewArgs};
+use crate::commands::recovery::args::MetaCommand;
+use crate::commands::save::args::SaveArgs;
+use crate::commands::segments::args::{
+    FollowArgs, HistoryArgs, LoadArgs, LsArgs, NamesArgs, PinArgs, RmArgs, UnpinArgs, WatchArgs,
 };
-pub(crate) use steer::{MaintenanceArgs, MoveArgs, PlaceArgs, RetainArgs, RollbackArgs};
-
-/// Default of `--timeout`.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-
-const ENDPOINT_DEFAULT: &str = "127.0.0.1:7420";
-const ENDPOINTS_VARIABLE: &str = "CAIRN_ENDPOINTS";
+use crate::globals::Globals;
+use crate::terminal::output::{Format, Output};
+use crate::terminal::report::Report;
 
 /// Replicate application checkpoints across nodes and restore them after a failure.
 #[derive(Debug, Parser)]
@@ -64,57 +40,6 @@ pub(crate) struct Args {
     pub(crate) globals: Globals,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-#[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct Globals {
-    /// Output format: a table, one JSON document, or one JSON object per line.
-    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
-    pub(crate) output: Format,
-    /// Nodes to send requests to, tried in order: HOST:PORT or unix:PATH, separated by commas. Without this
-    /// flag and its variable, the key file in CAIRN_KEY supplies them. [env:
-    /// CAIRN_ENDPOINTS=] [default: 127.0.0.1:7420]
-    #[arg(long, global = true, value_delimiter = ',', value_name = "ADDR", value_parser = endpoint)]
-    endpoint: Vec<String>,
-    /// How long to keep retrying. For save and load, the longest time without progress. For watch, follow and run,
-    /// the longest time that the cluster may be unreachable, not how long they run.
-    /// [default: 30s; none for watch, follow, run and node drain]
-    #[arg(long, global = true, value_name = "TIME", value_parser = parse_timeout)]
-    pub(crate) timeout: Option<Duration>,
-}
-
-impl Globals {
-    /// Returns a client that uses [`Self::timeout`].
-    pub(crate) fn client(&self) -> Client {
-        Client::new(self.endpoints(), self.timeout())
-    }
-
-    /// Returns `--timeout`, or the default that most commands use.
-    pub(crate) fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(TIMEOUT_DEFAULT)
-    }
-
-    /// Returns the endpoints to use.
-    pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.named_endpoints().unwrap_or_else(|| vec![ENDPOINT_DEFAULT.into()])
-    }
-
-    /// Returns the endpoints given with `--endpoint`.
-    pub(crate) fn flagged_endpoints(&self) -> Option<Vec<String>> {
-        Some(self.endpoint.clone()).filter(|flagged| !flagged.is_empty())
-    }
-
-    /// Returns the endpoints from `--endpoint`, or else from `CAIRN_ENDPOINTS`, or else from the file that
-    /// `CAIRN_KEY` names. An empty variable counts as unset.
-    pub(crate) fn named_endpoints(&self) -> Option<Vec<String>> {
-        if let Some(flagged) = self.flagged_endpoints() {
-            return Some(flagged);
-        }
-        let variable = std::env::var(ENDPOINTS_VARIABLE).unwrap_or_default();
-        let named: Vec<String> = variable.split(',').filter_map(|word| endpoint(word).ok()).collect();
-        Some(named).filter(|named| !named.is_empty()).or_else(key::named_endpoints)
-    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -244,62 +169,6 @@ pub(crate) enum Command {
         /// Directory to write the pages to.
         dir: PathBuf,
     },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum ClusterCommand {
-    /// Show a summary of the cluster.
-    Status,
-    /// Show which nodes the contacted node can reach. Needs no quorum.
-    Peers,
-    /// Exit with 0 if the cluster is healthy; otherwise print the reasons and exit with 1.
-    Health,
-    /// List running and planned repairs, and explain those that are stuck.
-    Repairs,
-    /// Show which version of cairnd each node runs, or finish an upgrade.
-    ///
-    /// The cluster enables the features of a new release once every node runs it: a day after the last restart, or
-    /// immediately with --now. After that, no node can be downgraded.
-    Upgrade(UpgradeArgs),
-    /// Create a new cluster from a stopped node's metadata, after losing most voters.
-    ///
-    /// Runs `cairnd recover`. The node must be stopped, and becomes the first node of the new cluster. Use --dry-run
-    /// on every surviving node first, and recover on the one with the newest metadata.
-    Recover(RecoverArgs),
-    /// Show which copies a restored cluster is still missing, or end the recovery.
-    ///
-    /// Nothing is deleted or repaired until --end, because nodes with the missing copies may still join.
-    Recovery(RecoveryArgs),
-}
-
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct UpgradeArgs {
-    /// Finish the upgrade now.
-    #[arg(long)]
-    pub(crate) now: bool,
-}
-
-/// Parses a time-out, which must not be zero.
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
-        Ok(Duration::ZERO) => Err("the time-out must be longer than 0s".into()),
-        parsed => parsed.map_err(|error| error.to_string()),
-    }
-}
-
-fn endpoint(text: &str) -> Result<String, &'static str> {
-    match text.trim() {
-        "" => Err("expected HOST:PORT or unix:PATH; omit --endpoint to use CAIRN_ENDPOINTS or the default"),
-        named => Ok(named.to_owned()),
-    }
-}
-
-fn version(text: &str) -> Result<Version, std::num::ParseIntError> {
-    text.parse().map(Version)
-}
-
-fn epoch(text: &str) -> Result<Epoch, std::num::ParseIntError> {
-    text.parse().map(Epoch)
 }
 
 /// Parses the command line. For help or a usage error, prints it and returns the exit code.

@@ -47,10 +47,10 @@ use self::results::Sheet;
 use self::scratch::Ground;
 use self::site::{Shape, Site};
 use self::status_line::Stage;
-use crate::args::Globals;
-use crate::interrupted;
-use crate::output::Output;
-use crate::report::Report;
+use crate::globals::Globals;
+use crate::terminal::interruptions::interrupted;
+use crate::terminal::output::Output;
+use crate::terminal::report::Report;
 
 /// Runs one benchmark. It cleans up even if a signal ends it early.
 pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Output) -> Result<u8, Report> {

@@ -10,9 +10,9 @@ use cairn_store::name::Name;
 use clap::ValueEnum;
 use rustix::fs::{FileType, fstat};
 
-use crate::confirm;
-use crate::output::{Format, Output};
-use crate::report::Report;
+use crate::terminal::confirm;
+use crate::terminal::output::{Format, Output};
+use crate::terminal::report::Report;
 
 /// Returns whether `path` means standard output.
 pub(crate) fn is_stdout(path: &Path) -> bool {

@@ -1,65 +1,42 @@
 //! `cairn`, the command-line client.
 //!
-//! - `args`: command-line arguments;
-//! - one module per command: `save`, `load`, `ls`, `show`, `rm`, `pin`, `steer`, `watch`, `claim`, `renew`,
-//!   `release`, `follow`, `node`, `drain`, `cluster`, `access`, `global`, `recover`, `recovery`, `meta`, `bench`,
-//!   `completions`, `man`;
-//! - `run/`: the failover agent;
-//! - `names`: commands on several segments; `output`: writes a result to stdout or stderr;
-//! - `destination`: checks output paths; `daemon`: locates `cairnd`; `confirm`: asks before irreversible actions;
-//! - `report`: errors; `progress`: the progress bar; `waiting`: the notice shown while no node replies;
-//! - `outage`: the time-out of `watch` and `follow`.
+//! - `args`: the tree of commands, and its parser; `globals`: the options of every command; `values`: shared parsers;
+//! - `commands`: the commands, by subject; `agent`: `cairn run`; `bench`: `cairn bench`;
+//! - `terminal`: results, errors, progress and questions;
+//! - `destination`: checks output paths; `programs`: locates `cairnd` and other executables.
 
-mod access;
+mod agent;
 mod args;
 mod bench;
-mod claim;
-mod cluster;
-mod completions;
-mod confirm;
-mod daemon;
+mod commands;
 mod destination;
-mod drain;
-mod follow;
-mod global;
-mod load;
-mod ls;
-mod man;
-mod meta;
-mod names;
-mod node;
-mod outage;
-mod output;
-mod pin;
-mod progress;
-mod recover;
-mod recovery;
-mod release;
-mod renew;
-mod report;
-mod rm;
-mod run;
-mod save;
-mod show;
-mod spool;
-mod steer;
-mod waiting;
-mod watch;
+mod globals;
+mod programs;
+mod terminal;
+mod values;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_client::hangup::Hangup;
 use cairn_client::protocol::api::Outcome;
-use cairn_client::views;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use clap::CommandFactory;
 
-use crate::args::{
-    AccessCommand, Args, ClusterCommand, Command, GlobalCommand, KeyCommand, MetaCommand, NodeCommand,
-};
-use crate::output::Output;
-use crate::report::Report;
-use crate::waiting::Waiting;
+use crate::args::{Args, Command};
+use crate::commands::access::args::{AccessCommand, KeyCommand};
+use crate::commands::cluster::{ClusterCommand, UpgradeArgs};
+use crate::commands::global::args::GlobalCommand;
+use crate::commands::nodes::args::NodeCommand;
+use crate::commands::nodes::drain;
+use crate::commands::ownership::{claim, release, renew};
+use crate::commands::recovery::args::{MetaCommand, RecoveryArgs};
+use crate::commands::recovery::{meta, recover};
+use crate::commands::save::spool;
+use crate::commands::segments::{follow, load, ls, pin, rm, show, watch};
+use crate::commands::{access, cluster, completions, global, man, nodes, orders, recovery, save};
+use crate::terminal::interruptions::Interruptions;
+use crate::terminal::output::Output;
+use crate::terminal::report::Report;
+use crate::terminal::waiting::Waiting;
 
 /// Time that blocking tasks get to clean up after an interruption.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,9 +48,9 @@ fn main() -> ExitCode {
     };
     let args = match args.command {
         // These helper processes must run without the async runtime.
-        Command::Guard(guard) => return run::guard(guard),
-        Command::Ward(ward) => return run::become_ward(ward),
-        Command::Database(database) => return run::take_snapshot(&database),
+        Command::Guard(guard) => return agent::guard(guard),
+        Command::Ward(ward) => return agent::become_ward(ward),
+        Command::Database(database) => return agent::take_snapshot(&database),
         command => Args { command, ..args },
     };
     let output = Output::new(args.globals.output);
@@ -123,8 +100,8 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
                     | ClusterCommand::Peers
                     | ClusterCommand::Health
                     | ClusterCommand::Repairs
-                    | ClusterCommand::Upgrade(args::UpgradeArgs { now: false })
-                    | ClusterCommand::Recovery(args::RecoveryArgs { end: false, .. })
+                    | ClusterCommand::Upgrade(UpgradeArgs { now: false })
+                    | ClusterCommand::Recovery(RecoveryArgs { end: false, .. })
             }
     );
     let handles_signals = matches!(args.command, Command::Bench { .. } | Command::Run(_) | Command::Attend(_));
@@ -149,35 +126,6 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
     done.map_err(|report| if is_read_only { Report { outcome: Outcome::None, ..report } } else { report })
 }
 
-/// Waits for SIGHUP, SIGINT or SIGTERM.
-async fn interrupted() -> Report {
-    Interruptions::next(Interruptions::listen()).await
-}
-
-/// Handlers of the signals that terminate this process.
-struct Interruptions {
-    hup: Hangup,
-    int: Signal,
-    term: Signal,
-}
-
-impl Interruptions {
-    fn listen() -> Option<Self> {
-        let (int, term) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
-        Some(Self { hup: Hangup::listen().ok()?, int: int.ok()?, term: term.ok()? })
-    }
-
-    /// Waits for the first signal. Never returns if `signals` is `None`.
-    async fn next(signals: Option<Self>) -> Report {
-        let Some(Self { mut hup, mut int, mut term }) = signals else { return std::future::pending().await };
-        tokio::select! {
-            () = hup.recv() => Report::interrupted(129),
-            _ = int.recv() => Report::interrupted(130),
-            _ = term.recv() => Report::interrupted(143),
-        }
-    }
-}
-
 async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, Report> {
     let Args { globals, command } = args;
     let client = waiting.on(globals.client());
@@ -190,30 +138,30 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Rm(args) => rm::run(&client, args, output).await,
         Command::Pin(args) => pin::pin(&client, args, output).await,
         Command::Unpin(args) => pin::unpin(&client, args, output).await,
-        Command::Retain(args) => steer::retain(&client, args, output).await,
-        Command::Rollback(args) => steer::rollback(&client, args, output).await,
-        Command::Move(args) => steer::move_to(&client, args, output).await,
-        Command::Place(args) => steer::place(&client, args, output).await,
-        Command::Maintenance(args) => steer::maintenance(&client, args, output).await,
+        Command::Retain(args) => orders::retain(&client, args, output).await,
+        Command::Rollback(args) => orders::rollback(&client, args, output).await,
+        Command::Move(args) => orders::move_to(&client, args, output).await,
+        Command::Place(args) => orders::place(&client, args, output).await,
+        Command::Maintenance(args) => orders::maintenance(&client, args, output).await,
         Command::Watch(args) => watch::run(&client, &globals, args, output).await,
         Command::Spool => spool::run(&client, output).await,
         Command::Claim(args) => claim::run(&client, args, output).await,
         Command::Renew(args) => renew::run(&client, args, output).await,
         Command::Release(args) => release::run(&client, args, output).await,
-        Command::Run(args) => run::run(&globals, *args).await,
-        Command::Attend(args) => run::attend(&globals, *args).await,
-        Command::Order(args) => run::order(&globals, args, output).await,
+        Command::Run(args) => agent::run(&globals, *args).await,
+        Command::Attend(args) => agent::attend(&globals, *args).await,
+        Command::Order(args) => agent::order(&globals, args, output).await,
         Command::Follow(args) => follow::run(&client, &globals, args, output, waiting).await,
         // Handled in `main`.
         Command::Guard(_) | Command::Ward(_) => Ok(0),
         Command::Database(_) => Ok(0),
-        Command::Node { command: NodeCommand::Ls(args) } => node::ls(&client, args, output).await,
-        Command::Node { command: NodeCommand::Show(args) } => node::show(&client, args, output).await,
+        Command::Node { command: NodeCommand::Ls(args) } => nodes::ls(&client, args, output).await,
+        Command::Node { command: NodeCommand::Show(args) } => nodes::show(&client, args, output).await,
         Command::Node { command: NodeCommand::Invite(args) } => access::invite(&client, args, output).await,
         Command::Node { command: NodeCommand::Drain(args) } => drain::drain(&client, &globals, args, output).await,
         Command::Node { command: NodeCommand::Undrain(args) } => drain::undrain(&client, args, output).await,
-        Command::Node { command: NodeCommand::Remove(args) } => node::remove(&client, args, output).await,
-        Command::Node { command: NodeCommand::Check(args) } => node::check(&client, args, output).await,
+        Command::Node { command: NodeCommand::Remove(args) } => nodes::remove(&client, args, output).await,
+        Command::Node { command: NodeCommand::Check(args) } => nodes::check(&client, args, output).await,
         Command::Cluster { command: ClusterCommand::Status } => cluster::status(&client, output).await,
         Command::Cluster { command: ClusterCommand::Peers } => cluster::peers(&client, output).await,
         Command::Cluster { command: ClusterCommand::Health } => cluster::health(&client, output).await,
@@ -230,7 +178,7 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Meta { command: MetaCommand::Inspect(args) } => meta::inspect(&args, output).await,
         Command::Meta { command: MetaCommand::Restore(args) } => meta::restore(&client, args, output).await,
         Command::Bench { command } => bench::run(&globals, command, output).await,
-        Command::Completions { shell } => completions::run(shell, output),
-        Command::Man { dir } => man::run(&dir),
+        Command::Completions { shell } => completions::run(&Args::command(), shell, output),
+        Command::Man { dir } => man::run(Args::command(), &dir),
     }
 }

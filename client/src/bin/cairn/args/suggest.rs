@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::subcommand_of;
-use crate::output::Format;
+use crate::terminal::output::Format;
 
 /// Maximum number of inserted, deleted or replaced characters in a near miss.
 const EDITS_MAX: usize = 2;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 use super::stats::{millis, percentile};
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// A client that repeats one operation.
 pub(super) trait Repeat: Send + 'static {

@@ -22,7 +22,7 @@ use super::site::Site;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
 use super::transfer::put;
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// The result of one save or load.
 struct Transfer {

@@ -10,7 +10,7 @@ use super::scratch::Ground;
 use super::site::Site;
 use super::stats::Spread;
 use super::status_line::Stage;
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// A client that connects, waits until the node has admitted it, and disconnects.
 #[derive(Clone)]

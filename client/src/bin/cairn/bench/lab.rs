@@ -14,8 +14,8 @@ pub(super) mod rsync;
 use std::path::Path;
 
 use super::args::BenchCommand;
-use crate::output::Output;
-use crate::report::Report;
+use crate::terminal::output::Output;
+use crate::terminal::report::Report;
 
 /// The programs that a benchmark compares Cairn with.
 #[derive(Default)]

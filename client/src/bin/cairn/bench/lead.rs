@@ -19,7 +19,7 @@ use super::site::{NodeProcess, Site};
 use super::small::Application;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Size of the saved file, in bytes.
 const SAVE_BYTES: usize = 4 << 10;

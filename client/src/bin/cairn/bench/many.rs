@@ -33,7 +33,7 @@ use super::scratch::Ground;
 use super::site::{NodeProcess, Shape, Site};
 use super::stats::millis;
 use super::status_line::Stage;
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Segments per log entry, which makes an entry about 45 KiB.
 const SEGMENTS_PER_ENTRY: u64 = 180;

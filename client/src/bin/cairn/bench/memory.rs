@@ -12,7 +12,7 @@ use super::scratch::Ground;
 use super::site::Site;
 use super::stats::millis;
 use super::status_line::Stage;
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 pub(super) async fn run(args: &MemoryArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
     let machine = Machine::sample(ground.dir());

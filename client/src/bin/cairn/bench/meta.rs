@@ -19,7 +19,7 @@ use super::scratch::Ground;
 use super::site::Site;
 use super::stats::Spread;
 use super::status_line::Stage;
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Time-out of a claim. It also limits how long the cluster remembers the reply for retries.
 const CLAIM_MAX: Duration = Duration::from_secs(5);

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::daemon::find_cairnd;
-use crate::report::Report;
+use crate::programs::find_cairnd;
+use crate::terminal::report::Report;
 
 /// Time a process gets to exit after SIGTERM. It exceeds the ten seconds that `cairnd dev` gives its nodes.
 const END_TIMEOUT: Duration = Duration::from_secs(15);

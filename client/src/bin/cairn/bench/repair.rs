@@ -18,7 +18,7 @@ use super::site::{Shape, Site};
 use super::small::Application;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Number of nodes, including the one that is killed.
 const NODES: u16 = 5;

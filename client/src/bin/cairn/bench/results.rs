@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::args::RUNS_WORTH_KEEPING;
 use super::machine::Machine;
 use super::stats::Spread;
-use crate::views::{View, table};
+use cairn_client::views::{View, table};
 
 /// The result of one benchmark.
 pub(super) struct Sheet {

@@ -14,7 +14,7 @@ use rustix::fs::{Advice, fadvise};
 use rustix::rand::{GetRandomFlags, getrandom};
 use uuid::Uuid;
 
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Attempts to remove the directory. An interrupted thread may still be creating files in it.
 const REMOVALS_MAX: u32 = 20;

@@ -26,8 +26,8 @@ use super::lab::nodes::Nodes;
 use super::plain::PlainConnect;
 use super::program::Running;
 use super::scratch::{Ground, failed};
-use crate::daemon::find_cairnd;
-use crate::report::Report;
+use crate::programs::find_cairnd;
+use crate::terminal::report::Report;
 
 /// Hint for when `cairnd` cannot be found.
 const NO_DAEMON: &str = "install it next to cairn or on PATH, or pass a running cluster with --endpoint";

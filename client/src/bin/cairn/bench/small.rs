@@ -21,7 +21,7 @@ use super::site::Site;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
 use super::{cpu, limit};
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Bytes after which an etcd measurement ends early. etcd keeps every revision on disk and up to 100,000 log entries
 /// in memory. Each run has a new cluster, and its two measurements fill at most half of the default quota of 2 GiB.

@@ -19,7 +19,7 @@ use super::site::Site;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
 use super::{cpu, limit};
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Bytes per gigabyte, the unit of the CPU figures.
 const GB: f64 = 1e9;

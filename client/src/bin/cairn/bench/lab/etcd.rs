@@ -14,8 +14,8 @@ use tokio::time::sleep;
 pub(in crate::bench) use self::put::Put;
 use crate::bench::program::{Running, free_ports, tied};
 use crate::bench::scratch::{Ground, failed};
-use crate::daemon::on_path;
-use crate::report::Report;
+use crate::programs::on_path;
+use crate::terminal::report::Report;
 
 /// Largest value of a put, in bytes: etcd's default request limit of 1.5 MiB, minus room for the key and the header.
 pub(in crate::bench) const VALUE_BYTES_MAX: u64 = (1536 - 1) << 10;

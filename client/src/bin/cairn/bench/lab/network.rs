@@ -22,8 +22,8 @@ use std::process::{Command, Stdio};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::bench::program::tied;
-use crate::daemon::on_path;
-use crate::report::Report;
+use crate::programs::on_path;
+use crate::terminal::report::Report;
 
 /// Environment variable that holds the id of the original network namespace after the re-execution.
 const APART: &str = "CAIRN_BENCH_APART";

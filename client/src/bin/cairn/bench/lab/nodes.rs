@@ -14,7 +14,7 @@ use super::network::{Host, Network};
 use crate::bench::program::Running;
 use crate::bench::scratch::{failed, random_secret, write_private};
 use crate::bench::site::{NodeProcess, READY_TIMEOUT};
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Interval between checks of whether the cluster is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use crate::bench::cpu;
 use crate::bench::program::{Running, free_ports, tied};
 use crate::bench::scratch::{Ground, failed, random_secret, write_private};
-use crate::daemon::on_path;
-use crate::report::Report;
+use crate::programs::on_path;
+use crate::terminal::report::Report;
 
 /// User name for the daemon's authentication.
 const USER: &str = "bench";

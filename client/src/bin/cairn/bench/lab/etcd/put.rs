@@ -7,7 +7,7 @@ use tokio_util::bytes::Bytes;
 use uuid::Uuid;
 
 use crate::bench::clients::Repeat;
-use crate::report::Report;
+use crate::terminal::report::Report;
 
 /// Path of the gRPC method.
 const CALL: &str = "/etcdserverpb.KV/Put";

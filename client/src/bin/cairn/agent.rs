@@ -1,0 +1,168 @@
+//! `cairn run`: the failover agent.
+//!
+//! ```text
+//! signals, guard, lease, replies ──event──► cairn_client::agent::machine::Machine ──action──► this driver
+//! ```
+//!
+//! - `args`: the flags; `driver`: executes the machine's actions;
+//! - `managed`: the agent under a cluster manager, which sends orders through a socket; `signals`: turns signals into
+//!   orders; `task`: moves and rollbacks that operators order;
+//! - `name`: looks up and claims the name, and loads its versions; `renewal`: renews the lease;
+//! - `process`: runs, pauses and stops the command; `hook`: user-supplied commands;
+//! - `state`: the state path and its marker file; `capture`: reads the state; `saver`: saves it;
+//! - `local_node`: the local node; `lock`: allows one agent per name on that node;
+//! - `note`, `status`: reports to the user and the node.
+
+pub(crate) mod args;
+mod capture;
+mod driver;
+mod hook;
+mod local_node;
+mod lock;
+pub(crate) mod managed;
+mod name;
+mod note;
+mod process;
+mod renewal;
+mod saver;
+mod signals;
+mod state;
+mod status;
+mod task;
+
+use crate::agent::process::descendants;
+use std::ffi::OsStr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use cairn_client::agent::machine::{Settings, Topic};
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::connection::dial::TIMEOUT_MAX;
+use cairn_client::protocol::api::{Code, Error};
+use cairn_client::protocol::fault::Fault;
+use cairn_store::name::Name;
+use rustix::process::Signal;
+use tokio::time::{Duration, Instant, sleep};
+
+use crate::agent::args::RunArgs;
+use crate::globals::Globals;
+use crate::programs::on_path;
+use crate::terminal::report::Report;
+use driver::{Agent, Driver, Job, REQUEST_MAX};
+use hook::Hooks;
+use local_node::Home;
+use note::Notes;
+use saver::Terms;
+use signals::Signals;
+use state::StatePath;
+
+pub(crate) use capture::sqlite::{DatabaseArgs, run as take_snapshot};
+pub(crate) use managed::{attend, order};
+pub(crate) use process::guard::{become_ward, run as guard};
+
+/// Delays before retrying a node that does not reply.
+const RETRY: Backoff = Backoff::constant(Duration::from_secs(1));
+/// How long the final save is retried if `--timeout` is not given.
+const LAST_SAVE_MAX: Duration = Duration::from_secs(30);
+
+pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> {
+    check_program(args.command.first().map(OsStr::new).unwrap_or_default())?;
+    // Record the working directory now: loading a version may replace it or one of its parents.
+    let folder = std::env::current_dir().unwrap_or_else(|_| "/".into());
+    let state = StatePath::open(&args.state)?.selecting(args.selection.into());
+    if !args.force {
+        check_name(&state, &args.name)?;
+    }
+    let mut signals = Signals::listen().map_err(Report::io("cannot handle signals"))?;
+    descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;
+    let notes = Notes::new(args.name.clone(), globals.output);
+    let endpoints = globals.endpoints();
+    let home = tokio::select! {
+        home = find(&endpoints, globals.timeout, &notes) => home?,
+        () = signals.end() => return Ok(0),
+    };
+    // Both locks are held until the agent exits.
+    let _lock = home.lock(&args.name)?;
+    let _state_lock = home.lock_state(&state)?;
+    state.give_to(&args.name).map_err(Fault::from)?;
+    tokio::select! {
+        gone = home.until_unguarded(&args.name) => gone?,
+        () = signals.end() => return Ok(0),
+    }
+    let owner = args.owner.unwrap_or_default();
+    if state.is_blank() && state.kind().is_some() {
+        // The command must be able to write its first state into the empty directory.
+        owner.give_folder(state.path()).map_err(Fault::from)?;
+    }
+    let RunArgs { on_claim, on_release, before_save, after_save, snapshot, .. } = args;
+    let hooks = Hooks { on_claim, on_release, before_save, after_save, snapshot };
+    let settings = Settings {
+        standby: args.standby,
+        state: state.path().into(),
+        ack: args.copies.ack.into(),
+        every: args.every.0,
+        capture: args.capture.into(),
+        before_save: hooks.before_save.is_some(),
+        after_save: hooks.after_save.is_some(),
+        stop_signal: args.stop_signal,
+        grace: args.grace,
+        restarts: args.restarts,
+        timeout: globals.timeout,
+        last_save: globals.timeout.unwrap_or(LAST_SAVE_MAX),
+        live_snapshot: hooks.has_snapshot(),
+        health_every: args.health.as_ref().map(|_| args.health_every),
+        health_failures: args.health_failures,
+        ..Settings::default()
+    };
+    let job = Job {
+        name: args.name,
+        command: args.command,
+        folder,
+        lease: Some(args.lease),
+        terms: Terms::new(args.every.0, &args.copies, hooks),
+        capture: settings.capture,
+        pause_max: args.pause_max,
+        stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),
+        health: args.health.map(|command| (command, args.health_every)),
+        timeout: globals.timeout,
+    };
+    Driver::run(Agent::new(job, home, state, notes).loading_as(owner), settings, &mut signals).await
+}
+
+/// Rejects a state that belongs to another name.
+fn check_name(state: &StatePath, name: &Name) -> Result<(), Report> {
+    let Some(other) = state.other_name(name).filter(|_| !state.is_blank()) else { return Ok(()) };
+    let message = format!("{} is the state of {other}, not of {name}", state.path().display());
+    let hint = "use a separate path for each name, or pass --force to use this state anyway";
+    Err(Error::new(Code::Conflict, message).hint(hint).into())
+}
+
+/// Waits until the local node replies, for at most `timeout`.
+async fn find(endpoints: &[String], timeout: Option<Duration>, notes: &Notes) -> Result<Home, Report> {
+    let (start, limit) = (Instant::now(), timeout.unwrap_or(TIMEOUT_MAX));
+    let mut backoff = RETRY;
+    loop {
+        let report = match Home::find(endpoints, REQUEST_MAX.min(limit)).await {
+            Ok(home) => return Ok(home),
+            Err(report) => report,
+        };
+        if !report.retryable || start.elapsed() >= limit {
+            return Err(report);
+        }
+        notes.say_once(Topic::Waiting, None, None, &format!("waiting for the node: {}", report.message));
+        sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Checks that `program` exists and is executable, so that a typo fails before the name is claimed.
+fn check_program(program: &OsStr) -> Result<(), Report> {
+    let hint = "put the command after --, and give its path if it is not on PATH";
+    // Like `exec`, search `PATH` only for a bare name.
+    let named = Path::new(program);
+    let file = if named.components().count() > 1 { Some(named.into()) } else { program.to_str().and_then(on_path) };
+    let Some(file) = file.filter(|file| file.is_file()) else {
+        return Err(Report::invalid(format!("cannot find the program {}", program.display()), hint));
+    };
+    let executable = file.metadata().is_ok_and(|there| there.permissions().mode() & 0o111 != 0);
+    if executable { Ok(()) } else { Err(Report::invalid(format!("{} is not executable", program.display()), hint)) }
+}

@@ -1,0 +1,207 @@
+//! Takes cuts of the state, and writes them into the spool. All of it blocks.
+
+use std::fs::File;
+use std::io;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use cairn_client::agent::cut::{Dropped, Fingerprint, Handles, Limit, Mirror, Source, Survey};
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::files::replaced::sync_folder_of;
+use cairn_client::protocol::fault::{Cause, Fault, FileFault};
+use cairn_client::requests::spool::Spool;
+use cairn_store::segment::Kind;
+use rustix::fs::statvfs;
+use rustix::io::Errno;
+
+use super::copy::Staged;
+use crate::agent::driver::Agent;
+use crate::agent::process::messages::PauseEnd;
+use crate::agent::process::pauser::Pauser;
+
+/// Reading ahead is repeated while it copies more than this many bytes, for at most this many rounds.
+const AHEAD_BYTES_MAX: u64 = 64 << 20;
+const AHEAD_ROUNDS_MAX: u32 = 3;
+/// Time for which no mirror is begun after the spool was too small for one, unless it gains this many free bytes.
+const NO_ROOM_WAIT: Duration = Duration::from_secs(60);
+const NO_ROOM_GAIN_BYTES: u64 = 1 << 20;
+/// Attempts to find a database without a journal between two writes, and the delays between them.
+const UNJOURNALED_TRIES: u32 = 32;
+const UNJOURNALED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(1), Duration::from_millis(20));
+
+/// The cuts of one ownership.
+#[derive(Debug, Default)]
+pub(crate) struct Cutter {
+    mirror: Option<Mirror>,
+    /// The last cut. It is in the mirror until the next one is begun.
+    last: Option<Fingerprint>,
+    /// The time at which the spool was last too small, and its free bytes then.
+    no_room: Option<(Instant, u64)>,
+    /// The time at which the state was last read.
+    pub(crate) read_at: Option<Instant>,
+}
+
+/// The reason why there is no cut.
+#[derive(Debug)]
+pub(crate) enum Uncut {
+    Dropped(String),
+    /// The command is stopping, or the cut is no longer needed.
+    Interrupted,
+}
+
+/// The circumstances of one cut.
+pub(crate) struct Request<'a> {
+    pub(crate) agent: &'a Agent,
+    /// `None` if no command is running.
+    pub(crate) pauser: Option<&'a Pauser>,
+    pub(crate) pause: bool,
+    pub(crate) is_cancelled: &'a Limit<'a>,
+}
+
+impl Cutter {
+    /// Takes a cut, and returns its files. Adds the time for which the command was paused to `paused`.
+    pub(crate) fn cut(&mut self, request: &Request<'_>, paused: &mut Duration) -> Result<Survey, Uncut> {
+        let Request { agent, is_cancelled, .. } = *request;
+        let source = agent.state.source().ok_or_else(|| Uncut::Dropped("the state is gone".into()))?;
+        let spool = &agent.home.spool;
+        if self
+            .no_room
+            .is_some_and(|(at, free)| at.elapsed() < NO_ROOM_WAIT && free_bytes(spool) < free + NO_ROOM_GAIN_BYTES)
+        {
+            return Err(request.explain(Dropped::Store(Errno::NOSPC.into())));
+        }
+        let mut mirror = match self.mirror.take().filter(|mirror| *mirror.source() == source) {
+            Some(mirror) => mirror,
+            None => new_mirror(spool, source).map_err(|error| request.explain(Dropped::Store(error)))?,
+        };
+        let last = self.last.take();
+        self.read_at = Some(Instant::now());
+        let mut result = request
+            .read_ahead(&mut mirror)
+            .and_then(|()| mirror.check_room().map_err(Dropped::Store))
+            .map_err(Failure::Scan);
+        // If the state still equals the last cut, that cut is current.
+        if result.is_ok() && last != Some(mirror.fingerprint()) {
+            result = request.cut(&mut mirror, paused);
+        }
+        let survey = mirror.survey().clone();
+        self.last = result.is_ok().then(|| mirror.fingerprint());
+        // A full spool needs the mirror's space for a plain copy.
+        self.mirror = Some(mirror).filter(|_| !matches!(result, Err(Failure::Scan(Dropped::Store(_)))));
+        self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(spool)));
+        match result {
+            Ok(()) => Ok(survey),
+            Err(_) if is_cancelled() => Err(Uncut::Interrupted),
+            Err(Failure::Scan(dropped)) => Err(request.explain(dropped)),
+            Err(Failure::Pause(PauseEnd::Expired)) => Err(request.explain(Dropped::Stopped)),
+            Err(Failure::Pause(PauseEnd::Failed(why))) => Err(Uncut::Dropped(why)),
+            Err(Failure::Pause(PauseEnd::Interrupted | PauseEnd::Resumed)) => Err(Uncut::Interrupted),
+        }
+    }
+
+    /// Returns the fingerprint of the cut that was just taken.
+    pub(crate) fn last(&self) -> Option<Fingerprint> {
+        self.last
+    }
+
+    /// Writes the cut that was just taken into the spool, and makes the state at the path at least as durable.
+    pub(crate) fn stage(&mut self, spool: &Spool, is_cancelled: &Limit<'_>) -> Result<Staged, Fault> {
+        let mirror = self.mirror.as_mut().filter(|_| self.last.is_some());
+        let mirror = mirror.ok_or_else(|| FileFault::other("there is no cut to save"))?;
+        let (target, Source { path, kind, .. }) = (spool.writer()?, mirror.source().clone());
+        let written = match kind {
+            Kind::Tree => mirror.write_tree(target.file(), is_cancelled).map(|()| None),
+            Kind::File => mirror.write_file(target.file(), &|| scratch(spool), is_cancelled).map(Some),
+        };
+        let attributes = written.map_err(|error| FileFault::new("write to", target.path(), &error))?;
+        mirror.sync_source().map_err(|error| FileFault::new("sync", &path, &error))?;
+        sync_folder_of(&path)?;
+        Staged::new(target, kind, attributes, mirror.take_warnings())
+    }
+}
+
+enum Failure {
+    Scan(Dropped),
+    Pause(PauseEnd),
+}
+
+impl Request<'_> {
+    fn handles(&self) -> Handles {
+        Handles::of(&self.pauser.map(Pauser::processes).unwrap_or_default())
+    }
+
+    fn read_ahead(&self, mirror: &mut Mirror) -> Result<(), Dropped> {
+        for _ in 0..AHEAD_ROUNDS_MAX {
+            if mirror.read_ahead(&self.handles(), self.is_cancelled)? <= AHEAD_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn cut(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), Failure> {
+        let (mut backoff, mut tries) = (UNJOURNALED_BACKOFF, 1);
+        loop {
+            match self.cut_once(mirror, paused) {
+                Err(Failure::Scan(Dropped::Unjournaled(_)))
+                    if tries < UNJOURNALED_TRIES && *paused < self.agent.job.pause_max => {}
+                result => return result,
+            }
+            tries += 1;
+            sleep(backoff.next_delay());
+        }
+    }
+
+    fn cut_once(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), Failure> {
+        let Some(pauser) = self.pauser.filter(|_| self.pause) else {
+            return mirror.cut(&self.handles(), false, self.is_cancelled).map_err(Failure::Scan);
+        };
+        let limit = self.agent.job.pause_max;
+        let ends_at = Instant::now() + limit;
+        let must_stop = || (self.is_cancelled)() || Instant::now() >= ends_at;
+        let scan = |processes: &[_]| mirror.cut(&Handles::of(processes), true, &must_stop);
+        let (result, length) = self.agent.paused.count(|| pauser.pause(limit, scan));
+        *paused += length;
+        result.map_err(Failure::Pause)?.map_err(Failure::Scan)
+    }
+
+    fn explain(&self, dropped: Dropped) -> Uncut {
+        let is_paused = self.pause && self.pauser.is_some();
+        Uncut::Dropped(match dropped {
+            Dropped::Changed(path) if is_paused => format!(
+                "{} changed during the pause, so a process outside the command writes to it; start that process as \
+                 part of the command",
+                path.display()
+            ),
+            Dropped::Changed(path) => {
+                format!("{} changed while it was read, and its writer is not paused", path.display())
+            }
+            Dropped::Unjournaled(path) => {
+                format!("{} has no journal, and was always in the middle of a write", path.display())
+            }
+            Dropped::Stopped => format!(
+                "the pause reached --pause-max ({}) before the state was read; raise that limit",
+                humantime::format_duration(self.agent.job.pause_max)
+            ),
+            Dropped::Store(error) => format!(
+                "the spool {} cannot take two copies of the state: {}; free some disk space",
+                self.agent.home.spool.dir().display(),
+                Cause(&error)
+            ),
+            Dropped::Unread(fault) => fault.to_string(),
+        })
+    }
+}
+
+fn new_mirror(spool: &Spool, source: Source) -> io::Result<Mirror> {
+    Mirror::new(source, scratch(spool)?)
+}
+
+fn free_bytes(spool: &Spool) -> u64 {
+    statvfs(spool.dir()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Creates a private file without a name in the spool. It vanishes with this process.
+fn scratch(spool: &Spool) -> io::Result<File> {
+    tempfile::tempfile_in(spool.dir())
+}

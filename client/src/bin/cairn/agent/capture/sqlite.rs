@@ -1,0 +1,183 @@
+//! Snapshots of an SQLite database whose writer cannot be paused.
+//!
+//! ```text
+//! agent ──starts──► cairn database PARENT SOURCE TARGET
+//!       ◄──reply───
+//! ```
+//!
+//! The helper process takes the locks of an SQLite reader, copies the bytes of the database and of its sidecars, and
+//! folds the copies into one file. It opens the application's files read-only, creates none, and needs no key for an
+//! encrypted database. With a rollback journal its lock blocks commits; with a write-ahead log it does not.
+//!
+//! The helper is a separate process because a process that closes any descriptor of a file loses all its POSIX locks
+//! on that file, and the agent also opens the state's files.
+//!
+//! - `locks`: the locks of a reader.
+//! - `copy`: copies the files, and detects changes by an application that ignores these locks.
+
+mod copy;
+mod locks;
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use cairn_client::connection::backoff::Backoff;
+use cairn_client::files::sqlite::{fold, has_false_header, is_in_joint_commit};
+use cairn_client::protocol::fault::{Cause, Fault, FileFault};
+use cairn_store::disk::open_regular;
+use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+
+/// How long to retry a locked database, and the delay between attempts. An application that commits continuously
+/// unlocks its database only for microseconds.
+const LOCKED_MAX: Duration = Duration::from_secs(5);
+const LOCKED_BACKOFF: Backoff = Backoff::constant(Duration::from_micros(100));
+/// Attempts to snapshot a database that keeps changing, before the save fails.
+const TRIES: u32 = 3;
+/// Copies in one attempt. An application that opens its database during the first copy creates the log's index, which
+/// the second copy can lock.
+const COPIES_MAX: u32 = 2;
+
+/// Arguments of `cairn database`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DatabaseArgs {
+    /// Process id of the agent. This process is killed when the agent exits.
+    parent: i32,
+    /// Database to take a snapshot of.
+    source: PathBuf,
+    /// File to write the snapshot to.
+    target: PathBuf,
+}
+
+/// Result of a snapshot.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Answer {
+    Done,
+    /// The file only begins like a database.
+    NoDatabase,
+    /// Another process kept the database locked.
+    Locked,
+    /// The database changed while it was read.
+    Changed,
+    Failed(String),
+}
+
+/// Writes a snapshot of `database` to `target`, a file in the spool. Returns `false` if the file only begins like a
+/// database. Dropping the future kills the helper process.
+pub(crate) async fn snapshot(database: &Path, target: &Path) -> Result<bool, Fault> {
+    let shown = database.display();
+    for _ in 0..TRIES {
+        let fault = match ask(database, target).await {
+            Ok(Answer::Done) => return Ok(true),
+            Ok(Answer::NoDatabase) => return Ok(false),
+            Ok(Answer::Changed) => continue,
+            Ok(Answer::Locked) => {
+                let time = humantime::format_duration(LOCKED_MAX);
+                FileFault::other(format!("{shown} stayed locked for {time}: no snapshot could be taken")).hint(
+                    "keep write transactions short; if the application sets `PRAGMA locking_mode=EXCLUSIVE`, use \
+                     --snapshot with a command that writes the snapshot",
+                )
+            }
+            Ok(Answer::Failed(why)) => FileFault::other(format!("cannot take a snapshot of {shown}: {why}")),
+            Err(error) => FileFault::new("take a snapshot of", database, &error),
+        };
+        return Err(fault.into());
+    }
+    let message = format!("{shown} changed during each of {TRIES} snapshots");
+    let hint = "start the application with `cairn run`, or use --snapshot with a command that writes the snapshot";
+    Err(FileFault::other(message).hint(hint).into())
+}
+
+async fn ask(database: &Path, target: &Path) -> io::Result<Answer> {
+    let mut command = helper();
+    command.arg(getpid().as_raw_nonzero().to_string()).arg(database).arg(target);
+    // Use a separate process group, so that Ctrl-C reaches only the agent, which may still want a final save.
+    command.stdin(Stdio::null()).stderr(Stdio::inherit()).process_group(0).kill_on_drop(true);
+    let ended = command.output().await?;
+    let answer = ended.stdout.split(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok());
+    answer.ok_or_else(|| io::Error::other(format!("the snapshot process exited early ({})", ended.status)))
+}
+
+#[cfg(not(test))]
+fn helper() -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("cairn").arg("database");
+    command
+}
+
+#[cfg(test)]
+use tests::helper;
+
+/// `cairn database`
+pub(crate) fn run(args: &DatabaseArgs) -> ExitCode {
+    let answer = take(args).unwrap_or_else(|error| Answer::Failed(Cause(&error).to_string()));
+    let written = serde_json::to_string(&answer).map(|line| writeln!(io::stdout().lock(), "{line}"));
+    if matches!(written, Ok(Ok(()))) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn take(args: &DatabaseArgs) -> io::Result<Answer> {
+    exit_with_agent(args.parent)?;
+    let target = open_target(&args.target)?;
+    let database = open_regular(&args.source)?;
+    if !until(|| locks::lock_database(&database)) {
+        return Ok(Answer::Locked);
+    }
+    if has_false_header(&database) {
+        return Ok(Answer::NoDatabase);
+    }
+    if is_in_joint_commit(&args.source) {
+        let why = "its journal belongs to an unfinished commit of several databases; open it with the application";
+        return Ok(Answer::Failed(why.into()));
+    }
+    let spool = args.target.parent().unwrap_or(Path::new("."));
+    for _ in 0..COPIES_MAX {
+        let index = locks::open_index(&args.source);
+        if !until(|| index.as_ref().is_none_or(locks::lock_log)) {
+            return Ok(Answer::Locked);
+        }
+        if let Some(copies) = copy::copy(&args.source, &database, &target, spool)? {
+            // Closing the files releases the locks.
+            drop((index, database));
+            fold(&target, copies.journal.as_ref(), copies.log.as_ref())?;
+            return Ok(Answer::Done);
+        }
+    }
+    Ok(Answer::Changed)
+}
+
+/// Opens the target. It must not be a symbolic link, which any member of the spool's group could have put there.
+fn open_target(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
+}
+
+/// Repeats `attempt` until it returns true. Returns false after [`LOCKED_MAX`].
+fn until(mut attempt: impl FnMut() -> bool) -> bool {
+    let start = Instant::now();
+    let mut backoff = LOCKED_BACKOFF;
+    while !attempt() {
+        if start.elapsed() >= LOCKED_MAX {
+            return false;
+        }
+        sleep(backoff.next_delay());
+    }
+    true
+}
+
+/// Arranges for this process to be killed when the agent exits.
+fn exit_with_agent(agent: i32) -> io::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    if getppid().map(|pid| pid.as_raw_nonzero().get()) == Some(agent) {
+        return Ok(());
+    }
+    Err(io::Error::other("the agent has exited"))
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

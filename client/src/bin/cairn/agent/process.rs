@@ -1,0 +1,15 @@
+//! The command's processes.
+//!
+//! ```text
+//! driver ──► child ──messages──► guard ──► the command and its descendants
+//! ```
+//!
+//! - `child`: the agent's handle to the command; `pauser`: its handle for pauses;
+//! - `guard`: the process between agent and command, which enforces the lease and performs pauses;
+//! - `messages`: their protocol; `descendants`: finds and kills the command's descendants.
+
+pub(crate) mod child;
+pub(crate) mod descendants;
+pub(crate) mod guard;
+pub(crate) mod messages;
+pub(crate) mod pauser;

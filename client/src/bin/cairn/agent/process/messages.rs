@@ -1,0 +1,103 @@
+//! Messages between an agent and its guard: one JSON object per line, over a socket pair.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::agent::machine::Ended;
+use cairn_client::protocol::lease::{Moment, Term};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+use tokio::net::unix::OwnedWriteHalf;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+/// Time-out for sending an order to the guard.
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A message from the agent to the guard. Closing the socket has the same effect as `Kill`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Order {
+    /// Sets the lease deadlines: send the stop signal to the command at `stop` and kill it at `kill`, unless they are
+    /// extended. The first such order starts the command.
+    Until { stop: Moment, kill: Moment },
+    /// Forwards a signal to the command.
+    Signal(i32),
+    /// Kills the command and all its descendants.
+    Kill,
+    /// Stops all processes of the command, for at most `limit`.
+    Pause { number: u64, limit: Duration },
+    /// Ends that pause.
+    Resume { number: u64 },
+}
+
+/// A message from the guard to the agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Word {
+    /// The command has started.
+    Started { pid: i32 },
+    /// The lease was not renewed in time, so the command is being sent its stop signal.
+    Stopping,
+    /// The command and all its descendants have exited.
+    Ended(Ended),
+    /// The command could not be started.
+    Failed(String),
+}
+
+/// A line from the guard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Line {
+    Command(Word),
+    /// A report about the pause with this number.
+    Pause(u64, PauseReport),
+}
+
+/// A step of a pause.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PauseReport {
+    /// These are all processes of the command, and none of them can run.
+    Stopped(Vec<i32>),
+    /// The processes run again after this time.
+    Ended(PauseEnd, Duration),
+}
+
+/// The reason why a pause has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PauseEnd {
+    /// The agent has ended it.
+    Resumed,
+    /// It has reached its limit.
+    Expired,
+    /// The command is being stopped, or has exited.
+    Interrupted,
+    /// The command could not be stopped, for this reason.
+    Failed(String),
+}
+
+/// The channel to the guard. The lease keeper has a clone, so that renewals reach the guard even while the agent is
+/// busy.
+#[derive(Clone, Debug)]
+pub(crate) struct Orders(Arc<Mutex<OwnedWriteHalf>>);
+
+impl Orders {
+    pub(crate) fn new(socket: OwnedWriteHalf) -> Self {
+        Self(Arc::new(Mutex::new(socket)))
+    }
+
+    /// Sends the deadlines of a renewed lease.
+    pub(crate) async fn extend(&self, term: Term) {
+        self.send(Order::Until { stop: term.stop_at(), kill: term.kill_at() }).await;
+    }
+
+    /// Sends an order to the guard. If the guard has exited, its reports end.
+    pub(crate) async fn send(&self, order: Order) {
+        let Ok(mut line) = serde_json::to_string(&order) else { return };
+        line.push('\n');
+        // A suspended guard does not read. In that case the agent kills the command itself.
+        let _ = timeout(SEND_TIMEOUT, async { self.0.lock().await.write_all(line.as_bytes()).await }).await;
+    }
+}

@@ -1,0 +1,101 @@
+//! The agent's side of a pause: it asks the guard to stop and resume the command, from a thread that may block.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::runtime::Handle;
+
+use super::descendants::descendants;
+use super::messages::{Order, Orders, PauseEnd, PauseReport};
+
+/// Time after the limit of a pause within which the guard must have replied.
+const REPLY_MARGIN: Duration = Duration::from_secs(2);
+
+/// The means to pause one run of the command.
+#[derive(Debug)]
+pub(crate) struct Pauser {
+    guard: Option<Pid>,
+    orders: Orders,
+    reports: Mutex<Receiver<(u64, PauseReport)>>,
+    runtime: Handle,
+    pauses: AtomicU64,
+}
+
+impl Pauser {
+    /// Must be called within the runtime.
+    pub(crate) fn new(guard: Option<Pid>, orders: Orders, reports: Receiver<(u64, PauseReport)>) -> Self {
+        Self { guard, orders, reports: Mutex::new(reports), runtime: Handle::current(), pauses: AtomicU64::new(0) }
+    }
+
+    /// Returns the command's processes.
+    pub(crate) fn processes(&self) -> Vec<Pid> {
+        self.guard.map(descendants).unwrap_or_default()
+    }
+
+    /// Stops the command's processes, calls `work` with them, and resumes them. The guard resumes them by itself after
+    /// `limit`. Returns the result of `work` if the pause has lasted for all of it, and the duration of the pause.
+    pub(crate) fn pause<T>(
+        &self,
+        limit: Duration,
+        work: impl FnOnce(&[Pid]) -> T,
+    ) -> (Result<T, PauseEnd>, Duration) {
+        let (number, begun) = (self.pauses.fetch_add(1, Ordering::Relaxed), Instant::now());
+        self.runtime.block_on(self.orders.send(Order::Pause { number, limit }));
+        let mut result = None;
+        let mut report = self.report(number, begun + limit);
+        if let Some(PauseReport::Stopped(processes)) = &report {
+            result = Some(work(&processes.iter().copied().filter_map(Pid::from_raw).collect::<Vec<_>>()));
+        }
+        if !matches!(report, Some(PauseReport::Ended(..))) {
+            self.runtime.block_on(self.orders.send(Order::Resume { number }));
+            report = self.report(number, (begun + limit).max(Instant::now()));
+        }
+        match (report, result) {
+            (Some(PauseReport::Ended(PauseEnd::Resumed, length)), Some(result)) => (Ok(result), length),
+            (Some(PauseReport::Ended(end, length)), _) => (Err(end), length),
+            _ => (Err(PauseEnd::Failed("the guard process does not reply".into())), begun.elapsed().min(limit)),
+        }
+    }
+
+    /// Waits for the next report about this pause, which is due at `due`.
+    fn report(&self, number: u64, due: Instant) -> Option<PauseReport> {
+        let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            match reports.recv_timeout((due + REPLY_MARGIN).saturating_duration_since(Instant::now())) {
+                Ok((of, report)) if of == number => return Some(report),
+                Ok(_) => {}
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Some(PauseReport::Ended(PauseEnd::Interrupted, Duration::ZERO));
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    // A guard that was itself stopped during a pause cannot end it.
+                    let _ = self.guard.map(|guard| kill_process(guard, Signal::CONT));
+                    return None;
+                }
+            }
+        }
+    }
+}
+
+/// The total time for which the command has been paused, including a pause in progress.
+#[derive(Debug, Default)]
+pub(crate) struct PausedTime(Mutex<(Duration, Option<Instant>)>);
+
+impl PausedTime {
+    /// Counts the time that `work` takes.
+    pub(crate) fn count<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).1 = Some(Instant::now());
+        let result = work();
+        let total = self.total();
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (total, None);
+        result
+    }
+
+    pub(crate) fn total(&self) -> Duration {
+        let (earlier, since) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        earlier + since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+}

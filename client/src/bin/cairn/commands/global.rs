@@ -1,0 +1,63 @@
+//! `cairn global`
+
+pub(crate) mod args;
+
+use std::io::{self, IsTerminal};
+
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::Code;
+use cairn_client::protocol::wire::BackupOf;
+
+use crate::commands::global::args::{AdoptArgs, StoredArgs};
+use crate::commands::recovery::meta;
+use crate::terminal::output::Output;
+use crate::terminal::report::Report;
+use cairn_client::views;
+
+pub(crate) async fn status(client: &Client, output: &Output) -> Result<u8, Report> {
+    output.print(&views::GlobalStatus::new(&client.global().await?))?;
+    Ok(0)
+}
+
+pub(crate) async fn backup(client: &Client, args: StoredArgs, output: &Output) -> Result<u8, Report> {
+    match meta::write(client, BackupOf::Stored(args.cluster), &args.file, args.force, output).await {
+        Err(report) => Err(explain(client, report).await),
+        done => done,
+    }
+}
+
+pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> Result<u8, Report> {
+    let AdoptArgs { cluster, yes, dry_run } = args;
+    let dir = meta::temp_dir()?;
+    let backup = match client.backup_of(BackupOf::Manifests(cluster), &dir.path().join("manifests"), false).await {
+        Ok(backup) => backup,
+        Err(fault) => return Err(explain(client, fault.into()).await),
+    };
+    // Without a terminal, proceed unconfirmed. This is safe: a cluster with segments refuses the request, and global
+    // storage is not modified.
+    let is_unconfirmed = !yes && !dry_run && !io::stdin().is_terminal();
+    if is_unconfirmed {
+        let segments = views::counted(backup.state.segments.len() as u64, "segment", "segments");
+        output.note(format_args!(
+            "note: adopting {segments} without confirmation, because standard input is not a terminal"
+        ));
+    }
+    meta::begin(client, &backup, yes || is_unconfirmed, dry_run, output).await
+}
+
+/// Improves the error of a node that refused to read global storage.
+async fn explain(client: &Client, report: Report) -> Report {
+    if ![Code::Conflict.exit(), Code::NotFound.exit()].contains(&report.exit) {
+        return report;
+    }
+    // Give the same cause as a save that needs global storage.
+    if report.message.contains("no global storage") && client.global().await.is_ok_and(|all| all.nodes.is_empty()) {
+        let message = "no node in this cluster has global storage".into();
+        return Report { message, hint: Some("set global.url on a node".into()), ..report };
+    }
+    // A refusal on the data plane has no field for a hint, so the node appends it in parentheses.
+    match report.message.strip_suffix(')').and_then(|text| text.rsplit_once(" (")) {
+        Some((message, hint)) => Report { message: message.into(), hint: Some(hint.into()), ..report },
+        None => report,
+    }
+}

@@ -1,0 +1,79 @@
+//! Arguments of the commands that steer a segment.
+
+use std::time::Duration;
+
+use cairn_store::name::Name;
+use cairn_store::node::NodeName;
+use clap::ArgGroup;
+
+use crate::commands::segments::args::{NamesArgs, WhichArgs};
+
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("rule").required(true).multiple(true).args(["prefer", "never", "anywhere"]))]
+pub(crate) struct PlaceArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    /// Node whose agent goes first in a takeover.
+    #[arg(long, value_name = "NODE")]
+    pub(crate) prefer: Option<NodeName>,
+    /// Nodes that can never claim the name, separated by commas.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    pub(crate) never: Vec<NodeName>,
+    /// Prefer no node, and exclude none.
+    #[arg(long, conflicts_with_all = ["prefer", "never"])]
+    anywhere: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct MaintenanceArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    /// End the maintenance.
+    #[arg(long)]
+    pub(crate) end: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("rule").required(true).multiple(true).args(["within", "hourly", "daily", "every", "none"]))]
+pub(crate) struct RetainArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    /// Keep every version that is at most this much older than the newest.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    pub(crate) within: Option<Duration>,
+    /// Keep the last version of each of the last N hours that have one.
+    #[arg(long, value_name = "N")]
+    pub(crate) hourly: Option<u32>,
+    /// Keep the last version of each of the last N days, in UTC, that have one.
+    #[arg(long, value_name = "N")]
+    pub(crate) daily: Option<u32>,
+    /// Keep every version whose number is a multiple of K.
+    #[arg(long, value_name = "K", value_parser = multiple)]
+    pub(crate) every: Option<u64>,
+    /// Keep no versions by these rules.
+    #[arg(long, conflicts_with_all = ["within", "hourly", "daily", "every"])]
+    none: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct MoveArgs {
+    /// Name of the segment.
+    pub(crate) name: Name,
+    /// Node to move it to. Default: its preferred node.
+    #[arg(long, value_name = "NODE")]
+    pub(crate) to: Option<NodeName>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(mut_group("which", |which| which.required(true)))]
+pub(crate) struct RollbackArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    #[command(flatten)]
+    pub(crate) which: WhichArgs,
+}
+
+fn multiple(text: &str) -> Result<u64, &'static str> {
+    text.parse()
+        .map_err(|_| "expected a number of versions; to keep versions by time, use --within, --hourly or --daily")
+}

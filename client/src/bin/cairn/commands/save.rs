@@ -1,0 +1,114 @@
+//! `cairn save`
+
+pub(crate) mod args;
+pub(crate) mod spool;
+
+use std::io::{self, BufRead, Write};
+use std::path::Path;
+use std::time::Instant;
+
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::Saved;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::save::{Degraded, MoreOptions, SaveOptions, Source};
+use cairn_store::node::NodeName;
+use tokio::sync::oneshot;
+
+use crate::commands::save::args::SaveArgs;
+use crate::terminal::output::Output;
+use crate::terminal::progress::Progress;
+use crate::terminal::report::Report;
+use cairn_client::views;
+
+pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Result<u8, Report> {
+    let start = Instant::now();
+    let source = source_of(&args.file, args.take)?;
+    if args.file == Path::new("-") && !args.allow_empty && is_stdin_empty().await {
+        let hint = "check the command before the pipe, or save an empty version with --allow-empty";
+        return Err(Report::invalid("standard input is empty, so nothing was saved", hint));
+    }
+    let progress = Progress::new();
+    let options = SaveOptions {
+        replicas: args.copies.replicas,
+        ack: args.copies.ack.into(),
+        keep: args.copies.keep,
+        archive: args.copies.archive,
+        if_version: args.if_version,
+        epoch: args.epoch,
+        labels: args.labels(),
+        repeats: args.request_id.is_some(),
+        request: args.request_id.unwrap_or_else(request_id::new_id),
+        observer: progress.observer(),
+        ..SaveOptions::new(args.name, source)
+    };
+    let more = MoreOptions {
+        may_degrade: !args.copies.is_typed,
+        selection: args.selection.into(),
+        keep_as_before: args.copies.keep_as_before,
+        attributes: None,
+        pin: args.pin,
+        upload: args.upload,
+    };
+    let Degraded { saved, under_replicated, down, warnings, .. } = client.save_with(options, more).await?;
+    drop(progress);
+    for warning in warnings {
+        // A failed write to stderr cannot be reported.
+        let _ = writeln!(io::stderr().lock(), "warning: {}", views::escaped(&warning));
+    }
+    if under_replicated {
+        warn(&saved, args.copies.replicas, &down);
+    }
+    output.print(&views::Saved::new(&saved, under_replicated, start.elapsed()))?;
+    Ok(0)
+}
+
+/// Returns whether standard input is empty. A read error is ignored here, because the save reads again and reports
+/// it.
+async fn is_stdin_empty() -> bool {
+    let (sender, receiver) = oneshot::channel();
+    // Use a plain thread: after an interruption, the runtime would wait for a blocking task.
+    std::thread::spawn(move || {
+        let is_empty = loop {
+            match io::stdin().lock().fill_buf() {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                filled => break filled.is_ok_and(<[u8]>::is_empty),
+            }
+        };
+        sender.send(is_empty)
+    });
+    receiver.await.unwrap_or(false)
+}
+
+/// Warns on stderr that the version is under-replicated.
+fn warn(saved: &Saved, replicas: u8, down: &[NodeName]) {
+    let nodes = match down {
+        [] => "a node was down".to_owned(),
+        [node] => format!("node {node} is down"),
+        nodes => format!("nodes {} are down", nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")),
+    };
+    let Saved { name, version, .. } = saved;
+    let line = format!(
+        "warning: version {version} of {name} has fewer than {replicas} copies on other nodes, because {nodes}; the \
+         cluster will make the missing copies later\n"
+    );
+    // A failed write to stderr cannot be reported.
+    let _ = io::stderr().lock().write_all(line.as_bytes());
+}
+
+/// Interprets the `FILE|DIR|-` argument.
+fn source_of(file: &Path, take: bool) -> Result<Source, Report> {
+    if file == Path::new("-") {
+        if take {
+            return Err(Report::invalid("standard input cannot be moved", "omit --move"));
+        }
+        return Ok(Source::stream(io::stdin()));
+    }
+    if !file.is_dir() {
+        return Ok(Source::File { path: file.to_owned(), take });
+    }
+    if take {
+        let message = format!("{} is a directory: only a file can be moved", file.display());
+        return Err(Report::invalid(message, "omit --move, and remove the directory afterwards"));
+    }
+    Ok(Source::Tree(file.to_owned()))
+}

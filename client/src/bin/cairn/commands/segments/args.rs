@@ -1,0 +1,201 @@
+//! Arguments of the commands that load, list, show, remove and pin segments.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::{Duration, UNIX_EPOCH};
+
+use cairn_client::files::tree::Owner;
+use cairn_client::protocol::request_id;
+use cairn_client::requests::fetch::Range;
+use cairn_client::views::{self, Order};
+use cairn_store::id::RequestId;
+use cairn_store::name::Name;
+use cairn_store::node::NodeName;
+use cairn_store::segment::Version;
+use cairn_store::time::WallTime;
+use clap::ValueEnum;
+
+use crate::values::{lease, version};
+
+/// The segments that a command acts on.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct NamesArgs {
+    /// Names of the segments. With several, each gets its own result or error.
+    #[arg(value_name = "NAME", required_unless_present = "prefix")]
+    pub(crate) names: Vec<Name>,
+    /// Act on all names that start with PREFIX.
+    #[arg(long, conflicts_with = "names", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) prefix: Option<String>,
+}
+
+/// The choice of a version, by its number or by its labels.
+#[derive(Clone, Debug, clap::Args)]
+#[group(id = "which", multiple = false)]
+pub(crate) struct WhichArgs {
+    /// Number of the version.
+    #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
+    pub(crate) version: Option<Version>,
+    /// Use the newest version that was saved with this label. Can be repeated.
+    #[arg(long = "label", value_name = "K=V", value_parser = crate::commands::save::args::parse_label)]
+    pub(crate) labels: Vec<(String, String)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum FromArg {
+    Global,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct LoadArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    #[command(flatten)]
+    pub(crate) which: WhichArgs,
+    /// Load on another node. The printed path is on that node.
+    #[arg(long, value_name = "NODE")]
+    pub(crate) on: Option<NodeName>,
+    /// Also write the version to PATH, or to standard output if PATH is -. A saved directory is unpacked at PATH, or
+    /// written to standard output as a tar stream. An empty directory at PATH is replaced. With /dev/null, the
+    /// version is only verified. With several names, each is written to PATH/NAME.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) out: Option<PathBuf>,
+    /// Also make the node the owner.
+    #[arg(long)]
+    pub(crate) claim: bool,
+    /// With --claim: lease duration, 1s to 1h. Other nodes cannot claim the name until the lease expires.
+    #[arg(long, value_name = "TIME", requires = "claim", value_parser = lease)]
+    pub(crate) lease: Option<Duration>,
+    /// Request id: a UUID or a text of at most 255 bytes. A retry with the same id returns the same result.
+    #[arg(long, value_name = "ID", value_parser = request_id::id_of)]
+    pub(crate) request_id: Option<RequestId>,
+    /// Load without a quorum. The version may be out of date, and the node does not become the owner. Without --out,
+    /// the file at the printed path is deleted after an hour.
+    #[arg(long, conflicts_with_all = ["claim", "labels", "prefix"])]
+    pub(crate) stale: bool,
+    /// Load only from global storage, not from other nodes.
+    #[arg(long, value_enum, value_name = "SOURCE", conflicts_with = "stale")]
+    pub(crate) from: Option<FromArg>,
+    /// Write only this byte range. Not supported when a directory is unpacked.
+    #[arg(long, value_name = "OFFSET:LEN", value_parser = range, requires = "out")]
+    pub(crate) range: Option<Range>,
+    /// Replace PATH without asking. A file is overwritten. A directory is kept as PATH.replaced, unless it was loaded
+    /// there and has not changed since.
+    #[arg(long, requires = "out")]
+    pub(crate) force: bool,
+    /// Make PATH a read-only hard link to the node's copy, with that copy's mode and owner. Not for directories.
+    #[arg(long, requires = "out", conflicts_with = "range")]
+    pub(crate) link: bool,
+    /// Give the loaded files to this user and group. Default: the saved ones if run as root.
+    #[arg(long, value_name = "USER[:GROUP]", requires = "out", conflicts_with = "link")]
+    pub(crate) owner: Option<Owner>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FollowArgs {
+    /// Name of the segment. It does not have to exist yet.
+    pub(crate) name: Name,
+    /// Also write each version to PATH. A saved directory replaces the whole directory at PATH.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) out: Option<PathBuf>,
+    /// Replace an existing PATH.
+    #[arg(long, requires = "out")]
+    pub(crate) force: bool,
+    /// Give the loaded files to this user and group. Default: the saved ones if run as root.
+    #[arg(long, value_name = "USER[:GROUP]", requires = "out")]
+    pub(crate) owner: Option<Owner>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct LsArgs {
+    /// List only names that start with PREFIX.
+    pub(crate) prefix: Option<String>,
+    /// The same as PREFIX, as other commands take it.
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix")]
+    pub(crate) prefix_flag: Option<String>,
+    /// List only segments that NODE owns.
+    #[arg(long, value_name = "NODE")]
+    pub(crate) owner: Option<NodeName>,
+    /// Order of the list: name, age (the newest first) or size (the largest first).
+    #[arg(long, default_value = "name")]
+    pub(crate) order: Order,
+    /// List only segments whose newest version lacks copies.
+    #[arg(long)]
+    pub(crate) lacking: bool,
+    /// List only segments that were saved or claimed since then: a duration such as 2h, a date, or a time in UTC.
+    #[arg(long, value_name = "WHEN", value_parser = since)]
+    pub(crate) since: Option<WallTime>,
+    /// List at most N segments.
+    #[arg(long, value_name = "N")]
+    pub(crate) limit: Option<usize>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct HistoryArgs {
+    /// Name of the segment.
+    pub(crate) name: Name,
+    /// List only versions that were saved since then: a duration such as 2h, a date, or a time in UTC.
+    #[arg(long, value_name = "WHEN", value_parser = since)]
+    pub(crate) since: Option<WallTime>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RmArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    /// Remove only this version.
+    #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
+    pub(crate) version: Option<Version>,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// Show what would be removed, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(mut_group("which", |which| which.required(true)))]
+pub(crate) struct PinArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    #[command(flatten)]
+    pub(crate) which: WhichArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct UnpinArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    #[command(flatten)]
+    pub(crate) which: WhichArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct WatchArgs {
+    /// Print only changes to names that start with PREFIX.
+    pub(crate) prefix: Option<String>,
+    /// Start at this revision. Default: only new changes.
+    #[arg(long, allow_negative_numbers = true, value_name = "REVISION")]
+    pub(crate) from: Option<u64>,
+}
+
+fn range(text: &str) -> Result<Range, &'static str> {
+    let parsed = text.split_once(':').and_then(|(offset, length)| {
+        let (offset, length) = (u64::from_str(offset).ok()?, u64::from_str(length).ok()?);
+        offset.checked_add(length).map(|_| Range { offset, length })
+    });
+    parsed.ok_or("expected OFFSET:LEN, both in bytes")
+}
+
+/// Parses a time in UTC, a date, or a duration before now.
+fn since(text: &str) -> Result<WallTime, &'static str> {
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    if let Ok(ago) = humantime::parse_duration(text) {
+        return Ok(WallTime(views::wall_now().0.saturating_sub(millis(ago))));
+    }
+    let time =
+        humantime::parse_rfc3339_weak(text).or_else(|_| humantime::parse_rfc3339_weak(&format!("{text} 00:00:00")));
+    let span = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    span.map(|span| WallTime(millis(span)))
+        .ok_or("expected a duration such as 2h, a date, or a time such as 2026-01-31T12:00:00Z")
+}

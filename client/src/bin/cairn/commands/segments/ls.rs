@@ -1,0 +1,18 @@
+//! `cairn ls`
+
+use cairn_client::connection::dial::Client;
+use cairn_store::name::Name;
+
+use crate::commands::segments::args::LsArgs;
+use crate::terminal::output::Output;
+use crate::terminal::report::Report;
+use cairn_client::views;
+
+pub(crate) async fn run(client: &Client, args: LsArgs, output: &Output) -> Result<u8, Report> {
+    let prefix = args.prefix.or(args.prefix_flag).unwrap_or_default();
+    Name::check_prefix(&prefix).map_err(|error| Report::no_such_prefix(&prefix, &error))?;
+    let listing = views::Listing { order: args.order, lacking: args.lacking, since: args.since, limit: args.limit };
+    let segments = listing.select(client.list_all(&prefix, args.owner).await?.into_iter());
+    output.print(&views::Segments::new(&segments))?;
+    Ok(0)
+}

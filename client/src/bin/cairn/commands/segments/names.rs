@@ -1,0 +1,95 @@
+//! Commands on several segments: resolving the names and labels, and acting on each.
+
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::api::{Code, Error};
+use cairn_client::views::counted;
+use cairn_store::name::Name;
+use cairn_store::segment::Version;
+use cairn_store::steering::Labels;
+
+use crate::commands::segments::args::{NamesArgs, WhichArgs};
+use crate::terminal::output::Output;
+use crate::terminal::report::Report;
+
+impl NamesArgs {
+    /// Whether the command line can stand for more than one segment.
+    pub(crate) fn is_set(&self) -> bool {
+        self.names.len() != 1
+    }
+
+    /// Returns the names. A prefix that matches none is an error.
+    pub(crate) async fn resolve(&self, client: &Client) -> Result<Vec<Name>, Report> {
+        let Some(prefix) = &self.prefix else { return Ok(self.names.clone()) };
+        Name::check_prefix(prefix).map_err(|error| Report::no_such_prefix(prefix, &error))?;
+        let found = client.list_all(prefix, None).await?;
+        if found.is_empty() {
+            return Err(Error::new(Code::NotFound, format!("no name starts with {prefix}"))
+                .hint("see `cairn ls`")
+                .into());
+        }
+        Ok(found.into_iter().map(|segment| segment.name).collect())
+    }
+
+    /// Returns the names, each with the version that `which` selects. Fails if any of them lacks the labels, so that a
+    /// command acts on the whole set or on nothing.
+    pub(crate) async fn resolve_versions(
+        &self,
+        client: &Client,
+        which: &WhichArgs,
+        output: &Output,
+    ) -> Result<Vec<(Name, Option<Version>)>, Report> {
+        let mut all = Vec::new();
+        for name in self.resolve(client).await? {
+            let version = match which.labels.as_slice() {
+                [] => which.version,
+                labels => Some(labelled(client, &name, labels, output).await?),
+            };
+            all.push((name, version));
+        }
+        Ok(all)
+    }
+}
+
+/// Returns the newest version that has all these labels.
+async fn labelled(
+    client: &Client,
+    name: &Name,
+    wanted: &[(String, String)],
+    output: &Output,
+) -> Result<Version, Report> {
+    let has_all = |labels: &Labels| wanted.iter().all(|(key, value)| labels.get(key) == Some(value));
+    let labels = client.steering(name).await?.labels;
+    let found: Vec<Version> =
+        labels.iter().filter(|(_, labels)| has_all(labels)).map(|(version, _)| *version).collect();
+    let text = wanted.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", ");
+    let Some(newest) = found.last() else {
+        let error = Error::new(Code::NotFound, format!("{name} has no version with the label {text}"));
+        return Err(error.hint(format!("see `cairn history {name}`")).into());
+    };
+    if found.len() > 1 {
+        let versions = counted(found.len() as u64, "version", "versions");
+        output.note(format!("note: {versions} of {name} have the label {text}; using the newest, {newest}"));
+    }
+    Ok(*newest)
+}
+
+/// Runs `work` for each item, and returns the exit code of the first failure. It continues after a failure, unless
+/// that is a signal or an unreachable cluster.
+pub(crate) async fn for_each<T>(
+    items: Vec<T>,
+    output: &Output,
+    work: impl AsyncFn(T) -> Result<(), Report>,
+) -> Result<u8, Report> {
+    let (mut exit, is_single) = (None, items.len() == 1);
+    for item in items {
+        match work(item).await {
+            Ok(()) => {}
+            Err(report) if is_single || report.retryable || report.code == "interrupted" => return Err(report),
+            Err(report) => {
+                output.report(&report);
+                exit.get_or_insert(report.exit);
+            }
+        }
+    }
+    Ok(exit.unwrap_or(0))
+}

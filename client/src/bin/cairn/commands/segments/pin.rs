@@ -1,0 +1,28 @@
+//! `cairn pin`, `cairn unpin`
+
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::request_id;
+use cairn_store::name::Name;
+use cairn_store::segment::Version;
+
+use crate::commands::segments::args::{PinArgs, UnpinArgs};
+use crate::commands::segments::names::for_each;
+use crate::terminal::output::Output;
+use crate::terminal::report::Report;
+use cairn_client::views;
+
+pub(crate) async fn pin(client: &Client, args: PinArgs, output: &Output) -> Result<u8, Report> {
+    let pin = async |(name, version): (Name, Option<Version>)| {
+        client.pin(request_id::new_id(), &name, version.unwrap_or_default()).await?;
+        output.print(&views::Pinned { name: &name, version, pinned: true })
+    };
+    for_each(args.names.resolve_versions(client, &args.which, output).await?, output, pin).await
+}
+
+pub(crate) async fn unpin(client: &Client, args: UnpinArgs, output: &Output) -> Result<u8, Report> {
+    let unpin = async |(name, version): (Name, Option<Version>)| {
+        client.unpin(request_id::new_id(), &name, version).await?;
+        output.print(&views::Pinned { name: &name, version, pinned: false })
+    };
+    for_each(args.names.resolve_versions(client, &args.which, output).await?, output, unpin).await
+}

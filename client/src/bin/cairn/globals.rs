@@ -1,0 +1,80 @@
+//! The options that every command accepts.
+
+use std::time::Duration;
+
+use cairn_client::connection::dial::Client;
+use cairn_client::protocol::key;
+
+use crate::terminal::output::Format;
+
+/// Default of `--timeout`.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+
+const ENDPOINT_DEFAULT: &str = "127.0.0.1:7420";
+const ENDPOINTS_VARIABLE: &str = "CAIRN_ENDPOINTS";
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Globals {
+    /// Output format: a table, one JSON document, or one JSON object per line.
+    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
+    pub(crate) output: Format,
+    /// Nodes to send requests to, tried in order: HOST:PORT or unix:PATH, separated by commas. Without this
+    /// flag and its variable, the key file in CAIRN_KEY supplies them. [env:
+    /// CAIRN_ENDPOINTS=] [default: 127.0.0.1:7420]
+    #[arg(long, global = true, value_delimiter = ',', value_name = "ADDR", value_parser = endpoint)]
+    endpoint: Vec<String>,
+    /// How long to keep retrying. For save and load, the longest time without progress. For watch, follow and run,
+    /// the longest time that the cluster may be unreachable, not how long they run.
+    /// [default: 30s; none for watch, follow, run and node drain]
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_timeout)]
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Globals {
+    /// Returns a client that uses [`Self::timeout`].
+    pub(crate) fn client(&self) -> Client {
+        Client::new(self.endpoints(), self.timeout())
+    }
+
+    /// Returns `--timeout`, or the default that most commands use.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(TIMEOUT_DEFAULT)
+    }
+
+    /// Returns the endpoints to use.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.named_endpoints().unwrap_or_else(|| vec![ENDPOINT_DEFAULT.into()])
+    }
+
+    /// Returns the endpoints given with `--endpoint`.
+    pub(crate) fn flagged_endpoints(&self) -> Option<Vec<String>> {
+        Some(self.endpoint.clone()).filter(|flagged| !flagged.is_empty())
+    }
+
+    /// Returns the endpoints from `--endpoint`, or else from `CAIRN_ENDPOINTS`, or else from the file that
+    /// `CAIRN_KEY` names. An empty variable counts as unset.
+    pub(crate) fn named_endpoints(&self) -> Option<Vec<String>> {
+        if let Some(flagged) = self.flagged_endpoints() {
+            return Some(flagged);
+        }
+        let variable = std::env::var(ENDPOINTS_VARIABLE).unwrap_or_default();
+        let named: Vec<String> = variable.split(',').filter_map(|word| endpoint(word).ok()).collect();
+        Some(named).filter(|named| !named.is_empty()).or_else(key::named_endpoints)
+    }
+}
+
+/// Parses a time-out, which must not be zero.
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    match humantime::parse_duration(text) {
+        Ok(Duration::ZERO) => Err("the time-out must be longer than 0s".into()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
+}
+
+fn endpoint(text: &str) -> Result<String, &'static str> {
+    match text.trim() {
+        "" => Err("expected HOST:PORT or unix:PATH; omit --endpoint to use CAIRN_ENDPOINTS or the default"),
+        named => Ok(named.to_owned()),
+    }
+}

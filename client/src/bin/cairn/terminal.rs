@@ -1,0 +1,12 @@
+//! The dialogue with the user.
+//!
+//! - `output`: writes a result to stdout or stderr; `report`: errors, with their hints and exit codes;
+//! - `progress`: the progress bar; `waiting`: the notice shown while no node replies;
+//! - `confirm`: asks before irreversible actions; `interruptions`: signals that end a command.
+
+pub(crate) mod confirm;
+pub(crate) mod interruptions;
+pub(crate) mod output;
+pub(crate) mod progress;
+pub(crate) mod report;
+pub(crate) mod waiting;

@@ -1,0 +1,160 @@
+//! Prints results and errors. Data goes to stdout, everything else to stderr.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_client::protocol::api::Outcome;
+use cairn_client::protocol::fault::Cause;
+use cairn_client::views::{Document, View, escaped};
+use clap::ValueEnum;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde::Serialize;
+
+use crate::terminal::report::Report;
+
+/// How often to check that the pipe still has a reader, while there is nothing to print.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    Table,
+    Json,
+    Jsonl,
+}
+
+pub(crate) struct Output {
+    format: Format,
+}
+
+impl Output {
+    pub(crate) fn new(format: Format) -> Self {
+        Self { format }
+    }
+
+    /// Prints a result to stdout.
+    pub(crate) fn print(&self, view: &impl View) -> Result<(), Report> {
+        self.write(io::stdout().lock(), view)
+    }
+
+    /// Prints a result to stderr, for commands that write their payload to stdout.
+    pub(crate) fn print_to_stderr(&self, view: &impl View) -> Result<(), Report> {
+        self.write(io::stderr().lock(), view)
+    }
+
+    /// Returns whether notes are printed. With JSON output, stderr is reserved for the error.
+    pub(crate) fn has_notes(&self) -> bool {
+        self.format == Format::Table
+    }
+
+    /// Prints a line for people to stderr, except with JSON output.
+    pub(crate) fn note(&self, line: impl Display) {
+        if self.has_notes() {
+            // A failed write to stderr cannot be reported.
+            let _ = writeln!(io::stderr().lock(), "{line}");
+        }
+    }
+
+    /// Prints `bytes` unchanged, regardless of the format.
+    pub(crate) fn print_plain(&self, bytes: &[u8]) -> Result<(), Report> {
+        write_all(io::stdout().lock(), bytes).map(drop)
+    }
+
+    /// Prints one line of JSON, regardless of the format. Returns `false` if the pipe is closed.
+    pub(crate) fn print_line(&self, line: &impl Serialize) -> Result<bool, Report> {
+        let mut text = serde_json::to_string(line).map_err(cannot_print)?;
+        text.push('\n');
+        write_all(io::stdout().lock(), text.as_bytes())
+    }
+
+    /// Prints one item of a stream on one line. Returns `false` if the pipe is closed.
+    pub(crate) fn print_item(&self, view: &impl View) -> Result<bool, Report> {
+        match self.format {
+            Format::Table => write_all(io::stdout().lock(), format!("{}\n", view.table()).as_bytes()),
+            _ => self.print_line(view),
+        }
+    }
+
+    fn write(&self, stream: impl Write, view: &impl View) -> Result<(), Report> {
+        let text = self.render(view).map_err(cannot_print)?;
+        write_all(stream, text.as_bytes()).map(drop)
+    }
+
+    fn render(&self, view: &impl View) -> serde_json::Result<String> {
+        let mut text = match self.format {
+            Format::Table => view.table(),
+            Format::Json => serde_json::to_string_pretty(&Document::new(view))?,
+            Format::Jsonl => view.lines()?.join("\n"),
+        };
+        if !text.is_empty() {
+            text.push('\n');
+        }
+        Ok(text)
+    }
+
+    /// Prints an error to stderr.
+    pub(crate) fn report(&self, report: &Report) {
+        #[derive(Serialize)]
+        struct Wrapped<'a> {
+            error: Fields<'a>,
+        }
+        #[derive(Serialize)]
+        struct Fields<'a> {
+            #[serde(flatten)]
+            report: &'a Report,
+            transient: bool,
+        }
+        let error = Fields { report, transient: report.is_transient() };
+        let mut text = match self.format {
+            Format::Table => format!("error: {}", escaped(&report.message)),
+            _ => serde_json::to_string(&Wrapped { error }).unwrap_or_else(|error| error.to_string()),
+        };
+        if let (Format::Table, Some(hint)) = (self.format, &report.hint) {
+            text.push_str("\nhint: ");
+            text.push_str(&escaped(hint));
+        }
+        if self.format == Format::Table && report.outcome == Outcome::Unknown {
+            text.push_str("\noutcome: unknown, the request may have taken effect");
+        }
+        text.push('\n');
+        // A failed write to stderr cannot be reported.
+        let _ = io::stderr().lock().write_all(text.as_bytes());
+    }
+}
+
+/// Copies a file to stdout, blocking until the reader has taken it. Incomplete output is an error.
+pub(crate) fn print_file(file: &Path) -> Result<(), Report> {
+    let mut stdout = io::stdout().lock();
+    let copied = File::open(file).and_then(|mut file| io::copy(&mut file, &mut stdout));
+    copied.and_then(|_| stdout.flush()).map_err(|error| cannot_print(Cause(&error)))
+}
+
+/// Writes and flushes `bytes`. Returns `false` if the reader has closed the pipe, which is not an error.
+fn write_all(mut stream: impl Write, bytes: &[u8]) -> Result<bool, Report> {
+    match stream.write_all(bytes).and_then(|()| stream.flush()) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        Err(error) => Err(Report { code: "io".into(), ..cannot_print(Cause(&error)) }),
+    }
+}
+
+/// Returns the error for failed output. Its outcome is unknown, because the command may have taken effect.
+fn cannot_print(error: impl Display) -> Report {
+    let hint = Some("check where the output is redirected".into());
+    Report { outcome: Outcome::Unknown, hint, ..Report::internal(format!("cannot print: {error}")) }
+}
+
+/// Waits until the other end of the pipe on stdout is closed.
+pub(crate) async fn stdout_closed() {
+    let stdout = io::stdout();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let mut pipe = [PollFd::new(&stdout, PollFlags::empty())];
+        let polled = poll(&mut pipe, Some(&Timespec::default()));
+        if polled.is_ok() && pipe.iter().any(|end| end.revents().intersects(PollFlags::ERR | PollFlags::HUP)) {
+            return;
+        }
+    }
+}
