@@ -27,7 +27,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 pub use address::{is_loopback, split as split_address};
-pub use keys::{KEYS, Key};
+pub use keys::{ConfigKey, KEYS};
 pub use values::{Origin, Value, Values};
 
 use crate::env::Objects;

@@ -21,7 +21,7 @@ use crate::core::agent_status::Agents;
 use crate::core::name_locks::Turns;
 use crate::core::repair_jobs::RepairJobs;
 use crate::env::Env;
-use crate::global::Tier;
+use crate::global::GlobalStorage;
 use crate::raft::View;
 use crate::storage::Storage;
 use crate::support::jobs::Jobs;
@@ -29,14 +29,14 @@ use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
 use crate::support::stop::Stop;
 use crate::transfer::Transfers;
-use crate::transfer::remote_task::Errands;
+use crate::transfer::remote_task::RemoteTasks;
 
 /// Maximum number of concurrent requests that scan all segments. Each keeps one processor busy.
 const SCANS_MAX: usize = 2;
 /// Maximum number of concurrent pings of all callers. Each needs a descriptor.
 pub const PINGS_MAX: usize = 256;
 
-/// The parts of a running node. From `cluster` to `errands`, each part uses only those before it.
+/// The parts of a running node. From `cluster` to `remote_tasks`, each part uses only those before it.
 pub struct Core {
     /// Access to the clock, network, disk and other external resources.
     pub env: Env,
@@ -57,11 +57,11 @@ pub struct Core {
     /// Local storage.
     pub storage: Arc<Storage>,
     /// Global storage.
-    pub tier: Arc<Tier>,
+    pub global: Arc<GlobalStorage>,
     /// Transfers of payloads.
     pub transfers: Arc<Transfers>,
     /// Tasks that this node runs for repairs and uploads.
-    pub errands: Arc<Errands>,
+    pub remote_tasks: Arc<RemoteTasks>,
     /// Requests of clients.
     pub requests: Requests,
     /// Repair steps that this node has delegated as the leader.
@@ -91,16 +91,17 @@ impl Core {
         let cluster = Arc::new(cluster);
         let gate = Arc::new(Gate::new(env.clone(), limits, cluster.clone()));
         let storage = Arc::new(Storage::new(env.clone(), limits, metrics.clone(), cluster.clone(), foreign));
-        let tier = Arc::new(Tier::new(env.clone(), limits, metrics.clone(), cluster.clone(), storage.clone()));
+        let global =
+            Arc::new(GlobalStorage::new(env.clone(), limits, metrics.clone(), cluster.clone(), storage.clone()));
         let transfers = Arc::new(Transfers::new(
             env.clone(),
             limits,
             metrics.clone(),
             cluster.clone(),
             storage.clone(),
-            tier.clone(),
+            global.clone(),
         ));
-        let errands = Arc::new(Errands::new(env.clone(), limits, transfers.clone()));
+        let remote_tasks = Arc::new(RemoteTasks::new(env.clone(), limits, transfers.clone()));
         let requests = Requests {
             saves: Arc::default(),
             loads: Arc::default(),
@@ -118,9 +119,9 @@ impl Core {
             cluster,
             gate,
             storage,
-            tier,
+            global,
             transfers,
-            errands,
+            remote_tasks,
             requests,
             repair_jobs: RepairJobs::default(),
             agents: Agents::default(),

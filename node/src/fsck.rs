@@ -29,7 +29,7 @@ use cairn_store::meta::State;
 use serde::Serialize;
 
 pub use finding::{Finding, What};
-pub use global::{TierSummary, check as check_tier};
+pub use global::{GlobalSummary, check as check_tier};
 
 /// Callback that receives each finding.
 pub type OnFinding<'a> = dyn FnMut(Finding) + 'a;

@@ -28,7 +28,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::cluster::Cluster;
 use crate::env::{Env, ObjectError, Objects};
-use crate::raft::rpc::TierWord;
+use crate::raft::rpc::GlobalReport;
 use crate::storage::{RENEW_BEFORE, Storage};
 use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
@@ -51,7 +51,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Reason why an operation on global storage failed.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum TierError {
+pub enum GlobalError {
     /// Global storage is unreachable.
     #[error("{0}")]
     Unreached(String),
@@ -83,7 +83,7 @@ pub enum TierError {
 
 /// The parts of an object that exist in global storage.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Parts {
+pub struct StoredParts {
     /// Size of the data, in bytes. `None` if the data is missing.
     pub bytes: Option<u64>,
     /// Whether the block table exists.
@@ -92,7 +92,7 @@ pub struct Parts {
     pub manifest: bool,
 }
 
-impl Parts {
+impl StoredParts {
     /// Records that `part` exists.
     pub fn add(&mut self, part: Part, size: u64) {
         match part {
@@ -105,11 +105,11 @@ impl Parts {
 
 /// The result of checking the configured global storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum CheckResult {
     /// No check has finished yet.
     Nothing,
     /// The global storage with this id is usable.
-    Tier(TierId),
+    Writable(TierId),
     /// The global storage with this id is read-only, for the given reason.
     Readable(TierId, String),
     /// The check failed with the given error.
@@ -117,15 +117,15 @@ pub enum Found {
 }
 
 /// One node's handle to global storage, and the state of its uploads.
-pub struct Tier {
+pub struct GlobalStorage {
     env: Env,
     limits: Limits,
     metrics: Metrics,
     cluster: Arc<Cluster>,
     storage: Arc<Storage>,
     objects: Option<Arc<dyn Objects>>,
-    found: watch::Sender<Found>,
-    inner: Mutex<Inner>,
+    found: watch::Sender<CheckResult>,
+    inner: Mutex<UploadTable>,
     /// Permits for background uploads.
     pub background_uploads: Arc<Semaphore>,
     /// Permits for uploads that a request is waiting for.
@@ -139,8 +139,8 @@ pub struct Tier {
 }
 
 #[derive(Default)]
-struct Inner {
-    attempts: BTreeMap<CopyId, Attempt>,
+struct UploadTable {
+    attempts: BTreeMap<CopyId, UploadAttempt>,
     busy: BTreeSet<(SegmentId, Version)>,
     failed: BTreeMap<(SegmentId, Version), Duration>,
     last_failure: Option<String>,
@@ -150,7 +150,7 @@ struct Inner {
 
 /// One attempt to upload a copy.
 #[derive(Clone, Copy, Debug)]
-struct Attempt {
+struct UploadAttempt {
     object: CopyId,
     tier: TierId,
     begun: LogTime,
@@ -161,10 +161,10 @@ struct Attempt {
     receipt: Option<ObjectReceipt>,
 }
 
-impl Tier {
+impl GlobalStorage {
     /// Creates the handle without checking global storage.
     pub fn new(env: Env, limits: Limits, metrics: Metrics, cluster: Arc<Cluster>, storage: Arc<Storage>) -> Self {
-        let (found, inner) = (watch::channel(Found::Nothing).0, Mutex::default());
+        let (found, inner) = (watch::channel(CheckResult::Nothing).0, Mutex::default());
         Self {
             foreground_uploads: Semaphore::new(TRANSFERS_MAX),
             recalls: Semaphore::new(TRANSFERS_MAX),
@@ -188,7 +188,7 @@ impl Tier {
     }
 
     /// Returns the result of the last check.
-    pub fn found(&self) -> Found {
+    pub fn found(&self) -> CheckResult {
         self.found.borrow().clone()
     }
 
@@ -197,13 +197,14 @@ impl Tier {
         let mut found = self.found.subscribe();
         if self.objects.is_some() {
             // After a time-out, global storage counts as not found.
-            let _ = self.env.timeout(FIRST_CHECK_TIMEOUT, found.wait_for(|found| *found != Found::Nothing)).await;
+            let _ =
+                self.env.timeout(FIRST_CHECK_TIMEOUT, found.wait_for(|found| *found != CheckResult::Nothing)).await;
         }
     }
 
     /// Records the result of a check.
-    pub fn set(&self, found: Found) {
-        if matches!(found, Found::Tier(_)) {
+    pub fn set(&self, found: CheckResult) {
+        if matches!(found, CheckResult::Writable(_)) {
             // Retry immediately the uploads that failed during the outage.
             self.lock().failed.clear();
             self.ended.notify_one();
@@ -215,9 +216,9 @@ impl Tier {
     ///
     /// # Errors
     /// Global storage is not configured, unreachable or read-only.
-    pub fn reached(&self) -> Result<(Arc<dyn Objects>, TierId), TierError> {
-        if let Found::Readable(_, why) = self.found() {
-            return Err(TierError::Unreached(format!("this node cannot write to its global storage: {why}")));
+    pub fn reached(&self) -> Result<(Arc<dyn Objects>, TierId), GlobalError> {
+        if let CheckResult::Readable(_, why) = self.found() {
+            return Err(GlobalError::Unreached(format!("this node cannot write to its global storage: {why}")));
         }
         self.readable()
     }
@@ -226,15 +227,17 @@ impl Tier {
     ///
     /// # Errors
     /// Global storage is not configured or unreachable.
-    pub fn readable(&self) -> Result<(Arc<dyn Objects>, TierId), TierError> {
+    pub fn readable(&self) -> Result<(Arc<dyn Objects>, TierId), GlobalError> {
         let Some(objects) = self.objects() else {
-            return Err(TierError::Absent);
+            return Err(GlobalError::Absent);
         };
         match self.found() {
-            Found::Tier(tier) | Found::Readable(tier, _) => Ok((objects, tier)),
-            Found::Nothing => Err(TierError::Unreached("this node has not reached its global storage yet".into())),
-            Found::Failure(why) => {
-                Err(TierError::Unreached(format!("this node cannot reach its global storage: {why}")))
+            CheckResult::Writable(tier) | CheckResult::Readable(tier, _) => Ok((objects, tier)),
+            CheckResult::Nothing => {
+                Err(GlobalError::Unreached("this node has not reached its global storage yet".into()))
+            }
+            CheckResult::Failure(why) => {
+                Err(GlobalError::Unreached(format!("this node cannot reach its global storage: {why}")))
             }
         }
     }
@@ -242,9 +245,9 @@ impl Tier {
     /// Returns the most recent error. `None` if an operation has succeeded since.
     pub fn last_failure(&self) -> Option<String> {
         match self.found() {
-            Found::Failure(why) => Some(why),
-            Found::Readable(_, why) => Some(format!("writing failed: {why}")),
-            Found::Nothing | Found::Tier(_) => self.lock().last_failure.clone(),
+            CheckResult::Failure(why) => Some(why),
+            CheckResult::Readable(_, why) => Some(format!("writing failed: {why}")),
+            CheckResult::Nothing | CheckResult::Writable(_) => self.lock().last_failure.clone(),
         }
     }
 
@@ -256,9 +259,9 @@ impl Tier {
     }
 
     /// Marks a version as being uploaded. `None` if it already is.
-    pub fn begin(self: &Arc<Self>, segment: SegmentId, version: Version) -> Option<Begun> {
+    pub fn begin(self: &Arc<Self>, segment: SegmentId, version: Version) -> Option<RunningUpload> {
         let new = self.lock().busy.insert((segment, version));
-        new.then(|| Begun { tier: self.clone(), key: (segment, version) })
+        new.then(|| RunningUpload { global: self.clone(), key: (segment, version) })
     }
 
     /// Records the result of a background upload, and starts the back-off if it failed.
@@ -266,7 +269,7 @@ impl Tier {
         &self,
         segment: SegmentId,
         version: Version,
-        ended: Result<(), &TierError>,
+        ended: Result<(), &GlobalError>,
         now: Duration,
     ) {
         self.record_upload(ended);
@@ -277,7 +280,7 @@ impl Tier {
     }
 
     /// Records the result of an upload without a back-off. A waiting caller decides for itself whether to retry.
-    pub fn record_upload(&self, ended: Result<(), &TierError>) {
+    pub fn record_upload(&self, ended: Result<(), &GlobalError>) {
         let mut inner = self.lock();
         inner.write_failed = ended.is_err();
         inner.last_failure = ended.err().map(ToString::to_string);
@@ -298,11 +301,11 @@ impl Tier {
 
     /// Returns the current upload attempt for `copy`, or starts a new one. An attempt whose receipt is about to
     /// expire is dropped, because its object may be swept as orphaned.
-    fn attempt(&self, copy: CopyId, tier: TierId) -> Attempt {
+    fn attempt(&self, copy: CopyId, tier: TierId) -> UploadAttempt {
         let time = self.cluster.now().state.time;
         let mut inner = self.lock();
         // An object is invisible until it is complete, so it cannot expire before then.
-        let lasts = |attempt: &Attempt| attempt.until.is_none_or(|until| until > time.after(RENEW_BEFORE));
+        let lasts = |attempt: &UploadAttempt| attempt.until.is_none_or(|until| until > time.after(RENEW_BEFORE));
         inner.attempts.retain(|_, attempt| lasts(attempt));
         if let Some(attempt) = inner.attempts.get(&copy).filter(|attempt| attempt.tier == tier) {
             return *attempt;
@@ -312,7 +315,7 @@ impl Tier {
         {
             inner.attempts.remove(&oldest);
         }
-        let attempt = Attempt { object: self.env.copy_id(), tier, begun: time, until: None, receipt: None };
+        let attempt = UploadAttempt { object: self.env.copy_id(), tier, begun: time, until: None, receipt: None };
         inner.attempts.insert(copy, attempt);
         attempt
     }
@@ -363,8 +366,8 @@ impl Tier {
     }
 
     /// Returns this node's report on its global storage.
-    pub fn status(&self) -> TierWord {
-        TierWord { address: self.objects().map(|objects| objects.address()), failure: self.last_failure() }
+    pub fn status(&self) -> GlobalReport {
+        GlobalReport { address: self.objects().map(|objects| objects.address()), failure: self.last_failure() }
     }
 
     /// Returns the parameters of an archive plan. With `mine`, the plan covers this node's own uploads.
@@ -391,42 +394,45 @@ impl Tier {
         let _ = self.cluster.propose(command, self.env.clock.now() + self.limits.idle).await;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, UploadTable> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Marks a version as being uploaded until it is dropped.
-pub struct Begun {
-    tier: Arc<Tier>,
+pub struct RunningUpload {
+    global: Arc<GlobalStorage>,
     key: (SegmentId, Version),
 }
 
-impl Drop for Begun {
+impl Drop for RunningUpload {
     fn drop(&mut self) {
-        self.tier.lock().busy.remove(&self.key);
+        self.global.lock().busy.remove(&self.key);
     }
 }
 
 /// Whether the object store is reachable and still has the id `tier`.
-pub(crate) async fn is_there(global: &Tier, objects: &dyn Objects, tier: TierId) -> bool {
+pub(crate) async fn is_there(global: &GlobalStorage, objects: &dyn Objects, tier: TierId) -> bool {
     mark::find(global, objects).await.is_ok_and(|found| found == tier)
 }
 
 /// Whether an object is missing although the object store is present. An intermittent store does not count.
-pub(crate) async fn is_missing(global: &Tier, objects: &dyn Objects, tier: TierId, key: &str) -> bool {
+pub(crate) async fn is_missing(global: &GlobalStorage, objects: &dyn Objects, tier: TierId, key: &str) -> bool {
     // Check the mark before and after, to show that the store was present in between.
     is_there(global, objects, tier).await
-        && matches!(call(&global.env, objects.size(key)).await, Err(TierError::Store(ObjectError::Missing)))
+        && matches!(call(&global.env, objects.size(key)).await, Err(GlobalError::Store(ObjectError::Missing)))
         && is_there(global, objects, tier).await
 }
 
 /// Awaits a request to the object store, with a time-out.
-pub(crate) async fn call<T>(env: &Env, asked: impl Future<Output = Result<T, ObjectError>>) -> Result<T, TierError> {
-    env.timeout(CALL_TIMEOUT, asked).await.ok_or(TierError::Silent)?.map_err(TierError::Store)
+pub(crate) async fn call<T>(
+    env: &Env,
+    asked: impl Future<Output = Result<T, ObjectError>>,
+) -> Result<T, GlobalError> {
+    env.timeout(CALL_TIMEOUT, asked).await.ok_or(GlobalError::Silent)?.map_err(GlobalError::Store)
 }
 
-impl TierError {
+impl GlobalError {
     /// Returns the error for a save that failed before its commit while waiting for global storage.
     pub fn not_reached(&self, name: &cairn_store::name::Name) -> Error {
         let message = format!(

@@ -97,7 +97,7 @@ pub struct Node {
 }
 
 /// The parts from which a node is launched.
-struct Parts {
+struct NodeParts {
     raft: Raft,
     view: watch::Receiver<View>,
     links: Arc<Links>,
@@ -161,15 +161,15 @@ impl Node {
         let network = Network { env: env.clone(), links: links.clone(), me: identity.node };
         let config = Arc::new(config(&identity, settings.raft)?);
         let raft = Raft::new(identity.node.0, config, network, log, machine).await.map_err(io::Error::other)?;
-        Ok(Self::launch(settings, identity, env, Parts { raft, view, links, foreign, services, data, http }))
+        Ok(Self::launch(settings, identity, env, NodeParts { raft, view, links, foreign, services, data, http }))
     }
 
     /// Builds the [`Core`] and spawns all of the node's tasks.
     ///
     /// This function is neither generic nor `async`, so it is compiled once with this crate instead of in each
     /// binary.
-    fn launch(settings: Settings, identity: Identity, env: Env, parts: Parts) -> Self {
-        let Parts { raft, view, links, foreign, services, data, http } = parts;
+    fn launch(settings: Settings, identity: Identity, env: Env, parts: NodeParts) -> Self {
+        let NodeParts { raft, view, links, foreign, services, data, http } = parts;
         let limits = settings.limits;
         let cluster = Cluster::new(env.clone(), limits, identity, settings.profile, raft, view, links);
         let core = Arc::new(Core::new(env, limits, settings.supports, cluster, foreign));

@@ -56,7 +56,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::access::gate::caller::{Caller, Share};
 use crate::cluster::Cluster;
 use crate::env::{Env, Stream};
-use crate::global::Tier;
+use crate::global::GlobalStorage;
 use crate::storage::in_use::Versions;
 use crate::storage::{Storage, refusal};
 use crate::support::limits::Limits;
@@ -75,7 +75,7 @@ pub struct Transfers {
     metrics: Metrics,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) storage: Arc<Storage>,
-    pub(crate) tier: Arc<Tier>,
+    pub(crate) global: Arc<GlobalStorage>,
     /// Permits for transfers that peers start: incoming pushes and outgoing loads.
     serving: Arc<Semaphore>,
     /// Permits for outgoing pushes. They are separate from `serving`, because two nodes that push to each other could
@@ -101,7 +101,7 @@ impl Transfers {
         metrics: Metrics,
         cluster: Arc<Cluster>,
         storage: Arc<Storage>,
-        tier: Arc<Tier>,
+        global: Arc<GlobalStorage>,
     ) -> Self {
         Self {
             env,
@@ -109,7 +109,7 @@ impl Transfers {
             metrics,
             cluster,
             storage,
-            tier,
+            global,
             serving: Arc::new(Semaphore::new(limits.transfers)),
             pushing: Semaphore::new(limits.transfers),
             saving: Arc::new(Semaphore::new(limits.transfers)),

@@ -16,27 +16,27 @@ pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 pub(crate) const POLL_MIN: Duration = Duration::from_millis(20);
 
 /// The reason why an attempt ended.
-pub(crate) enum Stop {
+pub(crate) enum AttemptEnd {
     /// A request failed. A retry may succeed.
     Failure(Failure),
     /// The error is final.
     Fault(Fault),
 }
 
-impl Stop {
+impl AttemptEnd {
     /// Returns whether the same request may succeed later or on another node.
     pub(crate) fn is_retryable(&self) -> bool {
         matches!(self, Self::Failure(failure) if failure.error.retryable)
     }
 }
 
-impl From<Failure> for Stop {
+impl From<Failure> for AttemptEnd {
     fn from(failure: Failure) -> Self {
         Self::Failure(failure)
     }
 }
 
-impl<E: Into<Fault>> From<E> for Stop {
+impl<E: Into<Fault>> From<E> for AttemptEnd {
     fn from(fault: E) -> Self {
         Self::Fault(fault.into())
     }
@@ -49,7 +49,7 @@ pub(crate) async fn follow<T, F>(
     retry: &mut Retry,
     observe: impl Fn(u64, u64),
     ask: impl Fn(crate::protocol::api::CairnClient, tarpc::context::Context) -> F,
-) -> Result<T, Stop>
+) -> Result<T, AttemptEnd>
 where
     F: Future<Output = Result<Result<Progress<T>, Error>, tarpc::client::RpcError>>,
 {

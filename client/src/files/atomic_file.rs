@@ -15,16 +15,16 @@ use crate::files::replaced::{Replaced, move_database, remove_copy};
 use crate::files::{folder_of, rename_new, sqlite, sync_folder_of, taken, temporary};
 use crate::protocol::fault::{Fault, FileFault};
 
-pub(crate) use folder::PartFolder;
+pub(crate) use folder::AtomicFolder;
 
 /// A temporary file next to its destination. It is removed if dropped before it is published.
-pub(crate) struct Part {
+pub(crate) struct AtomicFile {
     file: Option<File>,
     path: PathBuf,
     target: PathBuf,
 }
 
-impl Part {
+impl AtomicFile {
     /// Creates an empty part with default permissions.
     pub(crate) fn create(target: &Path) -> Result<Self, FileFault> {
         Self::open(target, 0o666)
@@ -81,7 +81,7 @@ impl Part {
         self.file()?.sync_all().map_err(|error| self.failed(&error))
     }
 
-    /// Works like [`Part::publish`], for a version of a segment.
+    /// Works like [`AtomicFile::publish`], for a version of a segment.
     ///
     /// SQLite must not apply an older database's `-wal` or `-journal` file to the version, which may be an encrypted
     /// database. These sidecars are moved away first, together with the older database, and then removed. If the
@@ -128,7 +128,7 @@ impl Part {
     }
 }
 
-impl Drop for Part {
+impl Drop for AtomicFile {
     fn drop(&mut self) {
         if !self.path.as_os_str().is_empty() {
             // Best effort: the error that caused the drop is more informative.

@@ -60,7 +60,7 @@ pub(crate) use pack::unsupported;
 pub use pack::{Snapshot, pack_with};
 pub use remove::remove;
 pub use selection::{Pattern, Selection};
-pub(crate) use stream::Stream;
+pub(crate) use stream::TarStream;
 pub use unpack::{unpack, unpack_as};
 pub use walk::{Found, Unread, walk_selected};
 pub(crate) use warnings::Warnings;

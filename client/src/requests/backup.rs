@@ -9,9 +9,9 @@ use cairn_store::meta::{Backup, BackupError, RestoreStep};
 use tokio::time::timeout;
 
 use crate::connection::dial::{Client, Stream, dial, unreached};
-use crate::connection::poll::Stop;
+use crate::connection::poll::AttemptEnd;
 use crate::connection::retry::{Failure, Retry};
-use crate::files::atomic_file::Part;
+use crate::files::atomic_file::AtomicFile;
 use crate::files::blocking::blocking;
 use crate::files::taken;
 use crate::protocol::api::file::RestoreAttributes;
@@ -44,7 +44,7 @@ impl Client {
         }
         let mut retry = Retry::new(self.timeout(), false);
         loop {
-            let part = Part::private(path)?;
+            let part = AtomicFile::private(path)?;
             match self.receive_backup(&mut retry, of, &part).await {
                 Ok(()) => {
                     let (read, part) = blocking(move || {
@@ -57,14 +57,14 @@ impl Client {
                     blocking(move || part.publish(force)).await??;
                     return Ok(backup);
                 }
-                Err(Stop::Failure(failure)) => retry.again(failure).await?,
-                Err(Stop::Fault(fault)) => return Err(fault),
+                Err(AttemptEnd::Failure(failure)) => retry.again(failure).await?,
+                Err(AttemptEnd::Fault(fault)) => return Err(fault),
             }
         }
     }
 
     /// Makes one attempt to download the backup into `part`.
-    async fn receive_backup(&self, retry: &mut Retry, of: BackupOf, part: &Part) -> Result<(), Stop> {
+    async fn receive_backup(&self, retry: &mut Retry, of: BackupOf, part: &AtomicFile) -> Result<(), AttemptEnd> {
         let session = self.session(retry.left()).await?;
         let hello = self.greet(&session, retry).await?;
         let broke = |error: String| {

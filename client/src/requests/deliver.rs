@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 
 use crate::connection::dial::Client;
 use crate::connection::retry::{Failure, Retry};
-use crate::files::atomic_file::Part;
+use crate::files::atomic_file::AtomicFile;
 use crate::files::blocking::{StopOnDrop, blocking};
 use crate::files::folder_of;
 use crate::files::replaced::Replaced;
@@ -156,7 +156,7 @@ impl Delivery {
     fn deliver_local(&self, stop: &AtomicBool) -> Result<bool, Undelivered> {
         let here = self.is_here();
         // After a stale load, the caller must remove the file from the spool whether or not the delivery succeeds.
-        let _leftover = (self.stale && is_exposed(&self.path, self.incarnation)).then(|| Leftover(&self.path));
+        let _leftover = (self.stale && is_exposed(&self.path, self.incarnation)).then(|| RemoveOnDrop(&self.path));
         let source = if here { open_regular(&self.path).ok() } else { None };
         if let Some(source) = source.as_ref().filter(|_| self.stale) {
             // The node removes spool files that are not locked.
@@ -164,7 +164,7 @@ impl Delivery {
         }
         match (&self.output, source) {
             (Output::File { path, force, link: true }, Some(_)) => {
-                let part = Part::link(&self.path, path)?;
+                let part = AtomicFile::link(&self.path, path)?;
                 self.permissions.warn_if_wider(&part, path);
                 check_cancelled(stop)?;
                 part.publish_version(*force, &self.replaced)?;
@@ -204,7 +204,7 @@ impl Delivery {
         self.path.ancestors().skip(1).take(LEVELS_MAX).any(|dir| is_marked(dir) || is_marked(&dir.join("spool")))
     }
 
-    fn copy_to_file(&self, source: File, part: &Part, stop: &AtomicBool) -> Result<(), Undelivered> {
+    fn copy_to_file(&self, source: File, part: &AtomicFile, stop: &AtomicBool) -> Result<(), Undelivered> {
         let cloned = !self.ranged && self.wanted.size > 0 && ioctl_ficlone(part.file()?, &source).is_ok();
         if cloned {
             // Verify the clone rather than its source.
@@ -407,9 +407,9 @@ fn is_exposed(path: &Path, incarnation: Incarnation) -> bool {
 }
 
 /// Removes a file when dropped.
-struct Leftover<'a>(&'a Path);
+struct RemoveOnDrop<'a>(&'a Path);
 
-impl Drop for Leftover<'_> {
+impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_file(self.0)
             && error.kind() != io::ErrorKind::NotFound

@@ -15,7 +15,7 @@ use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::{Kind, Version};
 
 use crate::connection::dial::{Client, shortened};
-use crate::connection::poll::{Stop, follow};
+use crate::connection::poll::{AttemptEnd, follow};
 use crate::connection::retry::{Failure, Retry};
 use crate::files::blocking::blocking;
 use crate::files::replaced::Replaced;
@@ -180,8 +180,8 @@ impl Client {
         loop {
             match self.bring_once(request, anywhere, observer, &mut retry).await {
                 Ok(loaded) => return Ok(loaded),
-                Err(Stop::Fault(fault)) => return Err(retry.fault(fault)),
-                Err(Stop::Failure(failure)) => retry.again(failure).await?,
+                Err(AttemptEnd::Fault(fault)) => return Err(retry.fault(fault)),
+                Err(AttemptEnd::Failure(failure)) => retry.again(failure).await?,
             }
         }
     }
@@ -192,7 +192,7 @@ impl Client {
         anywhere: bool,
         observer: Option<&Observer>,
         retry: &mut Retry,
-    ) -> Result<Loaded, Stop> {
+    ) -> Result<Loaded, AttemptEnd> {
         let session = self.session(retry.left()).await?;
         let mut request = request.clone();
         if request.claim {
@@ -220,7 +220,7 @@ impl Client {
             async move { rpc.load(context, request).await }
         })
         .await;
-        if anywhere && self.endpoints().len() > 1 && brought.as_ref().is_err_and(Stop::is_retryable) {
+        if anywhere && self.endpoints().len() > 1 && brought.as_ref().is_err_and(AttemptEnd::is_retryable) {
             // Another node may be able to reach the leader.
             self.leave(&session);
         }

@@ -33,7 +33,7 @@ use crate::protocol::fault::Fault;
 use crate::protocol::request_id;
 use crate::requests::progress::Observer;
 use crate::requests::spool::Spooled;
-use job::Job;
+use job::SaveJob;
 
 pub use degrade::Degraded;
 
@@ -162,7 +162,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn save(&self, options: SaveOptions) -> Result<Saved, Fault> {
-        let mut job = Job::open(options, MoreOptions::default()).await?;
+        let mut job = SaveJob::open(options, MoreOptions::default()).await?;
         let outcome = job.run(self).await;
         for warning in job.take_warnings() {
             tracing::warn!("{warning}");

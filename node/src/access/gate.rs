@@ -18,11 +18,11 @@ use cairn_client::protocol::introduction::First;
 use cairn_client::protocol::wire::Refusal;
 use cairn_store::access::Who;
 
-use self::caller::{Caller, Holder};
+use self::caller::{Caller, QuotaHolder};
 use self::keyless::Keyless;
-use self::verdict::{Door, Pass, Proof, Verdict};
+use self::verdict::{Door, KeyVerdict, Pass, Proof};
 use crate::access::admit::{Speaker, admit_first};
-use crate::access::quota::Shares;
+use crate::access::quota::Quota;
 use crate::cluster::Cluster;
 use crate::env::Env;
 use crate::support::limits::Limits;
@@ -43,11 +43,11 @@ pub struct Gate {
     /// The time at which this node last failed to catch up.
     behind_since: Mutex<Option<Duration>>,
     keyless: Keyless,
-    connections: Shares<Holder>,
-    requests: Shares<Holder>,
-    replies: Shares<Holder>,
-    jobs: Shares<Holder>,
-    transfers: Shares<Holder>,
+    connections: Quota<QuotaHolder>,
+    requests: Quota<QuotaHolder>,
+    replies: Quota<QuotaHolder>,
+    jobs: Quota<QuotaHolder>,
+    transfers: Quota<QuotaHolder>,
 }
 
 impl Gate {
@@ -60,12 +60,12 @@ impl Gate {
             cluster,
             behind_since: Mutex::default(),
             keyless: Keyless::default(),
-            connections: Shares::new(limits.connections / 2),
-            requests: Shares::new(limits.requests),
+            connections: Quota::new(limits.connections / 2),
+            requests: Quota::new(limits.requests),
             // Larger, so that a caller that reads its replies gets an error from the share of requests first.
-            replies: Shares::new(limits.requests + limits.connections),
-            jobs: Shares::new(JOBS_PER_KEY_MAX),
-            transfers: Shares::new(limits.transfers / 2),
+            replies: Quota::new(limits.requests + limits.connections),
+            jobs: Quota::new(JOBS_PER_KEY_MAX),
+            transfers: Quota::new(limits.transfers / 2),
         }
     }
 
@@ -81,14 +81,14 @@ impl Gate {
             })
         };
         let (speaker, pass) = match judge()? {
-            (speaker, Verdict::Admit(pass)) => (speaker, pass),
-            (_, Verdict::Refuse(refusal)) => return Err(refusal),
-            (_, Verdict::Unknown) => {
+            (speaker, KeyVerdict::Admit(pass)) => (speaker, pass),
+            (_, KeyVerdict::Refuse(refusal)) => return Err(refusal),
+            (_, KeyVerdict::Unknown) => {
                 let is_current = self.catch_up().await;
                 match judge()? {
-                    (speaker, Verdict::Admit(pass)) => (speaker, pass),
-                    (_, Verdict::Refuse(refusal)) => return Err(refusal),
-                    (speaker, Verdict::Unknown) => {
+                    (speaker, KeyVerdict::Admit(pass)) => (speaker, pass),
+                    (_, KeyVerdict::Refuse(refusal)) => return Err(refusal),
+                    (speaker, KeyVerdict::Unknown) => {
                         (speaker, self.at_door(|door| door.judge_unknown(speaker, proof, is_current))?)
                     }
                 }

@@ -7,12 +7,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// A separate number of permits for each holder. A holder without permits takes no memory for long.
 #[derive(Debug)]
-pub struct Shares<K> {
+pub struct Quota<K> {
     each: usize,
     holders: Mutex<BTreeMap<K, Weak<Semaphore>>>,
 }
 
-impl<K: Ord> Shares<K> {
+impl<K: Ord> Quota<K> {
     /// Creates shares of `each` permits, and of at least one.
     pub fn new(each: usize) -> Self {
         Self { each: each.max(1), holders: Mutex::default() }
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn holder_at_its_limit_does_not_affect_another() {
-        let shares = Shares::new(2);
+        let shares = Quota::new(2);
         let held = [shares.try_acquire("a").unwrap(), shares.try_acquire("a").unwrap()];
         assert!(shares.try_acquire("a").is_none());
         assert!(shares.try_acquire("b").is_some());

@@ -23,10 +23,10 @@ pub const ADVICE: &str = "see `cairn cluster health`, and start the nodes that a
 
 /// The last attempt to connect to each member.
 #[derive(Debug, Default)]
-pub struct Contacts(Mutex<BTreeMap<NodeId, Attempt>>);
+pub struct Contacts(Mutex<BTreeMap<NodeId, DialAttempt>>);
 
 #[derive(Debug)]
-struct Attempt {
+struct DialAttempt {
     at: Duration,
     address: String,
     /// `None` if the member answered.
@@ -37,7 +37,7 @@ impl Contacts {
     /// Records a connection attempt. `now` is a reading of the node's clock.
     pub fn record(&self, node: NodeId, address: &str, failed: Option<&LinkError>, now: Duration) {
         let failed = failed.and_then(unreachable_reason);
-        self.lock().insert(node, Attempt { at: now, address: address.to_owned(), failed });
+        self.lock().insert(node, DialAttempt { at: now, address: address.to_owned(), failed });
     }
 
     /// Returns the address and the error of the last attempt, if it was recent and failed.
@@ -47,7 +47,7 @@ impl Contacts {
         Some((attempt.address.clone(), attempt.failed.clone()?))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Attempt>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, DialAttempt>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,7 +16,7 @@ use futures::{StreamExt, stream};
 
 use super::Cluster;
 use super::links::AskError;
-use crate::raft::rpc::{self, Errand, Report};
+use crate::raft::rpc::{self, RemoteTask, Report};
 
 /// Time-out for a member's reply. The client waits for all members.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,20 +37,20 @@ impl Cluster {
     /// Runs a task on another member and waits for the result.
     ///
     /// # Errors
-    /// See [`Cluster::await_errand`].
-    pub async fn delegate(&self, member: NodeId, errand: Errand) -> Result<Report, Error> {
+    /// See [`Cluster::await_task`].
+    pub async fn delegate(&self, member: NodeId, task: RemoteTask) -> Result<Report, Error> {
         let poll = |id| {
-            let ask = move |peer: rpc::PeerClient| async move { peer.errand(rpc::context(), id, errand).await };
+            let ask = move |peer: rpc::PeerClient| async move { peer.errand(rpc::context(), id, task).await };
             self.links.ask(member, POLL + self.limits.handshake, ask)
         };
-        self.await_errand(member, poll).await
+        self.await_task(member, poll).await
     }
 
     /// Starts a task on `member` with `poll`, and polls it for as long as it makes progress.
     ///
     /// # Errors
     /// The task failed, the member does not reply, or the task makes no progress.
-    pub async fn await_errand<F>(&self, member: NodeId, poll: impl Fn(RequestId) -> F) -> Result<Report, Error>
+    pub async fn await_task<F>(&self, member: NodeId, poll: impl Fn(RequestId) -> F) -> Result<Report, Error>
     where
         F: Future<Output = Result<Result<Progress<Report>, Error>, AskError>>,
     {

@@ -2,29 +2,29 @@
 
 /// A configuration key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Key {
+pub struct ConfigKey {
     /// Full name, as `section.key`.
     pub name: &'static str,
-    /// Default value as text, or `None` if the key is required. [`Key::about`] describes the meaning of an empty
+    /// Default value as text, or `None` if the key is required. [`ConfigKey::about`] describes the meaning of an empty
     /// default.
     pub default: Option<&'static str>,
     /// One-line description, as a noun phrase.
     pub about: &'static str,
 }
 
-impl Key {
+impl ConfigKey {
     /// Returns the name of the environment variable that sets the key.
     pub fn variable(&self) -> String {
         format!("CAIRN_{}", self.name.replace('.', "_").to_uppercase())
     }
 }
 
-const fn key(name: &'static str, default: Option<&'static str>, about: &'static str) -> Key {
-    Key { name, default, about }
+const fn key(name: &'static str, default: Option<&'static str>, about: &'static str) -> ConfigKey {
+    ConfigKey { name, default, about }
 }
 
 /// All keys, in the order of the example file.
-pub const KEYS: &[Key] = &[
+pub const KEYS: &[ConfigKey] = &[
     key("node.name", None, "the node's name, unique in the cluster"),
     key("node.role", Some("executor"), "\"executor\" to run applications, or \"storage\" to only hold copies"),
     key("node.zone", Some(""), "the failure domain; by default one zone per node"),

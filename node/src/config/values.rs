@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
 use super::ConfigError;
-use super::keys::{KEYS, Key};
+use super::keys::{ConfigKey, KEYS};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl Values {
     }
 
     /// Returns every key with its value and origin, in the order of the example file.
-    pub fn listed(&self) -> impl Iterator<Item = (&'static Key, &Value, String)> {
+    pub fn listed(&self) -> impl Iterator<Item = (&'static ConfigKey, &Value, String)> {
         KEYS.iter().filter_map(|key| {
             let value = self.values.get(key.name)?;
             let origin = match &value.origin {
@@ -115,7 +115,7 @@ impl Values {
         self.lines.get(key).map_or_else(|| file.to_string(), |line| format!("{file}:{line}"))
     }
 
-    fn set(&mut self, key: &Key, text: String, origin: Origin) {
+    fn set(&mut self, key: &ConfigKey, text: String, origin: Origin) {
         self.values.insert(key.name, Value { text, origin });
     }
 
@@ -158,7 +158,7 @@ impl Values {
                 self.set(key, text, Origin::Variable(name));
             } else if KEYS.iter().any(|key| name.starts_with(&section_of(&key.variable()))) {
                 // Only a warning, because other software (Kubernetes, for one) sets variables with these prefixes.
-                let nearest = nearest(&name, KEYS.iter().map(Key::variable)).unwrap_or_default();
+                let nearest = nearest(&name, KEYS.iter().map(ConfigKey::variable)).unwrap_or_default();
                 warnings
                     .push(format!("the variable {name} is unknown and ignored; the closest setting is {nearest}"));
             }
@@ -195,12 +195,12 @@ fn line_at(text: &str, offset: usize) -> usize {
     text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }
 
-fn find(name: &str) -> Option<&'static Key> {
+fn find(name: &str) -> Option<&'static ConfigKey> {
     KEYS.iter().find(|key| key.name == name)
 }
 
 fn variable(key: &str) -> String {
-    find(key).map(Key::variable).unwrap_or_default()
+    find(key).map(ConfigKey::variable).unwrap_or_default()
 }
 
 /// Returns the section prefix of a variable: `CAIRN_NODE_` for `CAIRN_NODE_NAME`.
@@ -210,7 +210,7 @@ fn section_of(variable: &str) -> String {
 
 fn unknown(name: &str, place: &str) -> ConfigError {
     // A name without a section is compared with the last part of each key.
-    let last = |key: &Key| key.name.rsplit('.').next().map(str::to_owned).unwrap_or_default();
+    let last = |key: &ConfigKey| key.name.rsplit('.').next().map(str::to_owned).unwrap_or_default();
     let nearest = if name.contains('.') {
         nearest(name, KEYS.iter().map(|key| key.name.to_owned()))
     } else {

@@ -20,10 +20,10 @@ const NAMED_MAX: usize = 3;
 
 /// The agents on this machine.
 #[derive(Debug, Default)]
-pub struct Agents(Mutex<Seen>);
+pub struct Agents(Mutex<StatusScan>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct StatusScan {
     /// `None` until the files have been read once.
     statuses: Option<Statuses>,
     /// Failed saves since this node started, by error code.
@@ -92,7 +92,7 @@ impl Agents {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, StatusScan> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

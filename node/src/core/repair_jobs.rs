@@ -24,13 +24,13 @@ type Key = (SegmentId, Version);
 /// The repair steps that this leader has delegated.
 #[derive(Clone, Debug, Default)]
 pub struct RepairJobs {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<RepairTable>>,
     /// Notified when a step has ended.
     ended: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct RepairTable {
     /// Running steps. A step that makes a copy has its target node and size in bytes.
     steps: BTreeMap<Key, Option<(NodeId, u64)>>,
     /// End of the back-off for each failed step.
@@ -71,7 +71,7 @@ impl RepairJobs {
     }
 
     /// Marks a step as running. `None` if its node has no free permit.
-    pub(crate) fn begin(&self, step: &Step, transfers: usize) -> Option<Begun> {
+    pub(crate) fn begin(&self, step: &Step, transfers: usize) -> Option<RunningStep> {
         let (node, bytes) = match step {
             Step::Make { of, to } => (*to, Some((*to, of.size))),
             Step::Retire { node, .. } => (*node, None),
@@ -81,7 +81,7 @@ impl RepairJobs {
             inner.permits.entry((node, bytes.is_some())).or_insert_with(|| Arc::new(Semaphore::new(transfers)));
         let permit = permits.clone().try_acquire_owned().ok()?;
         inner.steps.insert(key(step.case()), bytes);
-        Some(Begun { repair_jobs: self.clone(), key: key(step.case()), _permit: permit })
+        Some(RunningStep { repair_jobs: self.clone(), key: key(step.case()), _permit: permit })
     }
 
     pub(crate) fn note_failure(&self, of: &Case, node: NodeId, now: Duration) {
@@ -101,7 +101,7 @@ impl RepairJobs {
         self.ended.notified().await;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, RepairTable> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -111,13 +111,13 @@ fn key(of: &Case) -> Key {
 }
 
 /// Marks a step as running until it is dropped.
-pub(crate) struct Begun {
+pub(crate) struct RunningStep {
     repair_jobs: RepairJobs,
     key: Key,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Begun {
+impl Drop for RunningStep {
     fn drop(&mut self) {
         self.repair_jobs.lock().steps.remove(&self.key);
         self.repair_jobs.ended.notify_one();

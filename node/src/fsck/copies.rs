@@ -9,7 +9,7 @@ use cairn_store::disk::{Disk, Found, Toc, forget_cached};
 use cairn_store::id::CopyId;
 use cairn_store::segment::Standing;
 
-use super::state::Known;
+use super::state::StoredState;
 use super::temp_copy::ours;
 use super::{Finding, OnFinding, What};
 
@@ -21,7 +21,7 @@ const INHERITED: &str = "adopt it if it is intact and the cluster knows its vers
 /// Checks all copies. Returns the number and the total bytes of those that belong to this cluster.
 pub(super) fn check(
     disk: &Disk,
-    known: &Known,
+    known: &StoredState,
     report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<(u64, u64)> {
@@ -72,7 +72,7 @@ pub(super) fn check(
 
 fn copy(
     disk: &Disk,
-    known: &Known,
+    known: &StoredState,
     toc: &Toc,
     foreign: bool,
     report: &mut OnFinding<'_>,
@@ -195,7 +195,7 @@ fn quarantined(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<BTreeSet<C
     Ok(BTreeSet::new())
 }
 
-fn quarantine(disk: &Disk, known: &Known, aside: &BTreeSet<CopyId>, report: &mut OnFinding<'_>) {
+fn quarantine(disk: &Disk, known: &StoredState, aside: &BTreeSet<CopyId>, report: &mut OnFinding<'_>) {
     let listed = if aside.is_empty() { None } else { known.listed() };
     // The same rule as in the collector.
     let has_former = disk.has_former().unwrap_or(true);

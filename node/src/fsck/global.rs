@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::{Finding, OnFinding, What};
 use crate::env::{Listed, ObjectError, Objects, PART_BYTES};
-use crate::global::Parts;
+use crate::global::StoredParts;
 use crate::global::mark::{self, MARK_BYTES_MAX};
 
 const AGAIN: &str = "archive the version again, if a node has an intact copy";
@@ -29,7 +29,7 @@ const SOON: &str = "remove it in the next sweep (global.sweep_every)";
 
 /// Summary of the check of global storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct TierSummary {
+pub struct GlobalSummary {
     /// URL of global storage.
     pub url: String,
     /// Revision of the state used for the comparison. A running cluster may have a newer one.
@@ -53,13 +53,13 @@ pub async fn check(
     objects: &dyn Objects,
     report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
-) -> io::Result<TierSummary> {
+) -> io::Result<GlobalSummary> {
     let cluster = state.cluster.ok_or_else(|| io::Error::other("the node has never been in a cluster"))?;
     let mark =
         read(objects, MARK, MARK_BYTES_MAX).await?.ok_or_else(|| io::Error::other(format!("there is no {MARK}")))?;
     let tier = mark::read(&mark).map_err(|e| io::Error::other(format!("{MARK}: {e}")))?;
     let (url, revision) = (objects.address(), state.revision);
-    let mut summary = TierSummary { url, revision, ..TierSummary::default() };
+    let mut summary = GlobalSummary { url, revision, ..GlobalSummary::default() };
     // A restored cluster also refers to objects that its predecessors uploaded.
     let referred = state.archives.values().flat_map(|archive| archive.objects.values().map(|object| object.cluster));
     let clusters: BTreeSet<ClusterId> = referred.chain([cluster]).collect();
@@ -123,7 +123,7 @@ pub async fn check(
 async fn list(
     objects: &dyn Objects,
     cluster: ClusterId,
-    there: &mut BTreeMap<Stem, Parts>,
+    there: &mut BTreeMap<Stem, StoredParts>,
     report: &mut OnFinding<'_>,
 ) -> io::Result<()> {
     for part in Part::ALL {
@@ -194,7 +194,7 @@ impl Of<'_> {
     async fn check(
         &self,
         objects: &dyn Objects,
-        found: Parts,
+        found: StoredParts,
         published: bool,
         moved: &mut dyn FnMut(u64),
     ) -> io::Result<Vec<(Part, String)>> {

@@ -16,7 +16,7 @@ use super::temp_copy::{Copied, copied, ours};
 use super::{Finding, OnFinding, What};
 use crate::cluster::identity::Identity;
 use crate::raft::View;
-use crate::raft::log::{LogTuning, Span, WalLog};
+use crate::raft::log::{LogExtent, LogTuning, WalLog};
 use crate::raft::types::LogId;
 
 const NO_START: &str = "not start, and leave it unchanged: restore it, or let this machine join as a new node with an \
@@ -27,7 +27,7 @@ const TAIL: &str = "truncate it: a write interrupted by a crash was never acknow
 pub(super) const REMOVED: &str = "not start: the machine can join as a new node with an empty data directory";
 
 /// The identity and state that were read from the data directory.
-pub(super) struct Known {
+pub(super) struct StoredState {
     /// `None` if `node.toml` is missing or unreadable.
     pub(super) identity: Option<Identity>,
     /// Whether the node was removed from its cluster and can never start again.
@@ -47,7 +47,7 @@ struct States {
     blank: bool,
 }
 
-impl Known {
+impl StoredState {
     /// Reports a lost log: one that is blank although the `log-begun` marker or existing copies show that the node
     /// has run.
     pub(super) fn check_log(&self, disk: &Disk, copies: u64, report: &mut OnFinding<'_>) -> io::Result<()> {
@@ -126,7 +126,7 @@ impl Known {
 }
 
 /// Checks everything that a start reads before it scans the copies.
-pub(super) fn read(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<Known> {
+pub(super) fn read(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<StoredState> {
     if let Err(error) = Disk::open(disk.dir()) {
         report(Finding::bad(What::Folder, disk.dir(), &error, "not start: restore the missing or damaged files"));
     }
@@ -134,7 +134,7 @@ pub(super) fn read(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<Known>
     let snapshot = read_snapshot(disk, report)?;
     let states = read_log(disk, snapshot, report)?;
     let removed = read_removal(disk, identity.as_ref(), report)?;
-    Ok(Known { identity, removed, states })
+    Ok(StoredState { identity, removed, states })
 }
 
 fn read_identity(disk: &Disk, report: &mut OnFinding<'_>) -> io::Result<Option<Identity>> {
@@ -263,7 +263,7 @@ fn read_log(disk: &Disk, snapshot: Option<View>, report: &mut OnFinding<'_>) -> 
 }
 
 /// Whether the log continues where the snapshot ends.
-fn fits(span: &Span, view: &View, path: &Path, report: &mut OnFinding<'_>) -> bool {
+fn fits(span: &LogExtent, view: &View, path: &Path, report: &mut OnFinding<'_>) -> bool {
     let index = |id: &Option<LogId>| id.as_ref().map(|id| id.index);
     let (applied, purged) = (index(&view.applied), index(&span.purged));
     if purged > applied {
@@ -280,7 +280,7 @@ fn fits(span: &Span, view: &View, path: &Path, report: &mut OnFinding<'_>) -> bo
 }
 
 /// Applies the log entries that follow the snapshot.
-fn replay(log: &WalLog, span: &Span, view: View) -> io::Result<States> {
+fn replay(log: &WalLog, span: &LogExtent, view: View) -> io::Result<States> {
     let (applied, mut last) = (view.applied.map(|id| id.index), view.applied);
     let committed = span.committed.map(|id| id.index);
     let mut newest = view.state;

@@ -5,7 +5,7 @@ use cairn_store::archive::key::{MARK, probes};
 use cairn_store::id::TierId;
 use serde::{Deserialize, Serialize};
 
-use super::{Tier, TierError, call};
+use super::{GlobalError, GlobalStorage, call};
 use crate::env::{ObjectError, Objects};
 
 /// The format version that is written, and the newest that can be read.
@@ -14,7 +14,7 @@ const FORMAT: u16 = 1;
 pub(crate) const MARK_BYTES_MAX: u64 = 4096;
 
 #[derive(Serialize, Deserialize)]
-struct Mark {
+struct StorageMark {
     format: u16,
     tier: TierId,
 }
@@ -26,18 +26,22 @@ struct Mark {
 ///
 /// # Errors
 /// The store is unreachable, or its mark is invalid or unexpectedly missing.
-pub async fn find(global: &Tier, objects: &dyn Objects) -> Result<TierId, TierError> {
+pub async fn find(global: &GlobalStorage, objects: &dyn Objects) -> Result<TierId, GlobalError> {
     for _ in 0..2 {
         match call(&global.env, objects.size(MARK)).await {
             Ok(size) => {
                 let bytes = call(&global.env, objects.read(MARK, 0..size.min(MARK_BYTES_MAX))).await?;
                 return read(&bytes).map_err(|why| failed(&format!("{MARK} cannot be used: {why}")));
             }
-            Err(TierError::Store(ObjectError::Missing)) => {}
+            Err(GlobalError::Store(ObjectError::Missing)) => {}
             Err(error) => return Err(error),
         }
-        let state =
-            global.cluster.read(global.env.clock.now() + global.limits.idle).await.map_err(TierError::Cluster)?.state;
+        let state = global
+            .cluster
+            .read(global.env.clock.now() + global.limits.idle)
+            .await
+            .map_err(GlobalError::Cluster)?
+            .state;
         let elsewhere = state.tiers.values().any(|reach| reach.known().is_some());
         if elsewhere || state.cluster.is_none() || state.archives.values().any(|archive| !archive.objects.is_empty())
         {
@@ -57,7 +61,7 @@ pub async fn find(global: &Tier, objects: &dyn Objects) -> Result<TierId, TierEr
 ///
 /// # Errors
 /// The write failed.
-pub async fn probe(global: &Tier, objects: &dyn Objects) -> Result<(), TierError> {
+pub async fn probe(global: &GlobalStorage, objects: &dyn Objects) -> Result<(), GlobalError> {
     // The key cannot collide with a version or a backup, and nothing reads it.
     let key = format!("{}/{}", probes(global.cluster.id()), global.cluster.me().0);
     let text = Bytes::from(format!("{}\n", global.cluster.profile.name));
@@ -71,7 +75,7 @@ pub async fn probe(global: &Tier, objects: &dyn Objects) -> Result<(), TierError
 
 /// Encodes a mark.
 fn written(tier: TierId) -> Result<String, serde_json::Error> {
-    serde_json::to_string(&Mark { format: FORMAT, tier }).map(|text| text + "\n")
+    serde_json::to_string(&StorageMark { format: FORMAT, tier }).map(|text| text + "\n")
 }
 
 /// Decodes a mark and returns its id.
@@ -79,7 +83,7 @@ fn written(tier: TierId) -> Result<String, serde_json::Error> {
 /// # Errors
 /// The bytes are not a mark, or a newer release wrote them.
 pub fn read(bytes: &[u8]) -> Result<TierId, String> {
-    let Mark { format, tier } = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+    let StorageMark { format, tier } = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
     if format > FORMAT {
         return Err(format!(
             "a newer release wrote it in format {format}; this release reads formats up to {FORMAT}"
@@ -88,8 +92,8 @@ pub fn read(bytes: &[u8]) -> Result<TierId, String> {
     Ok(tier)
 }
 
-fn failed(why: &str) -> TierError {
-    TierError::Store(ObjectError::Failed(why.into()))
+fn failed(why: &str) -> GlobalError {
+    GlobalError::Store(ObjectError::Failed(why.into()))
 }
 
 #[cfg(test)]

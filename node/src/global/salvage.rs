@@ -10,7 +10,7 @@ use cairn_store::meta::salvage::{Salvage, salvage};
 use cairn_store::meta::{Backup, BackupError};
 use futures::{StreamExt, TryStreamExt};
 
-use super::{Tier, TierError, call};
+use super::{GlobalError, GlobalStorage, call};
 use crate::env::{Listed, Objects, PART_BYTES};
 
 /// Number of manifests that are read concurrently.
@@ -20,7 +20,7 @@ const CONCURRENT_READS: usize = 64;
 ///
 /// # Errors
 /// Global storage is unreachable, or no cluster was named and there is not exactly one candidate.
-pub async fn former(global: &Tier, named: Option<ClusterId>) -> Result<ClusterId, Error> {
+pub async fn former(global: &GlobalStorage, named: Option<ClusterId>) -> Result<ClusterId, Error> {
     let (objects, _) = global.readable().map_err(unavailable)?;
     if let Some(named) = named {
         return Ok(named);
@@ -44,7 +44,7 @@ pub async fn former(global: &Tier, named: Option<ClusterId>) -> Result<ClusterId
 ///
 /// # Errors
 /// Global storage is unreachable.
-pub async fn from_manifests(global: &Tier, cluster: ClusterId) -> Result<Salvage, Error> {
+pub async fn from_manifests(global: &GlobalStorage, cluster: ClusterId) -> Result<Salvage, Error> {
     let (objects, tier) = global.readable().map_err(unavailable)?;
     let list = |part| listed(global, &*objects, cluster, part);
     let bytes = list(Part::Bytes).await.map_err(unavailable)?;
@@ -62,7 +62,7 @@ pub async fn from_manifests(global: &Tier, cluster: ClusterId) -> Result<Salvage
             if sound.is_none() {
                 tracing::warn!(key = %stem.key(Part::Manifest), "skipping a manifest that is corrupt or whose object is missing");
             }
-            Ok::<_, TierError>(sound)
+            Ok::<_, GlobalError>(sound)
         }
     });
     let manifests: Vec<Option<Manifest>> =
@@ -76,11 +76,11 @@ pub async fn from_manifests(global: &Tier, cluster: ClusterId) -> Result<Salvage
 
 /// Lists one part of each of a cluster's objects, with its size.
 async fn listed(
-    global: &Tier,
+    global: &GlobalStorage,
     objects: &dyn Objects,
     cluster: ClusterId,
     part: Part,
-) -> Result<Vec<(Stem, u64)>, TierError> {
+) -> Result<Vec<(Stem, u64)>, GlobalError> {
     let (mut list, mut found) = (objects.list(&folder(cluster, part)), Vec::new());
     while let Some(one) = call(&global.env, async { list.try_next().await }).await? {
         if let Ok(Key::Object(stem, _)) = one.key.parse() {
@@ -91,7 +91,7 @@ async fn listed(
 }
 
 /// Reads a manifest. `None` if it is corrupt.
-async fn read(global: &Tier, objects: &dyn Objects, stem: &Stem) -> Result<Option<Manifest>, TierError> {
+async fn read(global: &GlobalStorage, objects: &dyn Objects, stem: &Stem) -> Result<Option<Manifest>, GlobalError> {
     let key = stem.key(Part::Manifest).to_string();
     let most = u64::try_from(MANIFEST_BYTES_MAX).unwrap_or(u64::MAX);
     let size = call(&global.env, objects.size(&key)).await?;
@@ -103,7 +103,7 @@ async fn read(global: &Tier, objects: &dyn Objects, stem: &Stem) -> Result<Optio
 ///
 /// # Errors
 /// Global storage is unreachable or has no intact backup.
-pub async fn newest_backup(global: &Tier, cluster: ClusterId) -> Result<Backup, Error> {
+pub async fn newest_backup(global: &GlobalStorage, cluster: ClusterId) -> Result<Backup, Error> {
     let (objects, _) = global.readable().map_err(unavailable)?;
     let listed =
         call(&global.env, objects.list(&backups(cluster)).try_collect::<Vec<Listed>>()).await.map_err(unavailable)?;
@@ -124,7 +124,7 @@ pub async fn newest_backup(global: &Tier, cluster: ClusterId) -> Result<Backup, 
 
 /// Reads one backup. The inner error means that it cannot be decoded.
 async fn read_backup(
-    global: &Tier,
+    global: &GlobalStorage,
     objects: &dyn Objects,
     newest: &Listed,
 ) -> Result<Result<Backup, BackupError>, Error> {
@@ -140,10 +140,12 @@ async fn read_backup(
     read.map_err(|e| Error::unavailable(e.to_string()))
 }
 
-pub(crate) fn unavailable(error: TierError) -> Error {
+pub(crate) fn unavailable(error: GlobalError) -> Error {
     let (code, hint) = match &error {
-        TierError::Absent => (Code::Conflict, Some("use a node that has global storage; see `cairn global status`")),
-        TierError::Unreached(_) => (Code::Unavailable, Some("see `cairn global status`")),
+        GlobalError::Absent => {
+            (Code::Conflict, Some("use a node that has global storage; see `cairn global status`"))
+        }
+        GlobalError::Unreached(_) => (Code::Unavailable, Some("see `cairn global status`")),
         _ => (Code::Unavailable, None),
     };
     let failure = Error::new(code, format!("global storage: {error}"));

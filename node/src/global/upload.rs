@@ -13,21 +13,21 @@ use cairn_store::digest::{BLOCK_BYTES, BlockTable};
 use cairn_store::disk::Toc;
 use cairn_store::id::CopyId;
 
-use super::{Tier, TierError, call, is_there};
+use super::{GlobalError, GlobalStorage, call, is_there};
 use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits, ReadAt};
 use crate::storage::verify::verify;
 use crate::support::jobs::Meter;
 
 /// The data source of an upload.
 #[derive(Clone)]
-enum Supply {
+enum UploadSource {
     /// A local copy. Each block is verified as it is read, so that local corruption is not uploaded.
     Copy(Arc<dyn ReadAt>, Arc<BlockTable>),
     /// Bytes in memory.
     Bytes(Bytes),
 }
 
-impl Supply {
+impl UploadSource {
     fn size(&self) -> u64 {
         match self {
             Self::Copy(file, _) => file.size(),
@@ -63,16 +63,16 @@ const PRESENCE_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(5));
 /// Uploads a copy and returns the receipt for the object. A repeated call resumes an interrupted upload.
 ///
 /// # Errors
-/// See [`TierError`]. The sweep removes any partial object.
+/// See [`GlobalError`]. The sweep removes any partial object.
 pub async fn deposit(
-    global: &Tier,
+    global: &GlobalStorage,
     copy: CopyId,
     limits: PayloadLimits,
     meter: &Arc<Meter>,
-) -> Result<ObjectReceipt, TierError> {
+) -> Result<ObjectReceipt, GlobalError> {
     for _ in 1..TRIES {
         match deposit_once(global, copy, limits, meter).await {
-            Err(TierError::Silent | TierError::Store(ObjectError::Failed(_))) => {}
+            Err(GlobalError::Silent | GlobalError::Store(ObjectError::Failed(_))) => {}
             done => return done,
         }
     }
@@ -80,11 +80,11 @@ pub async fn deposit(
 }
 
 async fn deposit_once(
-    global: &Tier,
+    global: &GlobalStorage,
     copy: CopyId,
     limits: PayloadLimits,
     meter: &Arc<Meter>,
-) -> Result<ObjectReceipt, TierError> {
+) -> Result<ObjectReceipt, GlobalError> {
     let (objects, tier) = global.reached()?;
     let attempt = global.attempt(copy, tier);
     if let Some(receipt) = attempt.receipt {
@@ -96,17 +96,17 @@ async fn deposit_once(
     let Toc { segment, version, digest, .. } = toc;
     let stem = Stem { cluster, segment, version, digest, object: attempt.object };
     let mut until = global.cluster.commit_window();
-    let bytes = Upload { global, objects: &*objects, limits, meter };
+    let bytes = Uploader { global, objects: &*objects, limits, meter };
     // The receipt's validity must start before the object becomes visible (R1).
     let appears = || until = global.appears(copy, attempt.until.unwrap_or_else(|| global.cluster.commit_window()));
     let put = bytes.put(&stem.key(Part::Bytes).to_string(), supply, appears).await;
-    if let Err(TierError::Copy(_)) = put {
+    if let Err(GlobalError::Copy(_)) = put {
         let verdict = verify(&global.storage, copy, Arc::default()).await;
         global.storage.act_on(copy, Some(segment), verdict).await;
     }
     put?;
     crash_point!("deposit.bytes");
-    let table = Supply::Bytes(Bytes::copy_from_slice(toc.table.as_bytes()));
+    let table = UploadSource::Bytes(Bytes::copy_from_slice(toc.table.as_bytes()));
     bytes.put(&stem.key(Part::Table).to_string(), table, || {}).await?;
     if !objects.compares() {
         same(global, &*objects, &stem.key(Part::Table).to_string(), toc.table.as_bytes()).await?;
@@ -117,7 +117,7 @@ async fn deposit_once(
     let mut backoff = PRESENCE_BACKOFF;
     while !is_there(global, &*objects, tier).await {
         if checks == PRESENCE_CHECKS {
-            return Err(TierError::Changed);
+            return Err(GlobalError::Changed);
         }
         checks += 1;
         meter.while_ticking(&global.env, global.env.clock.sleep(backoff.next_delay())).await;
@@ -127,28 +127,28 @@ async fn deposit_once(
     Ok(receipt)
 }
 
-async fn open(global: &Tier, copy: CopyId) -> Result<(Toc, Supply), TierError> {
+async fn open(global: &GlobalStorage, copy: CopyId) -> Result<(Toc, UploadSource), GlobalError> {
     let opened = global.env.on_disk(move |disk| Ok((disk.read_toc(copy)?, disk.open_copy(copy)?))).await;
-    let (toc, file) = opened.map_err(|e| TierError::Copy(e.to_string()))?;
-    let supply = Supply::Copy(file.into(), Arc::new(toc.table.clone()));
+    let (toc, file) = opened.map_err(|e| GlobalError::Copy(e.to_string()))?;
+    let supply = UploadSource::Copy(file.into(), Arc::new(toc.table.clone()));
     if supply.size() == toc.table.size() {
         Ok((toc, supply))
     } else {
-        Err(TierError::Copy("it has the wrong size".into()))
+        Err(GlobalError::Copy("it has the wrong size".into()))
     }
 }
 
 /// Uploads objects under common limits.
-struct Upload<'a> {
-    global: &'a Tier,
+struct Uploader<'a> {
+    global: &'a GlobalStorage,
     objects: &'a dyn Objects,
     limits: PayloadLimits,
     meter: &'a Arc<Meter>,
 }
 
-impl Upload<'_> {
+impl Uploader<'_> {
     /// Uploads one object. Calls `last` just before the object becomes visible.
-    async fn put(&self, key: &str, supply: Supply, last: impl FnOnce()) -> Result<(), TierError> {
+    async fn put(&self, key: &str, supply: UploadSource, last: impl FnOnce()) -> Result<(), GlobalError> {
         let Self { global, objects, limits, meter } = *self;
         let (env, size) = (&global.env, supply.size());
         let mut upload = self.within(0, call(&global.env, objects.upload(key, size))).await?;
@@ -161,8 +161,8 @@ impl Upload<'_> {
             let length = usize::try_from(size - offset).unwrap_or(usize::MAX).min(upload.part_bytes());
             let supply = supply.clone();
             let part = env.blocking(move || supply.part(offset, length)).await.and_then(|part| part);
-            let part = part.map_err(|e| TierError::Copy(e.to_string()))?;
-            let sent = async { upload.part(part).await.map_err(TierError::Store) };
+            let part = part.map_err(|e| GlobalError::Copy(e.to_string()))?;
+            let sent = async { upload.part(part).await.map_err(GlobalError::Store) };
             self.within(longest, sent).await?;
             let sent = u64::try_from(length).unwrap_or(u64::MAX);
             meter.add(sent);
@@ -176,38 +176,43 @@ impl Upload<'_> {
         }
         last();
         let rest = usize::try_from(size).unwrap_or(usize::MAX).min(4 * PART_BYTES);
-        self.within(rest, async { upload.finish().await.map_err(TierError::Store) }).await
+        self.within(rest, async { upload.finish().await.map_err(GlobalError::Store) }).await
     }
 
     /// Awaits `step` with a time-out that allows for `bytes` at the minimum rate.
     async fn within<T>(
         &self,
         bytes: usize,
-        step: impl Future<Output = Result<T, TierError>>,
-    ) -> Result<T, TierError> {
+        step: impl Future<Output = Result<T, GlobalError>>,
+    ) -> Result<T, GlobalError> {
         let PayloadLimits { idle, rate_min, .. } = self.limits;
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let most = idle.saturating_add(Duration::from_secs(bytes / rate_min.max(1)));
         let done = self.global.env.timeout(most, self.meter.while_ticking(&self.global.env, step)).await;
-        done.ok_or(TierError::Silent)?
+        done.ok_or(GlobalError::Silent)?
     }
 }
 
 /// Reads a small object back and compares it with `bytes`. For stores that do not verify uploads.
-pub(crate) async fn same(global: &Tier, objects: &dyn Objects, key: &str, bytes: &[u8]) -> Result<(), TierError> {
+pub(crate) async fn same(
+    global: &GlobalStorage,
+    objects: &dyn Objects,
+    key: &str,
+    bytes: &[u8],
+) -> Result<(), GlobalError> {
     let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
     let read = call(&global.env, objects.read(key, 0..size)).await?;
-    if read == bytes { Ok(()) } else { Err(TierError::Differs) }
+    if read == bytes { Ok(()) } else { Err(GlobalError::Differs) }
 }
 
 /// Reads an object back and verifies it against its block table. For stores that do not verify uploads.
 async fn compare(
-    global: &Tier,
+    global: &GlobalStorage,
     objects: &dyn Objects,
     stem: &Stem,
     table: &BlockTable,
     meter: &Arc<Meter>,
-) -> Result<(), TierError> {
+) -> Result<(), GlobalError> {
     let (key, part) = (stem.key(Part::Bytes).to_string(), PART_BYTES as u64);
     let mut offset = 0;
     while offset < table.size() {
@@ -219,7 +224,7 @@ async fn compare(
             (first..).zip(read.chunks(BLOCK_BYTES)).all(|(nth, block)| expected.verify(nth, block).is_ok())
         });
         if !same.await.unwrap_or(false) {
-            return Err(TierError::Differs);
+            return Err(GlobalError::Differs);
         }
         meter.tick(1);
         offset += length;

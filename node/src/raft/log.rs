@@ -44,7 +44,7 @@ use openraft::type_config::TypeConfigExt;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Config, RaftLog};
 
-pub use self::inspect::Span;
+pub use self::inspect::LogExtent;
 pub use self::reader::WalReader;
 
 use self::callback::Done;
@@ -83,7 +83,7 @@ impl Default for LogTuning {
 
 /// The log and the vote of one node. The directory stays locked until this and every [`WalReader`] are dropped.
 pub struct WalLog {
-    shared: Shared,
+    shared: SharedLog,
 }
 
 impl fmt::Debug for WalLog {
@@ -116,7 +116,7 @@ impl WalLog {
         files.log_truncations();
         ballast::keep(dir, tuning.ballast_bytes);
         sync_dir(dir).map_err(at)?;
-        Ok(Self { shared: Shared(Arc::new(Mutex::new(log))) })
+        Ok(Self { shared: SharedLog(Arc::new(Mutex::new(log))) })
     }
 }
 
@@ -159,9 +159,9 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// The handle that the log shares with its readers.
 #[derive(Clone)]
-struct Shared(Arc<Mutex<RaftLog<Wal>>>);
+struct SharedLog(Arc<Mutex<RaftLog<Wal>>>);
 
-impl Shared {
+impl SharedLog {
     fn lock(&self) -> io::Result<MutexGuard<'_, RaftLog<Wal>>> {
         // After a panic in raft-log its state is unknown, so the node must restart.
         self.0.lock().map_err(|_| io::Error::other("raft log: a thread panicked while holding the lock"))

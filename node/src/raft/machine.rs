@@ -93,7 +93,7 @@ impl View {
 
 /// The position of a snapshot in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Place {
+struct SnapshotPosition {
     applied: Option<LogId>,
     membership: StoredMembershipOf<Types>,
 }
@@ -103,18 +103,18 @@ pub struct Machine {
     env: Env,
     view: View,
     shown: watch::Sender<View>,
-    saved: Arc<Saved>,
+    saved: Arc<DurableSnapshot>,
 }
 
 /// The newest durable snapshot. Readers do not wait for a snapshot that is being written.
 #[derive(Default)]
-struct Saved {
+struct DurableSnapshot {
     newest: Mutex<Option<Snapshot>>,
     /// Held while a snapshot is written, so that an older one never replaces a newer one.
     writing: tokio::sync::Mutex<()>,
 }
 
-impl Saved {
+impl DurableSnapshot {
     fn newest(&self) -> MutexGuard<'_, Option<Snapshot>> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -144,7 +144,8 @@ impl Machine {
     /// The snapshot is unreadable or damaged. Nothing is modified.
     pub fn open(env: Env) -> io::Result<Self> {
         let found = env.disk.read_snapshot()?.map(|mut source| View::read(&mut source)).transpose()?;
-        let saved = Saved { newest: Mutex::new(found.as_ref().map(snapshot_of)), ..Saved::default() };
+        let saved =
+            DurableSnapshot { newest: Mutex::new(found.as_ref().map(snapshot_of)), ..DurableSnapshot::default() };
         let view = found.unwrap_or_default();
         let (shown, _) = watch::channel(view.clone());
         Ok(Self { env, view, shown, saved: Arc::new(saved) })
@@ -182,7 +183,7 @@ fn cut_off(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::UnexpectedEof { damaged("it is truncated") } else { error }
 }
 
-fn read_place(source: &mut dyn io::Read) -> io::Result<Place> {
+fn read_place(source: &mut dyn io::Read) -> io::Result<SnapshotPosition> {
     let mut bytes = vec![0; record::HEADER_BYTES];
     source.read_exact(&mut bytes).map_err(cut_off)?;
     let header = bytes.first_chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -206,7 +207,8 @@ async fn has_room(env: &Env) -> bool {
 
 /// Writes a snapshot durably, on a thread.
 async fn write(env: &Env, snapshot: &Snapshot) -> io::Result<()> {
-    let place = Place { applied: snapshot.meta.last_log_id, membership: snapshot.meta.last_membership.clone() };
+    let place =
+        SnapshotPosition { applied: snapshot.meta.last_log_id, membership: snapshot.meta.last_membership.clone() };
     let state = snapshot.snapshot.clone();
     env.on_disk(move |disk| {
         let mut failed = None;
@@ -315,7 +317,7 @@ impl RaftStateMachine<Types> for Machine {
 /// Writes one snapshot while further entries are applied.
 pub struct Builder {
     env: Env,
-    saved: Arc<Saved>,
+    saved: Arc<DurableSnapshot>,
     snapshot: Snapshot,
 }
 
@@ -392,8 +394,8 @@ mod tests {
         let membership = Membership::new(voters.to_vec(), nodes).unwrap();
         let membership = StoredMembershipOf::<Types>::new(Some(id(2, 5)), membership);
         let places = [
-            Place { applied: None, membership: Default::default() },
-            Place { applied: Some(id(3, 700)), membership },
+            SnapshotPosition { applied: None, membership: Default::default() },
+            SnapshotPosition { applied: Some(id(3, 700)), membership },
         ];
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/snapshot-place-v1.bin");
         let written: Vec<u8> = places.iter().flat_map(|place| record::encode(PLACE_KIND, place).unwrap()).collect();

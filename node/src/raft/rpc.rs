@@ -73,7 +73,7 @@ pub trait Peer {
     /// To any node: starts or polls a task of a repair or an upload.
     async fn errand(
         request: RequestId,
-        errand: Errand,
+        errand: RemoteTask,
     ) -> Result<Progress<Report>, cairn_client::protocol::api::Error>;
     /// To the node that saved a version: returns whether it is still pushing copies.
     async fn is_pushed(segment: SegmentId, version: Version) -> bool;
@@ -82,7 +82,7 @@ pub trait Peer {
     /// To any node: reports on its copies from former clusters.
     async fn adopted() -> Adopted;
     /// To any node: reports whether it reaches global storage.
-    async fn tier() -> TierWord;
+    async fn tier() -> GlobalReport;
     /// Like `load`, for a client whose rights the sender has checked. Since level 3.
     async fn load_for(who: Who, request: LoadRequest)
     -> Result<Progress<Loaded>, cairn_client::protocol::api::Error>;
@@ -96,7 +96,7 @@ pub trait Peer {
 
 /// A task for a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Errand {
+pub enum RemoteTask {
     /// Fetch a copy of a version into local storage and register it with the cluster.
     Fetch {
         /// The segment.
@@ -180,7 +180,7 @@ pub enum Renewal {
 
 /// A member's report on its global storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TierWord {
+pub struct GlobalReport {
     /// Address of the member's global storage. `None` if it has none configured.
     pub address: Option<String>,
     /// The most recent error. `None` if an operation has succeeded since.

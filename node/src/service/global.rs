@@ -11,7 +11,7 @@ use futures::StreamExt;
 
 use super::Service;
 use crate::cluster::planning::backlog;
-use crate::raft::rpc::{self, TierWord};
+use crate::raft::rpc::{self, GlobalReport};
 
 /// Time-out for a member's status reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,13 +28,13 @@ impl Service {
         let asked = members.into_iter().map(|node| async move {
             let ask = |peer: rpc::PeerClient| async move { peer.tier(rpc::context()).await };
             let status = if node == core.me() {
-                Some(core.tier.status())
+                Some(core.global.status())
             } else {
                 core.cluster.links.ask(node, REPLY_TIMEOUT, ask).await.ok()
             };
             (node, status)
         });
-        let status: Vec<(NodeId, Option<TierWord>)> =
+        let status: Vec<(NodeId, Option<GlobalReport>)> =
             futures::stream::iter(asked).buffered(CONCURRENT_REQUESTS).collect().await;
         let nodes = status.into_iter().filter_map(|(node, status)| {
             Some(TierNode {
@@ -69,7 +69,7 @@ impl Service {
         let mut reasons = Vec::new();
         for (node, reach) in &state.tiers {
             if reach.tier().is_none() {
-                let own = core.tier.last_failure().filter(|_| with_names && *node == core.me());
+                let own = core.global.last_failure().filter(|_| with_names && *node == core.me());
                 let why = own.map_or_else(String::new, |why| format!(": {why}"));
                 let what = if reach.readable().is_some() { "can only read" } else { "cannot reach" };
                 reasons.push(format!("node {} {what} global storage{why}", core.cluster.name_of(*node)));
@@ -99,7 +99,7 @@ impl Service {
     /// Returns the upload backlog, the totals of global storage, and the age of the oldest waiting version.
     async fn count_tier(&self, state: &State) -> Result<(Plan, Totals, Option<Duration>), Error> {
         let (rule, now, scanned) =
-            (self.core.tier.archive_rule(state, false), self.core.env.clock.wall(), state.clone());
+            (self.core.global.archive_rule(state, false), self.core.env.clock.wall(), state.clone());
         let (plan, totals) = self.blocking(move || (backlog(&scanned, &rule), Totals::of(&scanned))).await?;
         let oldest = plan.oldest.map(|oldest| Duration::from_millis(now.0.saturating_sub(oldest.0)));
         Ok((plan, totals, oldest))

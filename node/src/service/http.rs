@@ -33,7 +33,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 
-use self::shared::Shared;
+use self::shared::HttpState;
 use crate::access::gate::caller::host_of;
 use crate::access::quota::Lobby;
 use crate::core::Core;
@@ -50,7 +50,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Serves until the process exits, so that a failed node can still report its fault.
 pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
     let lobby = Lobby::new(CONNECTIONS_MAX, CONNECTIONS_MAX / 2);
-    let [local, remote] = Shared::pair(&core).map(routes);
+    let [local, remote] = HttpState::pair(&core).map(routes);
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -83,7 +83,7 @@ pub async fn serve(core: Arc<Core>, listener: Box<dyn Listener>) {
     }
 }
 
-fn routes(shared: Shared) -> Router {
+fn routes(shared: HttpState) -> Router {
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -94,14 +94,14 @@ fn routes(shared: Shared) -> Router {
         .with_state(shared)
 }
 
-async fn livez(State(shared): State<Shared>) -> Response {
+async fn livez(State(shared): State<HttpState>) -> Response {
     match probe::live(&shared.core) {
         Ok(()) => "ok\n".into_response(),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
 }
 
-async fn readyz(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Response {
+async fn readyz(State(shared): State<HttpState>, RawQuery(query): RawQuery) -> Response {
     let checks = probe::ready(&shared.core).await;
     let ready = checks.iter().all(|check| check.failed.is_none());
     let verbose = query.unwrap_or_default().split('&').any(|key| key.split('=').next() == Some("verbose"));
@@ -115,20 +115,20 @@ async fn readyz(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Resp
 }
 
 /// Takes any method, because HAProxy checks with OPTIONS by default. The reply is the same for an unknown name.
-async fn primary(State(shared): State<Shared>, Path(name): Path<String>) -> Response {
+async fn primary(State(shared): State<HttpState>, Path(name): Path<String>) -> Response {
     match probe::is_primary(&shared.core, &name).await {
         true => "primary\n".into_response(),
         false => (StatusCode::SERVICE_UNAVAILABLE, "not primary\n").into_response(),
     }
 }
 
-async fn health(State(shared): State<Shared>) -> Response {
+async fn health(State(shared): State<HttpState>) -> Response {
     let health = Health::new(shared.health().await);
     let status = if health.healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(Document::new(&health))).into_response()
 }
 
-async fn metrics(State(shared): State<Shared>, headers: HeaderMap) -> Response {
+async fn metrics(State(shared): State<HttpState>, headers: HeaderMap) -> Response {
     let open = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).is_some_and(exposition::is_open);
     match scrape::scrape(&shared.core, &shared.counting).await {
         Ok(text) if open => ([(header::CONTENT_TYPE, exposition::OPEN)], text).into_response(),

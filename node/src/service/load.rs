@@ -134,7 +134,7 @@ async fn run(core: &Arc<Core>, who: Who, request: &LoadRequest, meter: Arc<Meter
         let (version, record) = wanted(segment, request)?;
         crash_point!("load.begin");
         let limits = core.limits.payload();
-        let from = if request.from_tier { Sources::Tier } else { Sources::Any };
+        let from = if request.from_tier { Sources::Global } else { Sources::Any };
         let (request_id, state) = (request.request, &view.state);
         let fetch = Fetch {
             transfers: &core.transfers,

@@ -13,7 +13,7 @@ use tarpc::context::Context;
 
 use super::Service;
 use crate::raft::message::{AppendReply, AppendRequest, TransferRefusal, TransferRequest, VoteReply, VoteRequest};
-use crate::raft::rpc::{Decided, Errand, NotNow, Peer, Renewal, Report, Stopped, TierWord};
+use crate::raft::rpc::{Decided, GlobalReport, NotNow, Peer, RemoteTask, Renewal, Report, Stopped};
 use crate::raft::types::LogId;
 use crate::support::stop::Fault;
 
@@ -95,9 +95,9 @@ impl Peer for PeerServer {
         self,
         _: Context,
         request: RequestId,
-        errand: Errand,
+        task: RemoteTask,
     ) -> Result<Progress<Report>, cairn_client::protocol::api::Error> {
-        self.0.core.errands.run(request, errand).await
+        self.0.core.remote_tasks.run(request, task).await
     }
 
     async fn is_pushed(self, _: Context, segment: SegmentId, version: Version) -> bool {
@@ -108,8 +108,8 @@ impl Peer for PeerServer {
         self.0.core.repair_jobs.at_work()
     }
 
-    async fn tier(self, _: Context) -> TierWord {
-        self.0.core.tier.status()
+    async fn tier(self, _: Context) -> GlobalReport {
+        self.0.core.global.status()
     }
 
     async fn adopted(self, _: Context) -> Adopted {

@@ -46,7 +46,7 @@ use crate::storage::free_for_copies;
 use crate::support::jobs::Meter;
 use crate::transfer::small::Small;
 use checks::{check, check_new, check_pin, check_segment, check_tier};
-use transfer::{Order, Source, Transfer, source_failed};
+use transfer::{CopyInputs, Replication, SpoolFile, source_failed};
 
 impl Service {
     /// Saves only if this is the process for which the client spooled the file.
@@ -197,8 +197,8 @@ impl Save {
         tracing::info!(name = %request.name, request = %request.request, size, "save started");
         let saved = async {
             self.check_reached(state, &wish).await?;
-            let order = Order::new(core, request, target, source, meter);
-            self.commit(target, Transfer::begin(order, wish, permit)).await
+            let order = CopyInputs::new(core, request, target, source, meter);
+            self.commit(target, Replication::begin(order, wish, permit)).await
         };
         let result = tokio::select! {
             biased;
@@ -228,7 +228,7 @@ impl Save {
         self.request.request.step(step)
     }
 
-    async fn open(&self) -> Result<Source, Error> {
+    async fn open(&self) -> Result<SpoolFile, Error> {
         let (core, file) = (&self.core, Ticket::resolve(&self.request.file));
         let (name, transfers) = (file.clone(), core.transfers.clone());
         let open = move |disk: &Disk| {
@@ -256,7 +256,7 @@ impl Save {
             return Err(no_room());
         }
         let small = small.transpose().map_err(|error| source_failed(&error.to_string()))?;
-        Ok(Source { file, opened, small })
+        Ok(SpoolFile { file, opened, small })
     }
 
     /// Returns the placement request. Fails if too few nodes can take a copy.
@@ -334,7 +334,7 @@ impl Save {
         }
     }
 
-    async fn commit(&self, target: Target, mut transfer: Transfer) -> Result<Saved, Error> {
+    async fn commit(&self, target: Target, mut transfer: Replication) -> Result<Saved, Error> {
         let Self { core, request, meter, .. } = self;
         transfer.until_enough().await?;
         let object = self.deposit(&mut transfer).await?;

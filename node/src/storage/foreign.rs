@@ -8,10 +8,10 @@ use cairn_store::id::CopyId;
 
 /// The copies of former clusters on this node.
 #[derive(Debug, Default)]
-pub struct ForeignCopies(Mutex<Inner>);
+pub struct ForeignCopies(Mutex<ForeignTable>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct ForeignTable {
     waiting: VecDeque<CopyId>,
     /// Waiting copies whose `.toc` may have been rewritten but that are not confirmed yet, possibly since before a
     /// restart.
@@ -36,7 +36,7 @@ pub(crate) enum Done {
 impl ForeignCopies {
     /// Queues the foreign copies that were found when the node started.
     pub fn new(foreign: Vec<CopyId>) -> Self {
-        Self(Mutex::new(Inner { waiting: foreign.into(), ..Inner::default() }))
+        Self(Mutex::new(ForeignTable { waiting: foreign.into(), ..ForeignTable::default() }))
     }
 
     /// Returns the progress of the adoption.
@@ -76,7 +76,7 @@ impl ForeignCopies {
         inner.scanned = true;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, ForeignTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

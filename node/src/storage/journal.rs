@@ -118,7 +118,7 @@ impl Storage {
         let write = move || {
             let free = free_for_copies(&disk);
             let defers = is_busy && free >= Some(reserve.saturating_mul(DEFER_RESERVE_FACTOR));
-            let mut writer = Writer { disk: &disk, catalogue: catalogue.as_ref(), open, defers };
+            let mut writer = JournalWriter { disk: &disk, catalogue: catalogue.as_ref(), open, defers };
             let batch = writer.admit(batch, free.and_then(|free| free.checked_sub(reserve)));
             if let Err(error) = writer.commit(batch, next) {
                 stop.fault(format!("a write to local storage failed: {error}"));
@@ -130,14 +130,14 @@ impl Storage {
 }
 
 /// The blocking side of the writer.
-struct Writer<'a> {
+struct JournalWriter<'a> {
     disk: &'a Disk,
     catalogue: &'a dyn Catalogue,
     open: Option<OpenPart>,
     defers: bool,
 }
 
-impl Writer<'_> {
+impl JournalWriter<'_> {
     /// Replies to every request of a batch. `next` is the name and the end of a new part, should it need one.
     ///
     /// # Errors

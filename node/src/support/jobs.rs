@@ -110,10 +110,10 @@ impl Meter {
 
 /// Jobs of one kind.
 pub struct Jobs<T> {
-    known: Mutex<Known<T>>,
+    known: Mutex<JobTable<T>>,
 }
 
-struct Known<T> {
+struct JobTable<T> {
     jobs: BTreeMap<RequestId, Job<T>>,
     ended: VecDeque<RequestId>,
 }
@@ -127,7 +127,7 @@ struct Job<T> {
 
 impl<T> Default for Jobs<T> {
     fn default() -> Self {
-        Self { known: Mutex::new(Known { jobs: BTreeMap::new(), ended: VecDeque::new() }) }
+        Self { known: Mutex::new(JobTable { jobs: BTreeMap::new(), ended: VecDeque::new() }) }
     }
 }
 
@@ -213,7 +213,7 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Known<T>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, JobTable<T>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

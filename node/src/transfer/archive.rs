@@ -13,7 +13,7 @@ use cairn_store::segment::{CopyState, Segment, Version, VersionRecord};
 
 use crate::env::{ObjectError, Objects, PayloadLimits};
 use crate::global::upload::{deposit, same};
-use crate::global::{TierError, call, is_there};
+use crate::global::{GlobalError, call, is_there};
 use crate::support::jobs::Meter;
 use crate::transfer::Transfers;
 use crate::transfer::fetch::register::fetch_copy;
@@ -21,18 +21,18 @@ use crate::transfer::fetch::register::fetch_copy;
 /// Archives a version, skipping the steps that are already done. Does nothing if the version has been removed.
 ///
 /// # Errors
-/// See [`TierError`]. Partial results are either reused or swept.
+/// See [`GlobalError`]. Partial results are either reused or swept.
 pub async fn archive(
     transfers: &Transfers,
     segment: SegmentId,
     version: Version,
     limits: PayloadLimits,
     meter: &Arc<Meter>,
-) -> Result<(), TierError> {
-    let (objects, tier) = transfers.tier.reached()?;
+) -> Result<(), GlobalError> {
+    let (objects, tier) = transfers.global.reached()?;
     // Use a linearizable read: stale state could report the version as removed to a waiting caller.
     let deadline = transfers.env.clock.now() + transfers.limits.idle;
-    let state = transfers.cluster.read(deadline).await.map_err(TierError::Cluster)?.state;
+    let state = transfers.cluster.read(deadline).await.map_err(GlobalError::Cluster)?.state;
     let Some((segment, record)) = known(&state, segment, version) else { return Ok(()) };
     let (cluster, here) = (transfers.cluster.id(), (tier, transfers.cluster.id()));
     let good = |object: &&Object| object.state == CopyState::Durable && (object.tier, object.cluster) == here;
@@ -45,17 +45,17 @@ pub async fn archive(
             let copy = match mine {
                 Some(copy) => copy,
                 // No holder can reach global storage. Fetch an extra copy, which is retired later as surplus.
-                None => fetch_copy(transfers, segment.id, version, meter).await.map_err(TierError::Cluster)?,
+                None => fetch_copy(transfers, segment.id, version, meter).await.map_err(GlobalError::Cluster)?,
             };
-            deposit(&transfers.tier, copy, limits, meter).await?
+            deposit(&transfers.global, copy, limits, meter).await?
         }
     };
     crash_point!("archive.deposited");
     let stem = Stem { cluster, segment: segment.id, version, digest: record.digest, object: receipt.object };
     publish(transfers, &*objects, &state, segment, record, &stem).await?;
-    if !is_there(&transfers.tier, &*objects, tier).await {
-        transfers.tier.spent(receipt.object);
-        return Err(TierError::Changed);
+    if !is_there(&transfers.global, &*objects, tier).await {
+        transfers.global.spent(receipt.object);
+        return Err(GlobalError::Changed);
     }
     crash_point!("archive.published");
     let command = Command::Deposited { segment: segment.id, version, digest: record.digest, receipt };
@@ -64,14 +64,14 @@ pub async fn archive(
         Ok(Ok(_) | Err(Rejection::Archived | Rejection::NoSuchVersion(_) | Rejection::NoSuchSegment)) => {
             tracing::info!(name = %segment.name, %version, object = %receipt.object, "archived a version in global storage");
             // If the object is lost later, a new one replaces it.
-            transfers.tier.spent(receipt.object);
+            transfers.global.spent(receipt.object);
             Ok(())
         }
         Ok(Err(rejection)) => {
-            transfers.tier.spent(receipt.object);
-            Err(TierError::Rejected(rejection))
+            transfers.global.spent(receipt.object);
+            Err(GlobalError::Rejected(rejection))
         }
-        Err(error) => Err(TierError::Cluster(error)),
+        Err(error) => Err(GlobalError::Cluster(error)),
     }
 }
 
@@ -88,15 +88,15 @@ async fn publish(
     segment: &Segment,
     record: &VersionRecord,
     stem: &Stem,
-) -> Result<(), TierError> {
+) -> Result<(), GlobalError> {
     let policy = state.archive(segment.id).and_then(|archive| archive.policy);
     let attributes = state.attributes_of(segment.id, stem.version).cloned();
     let manifest = Manifest { attributes, ..Manifest::of(segment, stem.version, record, stem, policy) };
-    let encoded = manifest.encode().map_err(|e| TierError::Store(ObjectError::Failed(e.to_string())))?;
+    let encoded = manifest.encode().map_err(|e| GlobalError::Store(ObjectError::Failed(e.to_string())))?;
     let key = stem.key(Part::Manifest).to_string();
     let encoded = Bytes::from(encoded);
     if call(&transfers.env, objects.create(&key, encoded.clone())).await? {
-        return if objects.compares() { Ok(()) } else { same(&transfers.tier, objects, &key, &encoded).await };
+        return if objects.compares() { Ok(()) } else { same(&transfers.global, objects, &key, &encoded).await };
     }
     // An earlier try wrote the manifest, possibly with other labels or another retention count.
     let size = call(&transfers.env, objects.size(&key)).await?;
@@ -109,12 +109,12 @@ async fn publish(
     }
 }
 
-async fn replace(transfers: &Transfers, objects: &dyn Objects, key: &str, bytes: Bytes) -> Result<(), TierError> {
+async fn replace(transfers: &Transfers, objects: &dyn Objects, key: &str, bytes: Bytes) -> Result<(), GlobalError> {
     let put = async {
         let mut upload = objects.upload(key, bytes.len() as u64).await?;
         upload.part(bytes.clone()).await?;
         upload.finish().await
     };
     call(&transfers.env, put).await?;
-    same(&transfers.tier, objects, key, &bytes).await
+    same(&transfers.global, objects, key, &bytes).await
 }

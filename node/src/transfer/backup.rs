@@ -70,13 +70,13 @@ async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {
             Ok(Backup { taken: transfers.env.clock.wall(), state })
         }
         BackupOf::Stored(named) => {
-            let cluster = salvage::former(&transfers.tier, named).await?;
-            let stored = salvage::newest_backup(&transfers.tier, cluster).await?;
-            Ok(salvage::from_manifests(&transfers.tier, cluster).await?.over(stored))
+            let cluster = salvage::former(&transfers.global, named).await?;
+            let stored = salvage::newest_backup(&transfers.global, cluster).await?;
+            Ok(salvage::from_manifests(&transfers.global, cluster).await?.over(stored))
         }
         BackupOf::Manifests(named) => {
-            let cluster = salvage::former(&transfers.tier, named).await?;
-            let salvage = salvage::from_manifests(&transfers.tier, cluster).await?;
+            let cluster = salvage::former(&transfers.global, named).await?;
+            let salvage = salvage::from_manifests(&transfers.global, cluster).await?;
             if salvage.backup.state.segments.is_empty() {
                 let none = format!("cluster {cluster} has no intact manifest in global storage");
                 return Err(

@@ -74,7 +74,7 @@ pub enum Sources {
     /// Like `Any`, but never through another member: two members could wait for each other.
     Direct,
     /// Global storage only.
-    Tier,
+    Global,
 }
 
 /// A verified copy in local storage.
@@ -94,9 +94,9 @@ pub struct Obtained {
 pub type Delivered = (Option<NodeId>, u64);
 
 /// A source for the remaining blocks.
-enum Source {
+enum Provider {
     Holder(Holder),
-    Tier,
+    Global,
 }
 
 /// The result of trying one source.
@@ -120,7 +120,7 @@ impl Fetch<'_> {
         meter.expect(record.size);
         let (local, replaces) = match self.from {
             Sources::Any | Sources::Direct => self.local(meter).await,
-            Sources::Tier => (None, false),
+            Sources::Global => (None, false),
         };
         if let Some(Held { copy, until, .. }) = local {
             // An unreferenced copy is as good as a new one until its receipt expires.
@@ -133,7 +133,8 @@ impl Fetch<'_> {
         let Self { request, version, limits, .. } = *self;
         let wanted =
             Wanted { request, segment: self.segment.id, version, size: record.size, digest: record.digest, limits };
-        let incoming = Incoming::new(self.transfers, wanted, &parts, self.from != Sources::Tier, meter.clone()).await;
+        let incoming =
+            Incoming::new(self.transfers, wanted, &parts, self.from != Sources::Global, meter.clone()).await;
         let obtained = match self.take_from_any(&incoming, &sharers, replaces, deadline).await {
             Ok(sources) => meter.while_ticking(&self.transfers.env, self.publish(&incoming, sources)).await,
             Err(e) => Err(e),
@@ -246,11 +247,11 @@ impl Fetch<'_> {
             let mut any_transient = false;
             for source in self.sources() {
                 let taken = match source {
-                    Source::Holder(holder) => match failed.remove(&holder.node) {
+                    Provider::Holder(holder) => match failed.remove(&holder.node) {
                         Some(taken) => taken,
                         None => self.pull(&holder, incoming, &mut delivered).await?,
                     },
-                    Source::Tier => self.recall(incoming, &mut delivered).await?,
+                    Provider::Global => self.recall(incoming, &mut delivered).await?,
                 };
                 match taken {
                     Taken::All => return Ok(delivered),
@@ -331,9 +332,9 @@ impl Fetch<'_> {
     }
 
     /// Returns the current holders, best first, followed by global storage.
-    fn sources(&self) -> Vec<Source> {
-        let holders = if self.from == Sources::Tier { Vec::new() } else { self.holders() };
-        holders.into_iter().map(Source::Holder).chain([Source::Tier]).collect()
+    fn sources(&self) -> Vec<Provider> {
+        let holders = if self.from == Sources::Global { Vec::new() } else { self.holders() };
+        holders.into_iter().map(Provider::Holder).chain([Provider::Global]).collect()
     }
 
     fn holders(&self) -> Vec<Holder> {
@@ -401,7 +402,7 @@ fn disk_failed(transfers: &Transfers, error: &io::Error) -> Error {
 fn no_source(fetch: &Fetch<'_>, any_transient: bool, reasons: &[String]) -> Error {
     let (name, version) = (&fetch.segment.name, fetch.version);
     let why = if reasons.is_empty() { "it has no holders".to_owned() } else { reasons.join("; ") };
-    if fetch.from == Sources::Tier {
+    if fetch.from == Sources::Global {
         let code = if any_transient { Code::Unavailable } else { Code::Corrupt };
         let message = format!("cannot load version {version} of {name} from global storage: {why}");
         let error = Error { retryable: any_transient, ..Error::new(code, message) };

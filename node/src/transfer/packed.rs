@@ -68,7 +68,7 @@ impl ReadAt for Packed {
 }
 
 /// The next block of a span.
-pub(super) enum Block<'a> {
+pub(super) enum SpanBlock<'a> {
     /// A block that has arrived, with zeros in its holes.
     Arrived(&'a [u8]),
     /// The index of a block that the receiver already has, and room for its bytes.
@@ -94,7 +94,7 @@ impl Unpacker {
     pub(super) fn push(
         &mut self,
         mut data: &[u8],
-        mut take: impl FnMut(Block<'_>) -> io::Result<()>,
+        mut take: impl FnMut(SpanBlock<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         while !self.rest.is_empty() {
             let at = self.rest.start;
@@ -104,12 +104,12 @@ impl Unpacker {
             let count = if run.is_hole { run.length } else { run.length.min(data.len()) };
             let mut done = count;
             if self.reused.binary_search(&index).is_ok() {
-                take(Block::Reused(index, self.room(0..length)))?;
+                take(SpanBlock::Reused(index, self.room(0..length)))?;
                 done = length;
             } else if count == 0 {
                 break;
             } else if count == length && !run.is_hole {
-                take(Block::Arrived(data.split_off(..count).unwrap_or_default()))?;
+                take(SpanBlock::Arrived(data.split_off(..count).unwrap_or_default()))?;
             } else {
                 let place = self.room(filled..filled + count);
                 match run.is_hole {
@@ -117,7 +117,7 @@ impl Unpacker {
                     false => place.copy_from_slice(data.split_off(..count).unwrap_or_default()),
                 }
                 if filled + count == length {
-                    take(Block::Arrived(self.room(0..length)))?;
+                    take(SpanBlock::Arrived(self.room(0..length)))?;
                 }
             }
             self.rest.start += done as u64;
@@ -181,10 +181,10 @@ mod tests {
                 for at in (0..packed.size().max(1)).step_by(piece) {
                     let mut data = vec![0; piece.min((packed.size() - at) as usize)];
                     packed.read_exact_at(&mut data, at).unwrap();
-                    let take = |next: Block<'_>| {
+                    let take = |next: SpanBlock<'_>| {
                         blocks.push(match next {
-                            Block::Arrived(bytes) => bytes.to_vec(),
-                            Block::Reused(index, room) => {
+                            SpanBlock::Arrived(bytes) => bytes.to_vec(),
+                            SpanBlock::Reused(index, room) => {
                                 source.read_exact_at(room, index * block).map(|()| room.to_vec())?
                             }
                         });

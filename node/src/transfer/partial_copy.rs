@@ -11,29 +11,29 @@ use tokio::sync::watch;
 
 use super::Transfers;
 use super::base::Base;
-use super::packed::{Block, Unpacker};
+use super::packed::{SpanBlock, Unpacker};
 use crate::env::{PayloadLimits, SegmentWriter, Sink, Stream};
 use crate::support::metrics::Metrics;
 
 /// Inspects each block before it is written.
-pub(super) trait Check: Send + 'static {
+pub(super) trait BlockCheck: Send + 'static {
     /// Checks the block at offset `at`. An error aborts the transfer.
     fn check(&mut self, at: u64, block: &[u8]) -> io::Result<()>;
 }
 
 /// A copy that is being written from start to end, or one part of it. Clones share it.
-pub(super) struct Draft<C>(Arc<Shared<C>>);
+pub(super) struct PartialCopy<C>(Arc<SharedFile<C>>);
 
-struct Shared<C> {
+struct SharedFile<C> {
     /// Locked while a block is written.
-    inner: Mutex<Inner<C>>,
+    inner: Mutex<OpenFile<C>>,
     /// The offset up to which the bytes have been written.
     written: watch::Sender<u64>,
     end: u64,
     metrics: Metrics,
 }
 
-struct Inner<C> {
+struct OpenFile<C> {
     writer: Option<SegmentWriter>,
     check: C,
     /// The original disk error. The transfer itself only gets a generic one.
@@ -42,18 +42,18 @@ struct Inner<C> {
     reused: u64,
 }
 
-impl<C> Clone for Draft<C> {
+impl<C> Clone for PartialCopy<C> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<C: Check> Draft<C> {
-    /// Returns the draft of these bytes of a copy. It has no file yet.
+impl<C: BlockCheck> PartialCopy<C> {
+    /// Returns the partial copy of these bytes of a copy. It has no file yet.
     pub(super) fn new(transfers: &Transfers, bytes: Range<u64>, check: C) -> Self {
-        let inner = Mutex::new(Inner { writer: None, check, fault: None, reused: 0 });
+        let inner = Mutex::new(OpenFile { writer: None, check, fault: None, reused: 0 });
         let (written, metrics) = (watch::Sender::new(bytes.start), transfers.metrics.clone());
-        Self(Arc::new(Shared { inner, written, end: bytes.end, metrics }))
+        Self(Arc::new(SharedFile { inner, written, end: bytes.end, metrics }))
     }
 
     /// Sets the file to write to.
@@ -109,7 +109,7 @@ impl<C: Check> Draft<C> {
     }
 
     fn sink(&self, span: Span, holes: &Holes, base: Option<Arc<Base>>) -> Box<dyn Sink> {
-        Box::new(DraftSink { draft: self.clone(), unpacker: Unpacker::new(holes.clone(), span), base })
+        Box::new(PartialCopySink { partial: self.clone(), unpacker: Unpacker::new(holes.clone(), span), base })
     }
 
     /// Checks and appends a block that has arrived. This call blocks.
@@ -132,7 +132,7 @@ impl<C: Check> Draft<C> {
         Ok(())
     }
 
-    /// Calls `access` with the draft's check.
+    /// Calls `access` with the partial copy's check.
     pub(super) fn with<T>(&self, access: impl FnOnce(&mut C) -> T) -> T {
         access(&mut self.lock().check)
     }
@@ -147,33 +147,33 @@ impl<C: Check> Draft<C> {
         self.lock().fault.is_some()
     }
 
-    /// Makes the bytes durable and closes the draft for writing.
+    /// Makes the bytes durable and closes the partial copy for writing.
     pub(super) async fn sync(&self, transfers: &Transfers) -> io::Result<()> {
         let writer = self.lock().writer.take().ok_or_else(|| io::Error::other("the copy has already been synced"))?;
         transfers.env.blocking(move || writer.sync()).await?
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<C>> {
+    fn lock(&self) -> MutexGuard<'_, OpenFile<C>> {
         self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct DraftSink<C> {
-    draft: Draft<C>,
+struct PartialCopySink<C> {
+    partial: PartialCopy<C>,
     unpacker: Unpacker,
     base: Option<Arc<Base>>,
 }
 
-impl<C: Check> Sink for DraftSink<C> {
+impl<C: BlockCheck> Sink for PartialCopySink<C> {
     fn block(&mut self, bytes: &mut [u8]) -> io::Result<()> {
-        let Self { draft, unpacker, base } = self;
-        draft.0.metrics.received.inc_by(bytes.len() as u64);
+        let Self { partial, unpacker, base } = self;
+        partial.0.metrics.received.inc_by(bytes.len() as u64);
         unpacker.push(bytes, |block| match block {
-            Block::Arrived(bytes) => draft.append(bytes),
-            Block::Reused(index, room) => {
+            SpanBlock::Arrived(bytes) => partial.append(bytes),
+            SpanBlock::Reused(index, room) => {
                 let base = base.as_deref().ok_or_else(|| io::Error::other("the span has no base"))?;
                 base.read(index, room);
-                draft.append_from(room, Some(base))
+                partial.append_from(room, Some(base))
             }
         })
     }

@@ -24,11 +24,11 @@ use tokio::sync::OnceCell;
 
 use super::Transfers;
 use super::base::Base;
-use super::partial_copy::{Check, Draft};
+use super::partial_copy::{BlockCheck, PartialCopy};
 use super::small::Small;
 use crate::cluster::links::LinkError;
 use crate::env::{ObjectError, Pace, PayloadLimits, Stream};
-use crate::global::TierError;
+use crate::global::GlobalError;
 use crate::storage::Room;
 use crate::support::jobs::Meter;
 
@@ -55,7 +55,7 @@ pub enum PullError {
     Disk(io::Error),
     /// The read from global storage failed.
     #[error("{0}")]
-    Tier(#[from] TierError),
+    Global(#[from] GlobalError),
 }
 
 impl PullError {
@@ -64,7 +64,7 @@ impl PullError {
         match self {
             Self::Mismatch(_) => true,
             Self::Refused(refusal) => matches!(refusal.code, RefusalCode::Gone | RefusalCode::Corrupt),
-            Self::Tier(TierError::Store(ObjectError::Missing)) => true,
+            Self::Global(GlobalError::Store(ObjectError::Missing)) => true,
             _ => false,
         }
     }
@@ -95,7 +95,7 @@ pub struct Incoming<'a> {
     pub copy: CopyId,
     /// The progress of the copy.
     pub meter: Arc<Meter>,
-    parts: Vec<Draft<Comparing>>,
+    parts: Vec<PartialCopy<Comparing>>,
     /// Set when the first source has replied and the file exists. Its space depends on its holes.
     created: OnceCell<(Arc<BlockTable>, Room)>,
     base: Option<Arc<Base>>,
@@ -116,14 +116,15 @@ impl<'a> Incoming<'a> {
         meter: Arc<Meter>,
     ) -> Self {
         let (Wanted { segment, version, size, .. }, is_paused) = (wanted, Arc::<AtomicBool>::default());
-        let draft = |bytes| {
-            Draft::new(
+        let partial = |bytes| {
+            PartialCopy::new(
                 transfers,
                 bytes,
                 Comparing { table: None, mismatch: None, is_paused: is_paused.clone(), meter: meter.clone() },
             )
         };
-        let parts = if parts.is_empty() { vec![draft(0..size)] } else { parts.iter().cloned().map(draft).collect() };
+        let parts =
+            if parts.is_empty() { vec![partial(0..size)] } else { parts.iter().cloned().map(partial).collect() };
         let reuse = reuse && transfers.members_know_ranges();
         let base = if reuse { Base::find(&transfers.env, segment, version, size).await } else { None };
         let (copy, created, is_base_damaged) = (transfers.copy_id(size), OnceCell::new(), AtomicBool::new(false));
@@ -143,7 +144,7 @@ impl<'a> Incoming<'a> {
 
     /// Returns the number of bytes that were taken from an earlier version.
     pub fn reused(&self) -> u64 {
-        self.parts.iter().map(Draft::reused).sum()
+        self.parts.iter().map(PartialCopy::reused).sum()
     }
 
     /// While the copy is paused, every pull fails at its next block.
@@ -180,7 +181,7 @@ impl<'a> Incoming<'a> {
     }
 
     /// Returns whether a block from `base` has failed verification, and clears that failure.
-    fn has_failed(&self, base: &Base, parts: &[Draft<Comparing>]) -> bool {
+    fn has_failed(&self, base: &Base, parts: &[PartialCopy<Comparing>]) -> bool {
         let Some((table, _)) = self.created.get() else { return false };
         let is_reused =
             |bad: &mut Mismatch| matches!(*bad, Mismatch::Block(index) if base.has(index, table.checksums()));
@@ -191,7 +192,7 @@ impl<'a> Incoming<'a> {
     /// precedence over the transfer's own error.
     async fn attempt(
         &self,
-        parts: &[Draft<Comparing>],
+        parts: &[PartialCopy<Comparing>],
         transfer: impl Future<Output = Result<(), PullError>>,
     ) -> (u64, Result<(), PullError>) {
         let in_memory = || self.small.get().map_or(0, |small| small.table.size());
@@ -199,7 +200,7 @@ impl<'a> Incoming<'a> {
         let before = position();
         let transferred = transfer.await;
         let mismatch = parts.iter().find_map(|part| part.with(|check| check.mismatch.take()));
-        let result = match (mismatch, parts.iter().find_map(Draft::take_fault)) {
+        let result = match (mismatch, parts.iter().find_map(PartialCopy::take_fault)) {
             (_, Some(fault)) => Err(PullError::Disk(fault)),
             (Some(mismatch), None) => Err(PullError::Mismatch(mismatch)),
             (None, None) => transferred,
@@ -245,7 +246,7 @@ impl<'a> Incoming<'a> {
     async fn pull_ranges(
         &self,
         source: &Holder,
-        parts: &[Draft<Comparing>],
+        parts: &[PartialCopy<Comparing>],
         base: Option<&Arc<Base>>,
     ) -> Result<(), PullError> {
         let (transfers, Wanted { request, limits, .. }) = (self.transfers, self.wanted);
@@ -336,7 +337,7 @@ struct Comparing {
     meter: Arc<Meter>,
 }
 
-impl Check for Comparing {
+impl BlockCheck for Comparing {
     fn check(&mut self, at: u64, block: &[u8]) -> io::Result<()> {
         if self.is_paused.load(Ordering::Relaxed) {
             return Err(io::Error::other("another holder is much faster"));

@@ -18,7 +18,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::Transfers;
 use super::digest::PendingTable;
-use super::range_sender::{Supply, holes_of, out_of_place};
+use super::range_sender::{RangeSender, holes_of, out_of_place};
 use crate::cluster::links::LinkError;
 use crate::env::{Progress, ReadAt, Stream, is_transient};
 use crate::support::jobs::Meter;
@@ -125,7 +125,7 @@ impl Pushing<'_> {
         let holes = HoleList::of(&holes_of(&transfers.env, source).await?);
         let mut stream =
             self.begin(&RangePush { push: push.clone(), holes, shortcuts, is_followed: *is_followed }).await?;
-        let mut supply = Supply::new(transfers, source.clone(), push.size, progress);
+        let mut supply = RangeSender::new(transfers, source.clone(), push.size, progress);
         loop {
             let ask;
             (stream, ask) = supply.next(stream).await?;

@@ -12,7 +12,7 @@ use cairn_store::disk::Holes;
 use cairn_store::id::{CopyId, NodeId};
 
 use super::base::Base;
-use super::partial_copy::{Check, Draft};
+use super::partial_copy::{BlockCheck, PartialCopy};
 use super::push::PushError;
 use super::{Transfers, relay};
 use crate::env::Stream;
@@ -21,15 +21,15 @@ use crate::env::Stream;
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 
 /// The holder's side of one push.
-pub(super) struct Gather<'a, C> {
+pub(super) struct RangeReceiver<'a, C> {
     pub(super) transfers: &'a Transfers,
-    pub(super) draft: &'a Draft<C>,
+    pub(super) partial: &'a PartialCopy<C>,
     pub(super) holes: &'a Holes,
     pub(super) base: Option<Arc<Base>>,
 }
 
-impl<C: Check> Gather<'_, C> {
-    /// Fills the draft, and returns the connection to the owner.
+impl<C: BlockCheck> RangeReceiver<'_, C> {
+    /// Fills the partial copy, and returns the connection to the owner.
     pub(super) async fn run(
         &self,
         mut owner: Box<dyn Stream>,
@@ -39,10 +39,10 @@ impl<C: Check> Gather<'_, C> {
         if let Some((node, copy)) = upstream
             && let Err(error) = self.follow(&mut owner, &mut checksums, node, copy).await?
         {
-            if self.draft.has_fault() {
+            if self.partial.has_fault() {
                 return Err(WireError::Io(std::io::Error::other("the disk failed")));
             }
-            let (node, at) = (transfers.cluster.name_of(node), self.draft.rest().start);
+            let (node, at) = (transfers.cluster.name_of(node), self.partial.rest().start);
             tracing::warn!(%node, at, %error, "a link of the chain failed; continuing with the owner");
         }
         while let Some(end) = self.next_end(&mut owner, &mut checksums).await? {
@@ -74,7 +74,7 @@ impl<C: Check> Gather<'_, C> {
                 return Ok(Ok(()));
             };
             let span = async {
-                let written = relay::written(transfers, &mut stream, self.draft.rest().start).await?;
+                let written = relay::written(transfers, &mut stream, self.partial.rest().start).await?;
                 self.receive(stream, checksums, end.min(written)).await
             };
             link = self.reporting(owner, span).await?.map_err(PushError::from);
@@ -88,7 +88,7 @@ impl<C: Check> Gather<'_, C> {
         owner: &mut Box<dyn Stream>,
         checksums: &mut Vec<Checksum>,
     ) -> Result<Option<u64>, WireError> {
-        let (rest, known) = (self.draft.rest(), checksums.len() as u64);
+        let (rest, known) = (self.partial.rest(), checksums.len() as u64);
         if rest.is_empty() || self.base.is_none() {
             return Ok((!rest.is_empty()).then_some(rest.end));
         }
@@ -111,16 +111,16 @@ impl<C: Check> Gather<'_, C> {
         end: u64,
     ) -> Result<Box<dyn Stream>, WireError> {
         let has = |index| self.base.as_ref().is_some_and(|base| base.has(index, checksums));
-        let span = Span::first(self.holes, self.draft.rest().start..end, has);
+        let span = Span::first(self.holes, self.partial.rest().start..end, has);
         let limits = self.transfers.limits.payload();
-        self.draft.receive_span(self.transfers, stream, (span, self.holes, self.base.clone()), limits).await
+        self.partial.receive_span(self.transfers, stream, (span, self.holes, self.base.clone()), limits).await
     }
 
     /// Awaits `work`, and keeps the owner from timing out meanwhile.
     async fn reporting<T>(&self, owner: &mut Box<dyn Stream>, work: impl Future<Output = T>) -> Result<T, WireError> {
         let mut work = pin!(work);
         loop {
-            self.transfers.send_reply(owner, &Ask::Progress(self.draft.rest().start)).await?;
+            self.transfers.send_reply(owner, &Ask::Progress(self.partial.rest().start)).await?;
             if let Some(done) = self.transfers.env.timeout(REPORT_EVERY, work.as_mut()).await {
                 return Ok(done);
             }

@@ -19,7 +19,7 @@ const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 const GRACE_FACTOR: u32 = 4;
 
 /// The state of one transfer.
-pub(super) struct Supply<'a> {
+pub(super) struct RangeSender<'a> {
     transfers: &'a Transfers,
     source: Arc<dyn ReadAt>,
     /// The bytes that may still be requested.
@@ -31,7 +31,7 @@ pub(super) struct Supply<'a> {
     pub(super) sent: u64,
 }
 
-impl<'a> Supply<'a> {
+impl<'a> RangeSender<'a> {
     /// Starts to offer the first `size` bytes of `source`.
     pub(super) fn new(transfers: &'a Transfers, source: Arc<dyn ReadAt>, size: u64, progress: Progress) -> Self {
         let allowed = transfers.time_for(size).saturating_add(transfers.limits.idle * GRACE_FACTOR);

@@ -14,8 +14,8 @@ use cairn_store::time::LogTime;
 use tokio::io::AsyncReadExt;
 
 use super::base::Base;
-use super::partial_copy::{Check, Draft};
-use super::range_receiver::Gather;
+use super::partial_copy::{BlockCheck, PartialCopy};
+use super::range_receiver::RangeReceiver;
 use super::relay::{Growing, Offered};
 use super::{Transfers, too_busy};
 use crate::env::Stream;
@@ -51,7 +51,7 @@ struct Receiving<'a> {
     /// `None` if the owner sends the whole payload without a request.
     shortcuts: Option<Shortcuts>,
     is_followed: bool,
-    draft: Draft<Hashing>,
+    partial: PartialCopy<Hashing>,
 }
 
 impl<'a> Receiving<'a> {
@@ -62,8 +62,8 @@ impl<'a> Receiving<'a> {
         shortcuts: Option<Shortcuts>,
         is_followed: bool,
     ) -> Self {
-        let draft = Draft::new(transfers, 0..push.size, Hashing::new(push.size));
-        Self { transfers, push, allocation, shortcuts, is_followed, draft }
+        let partial = PartialCopy::new(transfers, 0..push.size, Hashing::new(push.size));
+        Self { transfers, push, allocation, shortcuts, is_followed, partial }
     }
 
     /// Receives the copy. An error closes the connection and discards the partial copy.
@@ -81,7 +81,7 @@ impl<'a> Receiving<'a> {
             Ok(arrived) => arrived,
             Err(error) => {
                 // A disk error, unlike a connection error, may have to stop the node.
-                if let Some(fault) = self.draft.take_fault() {
+                if let Some(fault) = self.partial.take_fault() {
                     tracing::warn!(%copy, error = %fault, "failed to write a copy");
                     transfers.storage.refuse_io(&fault);
                 }
@@ -113,16 +113,16 @@ impl<'a> Receiving<'a> {
         {
             writer.allow_readers();
             offered = Some(
-                transfers.relays.offer(copy, Growing { file: file.into(), size, written: self.draft.written() }),
+                transfers.relays.offer(copy, Growing { file: file.into(), size, written: self.partial.written() }),
             );
         }
-        self.draft.attach(writer);
+        self.partial.attach(writer);
         Ok((room, offered))
     }
 
     /// Receives the bytes. Returns the copy's `.toc`, or `None` if they are not the owner's.
     async fn take_bytes(&self, mut stream: Box<dyn Stream>) -> Result<(Box<dyn Stream>, Option<Toc>), WireError> {
-        let Self { transfers, push, draft, .. } = self;
+        let Self { transfers, push, partial, .. } = self;
         transfers.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
         let base = match self.shortcuts {
             Some(Shortcuts { reuse: true, .. }) => {
@@ -133,13 +133,13 @@ impl<'a> Receiving<'a> {
         let mut stream = match self.shortcuts {
             Some(Shortcuts { upstream, .. }) => {
                 let holes = &self.allocation.holes();
-                Gather { transfers, draft, holes, base: base.clone() }.run(stream, upstream).await?
+                RangeReceiver { transfers, partial, holes, base: base.clone() }.run(stream, upstream).await?
             }
-            None => draft.receive_rest(transfers, stream, transfers.limits.payload()).await?,
+            None => partial.receive_rest(transfers, stream, transfers.limits.payload()).await?,
         };
         let (sealed, checksums) = self.take_seal(&mut stream).await?;
         // The receiver computes its own block table. The sender's is used only for comparison.
-        let table = draft.with(Hashing::finish);
+        let table = partial.with(Hashing::finish);
         let table = table.filter(|own| own.digest() == sealed.digest && own.as_bytes() == checksums);
         if table.is_none() {
             transfers.metrics.checksum_failures.inc();
@@ -166,7 +166,7 @@ impl<'a> Receiving<'a> {
     /// Syncs the bytes, publishes the block table and returns the receipt, in that order.
     async fn publish(&self, toc: Option<Toc>) -> Result<Receipt, Refusal> {
         let (toc, storage) = (toc.ok_or_else(corrupted)?, &self.transfers.storage);
-        self.draft.sync(self.transfers).await.map_err(|e| storage.refuse_io(&e))?;
+        self.partial.sync(self.transfers).await.map_err(|e| storage.refuse_io(&e))?;
         crash_point!("receive.synced");
         storage.publish(toc).await.map_err(|e| storage.refuse_io(&e))
     }
@@ -237,7 +237,7 @@ impl Hashing {
     }
 }
 
-impl Check for Hashing {
+impl BlockCheck for Hashing {
     fn check(&mut self, _: u64, block: &[u8]) -> io::Result<()> {
         if let Some(table) = &mut self.0 {
             table.push(block);

@@ -15,7 +15,7 @@ use cairn_store::id::{CopyId, NodeId};
 use tokio::sync::watch;
 
 use super::push::PushError;
-use super::range_sender::{Supply, out_of_place};
+use super::range_sender::{RangeSender, out_of_place};
 use super::{Transfers, too_busy};
 use crate::env::{Disk, ReadAt, Stream};
 use crate::storage::refusal;
@@ -68,7 +68,7 @@ pub(super) async fn serve(
     };
     transfers.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
     crash_point!("relay.begin");
-    let mut supply = Supply::new(transfers, file, size, transfers.count_sent());
+    let mut supply = RangeSender::new(transfers, file, size, transfers.count_sent());
     loop {
         let ask;
         (stream, ask) = supply.next(stream).await?;

@@ -9,9 +9,9 @@ use futures::future::OptionFuture;
 use tokio::sync::Semaphore;
 
 use crate::env::Env;
-use crate::global::TierError;
+use crate::global::GlobalError;
 use crate::global::upload::deposit;
-use crate::raft::rpc::{Errand, Report};
+use crate::raft::rpc::{RemoteTask, Report};
 use crate::storage::verify::verify_slowly;
 use crate::support::jobs::{Jobs, Meter};
 use crate::support::limits::Limits;
@@ -24,7 +24,7 @@ use crate::transfer::fetch::register::fetch;
 const TWINS_MAX: usize = 16;
 
 /// The tasks that this node runs.
-pub struct Errands {
+pub struct RemoteTasks {
     env: Env,
     limits: Limits,
     transfers: Arc<Transfers>,
@@ -39,7 +39,7 @@ pub struct Errands {
     twinning: Semaphore,
 }
 
-impl Errands {
+impl RemoteTasks {
     /// Creates an empty set of tasks.
     pub fn new(env: Env, limits: Limits, transfers: Arc<Transfers>) -> Self {
         Self {
@@ -57,59 +57,59 @@ impl Errands {
     ///
     /// # Errors
     /// The task failed. The error says whether a retry may succeed.
-    pub async fn run(self: &Arc<Self>, id: RequestId, errand: Errand) -> Result<Progress<Report>, Error> {
-        let errands = self.clone();
+    pub async fn run(self: &Arc<Self>, id: RequestId, task: RemoteTask) -> Result<Progress<Report>, Error> {
+        let remote_tasks = self.clone();
         let begin = |meter: Arc<Meter>| async move {
-            let Self { env, limits, transfers, repairing, verifying, twinning, .. } = &*errands;
-            let Transfers { storage, tier, .. } = &**transfers;
-            let permits = match errand {
-                Errand::Fetch { .. } => Some(repairing),
-                Errand::Verify { .. } => Some(verifying),
+            let Self { env, limits, transfers, repairing, verifying, twinning, .. } = &*remote_tasks;
+            let Transfers { storage, global, .. } = &**transfers;
+            let permits = match task {
+                RemoteTask::Fetch { .. } => Some(repairing),
+                RemoteTask::Verify { .. } => Some(verifying),
                 // Work that a save waits for must not queue behind repairs.
-                Errand::Deposit { .. } | Errand::Archive { .. } => Some(&tier.foreground_uploads),
+                RemoteTask::Deposit { .. } | RemoteTask::Archive { .. } => Some(&global.foreground_uploads),
                 // The requester already holds a permit, and the permit holders here may be waiting for the requester.
-                Errand::Recall { .. } => None,
-                Errand::Twin { .. } => Some(twinning),
+                RemoteTask::Recall { .. } => None,
+                RemoteTask::Twin { .. } => Some(twinning),
             };
             let permit = OptionFuture::from(permits.map(|permits| permits.acquire()));
             let _permit = meter.while_queued(env, permit).await;
-            let failed = |error: TierError| Error::unavailable(format!("global storage: {error}"));
-            match errand {
-                Errand::Deposit { copy } => {
-                    let done = deposit(tier, copy, limits.payload(), &meter).await;
-                    tier.record_upload(done.as_ref().map(drop));
+            let failed = |error: GlobalError| Error::unavailable(format!("global storage: {error}"));
+            match task {
+                RemoteTask::Deposit { copy } => {
+                    let done = deposit(global, copy, limits.payload(), &meter).await;
+                    global.record_upload(done.as_ref().map(drop));
                     done.map(Report::Deposited).map_err(failed)
                 }
-                Errand::Archive { segment, version } => {
+                RemoteTask::Archive { segment, version } => {
                     let done = archive(transfers, segment, version, limits.payload(), &meter).await;
                     done.map(|()| Report::Archived).map_err(failed)
                 }
-                Errand::Fetch { segment, version } => {
+                RemoteTask::Fetch { segment, version } => {
                     fetch(transfers, id, segment, version, Sources::Any, &meter).await.map(|_| Report::Fetched)
                 }
-                Errand::Recall { segment, version } => {
+                RemoteTask::Recall { segment, version } => {
                     fetch(transfers, id, segment, version, Sources::Direct, &meter).await.map(|_| Report::Fetched)
                 }
-                Errand::Twin { copy, version, epoch } => storage.twin(copy, version, epoch, &meter).await,
-                Errand::Verify { copy } => {
+                RemoteTask::Twin { copy, version, epoch } => storage.twin(copy, version, epoch, &meter).await,
+                RemoteTask::Verify { copy } => {
                     let verdict = verify_slowly(storage, copy, limits.repair_payload(), &meter).await;
                     storage.act_on(copy, None, verdict).await;
                     Ok(Report::Verified(verdict))
                 }
             }
         };
-        self.jobs.run(&self.env, id, format!("{errand:?}"), begin).await
+        self.jobs.run(&self.env, id, format!("{task:?}"), begin).await
     }
 
     /// Runs a task on `member`, which may be this node, and waits for the result.
     ///
     /// # Errors
     /// The task failed, the member does not reply, or the task makes no progress.
-    pub async fn delegate(self: &Arc<Self>, member: NodeId, errand: Errand) -> Result<Report, Error> {
+    pub async fn delegate(self: &Arc<Self>, member: NodeId, task: RemoteTask) -> Result<Report, Error> {
         let cluster = &self.transfers.cluster;
         if member != cluster.me() {
-            return cluster.delegate(member, errand).await;
+            return cluster.delegate(member, task).await;
         }
-        cluster.await_errand(member, |id| async move { Ok(self.run(id, errand).await) }).await
+        cluster.await_task(member, |id| async move { Ok(self.run(id, task).await) }).await
     }
 }

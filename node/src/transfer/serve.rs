@@ -11,7 +11,7 @@ use cairn_store::digest::{BLOCK_BYTES, block_count};
 use cairn_store::disk::{Toc, is_unreadable};
 use tokio::io::AsyncWriteExt;
 
-use super::range_sender::{Supply, holes_of, out_of_place};
+use super::range_sender::{RangeSender, holes_of, out_of_place};
 use super::{QUARANTINED, Transfers, small, too_busy};
 use crate::access::admit::Speaker;
 use crate::access::gate::caller::Caller;
@@ -141,7 +141,7 @@ async fn send_whole(
 
 async fn send_ranges(transfers: &Transfers, mut stream: Box<dyn Stream>, source: Arc<dyn ReadAt>) -> Sent {
     let size = source.size();
-    let mut supply = Supply::new(transfers, source, size, transfers.count_sent());
+    let mut supply = RangeSender::new(transfers, source, size, transfers.count_sent());
     loop {
         let ask;
         (stream, ask) = supply.next(stream).await?;

@@ -18,8 +18,8 @@ use cairn_store::node::Role;
 use cairn_store::segment::{Epoch, SIZE_MAX, Version};
 use uuid::Uuid;
 
-use super::partial_copy::Draft;
-use super::range_receiver::Gather;
+use super::partial_copy::PartialCopy;
+use super::range_receiver::RangeReceiver;
 use super::receive::{HASH_RATE_MIN, Hashing};
 use super::{ServePermit, Transfers, too_busy};
 use crate::access::gate::caller::Caller;
@@ -45,8 +45,8 @@ pub async fn serve(
         return transfers.send_reply(&mut stream, &UploadAnswer(Err(restarted))).await;
     }
     let (holes, ticket) = (holes.checked(size)?, Ticket(transfers.env.uuid()));
-    let draft = Draft::new(transfers, 0..size, Hashing::new(size));
-    let receiving = Receiving { transfers, caller, name, epoch, size, holes, ticket, draft };
+    let partial = PartialCopy::new(transfers, 0..size, Hashing::new(size));
+    let receiving = Receiving { transfers, caller, name, epoch, size, holes, ticket, partial };
     let ended = receiving.run(stream).await;
     // If this fails, the next scan of the spool removes the file.
     let _ = transfers.env.on_disk(move |disk| disk.remove_from_spool(&ticket.file())).await;
@@ -62,7 +62,7 @@ struct Receiving<'a> {
     size: u64,
     holes: Holes,
     ticket: Ticket,
-    draft: Draft<Hashing>,
+    partial: PartialCopy<Hashing>,
 }
 
 impl Receiving<'_> {
@@ -84,7 +84,7 @@ impl Receiving<'_> {
             () = self.until_overdue() => Err(WireError::Io(io::ErrorKind::TimedOut.into())),
         };
         let (mut stream, done) = taken.inspect_err(|error| {
-            let fault = self.draft.take_fault().map(tracing::field::display);
+            let fault = self.partial.take_fault().map(tracing::field::display);
             tracing::warn!(%name, size, %error, fault, "failed to receive an upload");
         })?;
         // The save takes its own permit.
@@ -125,7 +125,7 @@ impl Receiving<'_> {
             transfers.storage.create_with(size, new, move |disk| disk.create_in_spool(&file, size, allocation));
         // Like a local client's file, it takes none of the node's capacity before its save.
         let ((writer, locked), _room) = created.await.map_err(|error| self.cannot_write(&error))?;
-        self.draft.attach(writer);
+        self.partial.attach(writer);
         Ok((locked, permit))
     }
 
@@ -134,16 +134,16 @@ impl Receiving<'_> {
         &self,
         mut stream: Box<dyn Stream>,
     ) -> Result<(Box<dyn Stream>, Result<Held, Error>), WireError> {
-        let Self { transfers, draft, holes, .. } = self;
+        let Self { transfers, partial, holes, .. } = self;
         transfers.send_reply(&mut stream, &UploadAnswer(Ok(Admission::Accepted))).await?;
-        let mut stream = Gather { transfers, draft, holes, base: None }.run(stream, None).await?;
+        let mut stream = RangeReceiver { transfers, partial, holes, base: None }.run(stream, None).await?;
         let UploadEnd(digest) = transfers.receive_frame(&mut stream, transfers.limits.idle).await?;
-        if draft.with(Hashing::finish).is_none_or(|table| table.digest() != digest) {
+        if partial.with(Hashing::finish).is_none_or(|table| table.digest() != digest) {
             transfers.metrics.checksum_failures.inc();
             return Ok((stream, Err(Error::unavailable("the upload was corrupted in transit"))));
         }
         let held = Held { ticket: self.ticket.to_text(), hold_every: transfers.limits.idle / HOLDS_PER_IDLE };
-        Ok((stream, draft.sync(transfers).await.map(|()| held).map_err(|error| self.cannot_write(&error))))
+        Ok((stream, partial.sync(transfers).await.map(|()| held).map_err(|error| self.cannot_write(&error))))
     }
 
     /// Waits until the client has lost its key, or has taken too long in all. The limits on a transfer's rate apply to

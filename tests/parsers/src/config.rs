@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cairn_node::config::{Config, EXAMPLE, KEYS, Key, Origin, Value};
+use cairn_node::config::{Config, ConfigKey, EXAMPLE, KEYS, Origin, Value};
 
 use crate::named;
 
@@ -28,7 +28,7 @@ fn file(text: &str) {
     // Passing every value as a flag, without a file, must give the same configuration.
     let listed = || config.values.listed().map(|(key, value, _)| (key.name, value.text.clone()));
     // The default socket behaves differently from an explicitly configured socket with the same path.
-    let asked = |key: &Key, value: &Value| key.name != "listen.unix" || value.origin != Origin::Default;
+    let asked = |key: &ConfigKey, value: &Value| key.name != "listen.unix" || value.origin != Origin::Default;
     let flags = config.values.listed().filter(|(key, value, _)| asked(key, value));
     let flags: Vec<_> = flags.map(|(key, value, _)| format!("{}={}", key.name, value.text)).collect();
     let again = parse("", &flags).expect("values from a valid file are valid as flags");

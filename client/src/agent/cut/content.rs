@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::handles::Use;
 use super::pages::{CHUNK_BYTES, Pages, Store};
-use super::stamp::Stamp;
+use super::stamp::FileStamp;
 use crate::files::tree::extent::{self, Extent};
 use crate::files::tree::{Attributes, Extended};
 
@@ -15,7 +15,7 @@ use crate::files::tree::{Attributes, Extended};
 #[derive(Debug)]
 pub(super) struct Content {
     /// The file's stamp just before it was read. `None` while a read is incomplete.
-    pub(super) stamp: Option<Stamp>,
+    pub(super) stamp: Option<FileStamp>,
     /// Whether any later write changes the stamp.
     pub(super) is_settled: bool,
     /// Whether the file was once found to have changed without a new stamp. It is then always read.
@@ -59,7 +59,7 @@ impl Content {
     }
 
     /// Returns whether the mirror certainly has the content of a file with this stamp.
-    pub(super) fn is_current(&self, stamp: Stamp) -> bool {
+    pub(super) fn is_current(&self, stamp: FileStamp) -> bool {
         self.stamp == Some(stamp) && self.is_settled && !self.hides_changes
     }
 
@@ -69,7 +69,7 @@ impl Content {
         &mut self,
         store: &mut Store,
         file: &File,
-        stamp: Stamp,
+        stamp: FileStamp,
         buffer: &mut [u8],
         must_stop: &dyn Fn() -> bool,
     ) -> Result<u64, Unread> {

@@ -19,7 +19,7 @@ const WRITABLE: u32 = 0o200;
 
 /// The process that has a file open for writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Writer {
+pub(super) enum WritingProcess {
     None,
     /// Not the program. The kernel does not say whether another process has.
     Unknown,
@@ -36,16 +36,16 @@ pub(super) enum Writer {
 /// The use of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Use {
-    pub(super) writer: Writer,
+    pub(super) writer: WritingProcess,
     /// Whether the file may change without a change of its times, through a memory map.
     pub(super) may_be_mapped: bool,
 }
 
 impl Use {
-    pub(super) const CLOSED: Self = Self { writer: Writer::None, may_be_mapped: false };
+    pub(super) const CLOSED: Self = Self { writer: WritingProcess::None, may_be_mapped: false };
 
     pub(super) fn is_open(self) -> bool {
-        !matches!(self.writer, Writer::None | Writer::Unknown)
+        !matches!(self.writer, WritingProcess::None | WritingProcess::Unknown)
     }
 }
 
@@ -125,7 +125,7 @@ impl Handles {
     pub(super) fn own_use(&self, stat: &Stat) -> Option<Use> {
         let descriptor = self.written.get(&stamp::inode(stat));
         let map = self.mapped.get(&stat.st_ino);
-        let writer = Writer::Program { appends: descriptor.is_some_and(|descriptor| descriptor.appends) };
+        let writer = WritingProcess::Program { appends: descriptor.is_some_and(|descriptor| descriptor.appends) };
         // A read-only map of a file that is open for writing can be made writable for a moment.
         (descriptor.is_some() || map == Some(&true))
             .then_some(Use { writer, may_be_mapped: map.is_some() || self.is_partial })
@@ -135,13 +135,13 @@ impl Handles {
     pub(super) fn use_of(&self, stat: &Stat, file: &File) -> Use {
         self.own_use(stat).unwrap_or_else(|| {
             let writer = match (writers::of(file), self.is_partial) {
-                (Writers::Absent, _) => Writer::None,
-                (Writers::Unknown, false) => Writer::Unknown,
-                (Writers::Unknown, true) => Writer::Hidden,
-                (Writers::Present, false) => Writer::Other,
-                (Writers::Present, true) => Writer::Program { appends: false },
+                (Writers::Absent, _) => WritingProcess::None,
+                (Writers::Unknown, false) => WritingProcess::Unknown,
+                (Writers::Unknown, true) => WritingProcess::Hidden,
+                (Writers::Present, false) => WritingProcess::Other,
+                (Writers::Present, true) => WritingProcess::Program { appends: false },
             };
-            Use { writer, may_be_mapped: !matches!(writer, Writer::None | Writer::Unknown) }
+            Use { writer, may_be_mapped: !matches!(writer, WritingProcess::None | WritingProcess::Unknown) }
         })
     }
 

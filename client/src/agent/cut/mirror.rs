@@ -12,10 +12,10 @@ use rustix::fs::{FileType, Stat, fstat};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::content::{Content, Unread};
-use super::handles::{Handles, Use, Writer};
+use super::handles::{Handles, Use, WritingProcess};
 use super::pages::{CHUNK_BYTES, Store};
 use super::source::{ENTRIES_MAX, Source};
-use super::stamp::{self, Inode, Stamp};
+use super::stamp::{self, FileStamp, Inode};
 use super::survey::Survey;
 use crate::files::sqlite::{is_database, is_in_unjournaled_write};
 use crate::files::tree::walk::open_root;
@@ -55,7 +55,7 @@ pub struct Fingerprint(pub(super) u128);
 
 /// A directory, file or link, with its path relative to [`Source::folder`].
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct MirrorEntry {
     pub(super) path: Vec<u8>,
     pub(super) stat: Stat,
     pub(super) is_followed: bool,
@@ -82,10 +82,10 @@ pub struct Mirror {
     pub(super) source: Source,
     pub(super) store: Store,
     /// The entries that the last scan found, in its order.
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<MirrorEntry>,
     pub(super) contents: HashMap<Inode, Content>,
     /// The stamps and hashes of the entries when the state was last made durable.
-    pub(super) synced: HashMap<Inode, (Stamp, u128)>,
+    pub(super) synced: HashMap<Inode, (FileStamp, u128)>,
     pub(super) warnings: Vec<String>,
     survey: Survey,
     accounts: Accounts,
@@ -191,7 +191,8 @@ impl Mirror {
             let message = format!("{} has more than {ENTRIES_MAX} entries", self.source.path.display());
             return Err(Dropped::Unread(FileFault::other(message).into()));
         }
-        let entry = |stat, body| Entry { path: found.path.to_vec(), stat, is_followed: found.is_followed(), body };
+        let entry =
+            |stat, body| MirrorEntry { path: found.path.to_vec(), stat, is_followed: found.is_followed(), body };
         let added = match found.kind() {
             FileType::RegularFile => Ok(entry(self.file(scan, found)?, Body::File)),
             FileType::Directory => self.folder(found.open(), found.path, found.is_followed()),
@@ -206,16 +207,16 @@ impl Mirror {
         Ok(())
     }
 
-    fn folder(&mut self, opened: io::Result<File>, path: &[u8], is_followed: bool) -> io::Result<Entry> {
+    fn folder(&mut self, opened: io::Result<File>, path: &[u8], is_followed: bool) -> io::Result<MirrorEntry> {
         let folder = opened?;
         let stat = fstat(&folder)?;
         let body = Body::Folder(Attributes::read(&folder, &mut self.accounts)?);
-        Ok(Entry { path: path.to_vec(), stat, is_followed, body })
+        Ok(MirrorEntry { path: path.to_vec(), stat, is_followed, body })
     }
 
     /// Brings a regular file up to date, and returns the metadata that belongs to its content.
     fn file(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<Stat, Dropped> {
-        let stamp = Stamp::of(&found.stat);
+        let stamp = FileStamp::of(&found.stat);
         let mut content = self.contents.remove(&stamp.inode).unwrap_or_else(Content::new);
         let updated = self.update(scan, found, &mut content);
         content.scan = self.scans;
@@ -227,7 +228,7 @@ impl Mirror {
     }
 
     fn update(&mut self, scan: &mut Scan<'_>, found: &Found<'_>, content: &mut Content) -> Result<(), Dropped> {
-        let stamp = Stamp::of(&found.stat);
+        let stamp = FileStamp::of(&found.stat);
         if content.scan == self.scans && content.stamp == Some(stamp) {
             // Another name of the same file.
             return Ok(());
@@ -257,7 +258,7 @@ impl Mirror {
         content.attributes =
             Attributes::read(&file, &mut self.accounts).map_err(|error| self.failed(found.path, error))?;
         scan.copied += self.read(content, found, &file, scan.must_stop)?;
-        if is_audited && content.hash != hash && fstat(&file).is_ok_and(|now| Stamp::of(&now) == stamp) {
+        if is_audited && content.hash != hash && fstat(&file).is_ok_and(|now| FileStamp::of(&now) == stamp) {
             content.hides_changes = true;
             tracing::warn!(
                 "{} has changed although its times have not: it is now read for every cut",
@@ -281,7 +282,7 @@ impl Mirror {
         file: &File,
         must_stop: &Limit<'_>,
     ) -> Result<u64, Dropped> {
-        let read = content.read(&mut self.store, file, Stamp::of(&found.stat), &mut self.buffer, must_stop);
+        let read = content.read(&mut self.store, file, FileStamp::of(&found.stat), &mut self.buffer, must_stop);
         read.map_err(|unread| match unread {
             Unread::Source(error) => self.failed(found.path, error),
             Unread::Store(error) => Dropped::Store(error),
@@ -309,7 +310,7 @@ impl Mirror {
             let entry =
                 mirror.entries.get(at).filter(|entry| entry.path == found.path).ok_or_else(|| changed(mirror))?;
             at += 1;
-            let (was, now) = (Stamp::of(&entry.stat), Stamp::of(&found.stat));
+            let (was, now) = (FileStamp::of(&entry.stat), FileStamp::of(&found.stat));
             // The times of a directory also change with its excluded entries.
             let has_times = matches!(entry.body, Body::File | Body::Link { .. });
             let is_recent = since < now.changed && now.changed <= stamp::now();
@@ -327,8 +328,9 @@ impl Mirror {
     /// Reads a file again if a running process may have mapped it, and returns whether its bytes have changed.
     fn differs(&mut self, found: &Found<'_>, is_paused: bool, must_stop: &Limit<'_>) -> Result<bool, Dropped> {
         let inode = stamp::inode(&found.stat);
-        let is_exposed =
-            |content: &Content| content.used.may_be_mapped && (!is_paused || content.used.writer == Writer::Other);
+        let is_exposed = |content: &Content| {
+            content.used.may_be_mapped && (!is_paused || content.used.writer == WritingProcess::Other)
+        };
         if !self.contents.get(&inode).is_some_and(is_exposed) {
             return Ok(false);
         }

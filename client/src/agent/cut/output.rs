@@ -13,13 +13,13 @@ use cairn_store::segment::Kind;
 use tar::EntryType;
 
 use super::content::Content;
-use super::mirror::{Body, Entry, Fingerprint, Limit, Mirror};
-use super::stamp::{self, Inode, Stamp};
+use super::mirror::{Body, Fingerprint, Limit, Mirror, MirrorEntry};
+use super::stamp::{self, FileStamp, Inode};
 use crate::files::BUFFER_BYTES;
 use crate::files::sqlite::fold;
 use crate::files::sync::sync_tree;
 use crate::files::tree::extent::Extent;
-use crate::files::tree::{Attributes, Head, Stream, Warnings, shown};
+use crate::files::tree::{Attributes, Head, TarStream, Warnings, shown};
 
 /// Bytes of a tar stream for each entry besides its data, unless its name is long.
 const ENTRY_BYTES: u64 = 2048;
@@ -31,7 +31,7 @@ impl Mirror {
     pub fn fingerprint(&self) -> Fingerprint {
         let mut hasher = self.store.hasher();
         for entry in &self.entries {
-            let Stamp { size, modified, .. } = Stamp::of(&entry.stat);
+            let FileStamp { size, modified, .. } = FileStamp::of(&entry.stat);
             let content = self.content(entry).ok();
             let (attributes, target) = match &entry.body {
                 Body::Folder(attributes) => (Some(attributes), None),
@@ -58,10 +58,10 @@ impl Mirror {
 
     /// Writes the cut of a directory as a tar stream. It has the same bytes as `tree::pack` gives.
     pub fn write_tree(&mut self, target: &File, must_stop: &Limit<'_>) -> io::Result<()> {
-        let (mut stream, mut warnings) = (Stream::new(target), Warnings::default());
+        let (mut stream, mut warnings) = (TarStream::new(target), Warnings::default());
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut first_names: HashMap<Inode, &[u8]> = HashMap::new();
-        for entry @ Entry { path, stat, is_followed, body } in &self.entries {
+        for entry @ MirrorEntry { path, stat, is_followed, body } in &self.entries {
             let attributes = match body {
                 Body::Folder(attributes) => {
                     stream.folder(path, stat, attributes)?;
@@ -88,7 +88,7 @@ impl Mirror {
                 let content = self.content(entry)?;
                 stream.begin_file(
                     Head::new(EntryType::Regular, path, stat, attributes),
-                    Stamp::of(stat).size,
+                    FileStamp::of(stat).size,
                     &content.extents,
                 )?;
                 self.read_data(content, &mut buffer, must_stop, &mut |_, bytes| stream.write(bytes))?;
@@ -125,7 +125,7 @@ impl Mirror {
         self.content(self.entries.iter().find(|entry| entry.path == name)?).ok()
     }
 
-    fn content(&self, entry: &Entry) -> io::Result<&Content> {
+    fn content(&self, entry: &MirrorEntry) -> io::Result<&Content> {
         Ok(self.contents.get(&stamp::inode(&entry.stat)).ok_or(ErrorKind::NotFound)?)
     }
 
@@ -160,9 +160,10 @@ impl Mirror {
 
     /// Makes the state itself durable, as far as it has changed between the last call and this cut.
     pub fn sync_source(&mut self) -> io::Result<()> {
-        let state = |entry: &Entry| (Stamp::of(&entry.stat), self.content(entry).map_or(0, |content| content.hash));
+        let state =
+            |entry: &MirrorEntry| (FileStamp::of(&entry.stat), self.content(entry).map_or(0, |content| content.hash));
         let with_data = || self.entries.iter().filter(|entry| matches!(entry.body, Body::File | Body::Folder(_)));
-        let changed: Vec<&Entry> =
+        let changed: Vec<&MirrorEntry> =
             with_data().filter(|entry| self.synced.get(&stamp::inode(&entry.stat)) != Some(&state(entry))).collect();
         let is_tree = self.source.kind == Kind::Tree;
         let mut is_complete = changed.len() <= SYNCED_ALONE_MAX;
@@ -179,7 +180,7 @@ impl Mirror {
     }
 
     /// Makes one entry durable. Returns false if the program has removed or renamed it since the cut.
-    fn sync_entry(&self, entry: &Entry) -> io::Result<bool> {
+    fn sync_entry(&self, entry: &MirrorEntry) -> io::Result<bool> {
         let path = self.path_of(&entry.path);
         let opened = match entry.body {
             Body::Folder(_) => crate::files::tree::walk::open_root(&path),

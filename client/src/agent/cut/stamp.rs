@@ -25,7 +25,7 @@ pub(super) fn now() -> Duration {
 
 /// The identity, size and times of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub(super) struct FileStamp {
     pub(super) inode: Inode,
     pub(super) size: u64,
     pub(super) modified: (i64, i64),
@@ -33,7 +33,7 @@ pub(super) struct Stamp {
     pub(super) changed: Duration,
 }
 
-impl Stamp {
+impl FileStamp {
     #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
     pub(super) fn of(stat: &Stat) -> Self {
         let seconds = u64::try_from(stat.st_ctime).unwrap_or(0);

@@ -11,9 +11,9 @@ use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
 use rustix::fs::FileType;
 
-use super::handles::{Handles, Use, Writer};
+use super::handles::{Handles, Use, WritingProcess};
 use super::source::{ENTRIES_MAX, Source};
-use super::stamp::{Inode, Stamp};
+use super::stamp::{FileStamp, Inode};
 use crate::agent::machine::{self, Open};
 use crate::files::sqlite::{Databases, INDEX, is_database};
 
@@ -28,7 +28,7 @@ pub struct Survey {
 
 #[derive(Clone, Copy, Debug)]
 struct Surveyed {
-    stamp: Stamp,
+    stamp: FileStamp,
     used: Use,
     /// Whether the file is an SQLite database or belongs to one.
     is_sqlite: bool,
@@ -44,7 +44,7 @@ impl Survey {
                     Ok(file) => {
                         let is_database = is_database(&source.folder().join(found.relative()), &file);
                         let used = handles.use_of(&found.stat, &file);
-                        survey.add(source, found.path, Stamp::of(&found.stat), used, is_database);
+                        survey.add(source, found.path, FileStamp::of(&found.stat), used, is_database);
                     }
                     Err(_) => survey.is_partial = true,
                 }
@@ -56,7 +56,7 @@ impl Survey {
     }
 
     /// Adds a file. A database must precede its side files.
-    pub(super) fn add(&mut self, source: &Source, path: &[u8], stamp: Stamp, used: Use, is_database: bool) {
+    pub(super) fn add(&mut self, source: &Source, path: &[u8], stamp: FileStamp, used: Use, is_database: bool) {
         if is_database {
             self.databases.insert(path);
         }
@@ -79,10 +79,10 @@ impl Survey {
 
     /// Returns whether a file other than a database is open for writing.
     pub fn writer(&self) -> machine::Writer {
-        let has = |wanted: fn(Writer) -> bool| self.ordinary().any(|(_, file)| wanted(file.used.writer));
-        if has(|writer| matches!(writer, Writer::Program { .. } | Writer::Other)) {
+        let has = |wanted: fn(WritingProcess) -> bool| self.ordinary().any(|(_, file)| wanted(file.used.writer));
+        if has(|writer| matches!(writer, WritingProcess::Program { .. } | WritingProcess::Other)) {
             machine::Writer::Open
-        } else if self.is_partial || has(|writer| writer != Writer::None) {
+        } else if self.is_partial || has(|writer| writer != WritingProcess::None) {
             machine::Writer::Unknown
         } else {
             machine::Writer::None
@@ -153,7 +153,7 @@ impl Survey {
         });
         let was_closed = !newest.files.is_empty() && newest.files.values().all(|file| !file.used.is_open());
         let are_new = open().all(|(path, file)| {
-            let is_log = file.used.writer == Writer::Program { appends: true };
+            let is_log = file.used.writer == WritingProcess::Program { appends: true };
             file.may_be_checkpoint() && !is_log && !newest.files.contains_key(path)
         });
         if is_rewritten || was_closed && are_new { Open::Checkpoint } else { Open::Files }
@@ -166,7 +166,7 @@ impl Survey {
 
 impl Surveyed {
     fn may_be_checkpoint(&self) -> bool {
-        !self.is_sqlite && self.used.writer != Writer::Hidden
+        !self.is_sqlite && self.used.writer != WritingProcess::Hidden
     }
 }
 
@@ -183,8 +183,9 @@ mod tests {
         for file in files.split_whitespace() {
             let parts: Vec<&str> = file.split(':').collect();
             let (inode, size) = ((0, parts[1].parse().unwrap()), parts[2].parse().unwrap());
-            let stamp = Stamp { inode, size, modified: (0, 0), changed: Duration::ZERO };
-            let writer = parts.get(3).map_or(Writer::None, |mode| Writer::Program { appends: *mode == "a" });
+            let stamp = FileStamp { inode, size, modified: (0, 0), changed: Duration::ZERO };
+            let writer =
+                parts.get(3).map_or(WritingProcess::None, |mode| WritingProcess::Program { appends: *mode == "a" });
             let used = Use { writer, may_be_mapped: false };
             survey.add(&source, parts[0].as_bytes(), stamp, used, parts[0].ends_with(".db"));
         }

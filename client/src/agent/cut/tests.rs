@@ -126,7 +126,7 @@ fn only_changed_pages_are_copied_and_a_rename_copies_none() {
 
 /// Makes the mirror miss the last change of a file, as a coarse clock would.
 fn hide_change(world: &mut World, name: &str) {
-    let stamp = stamp::Stamp::of(&rustix::fs::stat(world.at(name)).unwrap());
+    let stamp = stamp::FileStamp::of(&rustix::fs::stat(world.at(name)).unwrap());
     world.mirror.contents.get_mut(&stamp.inode).unwrap().stamp = Some(stamp);
 }
 

@@ -12,7 +12,7 @@ use super::context::{Context, RETRY_BACKOFF, STALLED_MAX};
 use super::event::{Event, Here, Lease, Order};
 use super::own::Own;
 use super::pins::Good;
-use super::saves::{Goal, Progress, Saves};
+use super::saves::{Goal, SaveProgress, Saves};
 use super::transition::{Departure, LastSave, Next, Transition};
 use crate::connection::backoff::Backoff;
 use crate::protocol::fault::Fault;
@@ -21,7 +21,7 @@ use crate::protocol::fault::Fault;
 #[derive(Debug)]
 pub(super) struct Claimed {
     pub(super) own: Own,
-    step: Step,
+    step: ClaimedStep,
     here: Here,
     /// Start of the current attempt.
     begun: Duration,
@@ -31,7 +31,7 @@ pub(super) struct Claimed {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum ClaimedStep {
     /// The state at the path is being saved.
     SavingFirst,
     /// The newest version is being written to the path.
@@ -59,7 +59,8 @@ impl Claimed {
             own.saves.set_crashed(doubtful);
         }
         let until = context.now + STALLED_MAX;
-        Self { own, step: Step::Settling, here, begun: context.now, until, backoff: RETRY_BACKOFF }.prepare(context)
+        Self { own, step: ClaimedStep::Settling, here, begun: context.now, until, backoff: RETRY_BACKOFF }
+            .prepare(context)
     }
 
     /// Starts the remaining work before the command can run.
@@ -69,11 +70,11 @@ impl Claimed {
             (Here::Nothing, None) | (Here::Ours { doubtful: Some(_) }, Some(_)) => return self.settle(context),
             // Save the first state, or the unsaved last state of a command that exited cleanly.
             (_, None) | (Here::Ours { doubtful: None }, Some(_)) => {
-                self.step = Step::SavingFirst;
+                self.step = ClaimedStep::SavingFirst;
                 self.own.saves.begin(context, Goal::Finished);
             }
             (_, Some(_)) => {
-                self.step = Step::Receiving;
+                self.step = ClaimedStep::Receiving;
                 context.act(Action::Receive { to_path: true });
             }
         }
@@ -82,8 +83,8 @@ impl Claimed {
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
         match (self.step, self.own.lease) {
-            (Step::Pausing(at), _) => Some(at),
-            (Step::Settling, Some(lease)) => Some(lease.kill_at),
+            (ClaimedStep::Pausing(at), _) => Some(at),
+            (ClaimedStep::Settling, Some(lease)) => Some(lease.kill_at),
             _ => None,
         }
     }
@@ -97,30 +98,30 @@ impl Claimed {
             }
             (step, Event::Renewed(lease)) => {
                 self.own.lease = Some(lease);
-                if step == Step::Settling {
+                if step == ClaimedStep::Settling {
                     return self.settle(context);
                 }
             }
-            (Step::Settling, Event::Tick) => return self.settle(context),
-            (Step::Pausing(at), Event::Tick) if at <= context.now => return self.prepare(context),
-            (Step::Receiving, Event::Received { version, print, .. }) => {
+            (ClaimedStep::Settling, Event::Tick) => return self.settle(context),
+            (ClaimedStep::Pausing(at), Event::Tick) if at <= context.now => return self.prepare(context),
+            (ClaimedStep::Receiving, Event::Received { version, print, .. }) => {
                 if version < self.own.saves.version {
                     // A newer version is committed, but this node had not seen it when it loaded.
-                    self.step = Step::Pausing(context.now + self.backoff.next_delay());
+                    self.step = ClaimedStep::Pausing(context.now + self.backoff.next_delay());
                     return Next::Stay(self);
                 }
                 self.own.saves.version = version;
                 self.own.saves.set_saved(print);
                 return self.settle(context);
             }
-            (Step::Receiving, Event::Failed(fault)) => return self.failed(context, fault),
-            (Step::SavingFirst, event) => match self.own.saves.handle(context, event) {
-                Progress::Pending => {}
-                Progress::Done | Progress::Held(_) => return self.settle(context),
+            (ClaimedStep::Receiving, Event::Failed(fault)) => return self.failed(context, fault),
+            (ClaimedStep::SavingFirst, event) => match self.own.saves.handle(context, event) {
+                SaveProgress::Pending => {}
+                SaveProgress::Done | SaveProgress::Held(_) => return self.settle(context),
                 // Later saves may succeed.
-                Progress::Failed(_) if self.own.saves.version.is_some() => return self.settle(context),
-                Progress::Failed(fault) => return self.failed(context, fault),
-                Progress::Lost(fault) => return Next::lost(epoch, &fault.to_string(), false),
+                SaveProgress::Failed(_) if self.own.saves.version.is_some() => return self.settle(context),
+                SaveProgress::Failed(fault) => return self.failed(context, fault),
+                SaveProgress::Lost(fault) => return Next::lost(epoch, &fault.to_string(), false),
             },
             _ => {}
         }
@@ -150,7 +151,7 @@ impl Claimed {
         let may_wait = !context.settings.managed || fault.retryable();
         if may_wait && context.may_pass(&fault) && context.now < self.until {
             context.say_once(Topic::Waiting, self.own.saves.version, format!("retrying after an error: {fault}"));
-            self.step = Step::Pausing(context.now + self.backoff.next_delay());
+            self.step = ClaimedStep::Pausing(context.now + self.backoff.next_delay());
             return Next::Stay(self);
         }
         if context.settings.managed || context.may_pass(&fault) && context.settings.standby {
@@ -166,7 +167,7 @@ impl Claimed {
 
     /// Starts the command once enough of the lease remains.
     fn settle(mut self, context: &mut Context<'_>) -> Next<Self> {
-        self.step = Step::Settling;
+        self.step = ClaimedStep::Settling;
         match self.own.lease {
             Some(Lease { renew_at, .. }) if context.now < renew_at => Next::Enter(Transition::Running(self.own)),
             None if !context.settings.leased => Next::Enter(Transition::Running(self.own)),

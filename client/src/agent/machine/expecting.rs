@@ -21,14 +21,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The phase of a promoted agent that has no state yet.
 #[derive(Debug)]
 pub(super) struct Expecting {
-    step: Step,
+    step: ExpectingStep,
     /// The order that ends the promotion. Any state that exists by then is saved first.
     leaving: Option<Order>,
     backoff: Backoff,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum ExpectingStep {
     /// The path is checked again at this time.
     Pausing(Duration),
     Looking,
@@ -43,7 +43,7 @@ impl Expecting {
         let name = &context.memory.name;
         let text = format!("{name} has no state yet: the application creates the first one");
         context.say(Topic::Claimed, None, text);
-        Self { step: Step::Looking, leaving: None, backoff: RETRY_BACKOFF }.pause(context)
+        Self { step: ExpectingStep::Looking, leaving: None, backoff: RETRY_BACKOFF }.pause(context)
     }
 
     /// Returns whether an order is ending the promotion.
@@ -53,7 +53,7 @@ impl Expecting {
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
         match self.step {
-            Step::Pausing(at) => Some(at),
+            ExpectingStep::Pausing(at) => Some(at),
             _ => None,
         }
     }
@@ -67,22 +67,22 @@ impl Expecting {
             }
             (step, Event::Order(order @ (Order::Demote | Order::End(_)))) => {
                 self.leaving = Some(order);
-                if let Step::Pausing(_) = step {
+                if let ExpectingStep::Pausing(_) = step {
                     self.look(context);
                 }
             }
-            (Step::Pausing(_), Event::Order(Order::Save)) => self.look(context),
-            (Step::Pausing(at), Event::Tick) if at <= context.now => self.look(context),
-            (Step::Looking, Event::Seen(seen, here)) => return self.seen(context, seen, here),
+            (ExpectingStep::Pausing(_), Event::Order(Order::Save)) => self.look(context),
+            (ExpectingStep::Pausing(at), Event::Tick) if at <= context.now => self.look(context),
+            (ExpectingStep::Looking, Event::Seen(seen, here)) => return self.seen(context, seen, here),
             // The application is already running, so nothing is written to the path.
-            (Step::Claiming, Event::Claimed { epoch, head, .. }) => {
+            (ExpectingStep::Claiming, Event::Claimed { epoch, head, .. }) => {
                 return Next::Forward(Transition::Running(Own::start(context, epoch, head)), self.leaving);
             }
             // Another node may have registered the name.
-            (Step::Claiming, Event::Refused(_)) => self.look(context),
+            (ExpectingStep::Claiming, Event::Refused(_)) => self.look(context),
             (_, Event::Failed(fault)) => {
                 context.say_once(Topic::Waiting, None, format!("retrying after an error: {fault}"));
-                self.step = Step::Pausing(context.now + self.backoff.next_delay());
+                self.step = ExpectingStep::Pausing(context.now + self.backoff.next_delay());
             }
             _ => {}
         }
@@ -90,12 +90,12 @@ impl Expecting {
     }
 
     fn look(&mut self, context: &mut Context<'_>) {
-        self.step = Step::Looking;
+        self.step = ExpectingStep::Looking;
         context.act(Action::Look { wait: false, path: true });
     }
 
     fn pause(mut self, context: &Context<'_>) -> Self {
-        self.step = Step::Pausing(context.now + context.settings.every.unwrap_or(CHECK_INTERVAL));
+        self.step = ExpectingStep::Pausing(context.now + context.settings.every.unwrap_or(CHECK_INTERVAL));
         self
     }
 
@@ -116,7 +116,7 @@ impl Expecting {
                 return Next::Forward(Transition::Leaving(Departure::LostUnderManager { why }), self.leaving);
             }
         };
-        self.step = Step::Claiming;
+        self.step = ExpectingStep::Claiming;
         context.act(Action::Claim { if_epoch });
         Next::Stay(self)
     }

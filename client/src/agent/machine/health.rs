@@ -8,7 +8,7 @@ use super::pins::STEADY;
 
 /// The health check state for one run of a command.
 #[derive(Debug)]
-pub(super) struct Health {
+pub(super) struct HealthCheck {
     /// Start of the next check. `None` if checks are disabled or one is in progress.
     next: Option<Duration>,
     /// Time from which failures count, brought forward by the first success. An application may need time to start.
@@ -17,7 +17,7 @@ pub(super) struct Health {
     failed: bool,
 }
 
-impl Health {
+impl HealthCheck {
     pub(super) fn new(context: &Context<'_>) -> Self {
         let next = context.settings.health_every.map(|every| context.now + every);
         Self { next, counts_at: context.now + STEADY, failures: 0, failed: false }

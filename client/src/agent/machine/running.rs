@@ -17,7 +17,7 @@ use super::event::{Ended, Event, Lease, Order, Print, Seen, Task};
 use super::mark::Held;
 use super::own::Own;
 use super::restarts::{From, Restarts};
-use super::saves::{Goal, Progress};
+use super::saves::{Goal, SaveProgress};
 use super::transition::{Departure, LastSave, Next};
 use super::up::Up;
 use crate::connection::backoff::Backoff;
@@ -27,7 +27,7 @@ use crate::connection::backoff::Backoff;
 pub(super) struct Running {
     pub(super) own: Own,
     restarts: Restarts,
-    command: Command,
+    command: CommandState,
     /// The signal with which the command is being stopped before the agent's exit, or for `task`.
     ending: Option<i32>,
     /// The operator's task that follows the command's end. Without one, the agent exits then.
@@ -41,7 +41,7 @@ pub(super) struct Running {
 }
 
 #[derive(Debug)]
-enum Command {
+enum CommandState {
     /// A cluster manager runs the application.
     Elsewhere,
     Up(Up),
@@ -79,7 +79,7 @@ impl Running {
         let mut running = Self {
             own,
             restarts,
-            command: Command::Elsewhere,
+            command: CommandState::Elsewhere,
             ending: None,
             task: None,
             older: None,
@@ -102,7 +102,7 @@ impl Running {
         let exact = self.own.saves.is_at_path();
         self.own.saves.good.set_base(version, exact);
         self.own.saves.cuts.start_run(context.settings, self.own.saves.version);
-        self.command = Command::Up(Up::new(context));
+        self.command = CommandState::Up(Up::new(context));
         context.act(Action::Start(version));
     }
 
@@ -116,15 +116,15 @@ impl Running {
 
     /// Returns whether the command is running undisturbed, or waiting for its restart.
     pub(super) fn takes_tasks(&self) -> bool {
-        matches!(&self.command, Command::Down(..) | Command::Up(Up { kill_at: None, lost: None, .. }))
+        matches!(&self.command, CommandState::Down(..) | CommandState::Up(Up { kill_at: None, lost: None, .. }))
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
         let lease_end = self.own.lease.map(|lease| lease.kill_at);
         let command = match &self.command {
-            Command::Up(up) => up.wake_at(),
-            Command::Down(at, _) if self.is_leased(*at) && self.own.saves.is_idle() => Some(*at),
-            Command::Down(..) | Command::Uncertain(_) | Command::Elsewhere => lease_end,
+            CommandState::Up(up) => up.wake_at(),
+            CommandState::Down(at, _) if self.is_leased(*at) && self.own.saves.is_idle() => Some(*at),
+            CommandState::Down(..) | CommandState::Uncertain(_) | CommandState::Elsewhere => lease_end,
             _ => None,
         };
         let save = self.own.saves.wake_at().filter(|_| self.saves_at_interval());
@@ -134,8 +134,8 @@ impl Running {
     /// Returns whether periodic saves are active. Once the command is asked to stop, only its last state is saved.
     fn saves_at_interval(&self) -> bool {
         match &self.command {
-            Command::Elsewhere => true,
-            Command::Up(up) => up.kill_at.is_none() && up.lost.is_none(),
+            CommandState::Elsewhere => true,
+            CommandState::Up(up) => up.kill_at.is_none() && up.lost.is_none(),
             _ => false,
         }
     }
@@ -154,40 +154,40 @@ impl Running {
                 return self.tick(context);
             }
             (_, Event::LeaseLost(fault)) => return self.lost(context, fault.to_string()),
-            (Command::Up(up), Event::Started(pid)) => {
+            (CommandState::Up(up), Event::Started(pid)) => {
                 up.since = context.now;
                 context.say(Topic::Started, self.own.saves.version, format!("the command started as process {pid}"));
                 self.own.saves.tick(context);
             }
-            (Command::Up(_), Event::NotStarted(why)) => {
+            (CommandState::Up(_), Event::NotStarted(why)) => {
                 let why = format!("it could not be started: {why}");
                 return self.give_up(1, &why);
             }
-            (Command::Up(up), Event::Late) => {
+            (CommandState::Up(up), Event::Late) => {
                 up.late = true;
                 up.kill_at.get_or_insert(context.now + context.settings.grace);
                 context.say(Topic::Stopping, None, "the lease was not renewed in time: stopping the command");
             }
-            (Command::Up(up), Event::Checked(result)) => {
+            (CommandState::Up(up), Event::Checked(result)) => {
                 if let Some(why) = up.health.checked(context, result) {
                     context.say(Topic::Stopping, self.own.saves.version, format!("{why}: stopping the command"));
                     up.signal(context, Signal::TERM.as_raw());
                 }
             }
-            (Command::Up(_), Event::Ended(ended, print)) => return self.ended(context, ended, print),
-            (Command::Looking(from), Event::Seen(seen, _)) => {
+            (CommandState::Up(_), Event::Ended(ended, print)) => return self.ended(context, ended, print),
+            (CommandState::Looking(from), Event::Seen(seen, _)) => {
                 let from = *from;
                 return self.relaunch(context, from, seen);
             }
             // The cluster is unreachable. Restart with what is known, unless the path may be empty.
-            (Command::Looking(from), Event::Failed(_)) => {
+            (CommandState::Looking(from), Event::Failed(_)) => {
                 if self.stalled_since.is_some() {
-                    self.command = Command::Down(context.now + self.backoff.next_delay(), *from);
+                    self.command = CommandState::Down(context.now + self.backoff.next_delay(), *from);
                 } else {
                     self.launch(context, self.own.saves.version);
                 }
             }
-            (Command::GoingBack(_), Event::WentBack(found)) => {
+            (CommandState::GoingBack(_), Event::WentBack(found)) => {
                 self.stalled_since = None;
                 self.older = found.map(|(version, _)| version);
                 let version = found.map(|(version, _)| version).or(self.own.saves.version);
@@ -197,26 +197,26 @@ impl Running {
                 self.launch(context, version);
             }
             // The state may have been moved aside already: the command must not start without one.
-            (Command::GoingBack(from), Event::Failed(fault)) => {
+            (CommandState::GoingBack(from), Event::Failed(fault)) => {
                 let from = *from;
                 let why = format!("cannot restore an older version to the path: {fault}");
                 if context.now.saturating_sub(*self.stalled_since.get_or_insert(context.now)) >= STALLED_MAX {
                     return self.give_up(1, &why);
                 }
                 context.say_once(Topic::Waiting, self.own.saves.version, why);
-                self.command = Command::Down(context.now + self.backoff.next_delay(), from);
+                self.command = CommandState::Down(context.now + self.backoff.next_delay(), from);
             }
             (_, event) => {
                 let progress = self.own.saves.handle(context, event);
-                if let Progress::Lost(fault) = progress {
+                if let SaveProgress::Lost(fault) = progress {
                     return self.lost(context, fault.to_string());
                 }
-                if progress != Progress::Pending {
+                if progress != SaveProgress::Pending {
                     if self.is_stopping() && self.own.saves.resume(context) {
                         // The last snapshot was requested while another one was in progress.
                         return Next::Stay(self);
                     }
-                    if let Progress::Failed(fault) = progress {
+                    if let SaveProgress::Failed(fault) = progress {
                         self.decline_unsaved_move(context, &format!("failed: {fault}"));
                     }
                     self.send_postponed_signal(context);
@@ -228,25 +228,25 @@ impl Running {
     }
 
     fn tick(mut self, context: &mut Context<'_>) -> Next<Self> {
-        if matches!(&self.command, Command::Up(up) if up.kill_at.is_some_and(|at| at <= context.now)) {
+        if matches!(&self.command, CommandState::Up(up) if up.kill_at.is_some_and(|at| at <= context.now)) {
             self.decline_unsaved_move(context, "timed out");
         }
         let is_leased = self.is_leased(context.now);
         let is_over = self.own.lease.is_some_and(|lease| lease.kill_at <= context.now);
         match &mut self.command {
-            Command::Up(up) => up.tick(context, &mut self.own),
-            Command::Down(..) if is_over => return self.lost(context, "it could not be renewed in time".into()),
-            Command::Down(at, from) if *at <= context.now && self.own.saves.is_idle() => {
+            CommandState::Up(up) => up.tick(context, &mut self.own),
+            CommandState::Down(..) if is_over => return self.lost(context, "it could not be renewed in time".into()),
+            CommandState::Down(at, from) if *at <= context.now && self.own.saves.is_idle() => {
                 if is_leased {
-                    self.command = Command::Looking(*from);
+                    self.command = CommandState::Looking(*from);
                     context.act(Action::Look { wait: false, path: false });
                 } else {
                     // Wait for a renewal.
                     *at = context.now;
                 }
             }
-            Command::Uncertain(_) => return self.settle_lease(context),
-            Command::Elsewhere if is_over => {
+            CommandState::Uncertain(_) => return self.settle_lease(context),
+            CommandState::Elsewhere if is_over => {
                 return self.lost(context, "the lease could not be renewed in time".into());
             }
             _ => {}
@@ -263,20 +263,20 @@ impl Running {
             context.abandon(self.task.take());
         }
         match (&mut self.command, order) {
-            (Command::Elsewhere, Order::End(_)) => {
+            (CommandState::Elsewhere, Order::End(_)) => {
                 return Next::save(self.own, LastSave::Exit(Goal::Finished, Exit::Done));
             }
-            (Command::Elsewhere, Order::Demote) => return Next::save(self.own, LastSave::Demote),
-            (Command::Up(_) | Command::Elsewhere, Order::Save) => self.own.saves.request(context),
-            (Command::Up(_), Order::Pass(number)) => context.act(Action::Signal(number)),
-            (Command::Up(up), Order::End(number)) => {
+            (CommandState::Elsewhere, Order::Demote) => return Next::save(self.own, LastSave::Demote),
+            (CommandState::Up(_) | CommandState::Elsewhere, Order::Save) => self.own.saves.request(context),
+            (CommandState::Up(_), Order::Pass(number)) => context.act(Action::Signal(number)),
+            (CommandState::Up(up), Order::End(number)) => {
                 if !was_exiting {
                     let text = format!("{} received: this agent is exiting", name_of(number));
                     context.say(Topic::Ending, self.own.saves.version, text);
                 }
                 up.stop(context, &mut self.own, number, self.ending.replace(number).is_none());
             }
-            (Command::Up(up), Order::Execute(task)) => {
+            (CommandState::Up(up), Order::Execute(task)) => {
                 context.say(
                     Topic::Stopping,
                     self.own.saves.version,
@@ -286,10 +286,10 @@ impl Running {
                 self.own.saves.is_moving = task == Task::HandOver;
                 up.stop(context, &mut self.own, Signal::TERM.as_raw(), true);
             }
-            (Command::Down(..), Order::Execute(task)) => {
+            (CommandState::Down(..), Order::Execute(task)) => {
                 return Next::save(self.own, LastSave::Task(Goal::Killed, task));
             }
-            (Command::Uncertain(_), Order::End(_)) => {
+            (CommandState::Uncertain(_), Order::End(_)) => {
                 let why = "the cluster was unreachable, and a signal asked this agent to exit";
                 return Next::lost(self.own.epoch, why, true);
             }
@@ -302,7 +302,7 @@ impl Running {
 
     /// Keeps a healthy command running if the last snapshot before a move has not been saved.
     fn decline_unsaved_move(&mut self, context: &mut Context<'_>, how: &str) {
-        if let (Command::Up(up), Some(Task::HandOver)) = (&mut self.command, self.task)
+        if let (CommandState::Up(up), Some(Task::HandOver)) = (&mut self.command, self.task)
             && up.resume()
         {
             (self.ending, self.task, self.own.saves.is_moving) = (None, None, false);
@@ -312,13 +312,13 @@ impl Running {
 
     /// Asks the command to stop, once the last snapshot has been saved or has failed.
     fn send_postponed_signal(&mut self, context: &mut Context<'_>) {
-        if let Command::Up(up) = &mut self.command {
+        if let CommandState::Up(up) = &mut self.command {
             up.send_postponed_signal(context);
         }
     }
 
     fn lost(mut self, context: &mut Context<'_>, why: String) -> Next<Self> {
-        if let Command::Up(up) = &mut self.command {
+        if let CommandState::Up(up) = &mut self.command {
             if up.lost.is_none() {
                 up.lost = Some(why);
                 context.act(Action::Kill);
@@ -333,7 +333,7 @@ impl Running {
 
     /// Decides the next step after the command has exited.
     fn ended(mut self, context: &mut Context<'_>, ended: Ended, print: Option<Print>) -> Next<Self> {
-        let Command::Up(up) = std::mem::replace(&mut self.command, Command::Elsewhere) else {
+        let CommandState::Up(up) = std::mem::replace(&mut self.command, CommandState::Elsewhere) else {
             return Next::Stay(self);
         };
         if let Some(why) = up.lost {
@@ -342,7 +342,7 @@ impl Running {
         let orderly = !up.killed && !up.health.failed() && !ended.is_crash(context.settings.stop_signal);
         let finish = Finish { ended, orderly, print };
         if up.late {
-            self.command = Command::Uncertain(finish);
+            self.command = CommandState::Uncertain(finish);
             return self.settle_lease(context);
         }
         let asked = self.ending.is_some();
@@ -361,7 +361,7 @@ impl Running {
         let pause = humantime::format_duration(restart.pause);
         context.say(Topic::Restarting, self.own.saves.version, format!("the command {how}: restarting in {pause}"));
         let from = if is_older && restart.from == From::Here { From::Newest } else { restart.from };
-        self.command = Command::Down(context.now + restart.pause, from);
+        self.command = CommandState::Down(context.now + restart.pause, from);
         self.own.saves.begin(context, Goal::Killed);
         Next::Stay(self)
     }
@@ -406,7 +406,7 @@ impl Running {
 
     /// Decides the next step after the guard stopped the command, depending on whether the lease was renewed.
     fn settle_lease(mut self, context: &mut Context<'_>) -> Next<Self> {
-        let Command::Uncertain(finish) = &self.command else { return Next::Stay(self) };
+        let CommandState::Uncertain(finish) = &self.command else { return Next::Stay(self) };
         let Lease { stop_at, kill_at, .. } = self.own.lease.unwrap_or_default();
         if kill_at <= context.now {
             // Another node may own it by now.
@@ -427,7 +427,7 @@ impl Running {
         }
         let text = format!("the command {}; the lease was renewed after all", finish.ended.describe());
         context.say(Topic::Restarting, self.own.saves.version, text);
-        self.command = Command::Down(context.now + self.backoff.next_delay(), From::Here);
+        self.command = CommandState::Down(context.now + self.backoff.next_delay(), From::Here);
         Next::Stay(self)
     }
 
@@ -455,7 +455,7 @@ impl Running {
             // Keep the skipped version pinned, since it may not be the cause.
             self.own.saves.good.skip(head);
         }
-        self.command = Command::GoingBack(from);
+        self.command = CommandState::GoingBack(from);
         context.act(Action::GoBack(below));
         Next::Stay(self)
     }

@@ -52,7 +52,7 @@ impl Goal {
 
 /// The progress of a save.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum SaveProgress {
     /// The save is in progress, or the event did not belong to a save.
     Pending,
     /// The newest version matches the path, or there is no state yet.
@@ -66,7 +66,7 @@ pub(super) enum Progress {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum SaveStep {
     Idle,
     Inspecting(Goal),
     Cutting(Attempt),
@@ -74,7 +74,7 @@ enum Step {
     Pinning(Attempt),
     Saving(Attempt),
     /// `--after-save` is running. The save then ends with this result.
-    Closing(Progress),
+    Closing(SaveProgress),
     /// Pins are being updated without a save.
     Tidying,
 }
@@ -82,7 +82,7 @@ enum Step {
 /// The saves of one ownership.
 #[derive(Clone, Debug)]
 pub(super) struct Saves {
-    step: Step,
+    step: SaveStep,
     pub(super) good: Good,
     pub(super) cuts: Cuts,
     /// The newest version.
@@ -124,7 +124,7 @@ pub(super) struct Saves {
 impl Saves {
     pub(super) fn new(version: Option<Version>, good: Good, every: Option<Duration>) -> Self {
         Self {
-            step: Step::Idle,
+            step: SaveStep::Idle,
             good,
             cuts: Cuts::default(),
             version,
@@ -213,14 +213,14 @@ impl Saves {
 
     /// Returns the next time at which a save or a report is due.
     pub(super) fn wake_at(&self) -> Option<Duration> {
-        let due = self.due.filter(|_| self.step == Step::Idle);
+        let due = self.due.filter(|_| self.step == SaveStep::Idle);
         [due, self.unsaved.wake_at()].into_iter().flatten().min()
     }
 
     /// Starts any work that is due.
     pub(super) fn tick(&mut self, context: &mut Context<'_>) {
         self.unsaved.report(context, self.version);
-        if self.step != Step::Idle {
+        if self.step != SaveStep::Idle {
             return;
         }
         if self.resume(context) {
@@ -241,7 +241,7 @@ impl Saves {
 
     /// Returns whether no save is in progress.
     pub(super) fn is_idle(&self) -> bool {
-        self.step == Step::Idle
+        self.step == SaveStep::Idle
     }
 
     /// Starts a save that was requested while another one was in progress. Returns whether there was one.
@@ -270,14 +270,14 @@ impl Saves {
             // Writes through a memory map do not update timestamps, so force a comparison of the bytes.
             self.saved = None;
         }
-        self.step = Step::Inspecting(goal);
+        self.step = SaveStep::Inspecting(goal);
         context.act(Action::Inspect { live: goal.is_live() });
     }
 
     /// Sets or removes one pin, if needed.
     fn tidy(&mut self, context: &mut Context<'_>) {
         if let Some(action) = self.good.next().filter(|_| self.tidy_at <= context.now) {
-            self.step = Step::Tidying;
+            self.step = SaveStep::Tidying;
             self.change_pin(context, action);
         }
     }
@@ -293,35 +293,35 @@ impl Saves {
     }
 
     /// Handles the reply to one of this save's actions.
-    pub(super) fn handle(&mut self, context: &mut Context<'_>, event: Event) -> Progress {
+    pub(super) fn handle(&mut self, context: &mut Context<'_>, event: Event) -> SaveProgress {
         let step = self.step.clone();
         let progress = self.advance(context, step.clone(), event);
-        if progress == Progress::Pending {
+        if progress == SaveProgress::Pending {
             return progress;
         }
         let follows_hook = match step {
-            Step::Closing(_) | Step::Tidying => false,
-            Step::Saving(_) => true,
+            SaveStep::Closing(_) | SaveStep::Tidying => false,
+            SaveStep::Saving(_) => true,
             _ => context.settings.before_save,
         };
-        if context.settings.after_save && follows_hook && !matches!(progress, Progress::Lost(_)) {
-            context.act(Action::AfterSave(self.version.filter(|_| progress == Progress::Done)));
-            self.step = Step::Closing(progress);
-            return Progress::Pending;
+        if context.settings.after_save && follows_hook && !matches!(progress, SaveProgress::Lost(_)) {
+            context.act(Action::AfterSave(self.version.filter(|_| progress == SaveProgress::Done)));
+            self.step = SaveStep::Closing(progress);
+            return SaveProgress::Pending;
         }
-        self.step = Step::Idle;
-        self.note(context, &progress, step == Step::Tidying);
+        self.step = SaveStep::Idle;
+        self.note(context, &progress, step == SaveStep::Tidying);
         progress
     }
 
-    fn advance(&mut self, context: &mut Context<'_>, step: Step, event: Event) -> Progress {
+    fn advance(&mut self, context: &mut Context<'_>, step: SaveStep, event: Event) -> SaveProgress {
         match (step, event) {
             (_, Event::Glanced(look)) => {
                 self.cuts.observe(context.settings, &look);
-                Progress::Pending
+                SaveProgress::Pending
             }
-            (Step::Inspecting(goal), Event::Inspected(look)) => self.inspected(context, goal, look),
-            (Step::Cutting(attempt), Event::Cut(cut, pause)) => self.cut(context, attempt, cut, pause),
+            (SaveStep::Inspecting(goal), Event::Inspected(look)) => self.inspected(context, goal, look),
+            (SaveStep::Cutting(attempt), Event::Cut(cut, pause)) => self.cut(context, attempt, cut, pause),
             (step, Event::Pinned(version, own)) => {
                 self.good.pinned(version, own);
                 self.after_pin(context, step)
@@ -330,11 +330,11 @@ impl Saves {
                 self.good.unpinned(version);
                 self.after_pin(context, step)
             }
-            (Step::Tidying, Event::NotPinned(_)) => {
+            (SaveStep::Tidying, Event::NotPinned(_)) => {
                 self.tidy_at = context.now + self.tidy_backoff.next_delay();
-                Progress::Done
+                SaveProgress::Done
             }
-            (Step::Pinning(attempt), Event::NotPinned(fault)) if !fault.retryable() => {
+            (SaveStep::Pinning(attempt), Event::NotPinned(fault)) if !fault.retryable() => {
                 // The name has reached its pin limit. Saving without the pin is better than not saving.
                 if let Some(Action::Pin(version)) = self.good.next() {
                     self.good.leave(version);
@@ -342,61 +342,61 @@ impl Saves {
                 context.say_once(Topic::SaveFailed, self.version, format!("no version can be pinned: {fault}"));
                 self.pin_or_save(context, attempt)
             }
-            (Step::Pinning(_), Event::NotPinned(fault)) => Progress::Failed(fault),
-            (Step::Saving(attempt), Event::Saved { version, new, under_replicated }) => {
+            (SaveStep::Pinning(_), Event::NotPinned(fault)) => SaveProgress::Failed(fault),
+            (SaveStep::Saving(attempt), Event::Saved { version, new, under_replicated }) => {
                 self.saved(context, &attempt, version, new, under_replicated);
-                Progress::Done
+                SaveProgress::Done
             }
-            (Step::Saving(attempt), Event::NotSaved(Unsaved::NotCopied(fault))) => {
+            (SaveStep::Saving(attempt), Event::NotSaved(Unsaved::NotCopied(fault))) => {
                 self.not_copied(context, attempt, fault)
             }
-            (Step::Saving(attempt), Event::NotSaved(Unsaved::Overtaken(fault))) => {
+            (SaveStep::Saving(attempt), Event::NotSaved(Unsaved::Overtaken(fault))) => {
                 self.cut_again(context, attempt, fault)
             }
-            (Step::Inspecting(_) | Step::Saving(_), Event::NotSaved(unsaved)) => match unsaved {
-                Unsaved::Lost(fault) => Progress::Lost(fault),
+            (SaveStep::Inspecting(_) | SaveStep::Saving(_), Event::NotSaved(unsaved)) => match unsaved {
+                Unsaved::Lost(fault) => SaveProgress::Lost(fault),
                 Unsaved::Failed(fault) | Unsaved::NotCopied(fault) | Unsaved::Overtaken(fault) => {
-                    Progress::Failed(fault)
+                    SaveProgress::Failed(fault)
                 }
             },
-            (Step::Closing(progress), Event::AfterSaved) => progress,
-            _ => Progress::Pending,
+            (SaveStep::Closing(progress), Event::AfterSaved) => progress,
+            _ => SaveProgress::Pending,
         }
     }
 
-    fn after_pin(&mut self, context: &mut Context<'_>, step: Step) -> Progress {
+    fn after_pin(&mut self, context: &mut Context<'_>, step: SaveStep) -> SaveProgress {
         context.memory.set_pins(self.good.own());
         context.memory.set_good(self.good.known());
         context.write();
         match step {
-            Step::Pinning(attempt) => self.pin_or_save(context, attempt),
-            Step::Tidying => Progress::Done,
-            _ => Progress::Pending,
+            SaveStep::Pinning(attempt) => self.pin_or_save(context, attempt),
+            SaveStep::Tidying => SaveProgress::Done,
+            _ => SaveProgress::Pending,
         }
     }
 
     /// Schedules the next save, and records since when a change has been unsaved.
-    fn note(&mut self, context: &mut Context<'_>, progress: &Progress, tidied: bool) {
+    fn note(&mut self, context: &mut Context<'_>, progress: &SaveProgress, tidied: bool) {
         if !tidied {
             self.schedule(context);
         }
         match progress {
-            Progress::Done if tidied => {}
-            Progress::Done if self.has_side_file() => self.unsaved.hold(context, SIDE_FILE),
-            Progress::Done => self.unsaved.clear(context.now),
-            Progress::Held(why) => {
+            SaveProgress::Done if tidied => {}
+            SaveProgress::Done if self.has_side_file() => self.unsaved.hold(context, SIDE_FILE),
+            SaveProgress::Done => self.unsaved.clear(context.now),
+            SaveProgress::Held(why) => {
                 if why == CHECKPOINT {
                     self.due = self.due.min(Some((context.now + CHECKPOINT_POLL).max(self.cuts.next_at())));
                 }
                 self.unsaved.hold(context, why);
             }
-            Progress::Failed(fault) => {
+            SaveProgress::Failed(fault) => {
                 self.due = Some((context.now + self.backoff.next_delay()).max(self.cuts.next_at()));
                 self.unsaved.fail(context, fault);
                 let hint = fault.hint().map(|hint| format!(" ({hint})")).unwrap_or_default();
                 context.say_once(Topic::SaveFailed, self.version, format!("a save failed: {fault}{hint}"));
             }
-            Progress::Pending | Progress::Lost(_) => {}
+            SaveProgress::Pending | SaveProgress::Lost(_) => {}
         }
     }
 }

@@ -8,7 +8,7 @@ use super::action::{Exit, Topic};
 use super::context::Context;
 use super::event::{Event, Order, Task};
 use super::own::Own;
-use super::saves::{Goal, Progress, SIDE_FILE};
+use super::saves::{Goal, SIDE_FILE, SaveProgress};
 use super::transition::{Departure, LastSave, Next, Transition};
 use crate::connection::backoff::Backoff;
 use crate::protocol::api::Code;
@@ -75,16 +75,16 @@ impl Saving {
                 self.own.saves.begin(context, self.goal);
             }
             event => match self.own.saves.handle(context, event) {
-                Progress::Pending => {}
-                Progress::Done => {
+                SaveProgress::Pending => {}
+                SaveProgress::Done => {
                     // A command that did not exit with 0 may not have merged its side file into the state.
                     let is_abrupt = self.goal == Goal::Killed || self.own.saves.is_aborted;
                     let is_partial = is_abrupt && !self.gave_up && self.own.saves.has_side_file();
                     return self.leave(context, is_partial.then(|| SIDE_FILE.into()));
                 }
-                Progress::Held(why) => return self.leave(context, Some(why)),
-                Progress::Lost(fault) => return self.lost(&fault),
-                Progress::Failed(fault) => return self.failed(context, &fault),
+                SaveProgress::Held(why) => return self.leave(context, Some(why)),
+                SaveProgress::Lost(fault) => return self.lost(&fault),
+                SaveProgress::Failed(fault) => return self.failed(context, &fault),
             },
         }
         Next::Stay(self)

@@ -34,7 +34,7 @@ const REFUSALS_MAX: u32 = 5;
 /// The phase in which the agent waits to take over.
 #[derive(Debug)]
 pub(super) struct Standby {
-    step: Step,
+    step: StandbyStep,
     /// A pending order to exit or to release the name. It waits for the reply to a claim, and for the state of a
     /// killed agent to be saved.
     leaving: Option<Order>,
@@ -64,7 +64,7 @@ pub(super) struct Standby {
 }
 
 #[derive(Debug)]
-enum Step {
+enum StandbyStep {
     Looking,
     /// The newest version is being loaded while another node owns the name.
     Following,
@@ -94,7 +94,7 @@ impl Standby {
         context.act(Action::Look { wait: false, path: true });
         let resumed = std::mem::take(&mut context.memory.resumed);
         Self {
-            step: Step::Looking,
+            step: StandbyStep::Looking,
             leaving: None,
             promoted: !context.settings.managed || resumed,
             resumed,
@@ -122,7 +122,7 @@ impl Standby {
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
         match self.step {
-            Step::Yielding(at, ..) | Step::Pausing(at) => Some(at),
+            StandbyStep::Yielding(at, ..) | StandbyStep::Pausing(at) => Some(at),
             _ => None,
         }
     }
@@ -131,17 +131,18 @@ impl Standby {
         if let Event::Order(order) = event {
             return self.ordered(context, order);
         }
-        match (std::mem::replace(&mut self.step, Step::Looking), event) {
-            (Step::Looking, Event::Seen(seen, here)) => return self.seen(context, seen, here),
-            (step @ (Step::Following | Step::Preparing(..)), Event::Received { version, digest, .. })
-                if !self.promoted || matches!(step, Step::Following) =>
-            {
+        match (std::mem::replace(&mut self.step, StandbyStep::Looking), event) {
+            (StandbyStep::Looking, Event::Seen(seen, here)) => return self.seen(context, seen, here),
+            (
+                step @ (StandbyStep::Following | StandbyStep::Preparing(..)),
+                Event::Received { version, digest, .. },
+            ) if !self.promoted || matches!(step, StandbyStep::Following) => {
                 self.received = version;
                 context.memory.set_copy(digest);
                 context.write();
                 self.look(context, true);
             }
-            (Step::Unpinning, Event::Unpinned(version)) => {
+            (StandbyStep::Unpinning, Event::Unpinned(version)) => {
                 let mut pins = context.memory.pins();
                 pins.remove(&version);
                 context.memory.set_pins(pins);
@@ -149,15 +150,17 @@ impl Standby {
                 self.look(context, false);
             }
             // The pin remains, which only costs space.
-            (Step::Unpinning, Event::NotPinned(_)) => self.look(context, true),
-            (Step::Yielding(at, seen, here), Event::Tick) if at <= context.now => self.prepare(context, seen, here),
-            (Step::Pausing(at), Event::Tick) if at <= context.now => self.look(context, false),
-            (Step::Preparing(epoch, here), Event::Received { digest, .. }) => {
+            (StandbyStep::Unpinning, Event::NotPinned(_)) => self.look(context, true),
+            (StandbyStep::Yielding(at, seen, here), Event::Tick) if at <= context.now => {
+                self.prepare(context, seen, here)
+            }
+            (StandbyStep::Pausing(at), Event::Tick) if at <= context.now => self.look(context, false),
+            (StandbyStep::Preparing(epoch, here), Event::Received { digest, .. }) => {
                 context.memory.set_copy(digest);
                 context.write();
                 self.claim(context, Some(epoch), here);
             }
-            (Step::Claiming(_, here), Event::Claimed { epoch, head, .. }) => {
+            (StandbyStep::Claiming(_, here), Event::Claimed { epoch, head, .. }) => {
                 if matches!(here, Here::Ours { .. }) {
                     context.memory.set_claimed(epoch);
                     context.write();
@@ -172,7 +175,7 @@ impl Standby {
                 }
                 return Next::Forward(Transition::Claimed { epoch, head, here }, self.leaving);
             }
-            (Step::Claiming(epoch, _), Event::Refused(fault)) => return self.refused(context, epoch, fault),
+            (StandbyStep::Claiming(epoch, _), Event::Refused(fault)) => return self.refused(context, epoch, fault),
             (_, Event::Failed(fault)) => return self.failed(context, fault),
             (step, _) => self.step = step,
         }
@@ -180,7 +183,7 @@ impl Standby {
     }
 
     fn ordered(mut self, context: &mut Context<'_>, order: Order) -> Next<Self> {
-        let is_claiming = matches!(self.step, Step::Claiming(..));
+        let is_claiming = matches!(self.step, StandbyStep::Claiming(..));
         match order {
             Order::End(_) | Order::Demote if is_claiming || self.resumed => self.leaving = Some(order),
             // The order timed out. The state remains at the path, unsaved.
@@ -198,7 +201,7 @@ impl Standby {
             Order::Promote if !self.promoted => {
                 self.promoted = true;
                 self.ordered = true;
-                if matches!(self.step, Step::Looking | Step::Pausing(_)) {
+                if matches!(self.step, StandbyStep::Looking | StandbyStep::Pausing(_)) {
                     self.look(context, false);
                 }
             }
@@ -221,7 +224,7 @@ impl Standby {
     }
 
     fn look(&mut self, context: &mut Context<'_>, wait: bool) {
-        self.step = Step::Looking;
+        self.step = StandbyStep::Looking;
         let wait = wait && !std::mem::take(&mut self.ordered);
         context.act(Action::Look { wait, path: true });
     }
@@ -248,9 +251,9 @@ impl Standby {
                 let register_at = self.register_at(context, seen.as_ref(), here);
                 if register_at > context.now {
                     // Check the name again after the delay: another agent may have registered it.
-                    self.step = Step::Pausing(register_at);
+                    self.step = StandbyStep::Pausing(register_at);
                 } else if context.settings.standby && !delay.is_zero() {
-                    self.step = Step::Yielding(context.now + delay, seen, here);
+                    self.step = StandbyStep::Yielding(context.now + delay, seen, here);
                 } else {
                     self.prepare(context, seen, here);
                 }
@@ -296,7 +299,7 @@ impl Standby {
                 self.newer = Some((seen.epoch, since));
                 // Until then, this pin may protect the only version from which the command can start.
                 if context.now.saturating_sub(since) >= STEADY {
-                    self.step = Step::Unpinning;
+                    self.step = StandbyStep::Unpinning;
                     return context.act(Action::Unpin(version));
                 }
             }
@@ -315,7 +318,7 @@ impl Standby {
             _ => format!("standing by: {owner} owns the name, in epoch {}", seen.epoch),
         };
         context.say_once(Topic::StandingBy, seen.head, text);
-        self.step = Step::Following;
+        self.step = StandbyStep::Following;
         receive(context, seen, may_replace(context, here));
     }
 
@@ -329,7 +332,7 @@ impl Standby {
         let Some(seen) = seen.filter(|seen| seen.head.is_some() && !ours) else {
             return self.claim(context, if_epoch, here);
         };
-        self.step = Step::Preparing(seen.epoch, here);
+        self.step = StandbyStep::Preparing(seen.epoch, here);
         // The target of a move has only seconds to claim the released name, which is too short to unpack a large
         // directory. A standby that has written earlier versions to the path does that after the claim.
         let is_handed_over = is_released && self.received.is_some() && here == Here::Copy;
@@ -342,7 +345,7 @@ impl Standby {
             context.memory.set_claiming(if_epoch);
             context.write();
         }
-        self.step = Step::Claiming(if_epoch, here);
+        self.step = StandbyStep::Claiming(if_epoch, here);
         context.act(Action::Claim { if_epoch });
     }
 
@@ -368,7 +371,7 @@ impl Standby {
             if self.quiet_until.is_none_or(|until| until <= context.now) {
                 context.say_once(Topic::Waiting, None, format!("cannot claim the name: {fault}"));
             }
-            self.step = Step::Pausing(context.now + self.refused_backoff.next_delay());
+            self.step = StandbyStep::Pausing(context.now + self.refused_backoff.next_delay());
         } else {
             self.refused_backoff.reset();
             self.look(context, false);
@@ -390,7 +393,7 @@ impl Standby {
             return Next::exit(Exit::Fault(fault));
         }
         context.say_once(Topic::Waiting, None, format!("retrying after an error: {fault}"));
-        self.step = Step::Pausing(context.now + self.backoff.next_delay());
+        self.step = StandbyStep::Pausing(context.now + self.backoff.next_delay());
         Next::Stay(self)
     }
 }

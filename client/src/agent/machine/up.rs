@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::action::{Action, Topic};
 use super::context::Context;
-use super::health::Health;
+use super::health::HealthCheck;
 use super::own::Own;
 use super::pins::STEADY;
 use super::settings::Capture;
@@ -31,12 +31,12 @@ pub(super) struct Up {
     pub(super) lost: Option<String>,
     /// The signal to send as soon as the last snapshot is saved.
     pub(super) snapshot_first: Option<i32>,
-    pub(super) health: Health,
+    pub(super) health: HealthCheck,
 }
 
 impl Up {
     pub(super) fn new(context: &Context<'_>) -> Self {
-        let health = Health::new(context);
+        let health = HealthCheck::new(context);
         Self {
             since: context.now,
             steady: false,

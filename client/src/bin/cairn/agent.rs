@@ -48,7 +48,7 @@ use crate::agent::args::RunArgs;
 use crate::globals::Globals;
 use crate::programs::on_path;
 use crate::terminal::report::Report;
-use driver::{Agent, Driver, Job, REQUEST_MAX};
+use driver::{Agent, AgentConfig, Driver, REQUEST_MAX};
 use hook::Hooks;
 use local_node::Home;
 use note::Notes;
@@ -114,7 +114,7 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         health_failures: args.health_failures,
         ..Settings::default()
     };
-    let job = Job {
+    let job = AgentConfig {
         name: args.name,
         command: args.command,
         folder,

@@ -45,7 +45,7 @@ pub(crate) use self::args::BenchCommand;
 use self::lab::{Peers, network};
 use self::results::Sheet;
 use self::scratch::Ground;
-use self::site::{Shape, Site};
+use self::site::{Shape, TestCluster};
 use self::status_line::Stage;
 use crate::globals::Globals;
 use crate::terminal::interruptions::interrupted;
@@ -76,7 +76,7 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
         stage.say("starting");
         match named {
             Some(endpoints) => {
-                let site = Site::running(endpoints, globals.timeout()).await?;
+                let site = TestCluster::running(endpoints, globals.timeout()).await?;
                 let ground = Ground::make(common.dir.as_deref().unwrap_or(site.beside_spool()))?;
                 Ok::<_, Report>((site, ground))
             }
@@ -85,8 +85,10 @@ pub(crate) async fn run(globals: &Globals, command: BenchCommand, output: &Outpu
                 let shape = shape(&command);
                 let dir = ground.folder("cluster")?;
                 let site = match link_rate {
-                    Some(rate) => Site::start_shaped(&dir, shape.nodes, rate, common.open, globals.timeout()).await?,
-                    None => Site::start(&dir, &shape, common.open, globals.timeout()).await?,
+                    Some(rate) => {
+                        TestCluster::start_shaped(&dir, shape.nodes, rate, common.open, globals.timeout()).await?
+                    }
+                    None => TestCluster::start(&dir, &shape, common.open, globals.timeout()).await?,
                 };
                 Ok((site, ground))
             }
@@ -147,7 +149,7 @@ fn holding(replicas: u8) -> Shape {
 
 async fn measure(
     command: &BenchCommand,
-    site: &Site,
+    site: &TestCluster,
     ground: &Ground,
     peers: &Peers,
     stage: &Stage,

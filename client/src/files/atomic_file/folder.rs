@@ -20,12 +20,12 @@ use crate::protocol::fault::{Fault, FileFault};
 
 /// A temporary directory next to its destination, private to this user. It is removed if dropped before it is
 /// published.
-pub(crate) struct PartFolder {
+pub(crate) struct AtomicFolder {
     folder: temporary::Folder,
     target: PathBuf,
 }
 
-impl PartFolder {
+impl AtomicFolder {
     /// Creates an empty temporary directory.
     pub(crate) fn create(target: &Path) -> Result<Self, FileFault> {
         temporary::sweep(folder_of(target));

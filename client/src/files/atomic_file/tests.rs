@@ -18,8 +18,8 @@ fn names(folder: &Path) -> Vec<String> {
 fn abandoned_parts_are_removed_and_active_parts_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
-    let live = Part::create(&at("live")).unwrap();
-    let filling = PartFolder::create(&at("filling")).unwrap();
+    let live = AtomicFile::create(&at("live")).unwrap();
+    let filling = AtomicFolder::create(&at("filling")).unwrap();
     // Parts as a killed process leaves them.
     let id = Uuid::now_v7().simple().to_string();
     fs::write(at(&format!(".cairn-{id}.part")), "half").unwrap();
@@ -31,7 +31,7 @@ fn abandoned_parts_are_removed_and_active_parts_are_kept() {
     let others = [".cairn-x.part", ".cairn-notes", "state.part"];
     others.iter().for_each(|name| fs::write(at(name), "mine").unwrap());
 
-    let new = Part::create(&at("new")).unwrap();
+    let new = AtomicFile::create(&at("new")).unwrap();
     let mut expected: Vec<String> = others.iter().map(|name| (*name).to_owned()).collect();
     for path in [&live.path, &new.path, &filling.path().to_owned(), &filling.path().with_extension("lock")] {
         expected.push(path.file_name().unwrap().to_str().unwrap().to_owned());
@@ -62,7 +62,7 @@ fn directory_is_kept_while_either_of_its_locks_is_held() {
     temporary::sweep(dir.path());
     assert_eq!(names(dir.path()), [""; 0]);
 
-    let filling = PartFolder::create(&dir.path().join("out")).unwrap();
+    let filling = AtomicFolder::create(&dir.path().join("out")).unwrap();
     let of_release = File::open(filling.path()).unwrap().try_lock();
     assert!(matches!(of_release, Err(fs::TryLockError::WouldBlock)), "the sweep of 0.1.0 would remove it");
 }
@@ -79,7 +79,7 @@ fn a_database_replaces_another_one_with_its_log_and_keeps_other_files() {
     let path = dir.path().join("state");
     let publish = || {
         let replaced = Replaced::default();
-        let part = Part::create(&path).unwrap();
+        let part = AtomicFile::create(&path).unwrap();
         part.file().unwrap().write_all(b"SQLite format 3\0new").unwrap();
         part.publish_version(true, &replaced).unwrap();
         replaced.take()
@@ -96,7 +96,7 @@ fn directory_replaces_a_database_which_is_kept_with_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     with_log(&path, "SQLite format 3\0old");
-    let (part, replaced) = (PartFolder::create(&path).unwrap(), Replaced::default());
+    let (part, replaced) = (AtomicFolder::create(&path).unwrap(), Replaced::default());
     let folder = part.open().unwrap();
     part.publish(&folder, true, &replaced).unwrap();
     assert_eq!(replaced.take(), Some(dir.path().join("state.replaced")));
@@ -114,7 +114,7 @@ fn encrypted_with_log(path: &Path) {
 
 fn publish_encrypted(path: &Path) -> Option<PathBuf> {
     let replaced = Replaced::default();
-    let part = Part::create(path).unwrap();
+    let part = AtomicFile::create(path).unwrap();
     part.file().unwrap().write_all(b"newer").unwrap();
     part.publish_version(true, &replaced).unwrap();
     assert_eq!(fs::read(path).unwrap(), b"newer");
@@ -156,7 +156,7 @@ fn directory_replaces_an_encrypted_database_which_is_kept_with_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     encrypted_with_log(&path);
-    let part = PartFolder::create(&path).unwrap();
+    let part = AtomicFolder::create(&path).unwrap();
     let folder = part.open().unwrap();
     part.publish(&folder, true, &Replaced::default()).unwrap();
     let expected = ["state", "state-journal", "state.replaced", "state.replaced-shm", "state.replaced-wal"];

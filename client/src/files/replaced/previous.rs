@@ -10,10 +10,10 @@ use crate::files::tree::Fingerprint;
 
 /// Records where the previous content of an output was kept. Clones share the record.
 #[derive(Clone, Debug, Default)]
-pub struct Replaced(Arc<Mutex<Inner>>);
+pub struct Replaced(Arc<Mutex<PreviousContent>>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct PreviousContent {
     stays: Option<PathBuf>,
     is_removed: bool,
     written: Option<Fingerprint>,
@@ -59,7 +59,7 @@ impl Replaced {
         self.lock().written = written;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, PreviousContent> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -15,17 +15,17 @@ const OWNING_GROUP: u16 = 0x04;
 const NAMED_GROUP: u16 = 0x08;
 
 /// An access control list.
-pub(super) struct Acl(Vec<Entry>);
+pub(super) struct Acl(Vec<AclEntry>);
 
 /// The fields are in the order by which a list is sorted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Entry {
+struct AclEntry {
     tag: u16,
     id: u32,
     permissions: u16,
 }
 
-impl Entry {
+impl AclEntry {
     fn class(self) -> Option<Class> {
         match self.tag {
             NAMED_USER => Some(Class::User),
@@ -39,7 +39,7 @@ impl Acl {
     /// Parses the value of an attribute. The kernel validates the entries when the list is set.
     pub(super) fn parse(value: &[u8]) -> Option<Self> {
         let (entries, rest) = value.strip_prefix(&VERSION)?.as_chunks::<ENTRY_BYTES>();
-        let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; ENTRY_BYTES]| Entry {
+        let entry = |&[t0, t1, p0, p1, id @ ..]: &[u8; ENTRY_BYTES]| AclEntry {
             tag: u16::from_le_bytes([t0, t1]),
             id: u32::from_le_bytes(id),
             permissions: u16::from_le_bytes([p0, p1]),
@@ -54,7 +54,7 @@ impl Acl {
 
     /// Returns the mode bits that would give somebody more than the list does, if the list were not set.
     pub(super) fn denied_bits(&self) -> u32 {
-        let denied = |entry: &Entry| 0o7 & !u32::from(entry.permissions);
+        let denied = |entry: &AclEntry| 0o7 & !u32::from(entry.permissions);
         let bits = self.0.iter().map(|entry| match entry.tag {
             // With a list, the mode's group bits are the limit for all entries, not the group's permissions.
             OWNING_GROUP => denied(entry) << 3,
@@ -98,7 +98,8 @@ mod tests {
     #[test]
     fn mode_without_its_list_gives_nobody_more() {
         let denied = |entries: &[(u16, u16)]| {
-            Acl(entries.iter().map(|&(tag, permissions)| Entry { tag, id: 7, permissions }).collect()).denied_bits()
+            Acl(entries.iter().map(|&(tag, permissions)| AclEntry { tag, id: 7, permissions }).collect())
+                .denied_bits()
         };
         assert_eq!(denied(&[(OWNING_GROUP, 4), (NAMED_USER, 7)]), 0o030);
         assert_eq!(denied(&[(OWNING_GROUP, 7), (NAMED_USER, 0)]), 0o077);

@@ -65,9 +65,9 @@ pub struct Restorer {
     chosen: Owner,
     is_root: bool,
     accounts: Accounts,
-    lost_owners: Loss,
-    lost_extended: Loss,
-    lost_group_bits: Loss,
+    lost_owners: Unrestored,
+    lost_extended: Unrestored,
+    lost_group_bits: Unrestored,
 }
 
 impl Restorer {
@@ -77,9 +77,9 @@ impl Restorer {
             chosen,
             is_root: geteuid().is_root(),
             accounts: Accounts::default(),
-            lost_owners: Loss::default(),
-            lost_extended: Loss::default(),
-            lost_group_bits: Loss::default(),
+            lost_owners: Unrestored::default(),
+            lost_extended: Unrestored::default(),
+            lost_group_bits: Unrestored::default(),
         }
     }
 
@@ -212,12 +212,12 @@ fn is_refusal(error: Errno) -> bool {
 
 /// The files for which one kind of attribute could not be restored.
 #[derive(Debug, Default)]
-struct Loss {
+struct Unrestored {
     first: Option<(PathBuf, io::Error)>,
     count: u64,
 }
 
-impl Loss {
+impl Unrestored {
     fn add(&mut self, path: &Path, error: io::Error) {
         self.first.get_or_insert_with(|| (path.to_owned(), error));
         self.count += 1;

@@ -17,15 +17,15 @@ const RECORDS_MAX: usize = 1_000_000;
 
 /// The state of an entry when it was packed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum PackedState {
     /// A database, which may change because a snapshot was packed.
     Snapshot,
     /// A directory, or a further name of a file. Only its identity is compared.
     Inode(u64),
     /// A symbolic link.
-    Link(Stamp),
+    Link(EntryStamp),
     /// A regular file.
-    File(Stamp, Content),
+    File(EntryStamp, Content),
 }
 
 /// The bytes of a file that were packed.
@@ -39,13 +39,13 @@ pub(super) struct Content {
 
 /// The inode, size and modification time of an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub(super) struct EntryStamp {
     inode: u64,
     size: u64,
     modified: (i64, i64),
 }
 
-impl Stamp {
+impl EntryStamp {
     #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]
     pub(super) fn of(stat: &Stat) -> Self {
         let modified = (stat.st_mtime as i64, stat.st_mtime_nsec as i64);
@@ -54,7 +54,7 @@ impl Stamp {
 }
 
 /// The result of comparing an entry with its record.
-pub(super) enum Change {
+pub(super) enum Comparison {
     None,
     /// Bytes were appended to the file.
     Appended,
@@ -65,7 +65,7 @@ pub(super) enum Change {
 /// The entries that were packed and have not been compared yet, in the order of the walk.
 #[derive(Default)]
 pub(super) struct Records {
-    entries: VecDeque<(Box<[u8]>, State)>,
+    entries: VecDeque<(Box<[u8]>, PackedState)>,
     /// Whether entries follow that are only hashed.
     is_full: bool,
     /// The hashes of those entries in the first and in the second walk.
@@ -75,33 +75,38 @@ pub(super) struct Records {
 
 impl Records {
     /// Records an entry of the first walk.
-    pub(super) fn add(&mut self, found: &Found<'_>, state: State) {
+    pub(super) fn add(&mut self, found: &Found<'_>, state: PackedState) {
         if self.entries.len() < RECORDS_MAX {
             self.entries.push_back((found.path.into(), state));
         } else {
             self.is_full = true;
-            hash(&mut self.packed, found, state == State::Snapshot);
+            hash(&mut self.packed, found, state == PackedState::Snapshot);
         }
     }
 
     /// Compares the next entry of the second walk. `is_snapshot` states whether a snapshot was packed in its place.
-    pub(super) fn compare(&mut self, found: &Found<'_>, is_snapshot: bool, buffer: &mut [u8]) -> io::Result<Change> {
+    pub(super) fn compare(
+        &mut self,
+        found: &Found<'_>,
+        is_snapshot: bool,
+        buffer: &mut [u8],
+    ) -> io::Result<Comparison> {
         let Some((path, state)) = self.entries.pop_front() else {
             hash(&mut self.compared, found, is_snapshot);
-            return Ok(if self.is_full { Change::None } else { Change::Other(found.path.to_vec()) });
+            return Ok(if self.is_full { Comparison::None } else { Comparison::Other(found.path.to_vec()) });
         };
         if *path != *found.path {
             // The path that comes first is the one that the other walk lacks.
             let is_removed = components(&path).lt(components(found.path));
-            return Ok(Change::Other(if is_removed { path.into() } else { found.path.to_vec() }));
+            return Ok(Comparison::Other(if is_removed { path.into() } else { found.path.to_vec() }));
         }
-        let now = Stamp::of(&found.stat);
+        let now = EntryStamp::of(&found.stat);
         Ok(match state {
-            State::Snapshot => Change::None,
-            State::Inode(inode) if inode == now.inode => Change::None,
-            State::Link(stamp) | State::File(stamp, _) if stamp == now => Change::None,
-            State::File(stamp, content) if has_grown(found, stamp, content, buffer)? => Change::Appended,
-            _ => Change::Other(path.into()),
+            PackedState::Snapshot => Comparison::None,
+            PackedState::Inode(inode) if inode == now.inode => Comparison::None,
+            PackedState::Link(stamp) | PackedState::File(stamp, _) if stamp == now => Comparison::None,
+            PackedState::File(stamp, content) if has_grown(found, stamp, content, buffer)? => Comparison::Appended,
+            _ => Comparison::Other(path.into()),
         })
     }
 
@@ -117,8 +122,8 @@ fn components(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Returns whether a file is longer than it was, and starts with the same data.
-fn has_grown(found: &Found<'_>, was: Stamp, packed: Content, buffer: &mut [u8]) -> io::Result<bool> {
-    let now = Stamp::of(&found.stat);
+fn has_grown(found: &Found<'_>, was: EntryStamp, packed: Content, buffer: &mut [u8]) -> io::Result<bool> {
+    let now = EntryStamp::of(&found.stat);
     if found.kind() != FileType::RegularFile || now.inode != was.inode || now.size < was.size {
         return Ok(false);
     }
@@ -127,11 +132,11 @@ fn has_grown(found: &Found<'_>, was: Stamp, packed: Content, buffer: &mut [u8]) 
     let mut data = Data::new(&file, if packed.is_sparse { extent::find(&file, was.size)? } else { whole });
     while !data.next(buffer)?.is_empty() {}
     // Check the size last: a write updates the time before the size.
-    Ok(data.hash() == packed.hash && Stamp::of(&fstat(&file)?).size > was.size)
+    Ok(data.hash() == packed.hash && EntryStamp::of(&fstat(&file)?).size > was.size)
 }
 
 fn hash(hasher: &mut blake3::Hasher, found: &Found<'_>, is_snapshot: bool) {
-    let Stamp { inode, size, modified: (seconds, nanos) } = Stamp::of(&found.stat);
+    let EntryStamp { inode, size, modified: (seconds, nanos) } = EntryStamp::of(&found.stat);
     let numbers = match found.kind() {
         _ if is_snapshot => [0; 4],
         // Omit a directory's times: adding or removing an entry changes the hash anyway.

@@ -12,12 +12,12 @@ use tar::EntryType;
 
 use super::accounts::Accounts;
 use super::attributes::Attributes;
-use super::changes::{Change, Content, Records, Stamp, State};
+use super::changes::{Comparison, Content, EntryStamp, PackedState, Records};
 use super::entry::shown;
 use super::extent::{self, Data};
 use super::header::Head;
 use super::selection::Selection;
-use super::stream::Stream;
+use super::stream::TarStream;
 use super::walk::{Found, Unread, open_root, walk_selected};
 use super::warnings::Warnings;
 use crate::files::sqlite::Databases;
@@ -47,7 +47,7 @@ pub fn pack_with(
         root: Root(root),
         selection,
         target: target_path,
-        stream: Stream::new(target),
+        stream: TarStream::new(target),
         report,
         snapshot,
         databases: Databases::default(),
@@ -72,7 +72,7 @@ struct Packer<'a, 'r, 's> {
     root: Root<'a>,
     selection: &'a Selection,
     target: &'a Path,
-    stream: Stream<'a>,
+    stream: TarStream<'a>,
     report: &'a mut Report<'r>,
     snapshot: &'a mut Snapshot<'s>,
     /// Databases that were packed as snapshots.
@@ -105,7 +105,9 @@ impl Packer<'_, '_, '_> {
     fn entry(&mut self, found: &Found<'_>) -> Result<(), Fault> {
         let state = match found.kind() {
             FileType::Directory => self.folder(found.open(), found.path)?,
-            FileType::RegularFile | FileType::Symlink if self.hard_link(found)? => State::Inode(found.stat.st_ino),
+            FileType::RegularFile | FileType::Symlink if self.hard_link(found)? => {
+                PackedState::Inode(found.stat.st_ino)
+            }
             FileType::RegularFile => self.file(found)?,
             FileType::Symlink => self.symlink(found)?,
             kind => return Err(unsupported(&self.root.join(found.path), kind)),
@@ -118,29 +120,29 @@ impl Packer<'_, '_, '_> {
     fn compare(&mut self, found: &Found<'_>) -> Result<(), Fault> {
         let change = self.records.compare(found, self.databases.contains(found.path), &mut self.buffer);
         match change.map_err(self.root.failed(found.path))? {
-            Change::None => {}
-            Change::Appended => self.warnings.appended.add(found.relative()),
-            Change::Other(path) => return Err(self.root.changed(&path)),
+            Comparison::None => {}
+            Comparison::Appended => self.warnings.appended.add(found.relative()),
+            Comparison::Other(path) => return Err(self.root.changed(&path)),
         }
         Ok(())
     }
 
-    fn folder(&mut self, opened: io::Result<File>, path: &[u8]) -> Result<State, Fault> {
+    fn folder(&mut self, opened: io::Result<File>, path: &[u8]) -> Result<PackedState, Fault> {
         let failed = self.root.failed(path);
         let folder = opened.map_err(&failed)?;
         let stat = fstat(&folder).map_err(|error| failed(error.into()))?;
         let attributes = Attributes::read(&folder, &mut self.accounts).map_err(&failed)?;
         self.write(path, |stream| stream.folder(path, &stat, &attributes))?;
-        Ok(State::Inode(stat.st_ino))
+        Ok(PackedState::Inode(stat.st_ino))
     }
 
-    fn symlink(&mut self, found: &Found<'_>) -> Result<State, Fault> {
+    fn symlink(&mut self, found: &Found<'_>) -> Result<PackedState, Fault> {
         let target = found.target().map_err(self.root.failed(found.path))?;
         if found.leads_out(&target) {
             self.warnings.outside.add(found.relative());
         }
         self.link(EntryType::Symlink, found, &target)?;
-        Ok(State::Link(Stamp::of(&found.stat)))
+        Ok(PackedState::Link(EntryStamp::of(&found.stat)))
     }
 
     /// Writes a hard link entry if the inode was already packed under another name. Returns whether it did.
@@ -170,7 +172,7 @@ impl Packer<'_, '_, '_> {
         self.write(found.path, |stream| stream.link(kind, found.path, &found.stat, &attributes, target))
     }
 
-    fn file(&mut self, found: &Found<'_>) -> Result<State, Fault> {
+    fn file(&mut self, found: &Found<'_>) -> Result<PackedState, Fault> {
         let (path, failed) = (found.path, self.root.failed(found.path));
         let file = found.open().map_err(&failed)?;
         let stat = fstat(&file).map_err(|error| failed(error.into()))?;
@@ -182,10 +184,10 @@ impl Packer<'_, '_, '_> {
         if let Some(snapshot) = (self.snapshot)(&self.root.join(path), &file)? {
             self.databases.insert(path);
             self.bytes(&snapshot, snapshot.metadata().map_err(&failed)?.len(), head)?;
-            return Ok(State::Snapshot);
+            return Ok(PackedState::Snapshot);
         }
         let content = self.bytes(&file, u64::try_from(stat.st_size).unwrap_or(0), head)?;
-        Ok(State::File(Stamp::of(&stat), content))
+        Ok(PackedState::File(EntryStamp::of(&stat), content))
     }
 
     /// Writes the header and the first `size` bytes of a file.
@@ -205,7 +207,7 @@ impl Packer<'_, '_, '_> {
     }
 
     /// Writes a part of the entry at `path`, and reports the progress.
-    fn write(&mut self, path: &[u8], write: impl FnOnce(&mut Stream<'_>) -> io::Result<()>) -> Result<(), Fault> {
+    fn write(&mut self, path: &[u8], write: impl FnOnce(&mut TarStream<'_>) -> io::Result<()>) -> Result<(), Fault> {
         write(&mut self.stream).map_err(|error| FileFault::new("write to", self.target, &error))?;
         (self.report)(self.done).map_err(self.root.failed(path))
     }

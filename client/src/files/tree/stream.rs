@@ -14,14 +14,14 @@ use super::padding;
 use crate::files::BUFFER_BYTES;
 
 /// A tar stream that is being written.
-pub(crate) struct Stream<'a> {
+pub(crate) struct TarStream<'a> {
     builder: Builder<BufWriter<&'a File>>,
     appendix: Appendix,
     /// The number of bytes after the header of the current file.
     length: u64,
 }
 
-impl<'a> Stream<'a> {
+impl<'a> TarStream<'a> {
     pub(crate) fn new(target: &'a File) -> Self {
         let builder = Builder::new(BufWriter::with_capacity(BUFFER_BYTES, target));
         Self { builder, appendix: Appendix::default(), length: 0 }

@@ -46,7 +46,9 @@ pub fn unpack_as(stream: &mut dyn Read, root: &OwnedFd, root_path: &Path, owner:
         let header = data.header().clone();
         let Some(entry) = extras.take(&header, &mut data).map_err(broken)? else { continue };
         match (root.take(), &entry.what) {
-            (Some(folder), What::Folder) if entry.path.is_empty() => unpacker.levels.push(Level::new(folder, &entry)),
+            (Some(folder), What::Folder) if entry.path.is_empty() => {
+                unpacker.levels.push(FillingDirectory::new(folder, &entry))
+            }
             (Some(_), _) => return Err(broken(bad("an entry before its root"))),
             (None, _) => {
                 let size = data.size();
@@ -71,20 +73,20 @@ pub fn unpack_as(stream: &mut dyn Read, root: &OwnedFd, root_path: &Path, owner:
 struct Unpacker<'a> {
     root: &'a Path,
     /// The stack of open directories, from the root to the one that is being filled.
-    levels: Vec<Level>,
+    levels: Vec<FillingDirectory>,
     restorer: Restorer,
     buffer: Vec<u8>,
 }
 
 /// A directory that is being filled. Its attributes and time are set once it is complete.
-struct Level {
+struct FillingDirectory {
     folder: OwnedFd,
     path: Vec<u8>,
     attributes: Attributes,
     modified: Timespec,
 }
 
-impl Level {
+impl FillingDirectory {
     fn new(folder: OwnedFd, entry: &Entry) -> Self {
         Self { folder, path: entry.path.clone(), attributes: entry.attributes.clone(), modified: entry.modified }
     }
@@ -108,7 +110,7 @@ impl Unpacker<'_> {
                 }
                 mkdirat(folder, &name, Mode::RWXU).map_err(|error| failed(error.into()))?;
                 let made = open_folder(folder, &name).map_err(failed)?;
-                self.levels.push(Level::new(made, entry));
+                self.levels.push(FillingDirectory::new(made, entry));
             }
             What::File { sparse } => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -217,7 +219,7 @@ impl Unpacker<'_> {
     }
 
     /// Finishes a directory after its last entry.
-    fn leave(&mut self, level: Level) -> Result<(), FileFault> {
+    fn leave(&mut self, level: FillingDirectory) -> Result<(), FileFault> {
         self.set_metadata(level.folder.as_fd(), &level.path, &level.attributes, level.modified)
     }
 

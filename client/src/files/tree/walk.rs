@@ -132,7 +132,7 @@ impl From<Unread> for io::Error {
 }
 
 /// A directory that is being walked, and its remaining names.
-struct Level {
+struct OpenDirectory {
     folder: File,
     inode: (u64, u64),
     path: Vec<u8>,
@@ -141,7 +141,7 @@ struct Level {
     depth: usize,
 }
 
-impl Level {
+impl OpenDirectory {
     fn new(folder: io::Result<File>, path: &[u8], depth: usize) -> Result<Self, Unread> {
         let level = folder.and_then(|folder| {
             let (stat, names) = (fstat(&folder)?, names_of(&folder)?.into_iter());
@@ -182,7 +182,7 @@ pub fn walk_selected(
     selection: &Selection,
     visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow<()>,
 ) -> Result<(), Unread> {
-    let mut levels = vec![Level::new(open_root(root), b"", 0)?];
+    let mut levels = vec![OpenDirectory::new(open_root(root), b"", 0)?];
     let mut followed = 0;
     while let Some(level) = levels.last_mut() {
         let Some(name) = level.names.next() else {
@@ -196,10 +196,11 @@ pub fn walk_selected(
         }
         if found.kind() == FileType::Directory {
             followed += usize::from(found.is_followed);
-            let next = match Level::new(found.open(), &path, if found.is_followed { 0 } else { found.depth + 1 }) {
-                Err(unread) if unread.error.kind() == io::ErrorKind::NotFound => continue,
-                next => next?,
-            };
+            let next =
+                match OpenDirectory::new(found.open(), &path, if found.is_followed { 0 } else { found.depth + 1 }) {
+                    Err(unread) if unread.error.kind() == io::ErrorKind::NotFound => continue,
+                    next => next?,
+                };
             check_bounds(&levels, &next, followed)?;
             levels.push(next);
         }
@@ -214,7 +215,7 @@ pub(crate) fn walk_names<'a>(
     visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow<()>,
 ) -> Result<(), Unread> {
     let folder = open_root(folder).map_err(|error| Unread::new(b"", error))?;
-    let level = Level { folder, inode: (0, 0), path: Vec::new(), names: Vec::new().into_iter(), depth: 0 };
+    let level = OpenDirectory { folder, inode: (0, 0), path: Vec::new(), names: Vec::new().into_iter(), depth: 0 };
     for name in names.filter_map(|name| CString::new(name.as_bytes()).ok()) {
         if level.find(&name, name.as_bytes(), &Selection::default())?.is_some_and(|found| visit(&found).is_break()) {
             break;
@@ -224,7 +225,7 @@ pub(crate) fn walk_names<'a>(
 }
 
 /// Checks that the walk may enter `next`. `followed` counts the links to directories that it has followed.
-fn check_bounds(levels: &[Level], next: &Level, followed: usize) -> Result<(), Unread> {
+fn check_bounds(levels: &[OpenDirectory], next: &OpenDirectory, followed: usize) -> Result<(), Unread> {
     if levels.len() == DEPTH_MAX {
         let why = format!("is nested more than {DEPTH_MAX} directories deep");
         return Err(Unread::refused(&next.path, why, "save a subdirectory, or a tar file of the directory"));

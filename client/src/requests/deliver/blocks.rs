@@ -11,7 +11,7 @@ use cairn_store::segment::Kind;
 use tokio::sync::mpsc;
 
 use super::{Output, Permissions};
-use crate::files::atomic_file::{Part, PartFolder};
+use crate::files::atomic_file::{AtomicFile, AtomicFolder};
 use crate::files::replaced::Replaced;
 use crate::files::{check_room, tree};
 use crate::protocol::fault::{Fault, FileFault};
@@ -43,7 +43,7 @@ impl Shape {
     }
 
     /// Checks that the file fits, and returns its writer.
-    pub(super) fn open(&self, part: &Part) -> Result<SequentialFile, FileFault> {
+    pub(super) fn open(&self, part: &AtomicFile) -> Result<SequentialFile, FileFault> {
         let Range { offset, length } = self.range;
         let known = self.holes.get().map(|holes| holes.cut(offset..self.range.end()));
         let allocation = known.map_or(Allocation::Guessed, Allocation::Known);
@@ -67,7 +67,7 @@ pub(super) fn write(
 ) -> Result<(), Fault> {
     match output {
         Output::File { path, force, .. } if kind == Kind::Tree => {
-            let part = PartFolder::create(path)?;
+            let part = AtomicFolder::create(path)?;
             let mut incoming = Incoming { blocks, block: Vec::new(), at: 0, whole: false };
             let folder = part.open()?;
             tree::unpack_as(&mut incoming, &folder, path, permissions.owner)?;

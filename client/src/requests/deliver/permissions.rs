@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::files::atomic_file::Part;
+use crate::files::atomic_file::AtomicFile;
 use crate::files::tree::{Attributes, Owner, Restorer};
 use crate::protocol::fault::FileFault;
 
@@ -18,13 +18,13 @@ pub(crate) struct Permissions {
 
 impl Permissions {
     /// Creates the part for a single file. Other users cannot open it before it has its saved mode.
-    pub(super) fn create(&self, path: &Path) -> Result<Part, FileFault> {
-        if self.file.is_some() { Part::private(path) } else { Part::create(path) }
+    pub(super) fn create(&self, path: &Path) -> Result<AtomicFile, FileFault> {
+        if self.file.is_some() { AtomicFile::private(path) } else { AtomicFile::create(path) }
     }
 
     /// Warns if more users can read a link to the node's copy than could read the saved file. The mode belongs to the
     /// node, and cannot be changed.
-    pub(super) fn warn_if_wider(&self, link: &Part, path: &Path) {
+    pub(super) fn warn_if_wider(&self, link: &AtomicFile, path: &Path) {
         let (Some(saved), Ok(there)) = (&self.file, link.path().metadata()) else { return };
         let (mode, saved) = (there.mode() & 0o777, saved.mode & 0o777);
         if mode & !saved & 0o044 != 0 {
@@ -36,7 +36,7 @@ impl Permissions {
     }
 
     /// Applies the attributes to the complete part of the file at `path`.
-    pub(super) fn apply(&self, part: &Part, path: &Path) -> Result<(), FileFault> {
+    pub(super) fn apply(&self, part: &AtomicFile, path: &Path) -> Result<(), FileFault> {
         let file = part.file()?;
         let failed = |error| FileFault::new("set the attributes of", path, &error);
         let attributes = match &self.file {

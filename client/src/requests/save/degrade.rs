@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use cairn_store::node::NodeName;
 
-use super::job::Job;
+use super::job::SaveJob;
 use super::{MoreOptions, SaveOptions};
 use crate::connection::dial::Client;
 use crate::protocol::api::{Code, NodeInfo, NodeState, Outcome, Saved};
@@ -55,7 +55,7 @@ impl Client {
     /// Works like [`Client::save`], with the options that were added later. Returns warnings instead of logging them.
     pub async fn save_with(&self, options: SaveOptions, more: MoreOptions) -> Result<Degraded, Fault> {
         let may_degrade = more.may_degrade;
-        let mut job = Job::open(options, more).await?;
+        let mut job = SaveJob::open(options, more).await?;
         let mut outcome = job.run(self).await;
         let mut degraded = None;
         if let Err(Fault::Request(refusal)) = &outcome

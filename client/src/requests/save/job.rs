@@ -14,12 +14,12 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::route::{Route, Uploads, Way};
-use super::stream::Supply;
+use super::stream::StreamSource;
 use super::upload::{Uploaded, Uploading, explain};
 use super::{MoreOptions, SaveOptions, Source};
 use crate::connection::dial::{Client, Session};
 use crate::connection::json_calls::too_old;
-use crate::connection::poll::{Stop, follow};
+use crate::connection::poll::{AttemptEnd, follow};
 use crate::connection::retry::{Failure, Retry};
 use crate::files::blocking::{StopOnDrop, blocking};
 use crate::files::source::SourceFile;
@@ -32,11 +32,11 @@ use crate::requests::progress::{Observer, Phase, Step};
 use crate::requests::spool::{Spool, Spooled};
 
 /// A save in progress: its request and the current location of its content.
-pub(super) struct Job {
+pub(super) struct SaveJob {
     request: SaveRequest,
     details: SaveDetails,
     /// A read-once source that has not been spooled yet.
-    supply: Option<Supply>,
+    supply: Option<StreamSource>,
     file: Option<Arc<SourceFile>>,
     /// The error for a missing source file, which an earlier save with the same request id may have moved.
     missing: Option<Fault>,
@@ -59,7 +59,7 @@ pub(super) struct Job {
     warnings: Vec<String>,
 }
 
-impl Job {
+impl SaveJob {
     pub(super) async fn open(options: SaveOptions, more: MoreOptions) -> Result<Self, Fault> {
         let MoreOptions { selection, keep_as_before, mut attributes, pin, upload, .. } = more;
         let mut warnings = Vec::new();
@@ -83,10 +83,10 @@ impl Job {
                 file = Some(Arc::new(blocking(move || SourceFile::open_spooled(&path)).await??));
                 given = Some(spooled);
             }
-            Source::Stream(stream) => supply = Some(Supply::Stream(stream)),
-            Source::Tree(path) => supply = Some(Supply::Tree(path, selection)),
+            Source::Stream(stream) => supply = Some(StreamSource::Stream(stream)),
+            Source::Tree(path) => supply = Some(StreamSource::Tree(path, selection)),
         }
-        let kind = supply.as_ref().map(Supply::kind).or_else(|| given.as_ref().map(Spooled::kind));
+        let kind = supply.as_ref().map(StreamSource::kind).or_else(|| given.as_ref().map(Spooled::kind));
         let uploads = match given {
             // The agent saves through its own node, or not at all.
             Some(_) => Uploads::Never,
@@ -132,8 +132,8 @@ impl Job {
         loop {
             match self.attempt(client, &mut retry).await {
                 Ok(saved) => return Ok(saved),
-                Err(Stop::Fault(fault)) => return Err(retry.fault(fault)),
-                Err(Stop::Failure(failure)) => retry.again(failure).await?,
+                Err(AttemptEnd::Fault(fault)) => return Err(retry.fault(fault)),
+                Err(AttemptEnd::Failure(failure)) => retry.again(failure).await?,
             }
         }
     }
@@ -185,7 +185,7 @@ impl Job {
         self.missing = Some(fault);
     }
 
-    async fn attempt(&mut self, client: &Client, retry: &mut Retry) -> Result<Saved, Stop> {
+    async fn attempt(&mut self, client: &Client, retry: &mut Retry) -> Result<Saved, AttemptEnd> {
         let session = client.session(retry.left()).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
@@ -237,7 +237,7 @@ impl Job {
         session: &Session,
         hello: &Hello,
         retry: &mut Retry,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), AttemptEnd> {
         if self.missing.is_some() {
             return Ok(());
         }
@@ -261,7 +261,7 @@ impl Job {
         let (endpoint, observer) = (&*session.endpoint, self.observer.clone());
         let uploading = Uploading { client, endpoint, process: hello.process, file, observer };
         let uploaded = uploading.run(&self.request, retry).await;
-        if uploaded.as_ref().is_err_and(Stop::is_retryable) {
+        if uploaded.as_ref().is_err_and(AttemptEnd::is_retryable) {
             client.leave(session);
         }
         let declined = match uploaded? {
@@ -331,7 +331,7 @@ impl Job {
     }
 
     /// Writes a read-once source into a spool. Other spools get a copy of that file.
-    async fn fill(&mut self, spool: Spool, hello: &Hello, supply: Supply) -> Result<(), Fault> {
+    async fn fill(&mut self, spool: Spool, hello: &Hello, supply: StreamSource) -> Result<(), Fault> {
         // Keep the handle in this future, so that dropping it removes the file even while a read is blocked.
         let (file, spooled) = blocking(move || spool.writer()).await??.into_parts();
         let path = spooled.path().to_owned();
@@ -471,7 +471,7 @@ mod tests {
             [(spool.writer().unwrap().commit(), Kind::File), (spool.writer().unwrap().commit_tree(), Kind::Tree)]
         {
             let options = SaveOptions::new("jobs/one".parse().unwrap(), Source::Spooled(spooled));
-            assert_eq!(Job::open(options, MoreOptions::default()).await.unwrap().request.kind, kind);
+            assert_eq!(SaveJob::open(options, MoreOptions::default()).await.unwrap().request.kind, kind);
         }
     }
 }

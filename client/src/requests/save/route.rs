@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::connection::dial::{Client, Session};
 use crate::connection::json_calls::{self, too_old};
-use crate::connection::poll::Stop;
+use crate::connection::poll::AttemptEnd;
 use crate::connection::retry::Failure;
 use crate::files::blocking::blocking;
 use crate::protocol::api::{Code, Error, Hello};
@@ -57,7 +57,12 @@ impl Route {
     }
 
     /// Returns the way to the session's node, or leaves that node.
-    pub(super) async fn choose(&mut self, client: &Client, session: &Session, hello: &Hello) -> Result<Way, Stop> {
+    pub(super) async fn choose(
+        &mut self,
+        client: &Client,
+        session: &Session,
+        hello: &Hello,
+    ) -> Result<Way, AttemptEnd> {
         if self.uploads == Uploads::WithoutLocalNode
             && hello.has_json_service()
             && !is_usable_spool(&hello.spool)
@@ -107,12 +112,12 @@ impl Route {
 
     /// Leaves a node whose spool cannot be used. The save is retried if another endpoint may be local. After an
     /// unreadable spool, each other endpoint gets only one attempt, so that a lack of access is reported promptly.
-    fn skip(&mut self, client: &Client, session: &Session, hello: &Hello) -> Stop {
+    fn skip(&mut self, client: &Client, session: &Session, hello: &Hello) -> AttemptEnd {
         let error = elsewhere(hello);
         let is_repeated = !self.skipped.insert(session.endpoint.to_string());
         let is_last = client.endpoints().iter().all(|endpoint| self.skipped.contains(endpoint));
         if is_last || (is_repeated && self.unreadable.is_some()) {
-            return Stop::Fault(self.unreadable.take().unwrap_or_else(|| error.into()));
+            return AttemptEnd::Fault(self.unreadable.take().unwrap_or_else(|| error.into()));
         }
         client.leave(session);
         let others = client.endpoints().iter().filter(|endpoint| !self.skipped.contains(*endpoint));

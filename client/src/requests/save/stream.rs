@@ -11,14 +11,14 @@ use crate::files::tree::{Selection, pack_with};
 use crate::protocol::fault::{Fault, FileFault};
 
 /// A source that the client writes into the spool.
-pub(super) enum Supply {
+pub(super) enum StreamSource {
     /// A stream, read to its end.
     Stream(Box<dyn Read + Send>),
     /// A directory, packed as a tar stream.
     Tree(PathBuf, Selection),
 }
 
-impl Supply {
+impl StreamSource {
     /// Returns the kind of segment that the source produces.
     pub(super) fn kind(&self) -> Kind {
         match self {

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::connection::dial::{CONNECT_MAX, Client, Stream, dial_as, unreached};
-use crate::connection::poll::Stop;
+use crate::connection::poll::AttemptEnd;
 use crate::connection::retry::{Failure, Retry};
 use crate::files::BUFFER_BYTES;
 use crate::files::blocking::blocking;
@@ -67,7 +67,7 @@ impl Uploading<'_> {
         &self,
         save: &SaveRequest,
         retry: &mut Retry,
-    ) -> Result<Result<Uploaded, Admission>, Stop> {
+    ) -> Result<Result<Uploaded, Admission>, AttemptEnd> {
         let Self { client, endpoint, process, .. } = *self;
         let (file, size) = (self.file.clone(), self.file.size());
         let holes = HoleList::of(&blocking(move || Holes::of(file.file(), size)).await?);
@@ -89,8 +89,8 @@ impl Uploading<'_> {
     }
 
     /// Sends the ranges that the node requests. Returns the digest of the file.
-    async fn supply(&self, stream: &mut Box<dyn Stream>, retry: &mut Retry) -> Result<Digest, Stop> {
-        let (size, mut reader) = (self.file.size(), Reader::new(self.file.clone()));
+    async fn supply(&self, stream: &mut Box<dyn Stream>, retry: &mut Retry) -> Result<Digest, AttemptEnd> {
+        let (size, mut reader) = (self.file.size(), HashingReader::new(self.file.clone()));
         retry.begins_at(0);
         loop {
             let ranges = match self.step(wire::receive(stream)).await? {
@@ -122,14 +122,17 @@ impl Uploading<'_> {
     }
 
     /// Runs one operation on the connection, within the client's time-out.
-    async fn step<T, E: Into<WireError>>(&self, operation: impl Future<Output = Result<T, E>>) -> Result<T, Stop> {
+    async fn step<T, E: Into<WireError>>(
+        &self,
+        operation: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, AttemptEnd> {
         match timeout(self.client.timeout(), operation).await {
             Ok(done) => done.map_err(|error| self.failed(&error.into())),
             Err(_) => Err(self.failed(&WireError::Io(ErrorKind::TimedOut.into()))),
         }
     }
 
-    fn failed(&self, error: &WireError) -> Stop {
+    fn failed(&self, error: &WireError) -> AttemptEnd {
         let error = Error::unavailable(format!("cannot upload to {}: {error}", self.endpoint));
         Failure::unreached(error.hint("see the node's log; it ends an upload that is slower than 64 KiB/s")).into()
     }
@@ -161,20 +164,20 @@ async fn hold(mut stream: Box<dyn Stream>, every: Duration) {
 }
 
 /// Reads and hashes a file from start to end. The bytes that it skips are holes.
-struct Reader {
+struct HashingReader {
     file: Arc<SourceFile>,
     hasher: Box<blake3::Hasher>,
     /// The offset up to which the file is hashed.
     at: u64,
 }
 
-impl Reader {
+impl HashingReader {
     fn new(file: Arc<SourceFile>) -> Self {
         Self { file, hasher: Box::default(), at: 0 }
     }
 
     /// Reads `piece` on a blocking thread.
-    async fn advance(mut self, piece: Range<u64>) -> Result<(Self, Vec<u8>), Stop> {
+    async fn advance(mut self, piece: Range<u64>) -> Result<(Self, Vec<u8>), AttemptEnd> {
         let read = blocking(move || {
             self.skip_to(piece.start);
             let bytes = self.file.read(piece.start, usize::try_from(piece.end - piece.start).unwrap_or(0))?;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, AtFlags, CWD, Mode, accessat};
 use rustix::process::geteuid;
 
-use crate::files::atomic_file::Part;
+use crate::files::atomic_file::AtomicFile;
 use crate::files::source::SourceFile;
 use crate::files::{folder_of, rename_new};
 use crate::protocol::fault::{Fault, FileFault};
@@ -97,7 +97,7 @@ impl Home {
         if !source.is_same_inode(&self.was) {
             return Err(FileFault::other(format!("another process has replaced {}", from.display())).into());
         }
-        let part = Part::private(&self.path)?;
+        let part = AtomicFile::private(&self.path)?;
         source.copy_to(part.file()?, &self.path, &mut |_| Ok(()))?;
         let file = part.file()?;
         // Best effort: only root can change a file's owner.

@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::Gate;
 use super::verdict::{Pass, Proof};
 use crate::access::admit::Speaker;
-use crate::access::quota::Shares;
+use crate::access::quota::Quota;
 use crate::cluster::propose::denied;
 
 /// The log target of the audit log.
@@ -23,7 +23,7 @@ pub type Share = Option<OwnedSemaphorePermit>;
 
 /// The holder of a fair share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
+pub(super) enum QuotaHolder {
     /// All keys of this name: the current one, and those in their grace period.
     Key(KeyName),
     /// The local applications of a node.
@@ -169,7 +169,7 @@ impl Caller {
         self.gate.transfers.acquire(self.limited()?).await
     }
 
-    fn try_share(&self, shares: &Shares<Holder>, what: &str) -> Result<Share, Error> {
+    fn try_share(&self, shares: &Quota<QuotaHolder>, what: &str) -> Result<Share, Error> {
         let Some(holder) = self.limited() else { return Ok(None) };
         shares.try_acquire(holder).map(Some).ok_or_else(|| {
             let limit = shares.each();
@@ -181,10 +181,10 @@ impl Caller {
 
     /// Returns the caller if its share is limited. An operator's is not, nor is anyone's without a key in an open
     /// cluster.
-    fn limited(&self) -> Option<Holder> {
+    fn limited(&self) -> Option<QuotaHolder> {
         match self.who() {
-            Who::Key(_) => self.key.clone().map(Holder::Key),
-            Who::Application(node) if self.gate.cluster.links.is_closed() => Some(Holder::Applications(node)),
+            Who::Key(_) => self.key.clone().map(QuotaHolder::Key),
+            Who::Application(node) if self.gate.cluster.links.is_closed() => Some(QuotaHolder::Applications(node)),
             _ => None,
         }
     }

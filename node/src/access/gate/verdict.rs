@@ -46,7 +46,7 @@ pub enum Pass {
 
 /// The result of [`Door::judge`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum KeyVerdict {
     /// The peer is admitted.
     Admit(Pass),
     /// The peer is refused.
@@ -77,43 +77,43 @@ impl<'a> Door<'a> {
     }
 
     /// Judges a peer whose first frame has been accepted.
-    pub fn judge(&self, speaker: Speaker, proof: Proof) -> Verdict {
+    pub fn judge(&self, speaker: Speaker, proof: Proof) -> KeyVerdict {
         let Speaker::Node(node) = speaker else { return self.judge_client(proof) };
         // A new node replays states whose members may have been removed long ago.
         let is_new = self.keys.ring.is_closed && self.keys.ring.cluster.is_empty() && self.is_replaying();
         match (proof, self.state.access.nodes.get(&node).filter(|_| !is_new)) {
-            (Proof::Key(key), Some(known)) if key == known.member => Verdict::Admit(Pass::Member(node)),
-            _ if !self.state.access.is_closed => Verdict::Admit(Pass::Unproven),
-            (Proof::Key(_), None) => Verdict::Unknown,
+            (Proof::Key(key), Some(known)) if key == known.member => KeyVerdict::Admit(Pass::Member(node)),
+            _ if !self.state.access.is_closed => KeyVerdict::Admit(Pass::Unproven),
+            (Proof::Key(_), None) => KeyVerdict::Unknown,
             // This node has caught up since it asked for the cluster's key.
-            (Proof::Key(key), Some(_)) if self.is_cluster_key(key) => Verdict::Refuse(Refusal {
+            (Proof::Key(key), Some(_)) if self.is_cluster_key(key) => KeyVerdict::Refuse(Refusal {
                 code: RefusalCode::Other,
                 message: format!("node {node} must present its own key"),
             }),
-            (Proof::Key(_), Some(_)) => Verdict::Refuse(stranger(format!("this is not the key of node {node}"))),
-            (Proof::None | Proof::Socket, _) => Verdict::Refuse(stranger(Denial::NoKey.to_string())),
+            (Proof::Key(_), Some(_)) => KeyVerdict::Refuse(stranger(format!("this is not the key of node {node}"))),
+            (Proof::None | Proof::Socket, _) => KeyVerdict::Refuse(stranger(Denial::NoKey.to_string())),
         }
     }
 
-    fn judge_client(&self, proof: Proof) -> Verdict {
+    fn judge_client(&self, proof: Proof) -> KeyVerdict {
         let who = match proof {
             Proof::None => Who::Anonymous,
             Proof::Socket => Who::Application(self.me),
             Proof::Key(key) if key == self.keys.public.operator => Who::Operator(self.me),
             Proof::Key(key) if key == self.keys.public.application => Who::Application(self.me),
             // A replay passes through states whose keys have long been revoked.
-            Proof::Key(_) if self.keys.ring.is_closed && self.is_replaying() => return Verdict::Unknown,
+            Proof::Key(_) if self.keys.ring.is_closed && self.is_replaying() => return KeyVerdict::Unknown,
             Proof::Key(key) => self.state.identify(key),
         };
         match self.admits(who) {
             // An open cluster admits it anyway, but the key's name determines its request ids.
             Ok(()) if matches!(who, Who::Key(key) if !self.state.access.grants.contains_key(&key)) => {
-                Verdict::Unknown
+                KeyVerdict::Unknown
             }
-            Ok(()) => Verdict::Admit(Pass::Client(who)),
-            Err(Denial::Unknown) => Verdict::Unknown,
-            Err(Denial::NoKey) => Verdict::Refuse(stranger(NO_KEY.into())),
-            Err(denial) => Verdict::Refuse(ended(&denial)),
+            Ok(()) => KeyVerdict::Admit(Pass::Client(who)),
+            Err(Denial::Unknown) => KeyVerdict::Unknown,
+            Err(Denial::NoKey) => KeyVerdict::Refuse(stranger(NO_KEY.into())),
+            Err(denial) => KeyVerdict::Refuse(ended(&denial)),
         }
     }
 
@@ -240,20 +240,20 @@ mod tests {
         let (keys, view) = (keys(true), View::default());
         let door = Door::new(ME, &keys, &view, Duration::ZERO);
         for speaker in [Speaker::Client, Speaker::Json, Speaker::Uploader, Speaker::Node(PEER)] {
-            assert!(matches!(door.judge(speaker, Proof::None), Verdict::Refuse(_)), "{speaker:?}");
+            assert!(matches!(door.judge(speaker, Proof::None), KeyVerdict::Refuse(_)), "{speaker:?}");
         }
-        assert!(matches!(door.judge(Speaker::Node(PEER), Proof::Socket), Verdict::Refuse(_)));
+        assert!(matches!(door.judge(Speaker::Node(PEER), Proof::Socket), KeyVerdict::Refuse(_)));
         let own = door.judge(Speaker::Client, Proof::Key(keys.public.operator));
-        assert_eq!(own, Verdict::Admit(Pass::Client(Who::Operator(ME))));
+        assert_eq!(own, KeyVerdict::Admit(Pass::Client(Who::Operator(ME))));
     }
 
     #[test]
     fn known_member_is_admitted_only_with_its_member_key() {
         let (keys, view) = (keys(true), knowing_the_peer());
         let judge = |key| Door::new(ME, &keys, &view, Duration::ZERO).judge(Speaker::Node(PEER), Proof::Key(key));
-        assert_eq!(judge(PEER_KEYS.member), Verdict::Admit(Pass::Member(PEER)));
+        assert_eq!(judge(PEER_KEYS.member), KeyVerdict::Admit(Pass::Member(PEER)));
         for key in [PEER_KEYS.operator, PEER_KEYS.application, CLUSTER_KEY] {
-            assert!(matches!(judge(key), Verdict::Refuse(_)), "{key:?}");
+            assert!(matches!(judge(key), KeyVerdict::Refuse(_)), "{key:?}");
         }
     }
 
@@ -278,7 +278,7 @@ mod tests {
         view.state.revision = PIN_REVISION - 1;
         let door = Door::new(ME, &keys, &view, Duration::ZERO);
         for key in [PEER_KEYS.member, CLUSTER_KEY] {
-            assert_eq!(door.judge(Speaker::Node(PEER), Proof::Key(key)), Verdict::Unknown);
+            assert_eq!(door.judge(Speaker::Node(PEER), Proof::Key(key)), KeyVerdict::Unknown);
             assert_eq!(door.judge_unknown(Speaker::Node(PEER), Proof::Key(key), false).is_ok(), key == CLUSTER_KEY);
         }
     }

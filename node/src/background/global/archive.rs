@@ -17,7 +17,7 @@ const PLAN_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Plans and starts background uploads until the node stops.
 pub async fn archive_all(core: Arc<Core>) {
-    if core.tier.objects().is_none() {
+    if core.global.objects().is_none() {
         return;
     }
     let mut planned = None;
@@ -26,18 +26,18 @@ pub async fn archive_all(core: Arc<Core>) {
         // Plan again when the state has changed, and periodically to retry failed uploads.
         let since = core.env.clock.now();
         let due = planned.is_none_or(|(revision, again)| revision != view.state.revision || since >= again);
-        if due && core.tier.reached().is_ok() && !view.state.is_recovering() {
-            let (state, rule) = (view.state.clone(), core.tier.archive_rule(&view.state, true));
+        if due && core.global.reached().is_ok() && !view.state.is_recovering() {
+            let (state, rule) = (view.state.clone(), core.global.archive_rule(&view.state, true));
             let Ok(plan) = core.env.blocking(move || backlog(&state, &rule)).await else { return };
             let took = core.env.clock.now().saturating_sub(since);
             for step in &plan.steps {
-                let Ok(permit) = core.tier.background_uploads.clone().try_acquire_owned() else { break };
+                let Ok(permit) = core.global.background_uploads.clone().try_acquire_owned() else { break };
                 begin(&core, *step, permit);
             }
             planned = Some((view.state.revision, core.env.clock.now() + REPLAN_EVERY));
             core.env.clock.sleep((took * PLAN_DELAY_FACTOR).min(PLAN_DELAY_MAX)).await;
         }
-        core.env.timeout(core.limits.work, core.tier.ended.notified()).await;
+        core.env.timeout(core.limits.work, core.global.ended.notified()).await;
     }
 }
 
@@ -45,18 +45,18 @@ pub async fn archive_all(core: Arc<Core>) {
 const REPLAN_EVERY: Duration = Duration::from_secs(5);
 
 fn begin(core: &Arc<Core>, step: Step, permit: tokio::sync::OwnedSemaphorePermit) {
-    let Some(begun) = core.tier.begin(step.segment, step.version) else { return };
+    let Some(begun) = core.global.begin(step.segment, step.version) else { return };
     let core = core.clone();
     core.clone().env.spawn(async move {
         let limits = core.limits.archive_payload();
         let ended = archive(&core.transfers, step.segment, step.version, limits, &Arc::new(Meter::default())).await;
         let now = core.env.clock.now();
-        core.tier.record_background_upload(step.segment, step.version, ended.as_ref().map(drop), now);
+        core.global.record_background_upload(step.segment, step.version, ended.as_ref().map(drop), now);
         if let Err(error) = ended {
             core.metrics.archive_failures.inc();
             tracing::warn!(segment = %step.segment, version = %step.version, %error, "failed to archive a version in global storage");
         }
         drop((permit, begun));
-        core.tier.ended.notify_one();
+        core.global.ended.notify_one();
     });
 }

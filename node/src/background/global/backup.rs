@@ -12,14 +12,14 @@ use futures::TryStreamExt;
 
 use crate::core::Core;
 use crate::env::{Listed, ObjectError, Objects, PART_BYTES};
-use crate::global::{TierError, call};
+use crate::global::{GlobalError, call};
 
 /// Maximum delay of the first backup, so that a node that restarts often still takes backups.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Takes periodic backups until the node stops.
 pub async fn back_up(core: Arc<Core>) {
-    let Some(objects) = core.tier.objects() else { return };
+    let Some(objects) = core.global.objects() else { return };
     let mut due = core.env.clock.now() + core.limits.backup_every.min(FIRST_DELAY_MAX);
     while !core.stop.is_set() {
         core.env.clock.sleep(core.limits.work).await;
@@ -27,8 +27,8 @@ pub async fn back_up(core: Arc<Core>) {
             continue;
         }
         due = core.env.clock.now() + core.limits.backup_every;
-        if core.tier.reached().is_ok()
-            && core.tier.is_keeper()
+        if core.global.reached().is_ok()
+            && core.global.is_keeper()
             && let Err(error) = take(&core, &*objects).await
         {
             tracing::warn!(%error, "failed to back up the metadata to global storage");
@@ -36,7 +36,7 @@ pub async fn back_up(core: Arc<Core>) {
     }
 }
 
-async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), TierError> {
+async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), GlobalError> {
     let Ok(view) = core.cluster.read(core.env.clock.now() + core.limits.idle).await else { return Ok(()) };
     let (state, cluster) = (view.state, core.cluster.id());
     if state.phase() == Some(Phase::Loading) {
@@ -64,7 +64,7 @@ async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), TierError> 
 }
 
 /// Uploads a backup, one part at a time.
-async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> Result<(), TierError> {
+async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> Result<(), GlobalError> {
     // Encode once to get the size. The state is an immutable clone, so the second pass yields the same bytes.
     let counted = backup.clone();
     let size = core.env.blocking(move || counted.records().map(|record| record.map(|r| r.len() as u64)).sum());
@@ -103,16 +103,16 @@ async fn compare(
     key: &str,
     size: u64,
     digest: [u8; 32],
-) -> Result<(), TierError> {
+) -> Result<(), GlobalError> {
     let (mut hasher, mut offset) = (blake3::Hasher::new(), 0);
     while offset < size {
         let end = size.min(offset.saturating_add(PART_BYTES as u64));
         hasher.update(&call(&core.env, objects.read(key, offset..end)).await?);
         offset = end;
     }
-    if digest == *hasher.finalize().as_bytes() { Ok(()) } else { Err(TierError::Differs) }
+    if digest == *hasher.finalize().as_bytes() { Ok(()) } else { Err(GlobalError::Differs) }
 }
 
-fn failed(error: &dyn std::fmt::Display) -> TierError {
-    TierError::Store(ObjectError::Failed(error.to_string()))
+fn failed(error: &dyn std::fmt::Display) -> GlobalError {
+    GlobalError::Store(ObjectError::Failed(error.to_string()))
 }

@@ -8,7 +8,7 @@ use cairn_store::archive::Reach;
 use cairn_store::meta::Command;
 
 use crate::core::Core;
-use crate::global::{Found, mark};
+use crate::global::{CheckResult, mark};
 
 /// Interval between checks while global storage is unreachable or read-only.
 const DOWN_EVERY: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Checks global storage periodically until the node stops.
 pub async fn reach(core: Arc<Core>) {
     // Without global storage there is nothing to check, but an earlier report may have to be withdrawn.
-    let Some(objects) = core.tier.objects() else { return report_until_done(&core, None).await };
+    let Some(objects) = core.global.objects() else { return report_until_done(&core, None).await };
     while !core.stop.is_set() {
         let state = core.now().state;
         if state.cluster.is_none() {
@@ -34,41 +34,41 @@ pub async fn reach(core: Arc<Core>) {
         if !state.tiers.contains_key(&core.me()) {
             report(&core, Some(Reach::Down(None))).await;
         }
-        let found = match mark::find(&core.tier, &*objects).await {
-            Ok(tier) if core.tier.last_write_failed() => match mark::probe(&core.tier, &*objects).await {
+        let found = match mark::find(&core.global, &*objects).await {
+            Ok(tier) if core.global.last_write_failed() => match mark::probe(&core.global, &*objects).await {
                 Ok(()) => {
-                    core.tier.wrote();
-                    Found::Tier(tier)
+                    core.global.wrote();
+                    CheckResult::Writable(tier)
                 }
                 // Other nodes have to do the uploads.
-                Err(error) => Found::Readable(tier, error.to_string()),
+                Err(error) => CheckResult::Readable(tier, error.to_string()),
             },
-            Ok(tier) => Found::Tier(tier),
-            Err(error) => Found::Failure(error.to_string()),
+            Ok(tier) => CheckResult::Writable(tier),
+            Err(error) => CheckResult::Failure(error.to_string()),
         };
-        if core.tier.found() != found {
+        if core.global.found() != found {
             match &found {
-                Found::Tier(tier) => {
+                CheckResult::Writable(tier) => {
                     tracing::info!(%tier, address = %objects.address(), "global storage is reachable")
                 }
-                Found::Readable(_, why) => {
+                CheckResult::Readable(_, why) => {
                     tracing::warn!(%why, address = %objects.address(), "global storage is not writable");
                 }
-                Found::Failure(why) => {
+                CheckResult::Failure(why) => {
                     tracing::warn!(%why, address = %objects.address(), "global storage is unreachable");
                 }
-                Found::Nothing => {}
+                CheckResult::Nothing => {}
             }
-            core.tier.set(found.clone());
+            core.global.set(found.clone());
         }
         let (reach, every) = match found {
-            Found::Tier(tier) => (Reach::Up(tier), UP_EVERY),
-            Found::Readable(tier, _) => (Reach::Readable(tier), DOWN_EVERY),
-            Found::Nothing | Found::Failure(_) => (Reach::Down(before), DOWN_EVERY),
+            CheckResult::Writable(tier) => (Reach::Up(tier), UP_EVERY),
+            CheckResult::Readable(tier, _) => (Reach::Readable(tier), DOWN_EVERY),
+            CheckResult::Nothing | CheckResult::Failure(_) => (Reach::Down(before), DOWN_EVERY),
         };
         let reported = report(&core, Some(reach)).await;
         let every = if reported { every } else { DOWN_EVERY };
-        core.env.timeout(every, core.tier.recheck.notified()).await;
+        core.env.timeout(every, core.global.recheck.notified()).await;
     }
 }
 

@@ -21,7 +21,7 @@ use futures::TryStreamExt;
 
 use crate::core::Core;
 use crate::env::Objects;
-use crate::global::{Parts, TierError, call, is_missing, is_there};
+use crate::global::{GlobalError, StoredParts, call, is_missing, is_there};
 
 /// Maximum number of unexpired orphaned objects that are remembered. Others count as new in the next pass.
 const SEEN_MAX: usize = 1 << 20;
@@ -32,7 +32,7 @@ const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Sweeps periodically until the node stops.
 pub async fn sweep(core: Arc<Core>) {
-    let Some(objects) = core.tier.objects() else { return };
+    let Some(objects) = core.global.objects() else { return };
     let mut seen: BTreeMap<Stem, LogTime> = BTreeMap::new();
     let mut due = core.env.clock.now() + core.limits.sweep_every.min(FIRST_DELAY_MAX);
     while !core.stop.is_set() {
@@ -41,7 +41,7 @@ pub async fn sweep(core: Arc<Core>) {
             continue;
         }
         due = core.env.clock.now() + core.limits.sweep_every;
-        if core.tier.is_keeper()
+        if core.global.is_keeper()
             && let Err(error) = pass(&core, &*objects, &mut seen).await
         {
             tracing::warn!(%error, "failed to sweep global storage; will retry");
@@ -50,10 +50,10 @@ pub async fn sweep(core: Arc<Core>) {
 }
 
 /// Makes one pass over all of this cluster's objects.
-async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogTime>) -> Result<(), TierError> {
-    let (cluster, (_, tier)) = (core.cluster.id(), core.tier.readable()?);
+async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogTime>) -> Result<(), GlobalError> {
+    let (cluster, (_, tier)) = (core.cluster.id(), core.global.readable()?);
     // List each part separately, to find the remains of incomplete objects too.
-    let mut there: BTreeMap<Stem, Parts> = BTreeMap::new();
+    let mut there: BTreeMap<Stem, StoredParts> = BTreeMap::new();
     let before = core.now().state;
     for part in Part::ALL {
         let mut listed = objects.list(&folder(cluster, part));
@@ -65,7 +65,7 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
         }
     }
     // An unmounted directory also yields an empty listing.
-    if !is_there(&core.tier, objects, tier).await {
+    if !is_there(&core.global, objects, tier).await {
         return Ok(());
     }
     report_lost_objects(core, &before, objects, tier, &there).await;
@@ -103,7 +103,7 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
                 // Failed deletions do not block the others, but an unreachable store ends the pass.
                 tracing::warn!(key = %stem.key(Part::Bytes), %error, "failed to delete an object from global storage");
                 failed += 1;
-                if failed.is_multiple_of(FAILURES_PER_CHECK) && !is_there(&core.tier, objects, tier).await {
+                if failed.is_multiple_of(FAILURES_PER_CHECK) && !is_there(&core.global, objects, tier).await {
                     return Err(error);
                 }
                 continue;
@@ -125,7 +125,7 @@ fn is_ahead(state: &State, stem: &Stem) -> bool {
 }
 
 /// Deletes an object, starting with its manifest so that no manifest refers to missing data.
-async fn remove(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<(), TierError> {
+async fn remove(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<(), GlobalError> {
     for part in Part::ALL {
         call(&core.env, objects.delete(&stem.key(part).to_string())).await?;
         crash_point!("sweep.removed");
@@ -140,7 +140,7 @@ async fn report_lost_objects(
     state: &State,
     objects: &dyn Objects,
     tier: TierId,
-    there: &BTreeMap<Stem, Parts>,
+    there: &BTreeMap<Stem, StoredParts>,
 ) {
     let cluster = core.cluster.id();
     for (id, archive) in &state.archives {
@@ -152,18 +152,18 @@ async fn report_lost_objects(
             }
             let stem = object.stem(*id, *version, record.digest);
             let missing = match there.get(&stem).copied().unwrap_or_default() {
-                Parts { bytes: Some(size), .. } if size != record.size => {
-                    core.tier.lose_object(&stem, Finding::Corrupt).await;
+                StoredParts { bytes: Some(size), .. } if size != record.size => {
+                    core.global.lose_object(&stem, Finding::Corrupt).await;
                     continue;
                 }
-                Parts { bytes: None, .. } => Part::Bytes,
-                Parts { table: false, .. } => Part::Table,
-                Parts { manifest: false, .. } if object.published => Part::Manifest,
-                Parts { .. } => continue,
+                StoredParts { bytes: None, .. } => Part::Bytes,
+                StoredParts { table: false, .. } => Part::Table,
+                StoredParts { manifest: false, .. } if object.published => Part::Manifest,
+                StoredParts { .. } => continue,
             };
             // Check again: the store may have been briefly unavailable during the listing.
-            if is_missing(&core.tier, objects, tier, &stem.key(missing).to_string()).await {
-                core.tier.lose_object(&stem, Finding::Missing).await;
+            if is_missing(&core.global, objects, tier, &stem.key(missing).to_string()).await {
+                core.global.lose_object(&stem, Finding::Missing).await;
             }
         }
     }

@@ -14,7 +14,7 @@ use cairn_store::plan::repair::{Case, Step};
 
 use crate::cluster::planning::{is_still_planned, repairs_of, survey};
 use crate::core::Core;
-use crate::raft::rpc::{self, Errand, Report, Verdict};
+use crate::raft::rpc::{self, RemoteTask, Report, Verdict};
 
 /// After planning, the next plan waits this many times as long as the planning took.
 const PLAN_DELAY_FACTOR: u32 = 20;
@@ -96,8 +96,8 @@ async fn carry_out(core: &Arc<Core>, step: Step) {
             }
             let (target, live, wanted) = (core.cluster.name_of(to), of.live, of.wanted);
             tracing::info!(%name, version = %of.version, %target, live, wanted, "re-replicating a version");
-            let errand = Errand::Fetch { segment: of.segment, version: of.version };
-            if let Err(error) = core.errands.delegate(to, errand).await {
+            let task = RemoteTask::Fetch { segment: of.segment, version: of.version };
+            if let Err(error) = core.remote_tasks.delegate(to, task).await {
                 tracing::warn!(%name, version = %of.version, %target, %error, "failed to re-replicate a version");
                 core.repair_jobs.note_failure(&of, to, core.env.clock.now());
             }
@@ -151,7 +151,9 @@ async fn retire(core: &Arc<Core>, step: &Step, copy: CopyId) -> Result<bool, Err
     let Step::Retire { of, stay, .. } = step else { return Ok(false) };
     let mut good = Vec::new();
     for (node, one) in stay {
-        if core.errands.delegate(*node, Errand::Verify { copy: *one }).await? == Report::Verified(Verdict::Good) {
+        if core.remote_tasks.delegate(*node, RemoteTask::Verify { copy: *one }).await?
+            == Report::Verified(Verdict::Good)
+        {
             good.push(*one);
         }
     }

@@ -32,13 +32,13 @@ async fn find(core: Arc<Core>, address: String) {
     let (mut found, mut failed) = (None, 0_u32);
     while !core.stop.is_set() {
         match classify(core.cluster.links.hello(&address).await, &core.cluster.identity) {
-            Answer::Own => return,
-            Answer::Member(hello) if core.cluster.links.is_registered(hello.id).await => {
+            ProbeResult::Own => return,
+            ProbeResult::Member(hello) if core.cluster.links.is_registered(hello.id).await => {
                 core.cluster.links.redirect(hello.id, None);
                 tracing::info!(node = %hello.node, %address, "a member answers at its registered address");
                 return;
             }
-            Answer::Member(hello) => {
+            ProbeResult::Member(hello) => {
                 if let Some(other) = found.filter(|found| *found != hello.id) {
                     // The address now belongs to a different member.
                     core.cluster.links.redirect(other, None);
@@ -49,7 +49,7 @@ async fn find(core: Arc<Core>, address: String) {
                 }
                 (found, failed) = (Some(hello.id), 0);
             }
-            Answer::Nobody(why) => {
+            ProbeResult::Nobody(why) => {
                 // The member may have moved again and registered its new address.
                 if let Some(node) = found.take() {
                     core.cluster.links.redirect(node, None);
@@ -66,7 +66,7 @@ async fn find(core: Arc<Core>, address: String) {
 
 /// Result of a request to an address.
 #[derive(Debug, PartialEq, Eq)]
-enum Answer {
+enum ProbeResult {
     /// This node itself.
     Own,
     /// Another member of this cluster.
@@ -75,14 +75,14 @@ enum Answer {
     Nobody(&'static str),
 }
 
-fn classify(hello: Option<Hello>, me: &Identity) -> Answer {
+fn classify(hello: Option<Hello>, me: &Identity) -> ProbeResult {
     match hello {
-        None => Answer::Nobody("no node answers at this address yet"),
+        None => ProbeResult::Nobody("no node answers at this address yet"),
         Some(hello) if hello.cluster != me.cluster => {
-            Answer::Nobody("the node at this address belongs to another cluster")
+            ProbeResult::Nobody("the node at this address belongs to another cluster")
         }
-        Some(hello) if hello.id == me.node => Answer::Own,
-        Some(hello) => Answer::Member(hello),
+        Some(hello) if hello.id == me.node => ProbeResult::Own,
+        Some(hello) => ProbeResult::Member(hello),
     }
 }
 
@@ -109,9 +109,9 @@ mod tests {
             data: "n:2".into(),
             version: "1".into(),
         };
-        assert_eq!(classify(Some(hello(one, 1)), &me), Answer::Own);
-        assert_eq!(classify(Some(hello(one, 2)), &me), Answer::Member(hello(one, 2)));
-        assert!(matches!(classify(Some(hello(other, 2)), &me), Answer::Nobody(_)));
-        assert!(matches!(classify(None, &me), Answer::Nobody(_)));
+        assert_eq!(classify(Some(hello(one, 1)), &me), ProbeResult::Own);
+        assert_eq!(classify(Some(hello(one, 2)), &me), ProbeResult::Member(hello(one, 2)));
+        assert!(matches!(classify(Some(hello(other, 2)), &me), ProbeResult::Nobody(_)));
+        assert!(matches!(classify(None, &me), ProbeResult::Nobody(_)));
     }
 }

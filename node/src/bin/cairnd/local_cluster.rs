@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::child::Child;
-pub(crate) use self::plan::{BasePort, NodePlan, Plan, Spec};
+pub(crate) use self::plan::{BasePort, ClusterLayout, NodePlan, Spec};
 pub(crate) use self::record::Record;
 use crate::commands::first_keys::SharedSecret;
 use crate::commands::join::Prepared;
@@ -42,7 +42,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cluster of processes. Dropping it kills them.
 pub(crate) struct Cluster {
-    pub(crate) plan: Plan,
+    pub(crate) plan: ClusterLayout,
     program: PathBuf,
     children: Vec<Child>,
     ids: Vec<Option<u64>>,
@@ -50,7 +50,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Creates the cluster without starting any node.
-    pub(crate) fn new(plan: Plan) -> Result<Self, Failure> {
+    pub(crate) fn new(plan: ClusterLayout) -> Result<Self, Failure> {
         let program = std::env::current_exe().map_err(Failure::io("cannot find the cairnd executable"))?;
         let ids = vec![None; plan.nodes.len()];
         Ok(Self { plan, program, children: Vec::new(), ids })

@@ -8,7 +8,7 @@ use crate::raft::types::{LogEntry, LogId, Vote};
 
 /// The vote and the key positions of a log.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Span {
+pub struct LogExtent {
     /// The vote.
     pub vote: Option<Vote>,
     /// The last entry that was purged behind a snapshot.
@@ -21,11 +21,11 @@ pub struct Span {
 
 impl WalLog {
     /// Returns the log's vote and positions.
-    pub fn span(&self) -> io::Result<Span> {
+    pub fn span(&self) -> io::Result<LogExtent> {
         let log = self.shared.lock()?;
         let state = log.log_state();
         let id = |id: Option<&super::StoredId>| id.copied().map(LogId::from);
-        Ok(Span {
+        Ok(LogExtent {
             vote: state.vote().copied().map(Vote::from),
             purged: id(state.purged()),
             committed: id(state.committed()),

@@ -8,7 +8,7 @@ use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use openraft::{OptionalSend, RaftLogReader};
 
 use super::types::{StoredId, invalid};
-use super::{Payload, Shared, failed};
+use super::{Payload, SharedLog, failed};
 use crate::raft::types::{LogEntry, LogId, Types, Vote};
 
 /// A bounded read stops once it has this many bytes of entries.
@@ -20,7 +20,7 @@ const SEND_BYTES_MAX: usize = 256 << 10;
 /// Reads entries and the vote concurrently with the writer.
 #[derive(Clone)]
 pub struct WalReader {
-    shared: Shared,
+    shared: SharedLog,
 }
 
 impl fmt::Debug for WalReader {
@@ -30,7 +30,7 @@ impl fmt::Debug for WalReader {
 }
 
 impl WalReader {
-    pub(super) fn new(shared: Shared) -> Self {
+    pub(super) fn new(shared: SharedLog) -> Self {
         Self { shared }
     }
 

@@ -75,8 +75,8 @@ impl From<StoredVote> for Vote {
     }
 }
 
-const ID: Mark = Mark { mark: b'I', version: 1, what: "a log id" };
-const VOTE: Mark = Mark { mark: b'V', version: 1, what: "a vote" };
+const ID: RecordHeader = RecordHeader { mark: b'I', version: 1, what: "a log id" };
+const VOTE: RecordHeader = RecordHeader { mark: b'V', version: 1, what: "a vote" };
 
 impl Encode for StoredId {
     fn encode<W: Write>(&self, mut w: W) -> io::Result<usize> {
@@ -114,13 +114,13 @@ impl Decode for StoredVote {
 }
 
 /// The header that precedes the fields.
-struct Mark {
+struct RecordHeader {
     mark: u8,
     version: u8,
     what: &'static str,
 }
 
-impl Mark {
+impl RecordHeader {
     fn write(&self, w: &mut impl Write) -> io::Result<usize> {
         w.write_all(&[self.mark, self.version])?;
         Ok(2)

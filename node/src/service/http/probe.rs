@@ -14,14 +14,14 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One readiness check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
+pub struct ReadinessCheck {
     /// One-word name of the check.
     pub name: &'static str,
     /// Reason for the failure. `None` if the check passed.
     pub failed: Option<String>,
 }
 
-impl fmt::Display for Check {
+impl fmt::Display for ReadinessCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.failed {
             None => write!(f, "{} ok", self.name),
@@ -46,8 +46,8 @@ pub fn live(core: &Core) -> Result<(), String> {
 }
 
 /// Runs all readiness checks.
-pub async fn ready(core: &Core) -> Vec<Check> {
-    let check = |name, done: Result<(), String>| Check { name, failed: done.err() };
+pub async fn ready(core: &Core) -> Vec<ReadinessCheck> {
+    let check = |name, done: Result<(), String>| ReadinessCheck { name, failed: done.err() };
     let ending = if core.stop.is_set() { Err("it is shutting down".to_owned()) } else { Ok(()) };
     let deadline = core.env.clock.now() + READY_TIMEOUT;
     let index = core.cluster.read_index(deadline).await;

@@ -41,7 +41,7 @@ pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<S
     let alone = counting.clone().lock_owned().await;
     let (view, now) = (core.now(), core.env.clock.wall());
     let applied = view.applied.map_or(0, |log| log.index());
-    let rule = core.tier.archive_rule(&view.state, false);
+    let rule = core.global.archive_rule(&view.state, false);
     let nodes =
         by_state(["up", "down", "draining"], view.state.members.values().map(|member| state_of(member).to_string()));
     let (after, running) = (core.limits.repair_after, core.repair_jobs.at_work().into_iter().collect());
@@ -71,7 +71,7 @@ pub async fn scrape(core: &Arc<Core>, counting: &Arc<Mutex<()>>) -> io::Result<S
     let help = "Bytes to copy until every newest version has all its copies";
     whole("cairn_replication_queue_bytes", help, census.queue_bytes);
     let help = "1 if this node can write to global storage; 0 if it cannot, or if none is configured";
-    whole("cairn_global_reached", help, core.tier.reached().is_ok().into());
+    whole("cairn_global_reached", help, core.global.reached().is_ok().into());
     let help = "Versions in the cluster that are waiting for upload to global storage";
     whole("cairn_global_backlog_versions", help, waiting.waiting);
     whole("cairn_global_backlog_bytes", "Bytes that are waiting for upload to global storage", waiting.bytes);

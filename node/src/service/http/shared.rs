@@ -10,7 +10,7 @@ use crate::service::Service;
 
 /// The handlers' state, for the clients on loopback or for all others.
 #[derive(Clone)]
-pub(super) struct Shared {
+pub(super) struct HttpState {
     pub(super) core: Arc<Core>,
     /// Locks that each allow one scan of all segments at a time: for `/metrics`, and for `/v1`. A request of the latter
     /// holds its lock while it waits for a quorum.
@@ -20,7 +20,7 @@ pub(super) struct Shared {
     is_local: bool,
 }
 
-impl Shared {
+impl HttpState {
     /// Returns the states for the clients on loopback and for all others.
     pub(super) fn pair(core: &Arc<Core>) -> [Self; 2] {
         let (counting, browsing) = (Arc::default(), Arc::default());

@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use url::form_urlencoded;
 
-use super::shared::Shared;
+use super::shared::HttpState;
 
 /// Time that a request waits for a quorum.
 const WAIT: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ struct Refused(Error);
 
 type Reply = Result<Response, Refused>;
 
-pub(super) fn routes(shared: &Shared) -> Router<Shared> {
+pub(super) fn routes(shared: &HttpState) -> Router<HttpState> {
     Router::new()
         .route("/", get(Html(PAGE)))
         .route("/v1/cluster", get(cluster))
@@ -54,7 +54,7 @@ pub(super) fn routes(shared: &Shared) -> Router<Shared> {
 }
 
 /// Refuses a foreign `Host`. A web page could otherwise point its own name at this address, and read the replies.
-async fn guard(State(shared): State<Shared>, request: Request, next: Next) -> Response {
+async fn guard(State(shared): State<HttpState>, request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     if !is_own_host(host, &shared.core.cluster.profile) {
         let error = Error::new(Code::Denied, "the Host header does not name this node");
@@ -80,19 +80,19 @@ fn is_own_host(host: &str, own: &Profile) -> bool {
     })
 }
 
-async fn cluster(State(shared): State<Shared>) -> Reply {
+async fn cluster(State(shared): State<HttpState>) -> Reply {
     let _alone = shared.browsing.lock().await;
     reply(&views::Status::new(&shared.service().cluster_status(WAIT).await?))
 }
 
-async fn nodes(State(shared): State<Shared>) -> Reply {
+async fn nodes(State(shared): State<HttpState>) -> Reply {
     let nodes = shared.service().list_nodes(WAIT).await?;
     let members = shared.core.now().state.members;
     let draining: Vec<_> = nodes.iter().map(|node| members.get(&node.id).map(|member| member.draining)).collect();
     reply(&views::Nodes::new(&nodes, &draining))
 }
 
-async fn segments(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Reply {
+async fn segments(State(shared): State<HttpState>, RawQuery(query): RawQuery) -> Reply {
     check_names(&shared)?;
     let (mut prefix, mut listing) = (String::new(), Listing { limit: Some(SEGMENTS_DEFAULT), ..Listing::default() });
     for (key, value) in form_urlencoded::parse(query.unwrap_or_default().as_bytes()) {
@@ -108,7 +108,7 @@ async fn segments(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Re
     reply_concealing(&shared, &views::Segments::new(&shared.service().select_segments(prefix, listing, WAIT).await?))
 }
 
-async fn segment(State(shared): State<Shared>, Path(name): Path<String>) -> Reply {
+async fn segment(State(shared): State<HttpState>, Path(name): Path<String>) -> Reply {
     check_names(&shared)?;
     let (service, name) = (shared.service(), name.parse::<Name>().map_err(invalid)?);
     let detail = service.show_segment(name.clone(), WAIT).await?;
@@ -117,7 +117,7 @@ async fn segment(State(shared): State<Shared>, Path(name): Path<String>) -> Repl
     reply_concealing(&shared, &views::Detail::new(&detail, &service.list_nodes(WAIT).await?).steered(&steered))
 }
 
-async fn repairs(State(shared): State<Shared>) -> Reply {
+async fn repairs(State(shared): State<HttpState>) -> Reply {
     let health = shared.health().await;
     let _alone = shared.browsing.lock().await;
     let mut repairs = shared.service().list_repairs(WAIT).await?;
@@ -125,7 +125,7 @@ async fn repairs(State(shared): State<Shared>) -> Reply {
     reply(&views::Repairs::new(&repairs, &health))
 }
 
-async fn events(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Reply {
+async fn events(State(shared): State<HttpState>, RawQuery(query): RawQuery) -> Reply {
     check_names(&shared)?;
     let mut last = EVENTS_DEFAULT;
     for (key, value) in form_urlencoded::parse(query.unwrap_or_default().as_bytes()) {
@@ -135,7 +135,7 @@ async fn events(State(shared): State<Shared>, RawQuery(query): RawQuery) -> Repl
     reply(&views::Events::new(&news))
 }
 
-fn check_names(shared: &Shared) -> Result<(), Error> {
+fn check_names(shared: &HttpState) -> Result<(), Error> {
     let error = || {
         Error::new(Code::Denied, "names are shown only on loopback").hint("set http.names = true to show them here")
     };
@@ -159,7 +159,7 @@ fn reply(view: &impl Serialize) -> Reply {
 }
 
 /// Like [`reply`]. In a closed cluster, it leaves out the keys that reveal content.
-fn reply_concealing(shared: &Shared, view: &impl Serialize) -> Reply {
+fn reply_concealing(shared: &HttpState, view: &impl Serialize) -> Reply {
     let mut document = json!(Document::new(view));
     if shared.core.cluster.links.is_closed() {
         conceal(&mut document);

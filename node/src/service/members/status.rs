@@ -189,7 +189,7 @@ enum Left {
     /// On nodes.
     Some,
     /// Only in global storage.
-    Tier,
+    Global,
     Nothing,
 }
 
@@ -201,7 +201,7 @@ fn segment_reasons(state: &State, with_names: bool) -> Vec<String> {
         let some = versions().filter(move |(segment, version, record)| {
             let found = match record.durable().next() {
                 Some(_) => Left::Some,
-                None if state.is_archived(segment.id, **version) => Left::Tier,
+                None if state.is_archived(segment.id, **version) => Left::Global,
                 None => Left::Nothing,
             };
             found == left && state.lacking_copies(segment, record) > 0
@@ -217,7 +217,7 @@ fn segment_reasons(state: &State, with_names: bool) -> Vec<String> {
     };
     let reasons = [
         named_reason(with_names, "under-replicated, and no good copy is left", lacking(Left::Nothing)),
-        named_reason(with_names, "under-replicated, and only global storage has a good copy", lacking(Left::Tier)),
+        named_reason(with_names, "under-replicated, and only global storage has a good copy", lacking(Left::Global)),
         named_reason(with_names, "under-replicated", lacking(Left::Some)),
         named_reason(with_names, "corrupt", in_state(CopyState::Corrupt)),
         named_reason(with_names, "missing", in_state(CopyState::Missing)),

@@ -84,7 +84,7 @@ pub(super) fn check_tier(core: &Core, state: &State, request: &SaveRequest) -> R
     let unasked = [None, Some(Policy::Never), Some(Policy::Background)];
     let asks = request.ack == Ack::Global || !unasked.contains(&request.archive);
     // This node may not have reported its global storage yet.
-    if !asks || !state.tiers.is_empty() || core.tier.objects().is_some() {
+    if !asks || !state.tiers.is_empty() || core.global.objects().is_some() {
         return Ok(());
     }
     let message = match request.ack {

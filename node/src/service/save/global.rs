@@ -11,12 +11,12 @@ use cairn_store::plan::place::{Wish, place};
 use cairn_store::segment::{Ack, Version};
 
 use super::Save;
-use super::transfer::Transfer;
+use super::transfer::Replication;
 use crate::cluster::planning::candidates;
 use crate::core::Core;
-use crate::global::TierError;
+use crate::global::GlobalError;
 use crate::global::upload::deposit;
-use crate::raft::rpc::{Errand, Report};
+use crate::raft::rpc::{RemoteTask, Report};
 use crate::transfer::archive::archive;
 
 impl Save {
@@ -30,8 +30,8 @@ impl Save {
         if self.request.ack != Ack::Global {
             return Ok(());
         }
-        core.tier.wait_for_first_check().await;
-        if core.tier.is_writable_by(state, core.me()) || archivist_for(core, state, wish).is_some() {
+        core.global.wait_for_first_check().await;
+        if core.global.is_writable_by(state, core.me()) || archivist_for(core, state, wish).is_some() {
             return Ok(());
         }
         Err(self.nobody_reaches("no node that can take a copy can reach it"))
@@ -39,8 +39,8 @@ impl Save {
 
     /// Builds the error for unreachable global storage. This node's own error, if any, is more specific than `why`.
     fn nobody_reaches(&self, why: &str) -> Error {
-        let own = self.core.tier.reached().err().filter(|error| !matches!(error, TierError::Absent));
-        let error = own.unwrap_or_else(|| TierError::Unreached(why.into()));
+        let own = self.core.global.reached().err().filter(|error| !matches!(error, GlobalError::Absent));
+        let error = own.unwrap_or_else(|| GlobalError::Unreached(why.into()));
         error.not_reached(&self.request.name)
     }
 
@@ -48,29 +48,29 @@ impl Save {
     ///
     /// # Errors
     /// The upload failed. Nothing is committed.
-    pub(super) async fn deposit(&self, transfer: &mut Transfer) -> Result<Option<ObjectReceipt>, Error> {
+    pub(super) async fn deposit(&self, transfer: &mut Replication) -> Result<Option<ObjectReceipt>, Error> {
         let Self { core, request, meter, .. } = self;
         if request.ack != Ack::Global {
             return Ok(None);
         }
-        let not_reached = |error: TierError| error.not_reached(&request.name);
+        let not_reached = |error: GlobalError| error.not_reached(&request.name);
         let holder = transfer.archivist().await?;
         let holder = holder.ok_or_else(|| self.nobody_reaches("no live holder can reach it"))?;
         // Slow global storage must not block other saves.
         transfer.release_permit();
         tracing::info!(name = %request.name, request = %request.request, by = %core.cluster.name_of(holder.node), "uploading to global storage");
         if holder.node == core.me() {
-            let permit = meter.while_queued(&core.env, core.tier.foreground_uploads.acquire());
+            let permit = meter.while_queued(&core.env, core.global.foreground_uploads.acquire());
             let _permit = transfer.keep_while(permit).await?;
-            let done = transfer.keep_while(deposit(&core.tier, holder.copy, core.limits.payload(), meter)).await?;
-            core.tier.record_upload(done.as_ref().map(drop));
+            let done = transfer.keep_while(deposit(&core.global, holder.copy, core.limits.payload(), meter)).await?;
+            core.global.record_upload(done.as_ref().map(drop));
             return done.map(Some).map_err(not_reached);
         }
-        let errand = core.errands.delegate(holder.node, Errand::Deposit { copy: holder.copy });
-        match transfer.keep_while(meter.while_queued(&core.env, errand)).await? {
+        let task = core.remote_tasks.delegate(holder.node, RemoteTask::Deposit { copy: holder.copy });
+        match transfer.keep_while(meter.while_queued(&core.env, task)).await? {
             Ok(Report::Deposited(receipt)) => Ok(Some(receipt)),
-            Ok(other) => Err(not_reached(TierError::Unreached(format!("{other:?}")))),
-            Err(error) => Err(not_reached(TierError::Unreached(error.message))),
+            Ok(other) => Err(not_reached(GlobalError::Unreached(format!("{other:?}")))),
+            Err(error) => Err(not_reached(GlobalError::Unreached(error.message))),
         }
     }
 
@@ -114,8 +114,8 @@ impl Save {
                 archive(&core.transfers, saved.segment, saved.version, limits, meter).await.map_err(|e| e.to_string())
             }
             Some(node) => {
-                let errand = Errand::Archive { segment: saved.segment, version: saved.version };
-                let done = meter.while_queued(&core.env, core.errands.delegate(node, errand)).await;
+                let task = RemoteTask::Archive { segment: saved.segment, version: saved.version };
+                let done = meter.while_queued(&core.env, core.remote_tasks.delegate(node, task)).await;
                 done.map(drop).map_err(|error| error.message)
             }
             // The version has been removed meanwhile.
@@ -153,7 +153,7 @@ impl Save {
 
 /// Chooses a target that can upload its copy to global storage.
 pub(super) fn archivist_for(core: &Core, state: &State, wish: &Wish) -> Option<NodeId> {
-    let others = state.members.keys().copied().filter(|node| !core.tier.is_writable_by(state, *node));
+    let others = state.members.keys().copied().filter(|node| !core.global.is_writable_by(state, *node));
     let without = wish.without.iter().copied().chain(others).collect();
     place(&candidates(state), &Wish { count: 1, without, ..wish.clone() }).first().copied()
 }
@@ -173,7 +173,7 @@ fn is_listed(state: &State, segment: SegmentId, version: Version) -> bool {
 /// Chooses a node that can reach global storage to finish archiving: this node, else a live holder, else any other.
 fn archivist(core: &Arc<Core>, state: &State, segment: SegmentId, version: Version) -> Option<NodeId> {
     let record = state.version(segment, version)?;
-    let reaches = |node: &NodeId| state.stays(*node) && core.tier.is_writable_by(state, *node);
+    let reaches = |node: &NodeId| state.stays(*node) && core.global.is_writable_by(state, *node);
     let holders = record.durable().map(|copy| copy.node);
     let all = [core.me()].into_iter().chain(holders).chain(state.tiers.keys().copied());
     all.into_iter().find(reaches)

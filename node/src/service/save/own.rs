@@ -12,13 +12,13 @@ use cairn_store::segment::Receipt;
 use tokio::sync::mpsc;
 
 use super::no_room;
-use super::transfer::{Order, source_failed};
+use super::transfer::{CopyInputs, source_failed};
 use crate::core::Core;
 use crate::env::Disk;
 use crate::transfer::small::Small;
 
 /// Publishes the owner's copy once the digest is known, unless the save has ended and closed `listener`.
-pub(super) async fn keep_own<T>(order: Order, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
+pub(super) async fn keep_own<T>(order: CopyInputs, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
     let core = order.core.clone();
     let copy = core.transfers.copy_id(order.source.opened.size());
     if let Some(Small { bytes, holes, table }) = order.source.small.clone() {
@@ -32,8 +32,8 @@ pub(super) async fn keep_own<T>(order: Order, listener: &mpsc::Sender<T>) -> Res
     kept
 }
 
-async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
-    let Order { core, source, table, .. } = order.clone();
+async fn keep<T>(order: CopyInputs, copy: CopyId, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
+    let CopyInputs { core, source, table, .. } = order.clone();
     let spare = core.storage.space.reserve();
     let adopt = move |disk: &Disk| disk.adopt(&source.file, source.opened.as_ref(), copy, spare);
     core.env.on_disk(adopt).await.map_err(|e| failed(&core, &e))?;
@@ -57,7 +57,7 @@ async fn keep<T>(order: Order, copy: CopyId, listener: &mpsc::Sender<T>) -> Resu
     Ok(receipt)
 }
 
-fn toc_of(Order { core, request, target, .. }: &Order, copy: CopyId, table: BlockTable) -> Toc {
+fn toc_of(CopyInputs { core, request, target, .. }: &CopyInputs, copy: CopyId, table: BlockTable) -> Toc {
     Toc {
         cluster: core.cluster.id(),
         node: core.me(),

@@ -1,7 +1,7 @@
 //! Makes the copies of a save: hashes the source once, keeps the owner's copy, pushes to every target, collects the
 //! receipts and replaces targets that fail.
 //!
-//! Dropping the [`Transfer`] closes its channel, which cancels all of its tasks.
+//! Dropping the [`Replication`] closes its channel, which cancels all of its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(300);
 
 /// A spool file. It is opened once and held open until the save ends (R13).
 #[derive(Clone)]
-pub(super) struct Source {
+pub(super) struct SpoolFile {
     pub(super) file: String,
     pub(super) opened: Arc<dyn ReadAt>,
     /// The content, if the file is small.
@@ -45,22 +45,22 @@ pub(super) struct Source {
 
 /// The inputs shared by all copies of one save.
 #[derive(Clone)]
-pub(super) struct Order {
+pub(super) struct CopyInputs {
     pub(super) core: Arc<Core>,
     pub(super) request: Arc<SaveRequest>,
     pub(super) target: Target,
-    pub(super) source: Source,
+    pub(super) source: SpoolFile,
     pub(super) table: PendingTable,
     pub(super) meter: Arc<Meter>,
 }
 
-impl Order {
+impl CopyInputs {
     /// Starts hashing the source.
     pub(super) fn new(
         core: &Arc<Core>,
         request: &Arc<SaveRequest>,
         target: Target,
-        source: Source,
+        source: SpoolFile,
         meter: &Arc<Meter>,
     ) -> Self {
         meter.expect(source.opened.size().saturating_mul(request.replicas.into()));
@@ -73,7 +73,7 @@ impl Order {
 }
 
 /// A result from one of the save's tasks.
-enum Report {
+enum TaskResult {
     /// The result of the owner's copy.
     Own(Result<Receipt, Error>),
     /// The result of a push.
@@ -81,8 +81,8 @@ enum Report {
 }
 
 /// The copies of one save.
-pub(super) struct Transfer {
-    order: Order,
+pub(super) struct Replication {
+    order: CopyInputs,
     wish: Wish,
     /// Targets that have not reported yet.
     pending: BTreeSet<NodeId>,
@@ -91,14 +91,14 @@ pub(super) struct Transfer {
     reasons: Vec<String>,
     /// Whether any target failed only because it was busy.
     busy: bool,
-    sender: mpsc::Sender<Report>,
-    reports: mpsc::Receiver<Report>,
+    sender: mpsc::Sender<TaskResult>,
+    reports: mpsc::Receiver<TaskResult>,
     permit: Option<Permit>,
 }
 
-impl Transfer {
+impl Replication {
     /// Starts making all copies. The transfer holds the save's `permit`.
-    pub(super) fn begin(order: Order, wish: Wish, permit: Permit) -> Self {
+    pub(super) fn begin(order: CopyInputs, wish: Wish, permit: Permit) -> Self {
         let (sender, reports) = mpsc::channel(usize::from(order.request.replicas) + 1);
         let mut transfer = Self {
             order,
@@ -220,7 +220,7 @@ impl Transfer {
         loop {
             let (core, me) = (self.order.core.clone(), self.order.core.me());
             let state = core.now().state;
-            let reaches = |node: &NodeId| core.tier.is_writable_by(&state, *node);
+            let reaches = |node: &NodeId| core.global.is_writable_by(&state, *node);
             let own = self.receipts.get(&me).filter(|own| reaches(&own.node));
             let found = own.or_else(|| self.receipts.values().find(|receipt| reaches(&receipt.node)));
             if let Some(found) = found {
@@ -236,7 +236,7 @@ impl Transfer {
     /// Whether the save needs another target because no current or pending holder can reach global storage.
     fn lacks_archivist(&self, state: &State) -> bool {
         let core = &self.order.core;
-        let reaches = |node: &NodeId| core.tier.is_writable_by(state, *node);
+        let reaches = |node: &NodeId| core.global.is_writable_by(state, *node);
         self.order.request.ack == Ack::Global
             && !reaches(&core.me())
             && !self.pending.iter().any(reaches)
@@ -272,26 +272,26 @@ impl Transfer {
     }
 
     /// Applies a report. A failed target is replaced, but a failure of the owner's copy is fatal.
-    fn take(&mut self, report: Report) -> Result<Option<Receipt>, Error> {
+    fn take(&mut self, report: TaskResult) -> Result<Option<Receipt>, Error> {
         match report {
-            Report::Own(own) => {
+            TaskResult::Own(own) => {
                 let receipt = own?;
                 self.receipts.insert(receipt.node, receipt);
                 Ok(None)
             }
-            Report::Target(node, Ok(receipt)) => {
+            TaskResult::Target(node, Ok(receipt)) => {
                 self.pending.remove(&node);
                 self.receipts.insert(node, receipt);
                 Ok(Some(receipt))
             }
             // Every other target would refuse too.
-            Report::Target(node, Err(PushError::Refused(refusal))) if refusal.code == RefusalCode::StaleEpoch => {
+            TaskResult::Target(node, Err(PushError::Refused(refusal))) if refusal.code == RefusalCode::StaleEpoch => {
                 self.pending.remove(&node);
                 let name = &self.order.request.name;
                 Err(Error::new(Code::Conflict, format!("{name} was taken over during the save"))
                     .hint(format!("see `cairn show {name}`; load the newest version before you continue")))
             }
-            Report::Target(node, Err(error)) => {
+            TaskResult::Target(node, Err(error)) => {
                 self.pending.remove(&node);
                 self.busy |= error.is_busy();
                 let another = !matches!(error, PushError::Source);
@@ -367,7 +367,7 @@ impl Transfer {
             let own = order.meter.clone();
             let own = own.while_ticking(&order.core.env.clone(), keep_own(order, &sender)).await;
             // The save may have ended.
-            let _ = sender.send(Report::Own(own)).await;
+            let _ = sender.send(TaskResult::Own(own)).await;
         });
     }
 
@@ -401,7 +401,7 @@ impl Transfer {
         let (order, sender) = (self.order.clone(), self.sender.clone());
         let core = order.core.clone();
         core.env.clone().spawn(async move {
-            let Order { core, request, target, source, table, meter } = order;
+            let CopyInputs { core, request, target, source, table, meter } = order;
             let meter = meter.part();
             let push = Push {
                 request: request.request,
@@ -413,7 +413,7 @@ impl Transfer {
                 copy,
                 size: source.opened.size(),
             };
-            let (transfers, Source { opened: source, small, .. }) = (&core.transfers, source);
+            let (transfers, SpoolFile { opened: source, small, .. }) = (&core.transfers, source);
             let pushing = Pushing { transfers, target: node, push, source, table, is_followed, meter };
             let pushed = tokio::select! {
                 biased;
@@ -422,7 +422,7 @@ impl Transfer {
                 // The save has ended.
                 () = sender.closed() => return,
             };
-            let _ = sender.send(Report::Target(node, pushed)).await;
+            let _ = sender.send(TaskResult::Target(node, pushed)).await;
         });
     }
 

@@ -9,7 +9,7 @@ use cairn_store::meta::{Command, Outcome, RollBack, State, SteerCommand};
 use cairn_store::segment::{Ack, CopyState, Receipt, Segment, VersionRecord};
 use futures::future::join_all;
 
-use crate::raft::rpc::{Errand, Report, Verdict};
+use crate::raft::rpc::{RemoteTask, Report, Verdict};
 use crate::service::Service;
 use crate::service::errors::{self, explain, no_such_name, unexpected};
 use crate::service::step::propose_step;
@@ -99,7 +99,7 @@ impl Service {
         let holders: Vec<_> = record.durable().filter(|copy| state.is_up(copy.node)).collect();
         let asked = holders
             .iter()
-            .map(|copy| core.errands.delegate(copy.node, Errand::Twin { copy: copy.id, version, epoch }));
+            .map(|copy| core.remote_tasks.delegate(copy.node, RemoteTask::Twin { copy: copy.id, version, epoch }));
         let (mut receipts, mut reasons, mut damaged) = (Vec::new(), Vec::new(), 0);
         for (copy, report) in holders.iter().zip(join_all(asked).await) {
             let node = core.cluster.name_of(copy.node);

@@ -10,7 +10,7 @@ use cairn_store::plan::source::Holder;
 use super::{Delivered, Fetch, READ_TIMEOUT, Sources, Taken, add_delivered, disk_failed};
 use crate::env::Objects;
 use crate::global::is_missing;
-use crate::raft::rpc::Errand;
+use crate::raft::rpc::RemoteTask;
 use crate::transfer::Transfers;
 use crate::transfer::pull::{Incoming, PullError};
 
@@ -19,7 +19,7 @@ impl Fetch<'_> {
     /// version and becomes a holder.
     ///
     /// # Errors
-    /// The local disk failed. With [`Sources::Tier`], also if the version is not in global storage or this node
+    /// The local disk failed. With [`Sources::Global`], also if the version is not in global storage or this node
     /// cannot reach it.
     pub(super) async fn recall(
         &self,
@@ -27,7 +27,7 @@ impl Fetch<'_> {
         delivered: &mut Vec<Delivered>,
     ) -> Result<Taken, Error> {
         let (transfers, segment, version) = (self.transfers, self.segment.id, self.version);
-        let forced = self.from == Sources::Tier;
+        let forced = self.from == Sources::Global;
         // Use the latest state: the version may have been archived since the request began.
         let state = transfers.cluster.now().state;
         let Some(object) = state.object_of(segment, version).or_else(|| self.state.object_of(segment, version))
@@ -37,7 +37,7 @@ impl Fetch<'_> {
                 Error::new(Code::NotFound, message).hint("see `cairn show`, or omit --from to load from any holder");
             return if forced { Err(error) } else { Ok(Taken::Nothing) };
         };
-        let (objects, tier) = match transfers.tier.readable() {
+        let (objects, tier) = match transfers.global.readable() {
             Ok((objects, tier)) if tier == object.tier => (objects, tier),
             reached if forced => {
                 let why = match reached {
@@ -54,7 +54,7 @@ impl Fetch<'_> {
             _ => return self.relay(incoming, object.tier, delivered).await,
         };
         let stem = object.stem(segment, version, self.record.digest);
-        let _permit = incoming.meter.while_queued(&transfers.env, transfers.tier.recalls.acquire()).await;
+        let _permit = incoming.meter.while_queued(&transfers.env, transfers.global.recalls.acquire()).await;
         let (mut bytes, mut result) = incoming.recall(&*objects, &stem).await;
         if matches!(result, Err(PullError::Mismatch(_))) {
             // Retry once from the failed block: it may have been corrupted in transit.
@@ -72,8 +72,8 @@ impl Fetch<'_> {
         tracing::warn!(name = %self.segment.name, request = %self.request, %error, "failed to download from global storage");
         let finding = finding(transfers, &error, &*objects, tier, &stem).await;
         match finding {
-            Some(finding) => transfers.tier.lose_object(&stem, finding).await,
-            None => transfers.tier.recheck.notify_one(),
+            Some(finding) => transfers.global.lose_object(&stem, finding).await,
+            None => transfers.global.recheck.notify_one(),
         }
         Ok(Taken::Less { why: format!("global storage: {error}"), transient: finding.is_none() })
     }
@@ -99,7 +99,7 @@ impl Fetch<'_> {
             let why = "no live node can reach the global storage that holds the version".to_owned();
             return Ok(Taken::Less { why, transient: true });
         };
-        let brought = Box::pin(transfers.cluster.delegate(member.id, Errand::Recall { segment, version }));
+        let brought = Box::pin(transfers.cluster.delegate(member.id, RemoteTask::Recall { segment, version }));
         if let Err(error) = incoming.meter.while_queued(&transfers.env, brought).await {
             let why = format!("{} could not download it from global storage: {}", member.profile.name, error.message);
             return Ok(Taken::Less { why, transient: error.code != Code::Corrupt });
@@ -139,7 +139,7 @@ async fn finding(
     if error.suggests_bad_copy() {
         // The object is missing only if global storage itself is present.
         for part in [Part::Bytes, Part::Table] {
-            if is_missing(&transfers.tier, objects, tier, &stem.key(part).to_string()).await {
+            if is_missing(&transfers.global, objects, tier, &stem.key(part).to_string()).await {
                 return Some(Finding::Missing);
             }
         }

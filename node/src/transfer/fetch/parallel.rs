@@ -19,7 +19,7 @@ const LAG_MIN: Duration = Duration::from_secs(2);
 impl Fetch<'_> {
     /// Returns the holders that share the version, each with its part. A limited rate leaves nothing to gain.
     pub(super) fn shares(&self) -> Vec<(Holder, Range<u64>)> {
-        if self.from == Sources::Tier || self.limits.rate_max > 0 || !self.transfers.members_know_ranges() {
+        if self.from == Sources::Global || self.limits.rate_max > 0 || !self.transfers.members_know_ranges() {
             return Vec::new();
         }
         share(&self.holders(), self.record.size, self.transfers.limits.large_bytes)

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use super::{Comparing, Incoming, PullError, Wanted};
 use crate::env::{Objects, PART_BYTES, Pace};
 use crate::global::call;
-use crate::transfer::partial_copy::Draft;
+use crate::transfer::partial_copy::PartialCopy;
 
 /// Number of ranges of an object that are requested concurrently.
 const CONCURRENT_READS: usize = 2;
@@ -35,7 +35,12 @@ impl Incoming<'_> {
     }
 
     /// Requests the ranges of one part concurrently, and writes them in order.
-    async fn download(&self, objects: &dyn Objects, key: &str, part: &Draft<Comparing>) -> Result<(), PullError> {
+    async fn download(
+        &self,
+        objects: &dyn Objects,
+        key: &str,
+        part: &PartialCopy<Comparing>,
+    ) -> Result<(), PullError> {
         let (env, metrics, rest) = (&self.transfers.env, &self.transfers.metrics, part.rest());
         let ranges = rest.clone().step_by(PART_BYTES).map(|start| start..rest.end.min(start + PART_BYTES as u64));
         let read = |range| call(env, objects.read(key, range));

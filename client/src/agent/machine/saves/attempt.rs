@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_store::segment::Version;
 
-use super::{Goal, Progress, Saves, Step};
+use super::{Goal, SaveProgress, SaveStep, Saves};
 use crate::agent::machine::action::{Action, Topic};
 use crate::agent::machine::capture::{self, Failed, Method};
 use crate::agent::machine::context::Context;
@@ -47,7 +47,7 @@ impl Attempt {
 }
 
 impl Saves {
-    pub(super) fn inspected(&mut self, context: &mut Context<'_>, goal: Goal, look: Option<Look>) -> Progress {
+    pub(super) fn inspected(&mut self, context: &mut Context<'_>, goal: Goal, look: Option<Look>) -> SaveProgress {
         let Some(look) = look else { return self.missing(context, goal) };
         self.look = Some(look);
         if goal.is_live() {
@@ -58,7 +58,7 @@ impl Saves {
             |saved: Print| look.print.is_still(&saved) || !goal.is_live() && look.print.content == saved.content;
         if self.saved.is_some_and(same) {
             self.cuts.set_unchanged();
-            return Progress::Done;
+            return SaveProgress::Done;
         }
         let attempt = Attempt {
             goal,
@@ -73,26 +73,26 @@ impl Saves {
             return self.pin_or_save(context, attempt);
         }
         match self.doubt(context, goal, &look).or_else(|| self.awaited(context, &attempt)) {
-            Some(why) => Progress::Held(why.into()),
+            Some(why) => SaveProgress::Held(why.into()),
             None => self.read(context, attempt),
         }
     }
 
     /// Handles a path without a state.
-    fn missing(&self, context: &mut Context<'_>, goal: Goal) -> Progress {
+    fn missing(&self, context: &mut Context<'_>, goal: Goal) -> SaveProgress {
         // The command has not written any state yet, or keeps its state only in snapshots.
         if self.version.is_none() || context.settings.live_snapshot {
             if self.version.is_none() && goal != Goal::Killed {
                 let path = context.settings.state.display();
                 context.say_once(Topic::Waiting, None, format!("nothing is saved: there is no state at {path} yet"));
             }
-            return Progress::Done;
+            return SaveProgress::Done;
         }
         if !goal.is_live() {
             // The application has exited and will not recreate the state.
-            return Progress::Held("it is gone".into());
+            return SaveProgress::Held("it is gone".into());
         }
-        Progress::Failed(FileFault::other(format!("{} is gone", context.settings.state.display())).into())
+        SaveProgress::Failed(FileFault::other(format!("{} is gone", context.settings.state.display())).into())
     }
 
     /// Returns the reason not to save a state that a crash may have torn, if there is one.
@@ -125,33 +125,38 @@ impl Saves {
     }
 
     /// Starts the next method that has not failed.
-    fn read(&mut self, context: &mut Context<'_>, mut attempt: Attempt) -> Progress {
+    fn read(&mut self, context: &mut Context<'_>, mut attempt: Attempt) -> SaveProgress {
         let Some(method) = self.next_method(context, &attempt) else {
-            return attempt.fault.map_or_else(|| Progress::Held(self.open_reason()), Progress::Failed);
+            return attempt.fault.map_or_else(|| SaveProgress::Held(self.open_reason()), SaveProgress::Failed);
         };
         attempt.method = method;
         if !attempt.is_cut() {
             return match self.is_being_written(context, &attempt) {
-                true => Progress::Held(self.open_reason()),
+                true => SaveProgress::Held(self.open_reason()),
                 false => self.keep_whole_and_save(context, attempt),
             };
         }
         if context.settings.capture == Capture::Closed && self.is_being_written(context, &attempt) {
-            return Progress::Held(self.open_reason());
+            return SaveProgress::Held(self.open_reason());
         }
         self.take_cut(context, attempt)
     }
 
-    fn take_cut(&mut self, context: &mut Context<'_>, attempt: Attempt) -> Progress {
+    fn take_cut(&mut self, context: &mut Context<'_>, attempt: Attempt) -> SaveProgress {
         context.act(Action::Cut { pause: attempt.method == Method::PausedCut });
-        self.step = Step::Cutting(attempt);
-        Progress::Pending
+        self.step = SaveStep::Cutting(attempt);
+        SaveProgress::Pending
     }
 
     /// Takes another cut, because the application has saved a version that may be newer than the last one.
-    pub(super) fn cut_again(&mut self, context: &mut Context<'_>, mut attempt: Attempt, fault: Fault) -> Progress {
+    pub(super) fn cut_again(
+        &mut self,
+        context: &mut Context<'_>,
+        mut attempt: Attempt,
+        fault: Fault,
+    ) -> SaveProgress {
         attempt.retakes += 1;
-        if attempt.retakes > RETAKES_MAX { Progress::Failed(fault) } else { self.take_cut(context, attempt) }
+        if attempt.retakes > RETAKES_MAX { SaveProgress::Failed(fault) } else { self.take_cut(context, attempt) }
     }
 
     fn next_method(&self, context: &Context<'_>, attempt: &Attempt) -> Option<Method> {
@@ -189,7 +194,7 @@ impl Saves {
         mut attempt: Attempt,
         cut: Cut,
         pause: Duration,
-    ) -> Progress {
+    ) -> SaveProgress {
         match cut {
             Cut::Taken(open) => {
                 if attempt.method == Method::PausedCut {
@@ -198,7 +203,7 @@ impl Saves {
                 // A file may have been opened or closed since the look.
                 (attempt.look.open, attempt.pause) = (open, pause);
                 match self.awaited(context, &attempt) {
-                    Some(why) => Progress::Held(why.into()),
+                    Some(why) => SaveProgress::Held(why.into()),
                     None => self.keep_whole_and_save(context, attempt),
                 }
             }
@@ -212,11 +217,16 @@ impl Saves {
                 }
                 self.read(context, attempt)
             }
-            Cut::Interrupted => Progress::Held("the command is stopping".into()),
+            Cut::Interrupted => SaveProgress::Held("the command is stopping".into()),
         }
     }
 
-    pub(super) fn not_copied(&mut self, context: &mut Context<'_>, mut attempt: Attempt, fault: Fault) -> Progress {
+    pub(super) fn not_copied(
+        &mut self,
+        context: &mut Context<'_>,
+        mut attempt: Attempt,
+        fault: Fault,
+    ) -> SaveProgress {
         attempt.failed.insert(attempt.method);
         attempt.fault = Some(fault);
         self.read(context, attempt)
@@ -253,7 +263,7 @@ impl Saves {
     }
 
     /// Saves the state. If it may be partial, the last whole version is pinned first.
-    fn keep_whole_and_save(&mut self, context: &mut Context<'_>, attempt: Attempt) -> Progress {
+    fn keep_whole_and_save(&mut self, context: &mut Context<'_>, attempt: Attempt) -> SaveProgress {
         if self.may_be_partial(&attempt) {
             self.good.expect_unfinished();
             if self.cuts.is_captured() && !attempt.goal.is_live() {
@@ -265,10 +275,10 @@ impl Saves {
         self.pin_or_save(context, attempt)
     }
 
-    pub(super) fn pin_or_save(&mut self, context: &mut Context<'_>, attempt: Attempt) -> Progress {
+    pub(super) fn pin_or_save(&mut self, context: &mut Context<'_>, attempt: Attempt) -> SaveProgress {
         match self.good.next().filter(|action| matches!(action, Action::Pin(_))) {
             Some(pin) => {
-                self.step = Step::Pinning(attempt);
+                self.step = SaveStep::Pinning(attempt);
                 self.change_pin(context, pin);
             }
             None => {
@@ -279,10 +289,10 @@ impl Saves {
                     cut: attempt.is_cut(),
                     origin: self.origin(context, &attempt),
                 });
-                self.step = Step::Saving(attempt);
+                self.step = SaveStep::Saving(attempt);
             }
         }
-        Progress::Pending
+        SaveProgress::Pending
     }
 
     pub(super) fn saved(

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::driver::Agent;
 use super::process::pauser::Pauser;
 use copy::Staged;
-use cutter::{Cutter, Request, Uncut};
+use cutter::{CutRequest, Cutter, Uncut};
 use side_file::SideFiles;
 
 /// Interval at which the mirror of a state that seems unchanged gets the chance to audit it.
@@ -31,8 +31,8 @@ const WARNINGS_MAX: usize = 64;
 
 /// The agent's knowledge of the files of its state.
 #[derive(Debug, Default)]
-pub(super) struct Reader {
-    known: Mutex<Known>,
+pub(super) struct StateReader {
+    known: Mutex<KnownFiles>,
     cutter: Mutex<Cutter>,
     side_files: Mutex<SideFiles>,
     /// The warnings that have been logged.
@@ -40,7 +40,7 @@ pub(super) struct Reader {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownFiles {
     /// `None` while no command is running.
     pauser: Option<Arc<Pauser>>,
     /// The files of the newest version. It is empty if they are unknown.
@@ -61,7 +61,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce(&Limit<'_>) -> T + Send +
     done.map_err(|error| FileFault::other(format!("cannot read the state: {error}")).into())
 }
 
-impl Reader {
+impl StateReader {
     pub(super) fn set_pauser(&self, pauser: Option<Arc<Pauser>>) {
         lock(&self.known).pauser = pauser;
     }
@@ -138,7 +138,7 @@ impl Reader {
     pub(super) async fn cut(self: Arc<Self>, agent: Arc<Agent>, pause: bool) -> Event {
         let cut = blocking(move |is_cancelled| {
             let (pauser, mut paused) = (lock(&self.known).pauser.clone(), Duration::ZERO);
-            let request = Request { agent: &agent, pauser: pauser.as_deref(), pause, is_cancelled };
+            let request = CutRequest { agent: &agent, pauser: pauser.as_deref(), pause, is_cancelled };
             let taken = lock(&self.cutter).cut(&request, &mut paused);
             let cut = match taken {
                 Ok(survey) => {

@@ -23,13 +23,13 @@ use tokio::time::{sleep, timeout};
 use super::local_node::Home;
 use super::name::{self, Claim, NameWork};
 use super::note::Notes;
-use super::process::child::Ward;
-use super::process::messages::Word;
+use super::process::child::GuardedChild;
+use super::process::messages::GuardMessage;
 use super::process::pauser::PausedTime;
-use super::renewal::{Held, Keeper};
-use super::saver::{Save, Saver, Terms};
+use super::renewal::{Keeper, LeaseState};
+use super::saver::{SaveOrder, Saver, Terms};
 use super::state::StatePath;
-use super::status::Status;
+use super::status::StatusReporter;
 use super::{hook, task};
 use crate::terminal::report::Report;
 
@@ -42,7 +42,7 @@ pub(super) const RELEASE_MAX: Duration = Duration::from_secs(30);
 const GLANCE_MAX: Duration = Duration::from_secs(1);
 
 /// The configuration of one agent.
-pub(super) struct Job {
+pub(super) struct AgentConfig {
     pub(super) name: Name,
     pub(super) command: Vec<OsString>,
     /// Working directory of the command. It is kept as a path, because loading a version may replace the directory.
@@ -60,7 +60,7 @@ pub(super) struct Job {
     pub(super) timeout: Option<Duration>,
 }
 
-impl Job {
+impl AgentConfig {
     /// Returns the time-out of one request.
     pub(super) fn request_timeout(&self) -> Duration {
         self.timeout.map_or(REQUEST_MAX, |timeout| timeout.min(REQUEST_MAX))
@@ -69,7 +69,7 @@ impl Job {
 
 /// State shared by the agent's tasks.
 pub(super) struct Agent {
-    pub(super) job: Job,
+    pub(super) job: AgentConfig,
     pub(super) home: Home,
     /// Client of the local node.
     pub(super) client: Client,
@@ -80,7 +80,7 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    pub(super) fn new(job: Job, home: Home, state: StatePath, notes: Notes) -> Self {
+    pub(super) fn new(job: AgentConfig, home: Home, state: StatePath, notes: Notes) -> Self {
         let (client, mark) = (home.client(job.request_timeout()), Mutex::new(state.read_mark()));
         Self { job, home, client, state, notes, paused: PausedTime::default(), mark }
     }
@@ -149,7 +149,7 @@ pub(super) struct Driver {
     machine: Machine,
     name: Arc<NameWork>,
     saver: Arc<Saver>,
-    status: Status,
+    status: StatusReporter,
     /// Pending operations: at most one request about the name, one save and one health check.
     asking: Slot<Claim>,
     saving: Slot<Event>,
@@ -168,7 +168,7 @@ pub(super) struct Driver {
     /// Whether the application was running at that inspection.
     live: bool,
     keeper: Option<Keeper>,
-    ward: Option<Ward>,
+    ward: Option<GuardedChild>,
     /// The phase last reported to systemd.
     phase: &'static str,
 }
@@ -187,7 +187,7 @@ impl Driver {
     pub(super) async fn run(agent: Agent, settings: Settings, orders: &mut impl Orders) -> Result<u8, Report> {
         let (mark, name, standby) = (agent.mark(), agent.job.name.clone(), settings.standby);
         let (machine, actions) = Machine::start(Moment::now().since_boot(), settings, name, mark);
-        let (name, status) = (Arc::new(NameWork::new(&agent)), Status::new(&agent));
+        let (name, status) = (Arc::new(NameWork::new(&agent)), StatusReporter::new(&agent));
         let mut driver = Self {
             agent: Arc::new(agent),
             machine,
@@ -311,7 +311,7 @@ impl Driver {
             Action::Unpin(version) => self.saving.begin(async move { name::unpin(&agent, version).await }),
             Action::Save { ack, cut, origin } => {
                 if let Some(look) = self.look {
-                    let save = Save { epoch, ack, cut, origin, look, live: self.live };
+                    let save = SaveOrder { epoch, ack, cut, origin, look, live: self.live };
                     self.saving.begin(async move { saver.save(&agent, save).await });
                 }
             }
@@ -367,7 +367,7 @@ impl Driver {
         let Some(term) = self.keeper.as_ref().and_then(Keeper::term) else { return Ok(()) };
         let lock = agent.home.guard_lock(&agent.job.name);
         let variables = agent.variables(Some((epoch, version)));
-        let started = Ward::start(&agent.job, &variables, &lock, term).await;
+        let started = GuardedChild::start(&agent.job, &variables, &lock, term).await;
         let ward = started.map_err(Report::io("cannot start the guard"))?;
         if let Some(keeper) = &self.keeper {
             keeper.set_guard(Some(ward.orders().clone()));
@@ -405,13 +405,13 @@ impl Driver {
             order = orders.next() => Event::Order(order),
             message = from_guard => self.on_guard_message(message).await,
             held = held => match held {
-                Held::Until(term) => {
+                LeaseState::Until(term) => {
                     if let Some(ward) = &self.ward {
                         ward.set_term(term);
                     }
                     Event::Renewed(term.into())
                 }
-                Held::Lost(error) => Event::LeaseLost(error.into()),
+                LeaseState::Lost(error) => Event::LeaseLost(error.into()),
             },
             claim = self.asking.next() => {
                 if claim.keeper.is_some() {
@@ -440,16 +440,16 @@ impl Driver {
     }
 
     /// Converts a message from the guard into an event.
-    async fn on_guard_message(&mut self, message: Word) -> Event {
+    async fn on_guard_message(&mut self, message: GuardMessage) -> Event {
         match message {
-            Word::Started { pid } => Event::Started(pid),
-            Word::Stopping => Event::Late,
-            Word::Failed(why) => {
+            GuardMessage::Started { pid } => Event::Started(pid),
+            GuardMessage::Stopping => Event::Late,
+            GuardMessage::Failed(why) => {
                 self.drop_ward();
                 Event::NotStarted(why)
             }
-            Word::Ended(ended) => {
-                if let Some(failure) = self.ward.as_ref().and_then(Ward::guard_failure) {
+            GuardMessage::Ended(ended) => {
+                if let Some(failure) = self.ward.as_ref().and_then(GuardedChild::guard_failure) {
                     let epoch = self.machine.owned().map(|(epoch, _)| epoch);
                     self.agent.notes.say(Topic::Stopping, epoch, None, &format!("{failure}: killed the command"));
                 }

@@ -18,7 +18,7 @@ use cairn_client::agent::machine::{Capture, Settings};
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::fault::Fault;
 
-use super::driver::{Agent, Driver, Job};
+use super::driver::{Agent, AgentConfig, Driver};
 use super::hook::Hooks;
 use super::lock::Lock;
 use super::note::Notes;
@@ -76,7 +76,7 @@ pub(crate) async fn attend(globals: &Globals, args: AttendArgs) -> Result<u8, Re
         last_save: LAST_SAVE_MAX,
         ..Settings::default()
     };
-    let job = Job {
+    let job = AgentConfig {
         name,
         command: Vec::new(),
         folder: "/".into(),

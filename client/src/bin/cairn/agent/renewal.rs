@@ -22,7 +22,7 @@ const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(50));
 
 /// The known state of the lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Held {
+pub(super) enum LeaseState {
     /// The lease is valid for this term, unless it is renewed.
     Until(Term),
     /// The cluster refused a renewal.
@@ -32,7 +32,7 @@ pub(super) enum Held {
 /// A lease that is renewed until this is dropped.
 #[derive(Debug)]
 pub(super) struct Keeper {
-    updates: watch::Receiver<Held>,
+    updates: watch::Receiver<LeaseState>,
     guard: Arc<Mutex<Option<Orders>>>,
     task: JoinHandle<io::Result<()>>,
 }
@@ -40,7 +40,7 @@ pub(super) struct Keeper {
 impl Keeper {
     /// Starts renewing a claimed lease. `client` should have a short time-out, because each attempt is a new request.
     pub(super) fn start(client: Client, name: Name, epoch: Epoch, term: Term) -> Self {
-        let (sender, mut updates) = watch::channel(Held::Until(term));
+        let (sender, mut updates) = watch::channel(LeaseState::Until(term));
         // Report the initial term too.
         updates.mark_changed();
         let guard = Arc::default();
@@ -56,13 +56,13 @@ impl Keeper {
     /// Returns the current term, or `None` if the lease is lost.
     pub(super) fn term(&self) -> Option<Term> {
         match &*self.updates.borrow() {
-            Held::Until(term) => Some(*term),
-            Held::Lost(_) => None,
+            LeaseState::Until(term) => Some(*term),
+            LeaseState::Lost(_) => None,
         }
     }
 
     /// Waits for a renewal or the loss of the lease. Cancel-safe.
-    pub(super) async fn changed(&mut self) -> Held {
+    pub(super) async fn changed(&mut self) -> LeaseState {
         if self.updates.changed().await.is_err() {
             // The renewing task has ended, so the lease runs out.
             std::future::pending::<()>().await;
@@ -82,7 +82,7 @@ struct Renewal {
     client: Client,
     name: Name,
     epoch: Epoch,
-    sender: watch::Sender<Held>,
+    sender: watch::Sender<LeaseState>,
     guard: Arc<Mutex<Option<Orders>>>,
 }
 
@@ -98,7 +98,7 @@ async fn keep(renewal: Renewal, mut term: Term) -> io::Result<()> {
         match client.renew(request_id::new_id(), &name, epoch).await {
             Ok(span) => {
                 term = Term::new(asked, span);
-                sender.send_replace(Held::Until(term));
+                sender.send_replace(LeaseState::Until(term));
                 let guard = guard.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 if let Some(guard) = guard {
                     guard.extend(term).await;
@@ -106,7 +106,7 @@ async fn keep(renewal: Renewal, mut term: Term) -> io::Result<()> {
             }
             // Only these errors mean that the name has another owner.
             Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => {
-                sender.send_replace(Held::Lost(error));
+                sender.send_replace(LeaseState::Lost(error));
                 return Ok(());
             }
             Err(_) => sleep(backoff.next_delay()).await,

@@ -24,7 +24,7 @@ use cairn_store::segment::{Ack, Epoch, Kind, LABELS_MAX, Version};
 use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
 
-use super::capture::Reader;
+use super::capture::StateReader;
 use super::capture::copy::{self, Staged};
 use super::driver::Agent;
 use super::hook::Hooks;
@@ -74,7 +74,7 @@ struct Newest {
 
 /// One save that the machine has asked for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Save {
+pub(super) struct SaveOrder {
     pub(super) epoch: Epoch,
     pub(super) ack: Option<Ack>,
     pub(super) cut: bool,
@@ -87,7 +87,7 @@ pub(super) struct Save {
 /// Performs the agent's saves and tracks the newest version.
 #[derive(Default)]
 pub(super) struct Saver {
-    pub(super) reader: Arc<Reader>,
+    pub(super) reader: Arc<StateReader>,
     newest: Mutex<Newest>,
     /// Whether `--after-save` has yet to run, for example to release a lock that `--before-save` took.
     is_hook_due: AtomicBool,
@@ -145,7 +145,7 @@ impl Saver {
     }
 
     /// Saves the cut that was just taken, the state at the path, or the output of the snapshot command.
-    pub(super) async fn save(&self, agent: &Agent, save: Save) -> Event {
+    pub(super) async fn save(&self, agent: &Agent, save: SaveOrder) -> Event {
         self.is_hook_due.store(true, Ordering::Relaxed);
         let saved = self.try_save(agent, save).await;
         if saved.is_ok() {
@@ -155,7 +155,7 @@ impl Saver {
         saved.unwrap_or_else(Event::NotSaved)
     }
 
-    async fn try_save(&self, agent: &Agent, save: Save) -> Result<Event, Unsaved> {
+    async fn try_save(&self, agent: &Agent, save: SaveOrder) -> Result<Event, Unsaved> {
         let mut newest = self.newest.lock().await;
         let cut = self.reader.last_cut().filter(|_| save.cut);
         for _ in 0..TRIES {
@@ -192,7 +192,7 @@ impl Saver {
     }
 
     /// Writes the bytes of the next version into the spool.
-    async fn take(&self, agent: &Agent, save: Save, newest: &mut Newest) -> Result<Staged, Unsaved> {
+    async fn take(&self, agent: &Agent, save: SaveOrder, newest: &mut Newest) -> Result<Staged, Unsaved> {
         let (spool, selection) = (&agent.home.spool, agent.state.selection());
         if save.cut {
             return self.reader.stage_cut(agent).await.map_err(Unsaved::Failed);
@@ -231,7 +231,7 @@ impl Newest {
     }
 
     /// Commits `staged` as the version after this one.
-    async fn commit(&mut self, agent: &Agent, save: Save, staged: Staged) -> Result<Event, Fault> {
+    async fn commit(&mut self, agent: &Agent, save: SaveOrder, staged: Staged) -> Result<Event, Fault> {
         let Staged { spooled, size, attributes, .. } = staged;
         let terms = &agent.job.terms;
         let mut labels = save.origin.labels_after(self.origin());

@@ -11,13 +11,13 @@ use super::driver::Agent;
 use cairn_client::views;
 
 /// The status of an agent.
-pub(super) struct Status {
+pub(super) struct StatusReporter {
     /// `None` if the file could not be created. The agent then runs without it.
     file: Option<StatusFile>,
     last: AgentStatus,
 }
 
-impl Status {
+impl StatusReporter {
     pub(super) fn new(agent: &Agent) -> Self {
         let name = &agent.job.name;
         let file = StatusFile::create(agent.home.spool.dir(), name);

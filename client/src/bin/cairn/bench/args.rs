@@ -136,13 +136,13 @@ pub(crate) struct Runs {
 
 /// The `--seconds` option.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Span {
+pub(crate) struct SecondsArg {
     /// Duration of one run, in seconds.
     #[arg(long = "seconds", allow_negative_numbers = true, value_name = "S", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub(super) seconds: u32,
 }
 
-impl Span {
+impl SecondsArg {
     pub(super) fn duration(&self) -> Duration {
         Duration::from_secs(self.seconds.into())
     }
@@ -211,7 +211,7 @@ pub(crate) struct SmallArgs {
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=REPLICAS_MAX))]
     pub(super) replicas: u8,
     #[command(flatten)]
-    pub(super) span: Span,
+    pub(super) span: SecondsArg,
     #[command(flatten)]
     pub(super) runs: Runs,
     #[command(flatten)]
@@ -224,7 +224,7 @@ pub(crate) struct MetaArgs {
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
     #[command(flatten)]
-    pub(super) span: Span,
+    pub(super) span: SecondsArg,
     #[command(flatten)]
     pub(super) runs: Runs,
     #[command(flatten)]
@@ -249,7 +249,7 @@ pub(crate) struct ManyArgs {
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
     #[command(flatten)]
-    pub(super) span: Span,
+    pub(super) span: SecondsArg,
     #[command(flatten)]
     pub(super) common: Common,
 }
@@ -272,7 +272,7 @@ pub(crate) struct RepairArgs {
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 8, conflicts_with = "unthrottled", value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
     #[command(flatten)]
-    pub(super) span: Span,
+    pub(super) span: SecondsArg,
     #[command(flatten)]
     pub(super) common: Common,
 }
@@ -291,7 +291,7 @@ pub(crate) struct HandshakeArgs {
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX))]
     pub(super) clients: u32,
     #[command(flatten)]
-    pub(super) span: Span,
+    pub(super) span: SecondsArg,
     #[command(flatten)]
     pub(super) runs: Runs,
     #[command(flatten)]

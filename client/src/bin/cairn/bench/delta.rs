@@ -15,17 +15,17 @@ use uuid::Uuid;
 use super::args::DeltaArgs;
 use super::cpu;
 use super::lab::rsync::Rsync;
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::results::{Sheet, number};
 use super::scratch::Ground;
-use super::site::Site;
+use super::site::TestCluster;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
 use super::transfer::put;
 use crate::terminal::report::Report;
 
 /// The result of one save or load.
-struct Transfer {
+struct Measurement {
     ms: f64,
     /// Bytes that the owner sent, or that the loading node received from other nodes.
     bytes: u64,
@@ -36,16 +36,16 @@ struct Transfer {
 /// The results of all runs.
 #[derive(Default)]
 struct Results {
-    full: Vec<Transfer>,
-    delta: Vec<Transfer>,
+    full: Vec<Measurement>,
+    delta: Vec<Measurement>,
     /// Empty if only storage nodes hold replicas.
-    load: Vec<Transfer>,
+    load: Vec<Measurement>,
     rsync_ms: Vec<f64>,
 }
 
 /// The test file and the cluster that receives it.
 struct Workload<'a> {
-    site: &'a Site,
+    site: &'a TestCluster,
     ground: &'a Ground,
     file: PathBuf,
     size: u64,
@@ -55,12 +55,12 @@ struct Workload<'a> {
 
 pub(super) async fn run(
     args: &DeltaArgs,
-    site: &Site,
+    site: &TestCluster,
     ground: &Ground,
     rsync: Option<&Path>,
     stage: &Stage,
 ) -> Result<Sheet, Report> {
-    let machine = Machine::sample(ground.dir());
+    let machine = MachineInfo::sample(ground.dir());
     let replicas = args.save.replicas;
     let size = args.save.transfer.size;
     let runs = args.save.transfer.runs.runs;
@@ -128,15 +128,15 @@ impl Workload<'_> {
     }
 
     /// Measures a save of the file as the next version of `name`.
-    async fn save(&self, name: &Name, replicas: u8) -> Result<(Transfer, Saved), Report> {
+    async fn save(&self, name: &Name, replicas: u8) -> Result<(Measurement, Saved), Report> {
         let copy = self.ground.copy(&self.file, "to-save").await?;
         let (saved, transfer) = self.measure(put(self.site, name, copy, replicas)).await?;
-        Ok((Transfer { bytes: saved.bytes_sent, ..transfer }, saved))
+        Ok((Measurement { bytes: saved.bytes_sent, ..transfer }, saved))
     }
 
     /// Saves a changed version without replicas, and measures its load on a node that holds the `previous` one.
     /// Returns `None` if no executor has a replica of it.
-    async fn load_next(&self, previous: &Saved) -> Result<Option<Transfer>, Report> {
+    async fn load_next(&self, previous: &Saved) -> Result<Option<Measurement>, Report> {
         let members = self.site.client.nodes().await?;
         let mut executors = members.iter().filter(|node| node.role == Role::Executor);
         let holder = executors.find(|node| previous.replicas.iter().any(|replica| replica.node == node.name));
@@ -148,16 +148,16 @@ impl Workload<'_> {
         let load = async { Ok(client.load(LoadOptions::new(previous.name.clone())).await?) };
         let (loaded, transfer) = self.measure(load).await?;
         let remote = loaded.sources.iter().filter(|source| source.node.as_ref() != Some(&loaded.node));
-        Ok(Some(Transfer { bytes: remote.map(|source| source.bytes).sum(), ..transfer }))
+        Ok(Some(Measurement { bytes: remote.map(|source| source.bytes).sum(), ..transfer }))
     }
 
     /// Times `work` once earlier writes have reached the disk. The caller fills in the bytes.
-    async fn measure<T>(&self, work: impl Future<Output = Result<T, Report>>) -> Result<(T, Transfer), Report> {
+    async fn measure<T>(&self, work: impl Future<Output = Result<T, Report>>) -> Result<(T, Measurement), Report> {
         self.ground.settle().await?;
         let begun = Instant::now();
         let (result, cpu) = cpu::during(self.site.pids(), work).await;
         let ms = millis(begun.elapsed());
-        Ok((result?, Transfer { ms, bytes: 0, cpu_seconds: cpu.map(|cpu| cpu.as_secs_f64()) }))
+        Ok((result?, Measurement { ms, bytes: 0, cpu_seconds: cpu.map(|cpu| cpu.as_secs_f64()) }))
     }
 
     /// Gives rsync's receivers the file and changes it. Returns the time of the update in milliseconds.
@@ -175,9 +175,9 @@ impl Workload<'_> {
 
 impl Results {
     fn add_to(self, sheet: Sheet) -> Sheet {
-        let ms = |transfers: &[Transfer]| Spread::of(transfers.iter().map(|transfer| transfer.ms));
-        let bytes = |transfers: &[Transfer]| transfers.iter().map(|transfer| transfer.bytes).max();
-        let cpu = |transfers: &[Transfer]| Spread::of_all(transfers.iter().map(|transfer| transfer.cpu_seconds));
+        let ms = |transfers: &[Measurement]| Spread::of(transfers.iter().map(|transfer| transfer.ms));
+        let bytes = |transfers: &[Measurement]| transfers.iter().map(|transfer| transfer.bytes).max();
+        let cpu = |transfers: &[Measurement]| Spread::of_all(transfers.iter().map(|transfer| transfer.cpu_seconds));
         let bytes_ratio = bytes(&self.delta).zip(bytes(&self.full)).map(|(delta, full)| delta as f64 / full as f64);
         let rsync_ms = Spread::of(self.rsync_ms);
         sheet

@@ -4,10 +4,10 @@ use cairn_client::connection::dial::{CONNECT_MAX, Client, dial};
 
 use super::args::HandshakeArgs;
 use super::clients::{Repeat, Tally, repeat};
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::results::Sheet;
 use super::scratch::Ground;
-use super::site::Site;
+use super::site::TestCluster;
 use super::stats::Spread;
 use super::status_line::Stage;
 use crate::terminal::report::Report;
@@ -26,8 +26,13 @@ impl Repeat for Dialer {
     }
 }
 
-pub(super) async fn run(args: &HandshakeArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
-    let machine = Machine::sample(ground.dir());
+pub(super) async fn run(
+    args: &HandshakeArgs,
+    site: &TestCluster,
+    ground: &Ground,
+    stage: &Stage,
+) -> Result<Sheet, Report> {
+    let machine = MachineInfo::sample(ground.dir());
     let runs = args.runs.runs;
     let endpoint = site.endpoints.first().ok_or_else(|| Report::internal("the cluster has no nodes"))?;
     let dialer = Dialer { client: site.client.clone(), endpoint: endpoint.clone() };

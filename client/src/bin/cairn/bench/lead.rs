@@ -10,12 +10,12 @@ use tokio::time::sleep;
 
 use super::args::LeadArgs;
 use super::clients::Repeat;
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::meta::Claimant;
 use super::program::Running;
 use super::results::Sheet;
 use super::scratch::Ground;
-use super::site::{NodeProcess, Site};
+use super::site::{NodeProcess, TestCluster};
 use super::small::Application;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
@@ -33,14 +33,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The cluster's nodes, and the processes of those that were restarted.
 struct Nodes<'a> {
-    site: &'a Site,
+    site: &'a TestCluster,
     all: Vec<NodeProcess>,
     again: Vec<Running>,
 }
 
-pub(super) async fn run(args: &LeadArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
+pub(super) async fn run(
+    args: &LeadArgs,
+    site: &TestCluster,
+    ground: &Ground,
+    stage: &Stage,
+) -> Result<Sheet, Report> {
     site.must_be_own("leaders can be killed only")?;
-    let (machine, runs) = (Machine::sample(ground.dir()), args.runs.runs);
+    let (machine, runs) = (MachineInfo::sample(ground.dir()), args.runs.runs);
     let mut nodes = Nodes { site, all: site.nodes().to_vec(), again: Vec::new() };
     let (mut killed, mut handed) = (Vec::new(), Vec::new());
     for turn in 0..runs {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl, sendfile};
 
-use super::scratch::Stop;
+use super::scratch::Cancellation;
 
 /// Size of one write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
@@ -23,7 +23,7 @@ const DIRECT_BYTES_MIN: u64 = 4 << 20;
 const ENTRY_BYTES: usize = 1 << 10;
 
 /// Sends `file` to all paths in `to` concurrently, and returns when all copies are durable.
-pub(super) fn send(file: &Path, to: &[PathBuf], stop: &Stop) -> io::Result<()> {
+pub(super) fn send(file: &Path, to: &[PathBuf], stop: &Cancellation) -> io::Result<()> {
     send_over(connect_on_loopback, file, to, stop)
 }
 
@@ -38,7 +38,7 @@ pub(super) fn send_over(
     connect: impl Fn() -> io::Result<(TcpStream, TcpStream)>,
     file: &Path,
     to: &[PathBuf],
-    stop: &Stop,
+    stop: &Cancellation,
 ) -> io::Result<()> {
     let size = fs::metadata(file)?.len();
     thread::scope(|scope| {
@@ -53,7 +53,7 @@ pub(super) fn send_over(
     })
 }
 
-fn push(file: &File, stream: &TcpStream, size: u64, stop: &Stop) -> io::Result<()> {
+fn push(file: &File, stream: &TcpStream, size: u64, stop: &Cancellation) -> io::Result<()> {
     let mut at = 0;
     while at < size {
         stop.check()?;
@@ -100,7 +100,7 @@ pub(super) fn send_again(
     dir: &Path,
     (clients, copies): (u32, u8),
     span: Duration,
-    stop: &Stop,
+    stop: &Cancellation,
 ) -> io::Result<Vec<Duration>> {
     let deadline = Instant::now() + span;
     let lane = |client: u32| -> io::Result<Vec<Duration>> {
@@ -121,7 +121,7 @@ pub(super) fn send_again(
 }
 
 /// Appends and syncs one log entry at a time for `span`. Returns all latencies.
-pub(super) fn append_again(path: &Path, span: Duration, stop: &Stop) -> io::Result<Vec<Duration>> {
+pub(super) fn append_again(path: &Path, span: Duration, stop: &Cancellation) -> io::Result<Vec<Duration>> {
     let (mut file, deadline, entry) = (File::create(path)?, Instant::now() + span, [7; ENTRY_BYTES]);
     let mut took = Vec::new();
     while Instant::now() < deadline {

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 /// The machine as the kernel reports it. Unavailable values are `null`.
 #[derive(Debug, Serialize)]
-pub(super) struct Machine {
+pub(super) struct MachineInfo {
     cpu: Option<String>,
     cores: Option<usize>,
     memory_bytes: Option<u64>,
@@ -51,7 +51,7 @@ impl Ticks {
     }
 }
 
-impl Machine {
+impl MachineInfo {
     /// Describes the machine before the benchmark. `dir` is on the file system under test.
     pub(super) fn sample(dir: &Path) -> Self {
         let cpu = line_of("/proc/cpuinfo", "model name").map(|line| line.trim_start_matches(':').trim().to_owned());

@@ -26,11 +26,11 @@ use uuid::Uuid;
 use super::args::ManyArgs;
 use super::clients::{Repeat, repeat};
 use super::cpu;
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::program::{Running, cairnd, free_ports};
 use super::results::{Sheet, number};
 use super::scratch::Ground;
-use super::site::{NodeProcess, Shape, Site};
+use super::site::{NodeProcess, Shape, TestCluster};
 use super::stats::millis;
 use super::status_line::Stage;
 use crate::terminal::report::Report;
@@ -51,13 +51,13 @@ pub(super) fn shape(args: &ManyArgs) -> Shape {
 }
 
 /// A client that looks up segments over its own connection.
-struct Reader {
+struct LookupClient {
     rpc: CairnClient,
     next: u64,
     segments: u64,
 }
 
-impl Reader {
+impl LookupClient {
     async fn new(client: &Client, nth: u64, segments: u64) -> Result<Self, Report> {
         let endpoint = client.endpoints().first().map(String::as_str).unwrap_or_default();
         let dialled = dial(client.connector(), endpoint, CONNECT_MAX).await;
@@ -66,7 +66,7 @@ impl Reader {
     }
 }
 
-impl Repeat for Reader {
+impl Repeat for LookupClient {
     async fn once(&mut self) -> Result<(), Report> {
         // A prime stride spreads the look-ups over all names. Each reader starts at a different one.
         self.next = (self.next + 7_919) % self.segments;
@@ -76,9 +76,14 @@ impl Repeat for Reader {
     }
 }
 
-pub(super) async fn run(args: &ManyArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
+pub(super) async fn run(
+    args: &ManyArgs,
+    site: &TestCluster,
+    ground: &Ground,
+    stage: &Stage,
+) -> Result<Sheet, Report> {
     site.must_be_own("this many segments can be registered only")?;
-    let (machine, segments) = (Machine::sample(ground.dir()), args.segments);
+    let (machine, segments) = (MachineInfo::sample(ground.dir()), args.segments);
     stage.say("registering");
     let begun = Instant::now();
     register(&site.client, segments).await?;
@@ -87,7 +92,7 @@ pub(super) async fn run(args: &ManyArgs, site: &Site, ground: &Ground, stage: &S
     stage.say("looking up");
     let mut readers = Vec::new();
     for (nth, client) in (0..).zip(site.clients(args.clients)) {
-        readers.push(Reader::new(&client, nth * 104_729 % segments, segments).await?);
+        readers.push(LookupClient::new(&client, nth * 104_729 % segments, segments).await?);
     }
     let lookups = repeat(&mut readers, args.span.duration()).await?;
 
@@ -192,7 +197,7 @@ fn segment(number: u64) -> Result<Segment, Report> {
 }
 
 /// Kills and restarts a node. Returns it with the time it took to catch up.
-async fn restart(site: &Site, mut node: NodeProcess, segments: u64) -> Result<(Running, Duration), Report> {
+async fn restart(site: &TestCluster, mut node: NodeProcess, segments: u64) -> Result<(Running, Duration), Report> {
     node.kill()?;
     let begun = Instant::now();
     let started = node.start()?;
@@ -201,7 +206,7 @@ async fn restart(site: &Site, mut node: NodeProcess, segments: u64) -> Result<(R
 }
 
 /// Adds a new node. Returns it with the time it took to join and catch up.
-async fn join(site: &Site, dir: &Path, segments: u64) -> Result<(Running, Duration), Report> {
+async fn join(site: &TestCluster, dir: &Path, segments: u64) -> Result<(Running, Duration), Report> {
     let [rpc, data, http] = free_ports()?.map(|port| format!("127.0.0.1:{port}"));
     let config = dir.join("cairnd.toml");
     let text = format!(
@@ -224,7 +229,7 @@ async fn join(site: &Site, dir: &Path, segments: u64) -> Result<(Running, Durati
 }
 
 /// Waits until the node has applied all committed entries, by making a linearizable look-up.
-async fn wait_until_caught_up(site: &Site, endpoint: &str, segments: u64) -> Result<(), Report> {
+async fn wait_until_caught_up(site: &TestCluster, endpoint: &str, segments: u64) -> Result<(), Report> {
     let client = site.client_with(vec![endpoint.to_owned()], START_MAX.max(site.client.timeout()));
     client.show(&name(segments - 1)?).await?;
     Ok(())

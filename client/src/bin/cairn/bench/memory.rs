@@ -6,16 +6,21 @@ use serde_json::json;
 
 use super::args::MemoryArgs;
 use super::cpu;
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::results::{Sheet, number};
 use super::scratch::Ground;
-use super::site::Site;
+use super::site::TestCluster;
 use super::stats::millis;
 use super::status_line::Stage;
 use crate::terminal::report::Report;
 
-pub(super) async fn run(args: &MemoryArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
-    let machine = Machine::sample(ground.dir());
+pub(super) async fn run(
+    args: &MemoryArgs,
+    site: &TestCluster,
+    ground: &Ground,
+    stage: &Stage,
+) -> Result<Sheet, Report> {
+    let machine = MachineInfo::sample(ground.dir());
     stage.say("creating the test file");
     let (name, left) = (site.name("memory")?, site.copies().len());
     let source = Source::File { path: ground.random("source", args.size).await?, take: true };

@@ -13,10 +13,10 @@ use super::args::MetaArgs;
 use super::clients::{Repeat, Tallies, Tally, repeat};
 use super::lab::etcd::{Etcd, Put};
 use super::limit;
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::results::Sheet;
 use super::scratch::Ground;
-use super::site::Site;
+use super::site::TestCluster;
 use super::stats::Spread;
 use super::status_line::Stage;
 use crate::terminal::report::Report;
@@ -68,12 +68,12 @@ async fn measure(
 
 pub(super) async fn run(
     args: &MetaArgs,
-    site: &Site,
+    site: &TestCluster,
     ground: &Ground,
     etcd: Option<&Path>,
     stage: &Stage,
 ) -> Result<Sheet, Report> {
-    let (machine, runs) = (Machine::sample(ground.dir()), args.runs.runs);
+    let (machine, runs) = (MachineInfo::sample(ground.dir()), args.runs.runs);
     let mut claimants = Vec::new();
     for (nth, client) in site.clients(args.clients + 1).enumerate() {
         claimants.push(Claimant::new(&client, site.name(&format!("meta/{nth}"))?).await?);

@@ -11,10 +11,10 @@ use tokio::time::sleep;
 use super::args::RepairArgs;
 use super::clients::{Tally, repeat};
 use super::limit;
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::results::{Sheet, number};
 use super::scratch::Ground;
-use super::site::{Shape, Site};
+use super::site::{Shape, TestCluster};
 use super::small::Application;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
@@ -49,9 +49,14 @@ pub(super) fn shape(args: &RepairArgs) -> Shape {
     Shape { nodes: NODES, set }
 }
 
-pub(super) async fn run(args: &RepairArgs, site: &Site, ground: &Ground, stage: &Stage) -> Result<Sheet, Report> {
+pub(super) async fn run(
+    args: &RepairArgs,
+    site: &TestCluster,
+    ground: &Ground,
+    stage: &Stage,
+) -> Result<Sheet, Report> {
     site.must_be_own("nodes can be killed only")?;
-    let machine = Machine::sample(ground.dir());
+    let machine = MachineInfo::sample(ground.dir());
     let [lost, others @ ..] = site.nodes() else { return Err(Report::internal("the cluster has no nodes")) };
     stage.say("saving");
     let owner = site.client_of(&lost.endpoint);
@@ -109,7 +114,7 @@ pub(super) async fn run(args: &RepairArgs, site: &Site, ground: &Ground, stage: 
 }
 
 /// Saves one segment through the node that will be killed, with one replica.
-async fn save(site: &Site, ground: &Ground, owner: &Client, nth: u64, size: u64) -> Result<(), Report> {
+async fn save(site: &TestCluster, ground: &Ground, owner: &Client, nth: u64, size: u64) -> Result<(), Report> {
     let source = Source::File { path: ground.random(&format!("segment-{nth}"), size).await?, take: true };
     let options = SaveOptions { replicas: 1, ..SaveOptions::new(site.name(&format!("repair/{nth}"))?, source) };
     owner.save(options).await?;

@@ -4,7 +4,7 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value;
 
 use super::args::RUNS_WORTH_KEEPING;
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::stats::Spread;
 use cairn_client::views::{View, table};
 
@@ -14,7 +14,7 @@ pub(super) struct Sheet {
     /// The benchmark's parameters.
     facts: Vec<(&'static str, Value)>,
     figures: Vec<Figure>,
-    machine: Machine,
+    machine: MachineInfo,
 }
 
 /// One figure. Its key ends with its unit.
@@ -26,7 +26,7 @@ struct Figure {
 }
 
 impl Sheet {
-    pub(super) fn new(bench: &'static str, machine: Machine, facts: Vec<(&'static str, Value)>) -> Self {
+    pub(super) fn new(bench: &'static str, machine: MachineInfo, facts: Vec<(&'static str, Value)>) -> Self {
         Self { bench, facts, figures: Vec::new(), machine: machine.finish() }
     }
 

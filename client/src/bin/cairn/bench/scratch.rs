@@ -52,13 +52,13 @@ impl Ground {
         Ok(path)
     }
 
-    /// Runs `work` on a blocking thread. It should call [`Stop::check`] often, so that it ends when the benchmark
+    /// Runs `work` on a blocking thread. It should call [`Cancellation::check`] often, so that it ends when the benchmark
     /// does.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Stop) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Cancellation) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Report> {
-        let (stop, dir) = (Stop(Arc::clone(&self.stopped)), self.dir.clone());
+        let (stop, dir) = (Cancellation(Arc::clone(&self.stopped)), self.dir.clone());
         let done = tokio::task::spawn_blocking(move || work(&stop)).await.map_err(io::Error::other);
         done.flatten().map_err(failed("measure in", &dir))
     }
@@ -133,9 +133,9 @@ impl Drop for Ground {
 
 /// A cancellation flag for blocking work.
 #[derive(Clone)]
-pub(super) struct Stop(Arc<AtomicBool>);
+pub(super) struct Cancellation(Arc<AtomicBool>);
 
-impl Stop {
+impl Cancellation {
     pub(super) fn check(&self) -> io::Result<()> {
         if self.0.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     }

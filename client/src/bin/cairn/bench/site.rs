@@ -73,7 +73,7 @@ struct Record {
 }
 
 /// The cluster under test.
-pub(super) struct Site {
+pub(super) struct TestCluster {
     pub(super) client: Client,
     pub(super) endpoints: Vec<String>,
     /// Whether the cluster refuses callers without a key.
@@ -116,7 +116,7 @@ enum Processes {
     Shaped { _nodes: Nodes, network: Arc<Network> },
 }
 
-impl Site {
+impl TestCluster {
     /// Connects to an existing cluster.
     pub(super) async fn running(endpoints: Vec<String>, timeout: Duration) -> Result<Self, Report> {
         Self::reach(Arc::new(SocketConnect), endpoints, timeout).await

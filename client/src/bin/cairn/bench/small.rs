@@ -14,10 +14,10 @@ use cairn_store::name::Name;
 use super::args::SmallArgs;
 use super::clients::{Repeat, Tallies, Tally, repeat, repeat_at_most};
 use super::lab::etcd::{Etcd, Put};
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::results::Sheet;
 use super::scratch::Ground;
-use super::site::Site;
+use super::site::TestCluster;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
 use super::{cpu, limit};
@@ -42,7 +42,7 @@ pub(super) struct Application {
 impl Application {
     /// Creates an application that uses `client`, and saves once to register the name.
     pub(super) async fn new(
-        site: &Site,
+        site: &TestCluster,
         client: Client,
         name: Name,
         replicas: u8,
@@ -81,12 +81,12 @@ impl Repeat for Application {
 
 pub(super) async fn run(
     args: &SmallArgs,
-    site: &Site,
+    site: &TestCluster,
     ground: &Ground,
     etcd: Option<&Path>,
     stage: &Stage,
 ) -> Result<Sheet, Report> {
-    let machine = Machine::sample(ground.dir());
+    let machine = MachineInfo::sample(ground.dir());
     let (runs, span) = (args.runs.runs, args.span.duration());
     let file = ground.random("source", args.size).await?;
     let bytes: Arc<[u8]> = std::fs::read(&file).map_err(super::scratch::failed("read", &file))?.into();
@@ -150,7 +150,7 @@ struct Results {
 }
 
 impl Results {
-    fn sheet(self, args: &SmallArgs, machine: Machine) -> Sheet {
+    fn sheet(self, args: &SmallArgs, machine: MachineInfo) -> Sheet {
         let Self { saves, cpu_ms_per_save, limits, puts } = self;
         let rate = |tallies: &[Tally]| Spread::of(tallies.iter().map(|tally| tally.per_second));
         let p50 = |tallies: &[Tally]| Spread::of(tallies.iter().map(|tally| tally.p50_ms));

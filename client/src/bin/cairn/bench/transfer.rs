@@ -12,10 +12,10 @@ use cairn_store::name::Name;
 
 use super::args::{SaveArgs, ShapedArgs, TransferArgs};
 use super::lab::rsync::Rsync;
-use super::machine::Machine;
+use super::machine::MachineInfo;
 use super::results::Sheet;
 use super::scratch::{Ground, failed};
-use super::site::Site;
+use super::site::TestCluster;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
 use super::{cpu, limit};
@@ -50,10 +50,10 @@ impl Lap {
 
 /// State shared by these benchmarks: the file, the programs that transfer it, and the results.
 struct Course<'a> {
-    site: &'a Site,
+    site: &'a TestCluster,
     ground: &'a Ground,
     stage: &'a Stage,
-    machine: Machine,
+    machine: MachineInfo,
     file: PathBuf,
     rsync: Option<Rsync>,
     cairn: Vec<Lap>,
@@ -64,7 +64,7 @@ struct Course<'a> {
 /// Measures a save to `--replicas` other nodes.
 pub(super) async fn save(
     SaveArgs { replicas, transfer: args }: &SaveArgs,
-    site: &Site,
+    site: &TestCluster,
     ground: &Ground,
     rsync: Option<&Path>,
     stage: &Stage,
@@ -80,7 +80,7 @@ pub(super) async fn save(
 /// Measures a save over rate-limited links, and also the time to send the file once from one node's host to another's.
 pub(super) async fn shaped(
     ShapedArgs { rate, save: SaveArgs { replicas, transfer: args } }: &ShapedArgs,
-    site: &Site,
+    site: &TestCluster,
     ground: &Ground,
     rsync: Option<&Path>,
     stage: &Stage,
@@ -106,7 +106,7 @@ pub(super) async fn shaped(
 /// Measures a load on a node that has no copy.
 pub(super) async fn load(
     args: &TransferArgs,
-    site: &Site,
+    site: &TestCluster,
     ground: &Ground,
     rsync: Option<&Path>,
     stage: &Stage,
@@ -131,7 +131,7 @@ pub(super) async fn load(
 }
 
 /// Saves `file` with `--move`.
-pub(super) async fn put(site: &Site, name: &Name, file: PathBuf, replicas: u8) -> Result<Saved, Report> {
+pub(super) async fn put(site: &TestCluster, name: &Name, file: PathBuf, replicas: u8) -> Result<Saved, Report> {
     let source = Source::File { path: file, take: true };
     Ok(site.client.save(SaveOptions { replicas, ..SaveOptions::new(name.clone(), source) }).await?)
 }
@@ -139,13 +139,13 @@ pub(super) async fn put(site: &Site, name: &Name, file: PathBuf, replicas: u8) -
 impl<'a> Course<'a> {
     async fn new(
         args: &TransferArgs,
-        site: &'a Site,
+        site: &'a TestCluster,
         ground: &'a Ground,
         rsync: Option<&Path>,
         stage: &'a Stage,
         copies: u8,
     ) -> Result<Self, Report> {
-        let machine = Machine::sample(ground.dir());
+        let machine = MachineInfo::sample(ground.dir());
         stage.say("creating the test file");
         let file = ground.random("source", args.size).await?;
         let rsync = match rsync {

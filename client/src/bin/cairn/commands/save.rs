@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::commands::save::args::SaveArgs;
 use crate::terminal::output::Output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::ProgressLine;
 use crate::terminal::report::Report;
 use cairn_client::views;
 
@@ -27,7 +27,7 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         let hint = "check the command before the pipe, or save an empty version with --allow-empty";
         return Err(Report::invalid("standard input is empty, so nothing was saved", hint));
     }
-    let progress = Progress::new();
+    let progress = ProgressLine::new();
     let options = SaveOptions {
         replicas: args.copies.replicas,
         ack: args.copies.ack.into(),

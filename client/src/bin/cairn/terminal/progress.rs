@@ -13,9 +13,9 @@ const QUIET: Duration = Duration::from_secs(1);
 const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 
 /// A progress bar that appears [`QUIET`] after the first report, and is cleared when dropped.
-pub(crate) struct Progress(Arc<Mutex<Option<Transfer>>>);
+pub(crate) struct ProgressLine(Arc<Mutex<Option<TransferState>>>);
 
-impl Progress {
+impl ProgressLine {
     pub(crate) fn new() -> Self {
         Self(Arc::default())
     }
@@ -29,27 +29,27 @@ impl Progress {
         Some(Arc::new(move |step: Step| {
             if (step.total, step.done) != (0, 0) {
                 let (mut transfer, now) = (transfer.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-                transfer.get_or_insert_with(|| Transfer::new(step, now)).show(step, now);
+                transfer.get_or_insert_with(|| TransferState::new(step, now)).show(step, now);
             }
         }))
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 }
 
 /// The state of a transfer that has reported progress.
-struct Transfer {
+struct TransferState {
     visible_from: Instant,
     /// The first report of the current phase and its time. The rate is the average since then.
     first: (Step, Instant),
     bar: Option<ProgressBar>,
 }
 
-impl Transfer {
+impl TransferState {
     fn new(step: Step, now: Instant) -> Self {
         Self { visible_from: now + QUIET, first: (step, now), bar: None }
     }

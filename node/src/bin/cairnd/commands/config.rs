@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use cairn_client::views;
-use cairn_node::config::{Config, EXAMPLE, KEYS, Key};
+use cairn_node::config::{Config, ConfigKey, EXAMPLE, KEYS};
 use cairn_store::node::NodeName;
 use serde::Serialize;
 use serde_json::json;
@@ -27,7 +27,7 @@ pub(crate) fn run(command: &ConfigCommand, format: Format) -> Result<(), Failure
 
 /// Prints the example file, or in the JSON formats every key with its default.
 fn print_default(format: Format) {
-    let row = |key: &Key| {
+    let row = |key: &ConfigKey| {
         let value = key.default.filter(|text| !text.is_empty());
         json!({"key": key.name, "value": value, "required": key.default.is_none(), "description": key.about})
     };
@@ -81,7 +81,7 @@ struct Row<'a> {
 }
 
 #[derive(Serialize)]
-struct Document<'a> {
+struct ConfigOutput<'a> {
     keys: Vec<Row<'a>>,
 }
 
@@ -95,7 +95,7 @@ fn print(args: &NodeArgs, format: Format) -> Result<(), Failure> {
         let value = Some(value.text.as_str()).filter(|text| is_set(key.name, text));
         Row { key: key.name, value, origin }
     });
-    let document = Document { keys: rows.collect() };
+    let document = ConfigOutput { keys: rows.collect() };
     match format {
         Format::Table => output::line(&table(document)),
         Format::Json => {
@@ -113,7 +113,7 @@ fn cannot_print(error: serde_json::Error) -> Failure {
     Failure::new(format!("cannot print: {error}"))
 }
 
-fn table(document: Document<'_>) -> String {
+fn table(document: ConfigOutput<'_>) -> String {
     let shown = |value: Option<&str>| value.filter(|text| !text.is_empty()).unwrap_or("-").to_owned();
     let rows = document.keys.into_iter().map(|row| [row.key.to_owned(), shown(row.value), row.origin]);
     output::table(["KEY", "VALUE", "ORIGIN"], rows)

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use crate::args::DemoArgs;
 use crate::commands::dev::temporary_dir;
 use crate::failure::{Failure, USAGE};
-use crate::local_cluster::{BasePort, Cluster, Plan, Spec};
+use crate::local_cluster::{BasePort, Cluster, ClusterLayout, Spec};
 use crate::output::Format;
 use crate::process::signals::Signals;
 use crate::{output, small_runtime};
@@ -33,7 +33,7 @@ pub(crate) fn run(args: DemoArgs, format: Format) -> Result<u8, Failure> {
     let signals = runtime.block_on(async { Signals::listen() })?;
     let folder = temporary_dir()?;
     let spec = Spec { dir: folder.path(), executors: 3, storage: 1, base: BasePort::Free, capacity: None, set: &[] };
-    let mut plan = Plan::make(&spec)?;
+    let mut plan = ClusterLayout::make(&spec)?;
     plan.write()?;
     let ended = runtime.block_on(until_signal(plan, &file, signals, format));
     // The order matters: remove the directory only after all writers have stopped.
@@ -52,7 +52,7 @@ fn check(file: &Path) -> Result<(), Failure> {
     regular.map_err(|error| Failure::io(file.display())(error).exit(USAGE).hint(hint))
 }
 
-async fn until_signal(plan: Plan, file: &Path, mut signals: Signals, format: Format) -> Result<u8, Failure> {
+async fn until_signal(plan: ClusterLayout, file: &Path, mut signals: Signals, format: Format) -> Result<u8, Failure> {
     let file: PathBuf = std::path::absolute(file).map_err(Failure::io(file.display()))?;
     let mut cluster = Cluster::new(plan)?;
     let ended = tokio::select! {

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::args::DevArgs;
 use crate::failure::Failure;
-use crate::local_cluster::{BasePort, Cluster, Plan, Spec};
+use crate::local_cluster::{BasePort, Cluster, ClusterLayout, Spec};
 use crate::output::Format;
 use crate::process::parent;
 use crate::process::signals::Signals;
@@ -37,7 +37,8 @@ pub(crate) fn run(args: DevArgs, format: Format) -> Result<u8, Failure> {
         Some(port) => BasePort::At(port),
     };
     let (executors, storage) = (args.nodes, args.storage_nodes);
-    let mut plan = Plan::make(&Spec { dir: &dir, executors, storage, base, capacity: None, set: &args.set })?;
+    let mut plan =
+        ClusterLayout::make(&Spec { dir: &dir, executors, storage, base, capacity: None, set: &args.set })?;
     plan.check_ports()?;
     plan.write()?;
     let ended = runtime.block_on(run_until_signal(plan, signals, format));
@@ -53,7 +54,7 @@ pub(crate) fn temporary_dir() -> Result<TempDir, Failure> {
     made.map_err(|error| failed(error).hint("set TMPDIR to a writable directory"))
 }
 
-async fn run_until_signal(plan: Plan, mut signals: Signals, format: Format) -> Result<u8, Failure> {
+async fn run_until_signal(plan: ClusterLayout, mut signals: Signals, format: Format) -> Result<u8, Failure> {
     let mut cluster = Cluster::new(plan)?;
     let ended = tokio::select! {
         ended = serve(&mut cluster, format) => ended,

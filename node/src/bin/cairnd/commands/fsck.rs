@@ -7,7 +7,7 @@ use std::time::Instant;
 use cairn_client::views;
 use cairn_node::config::Config;
 use cairn_node::env::real::StoredObjects;
-use cairn_node::fsck::{self, Finding, Summary, TierSummary};
+use cairn_node::fsck::{self, Finding, GlobalSummary, Summary};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
@@ -22,11 +22,11 @@ const FINDINGS_MAX: usize = 100_000;
 const PROGRESS_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 #[derive(Serialize)]
-struct Document {
+struct FsckOutput {
     #[serde(flatten)]
     summary: Summary,
     /// Summary of global storage. `None` if it was not checked.
-    global: Option<TierSummary>,
+    global: Option<GlobalSummary>,
     findings: Vec<Finding>,
     /// Number of findings omitted because of `FINDINGS_MAX`.
     left_out: u64,
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
     })?;
     let hint = "check the URL, the credentials and the network; the check of the data directory has finished";
     let global = global.transpose().map_err(|error| Failure::from(error).hint(hint))?;
-    let document = Document { summary, global, findings, left_out };
+    let document = FsckOutput { summary, global, findings, left_out };
     match format {
         Format::Table => table(&document, bad),
         Format::Json => {
@@ -110,7 +110,7 @@ fn check_tier(
     store: &StoredObjects,
     report: &mut fsck::OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
-) -> io::Result<TierSummary> {
+) -> io::Result<GlobalSummary> {
     // Damage in the data directory has already been reported.
     let newest = fsck::newest_state(folder.disk.dir(), &mut |_| {})?;
     let (state, _) = newest.ok_or_else(|| io::Error::other("the data directory has no state to compare with"))?;
@@ -118,8 +118,8 @@ fn check_tier(
     runtime.block_on(fsck::check_tier(&state, store, report, moved))
 }
 
-fn table(document: &Document, bad: bool) {
-    let Document { summary, global, findings, left_out } = document;
+fn table(document: &FsckOutput, bad: bool) {
+    let FsckOutput { summary, global, findings, left_out } = document;
     for Finding { what, path, problem, bad, node_will } in findings {
         let mark = if *bad { "bad" } else { "note" };
         output::line(&format!("{mark}: {what}: {path}\n  {problem}\n  the node will {node_will}"));
@@ -127,7 +127,7 @@ fn table(document: &Document, bad: bool) {
     if *left_out > 0 {
         output::line(&format!("and {left_out} more: see -o jsonl"));
     }
-    if let Some(TierSummary { url, revision, objects, bytes, manifests, backups }) = global {
+    if let Some(GlobalSummary { url, revision, objects, bytes, manifests, backups }) = global {
         output::line(&format!(
             "global storage {url}, at revision {revision}: {objects} objects, {bytes} bytes, \
              {manifests} manifests, {backups} backups"

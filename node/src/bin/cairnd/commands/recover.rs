@@ -23,7 +23,7 @@ const YEAR_10000_MS: u64 = 253_402_300_800_000;
 
 /// Output of the command: a summary of the node's state, and the result.
 #[derive(Serialize)]
-struct Document {
+struct RecoverOutput {
     dir: String,
     node: Option<String>,
     /// The lost cluster.
@@ -124,14 +124,14 @@ fn no_node(config: &Config) -> Failure {
     }
 }
 
-fn describe(config: &Config, former: &Former, state: &State, term: Option<u64>) -> Result<Document, Failure> {
+fn describe(config: &Config, former: &Former, state: &State, term: Option<u64>) -> Result<RecoverOutput, Failure> {
     let me = former.identity.node;
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     let records = || state.segments.values().flat_map(|segment| segment.versions.values());
     let has = |node: NodeId| records().filter(move |record| record.durable().any(|copy| copy.node == node)).count();
     let (versions, here) = (records().count(), has(me));
     let modified = state.segments.values().map(|segment| segment.modified).max();
-    Ok(Document {
+    Ok(RecoverOutput {
         dir: config.dir.display().to_string(),
         node: state.members.get(&me).map(|member| member.profile.name.to_string()),
         cluster: former.identity.cluster,
@@ -156,7 +156,7 @@ fn time(at: WallTime) -> Option<String> {
     Some(humantime::format_rfc3339_millis(at).to_string())
 }
 
-fn print(document: &Document, format: Format, next: &[String]) -> Result<(), Failure> {
+fn print(document: &RecoverOutput, format: Format, next: &[String]) -> Result<(), Failure> {
     let failed = |error| Failure::new(format!("cannot print: {error}"));
     match format {
         Format::Json => output::line(&serde_json::to_string_pretty(&views::Document::new(document)).map_err(failed)?),
@@ -166,8 +166,9 @@ fn print(document: &Document, format: Format, next: &[String]) -> Result<(), Fai
     Ok(())
 }
 
-fn table(document: &Document) -> Vec<String> {
-    let Document { dir, cluster, revision, segments, versions, versions_here, versions_elsewhere, .. } = document;
+fn table(document: &RecoverOutput) -> Vec<String> {
+    let RecoverOutput { dir, cluster, revision, segments, versions, versions_here, versions_elsewhere, .. } =
+        document;
     let node = document.node.as_deref().unwrap_or("a node");
     let modified = document.modified.as_deref().unwrap_or("never");
     let term = document.term.map_or_else(String::new, |term| format!("term {term}, "));
@@ -197,7 +198,7 @@ fn table(document: &Document) -> Vec<String> {
     lines
 }
 
-fn confirm(document: &Document) -> Result<(), Failure> {
+fn confirm(document: &RecoverOutput) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(Failure::new("recovery needs confirmation, but there is no terminal")
             .exit(USAGE)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_client::connection::backoff::Backoff;
-use cairn_node::config::{Config, KEYS, Key};
+use cairn_node::config::{Config, ConfigKey, KEYS};
 use cairn_node::env::Rng;
 use cairn_node::env::real::SystemRng;
 use cairn_store::node::{NodeName, Role};
@@ -51,7 +51,7 @@ pub(crate) struct Spec<'a> {
 }
 
 /// The layout of all nodes, executors first.
-pub(crate) struct Plan {
+pub(crate) struct ClusterLayout {
     pub(crate) dir: PathBuf,
     pub(crate) nodes: Vec<NodePlan>,
     /// Configuration overrides for every node. They last only while this process runs.
@@ -88,7 +88,7 @@ impl NodePlan {
     }
 }
 
-impl Plan {
+impl ClusterLayout {
     /// Plans the nodes. Nothing is written yet.
     pub(crate) fn make(spec: &Spec<'_>) -> Result<Self, Failure> {
         let Spec { executors, storage, base, capacity, set, .. } = *spec;
@@ -264,6 +264,6 @@ fn parse(text: &str, file: &Path, flags: &[String]) -> Result<Config, Failure> {
 }
 
 /// Whether the environment variable of this key is passed on to the nodes.
-pub(super) fn is_shared(key: &Key) -> bool {
+pub(super) fn is_shared(key: &ConfigKey) -> bool {
     key.name.starts_with("log.")
 }

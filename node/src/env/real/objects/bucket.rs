@@ -16,7 +16,7 @@ use object_store::{Error, MultipartId, ObjectStore, ObjectStoreExt, PutMode, Put
 
 /// How uploads are verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Check {
+pub(super) enum UploadCheck {
     /// The store compares each request's body with its signed hash.
     SignedHash,
     /// The ETag of each reply is compared with the MD5 digest of the request's body.
@@ -29,7 +29,7 @@ pub(super) enum Check {
 pub(super) struct Bucket {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) parts: Arc<dyn MultipartStore>,
-    check: Check,
+    check: UploadCheck,
     /// Whether every upload so far has been verified.
     is_verified: AtomicBool,
     /// Guards the warning about versioning. `None` if the store returns version ids even without versioning.
@@ -37,13 +37,13 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    pub(super) fn new(store: impl ObjectStore + MultipartStore, check: Check) -> Self {
+    pub(super) fn new(store: impl ObjectStore + MultipartStore, check: UploadCheck) -> Self {
         let store = Arc::new(store);
         Self::of_parts(store.clone(), store, check)
     }
 
-    pub(super) fn of_parts(store: Arc<dyn ObjectStore>, parts: Arc<dyn MultipartStore>, check: Check) -> Self {
-        let is_verified = AtomicBool::new(check != Check::ReadBack);
+    pub(super) fn of_parts(store: Arc<dyn ObjectStore>, parts: Arc<dyn MultipartStore>, check: UploadCheck) -> Self {
+        let is_verified = AtomicBool::new(check != UploadCheck::ReadBack);
         Self { store, parts, check, is_verified, versioning: Some(Once::new()) }
     }
 
@@ -92,7 +92,7 @@ impl Bucket {
         bytes: &Bytes,
         send: impl Fn(bool) -> F,
     ) -> Result<T> {
-        if self.check != Check::ETag || !self.is_verified() {
+        if self.check != UploadCheck::ETag || !self.is_verified() {
             return send(false).await;
         }
         let bytes = bytes.clone();

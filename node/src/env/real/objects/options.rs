@@ -10,7 +10,7 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, ObjectStoreScheme, RetryConfig};
 use url::Url;
 
-use super::bucket::Check;
+use super::bucket::UploadCheck;
 
 /// Time-out for connecting.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -110,14 +110,14 @@ impl Options {
     }
 
     /// Returns how uploads to this store are verified.
-    pub(super) fn check(&self) -> Check {
+    pub(super) fn check(&self) -> UploadCheck {
         let is_signed = !self.says("unsigned_payload") && !self.says("skip_signature");
         if self.scheme != ObjectStoreScheme::AmazonS3 || !is_signed {
-            Check::ReadBack
+            UploadCheck::ReadBack
         } else if self.is_amazon() || self.says(TRUST_SIGNED_HASH) {
-            Check::SignedHash
+            UploadCheck::SignedHash
         } else {
-            Check::ETag
+            UploadCheck::ETag
         }
     }
 
@@ -350,20 +350,23 @@ mod tests {
     #[test]
     fn only_amazon_is_trusted_to_verify_the_signed_hash() {
         for (url, check) in [
-            ("s3://bucket/x?region=eu&unsigned_payload=off", Check::SignedHash),
-            ("s3://bucket/x?endpoint=https://s3-fips.us-east-1.amazonaws.com", Check::SignedHash),
-            ("s3://bucket/x?endpoint=https://127.0.0.1:9&trust_signed_hash=true", Check::SignedHash),
-            ("s3://bucket/x?endpoint=https://127.0.0.1:9", Check::ETag),
-            ("s3://bucket/x?endpoint=https://127.0.0.1:9&checksum_algorithm=sha256", Check::ETag),
-            ("https://account.r2.cloudflarestorage.com/bucket/x", Check::ETag),
-            ("s3://bucket/x?unsigned_payload=1", Check::ReadBack),
-            ("s3://bucket/x?aws_unsigned_payload=Yes&trust_signed_hash=true", Check::ReadBack),
-            ("s3://bucket/x?skip_signature=true", Check::ReadBack),
-            ("gs://bucket/x", Check::ReadBack),
+            ("s3://bucket/x?region=eu&unsigned_payload=off", UploadCheck::SignedHash),
+            ("s3://bucket/x?endpoint=https://s3-fips.us-east-1.amazonaws.com", UploadCheck::SignedHash),
+            ("s3://bucket/x?endpoint=https://127.0.0.1:9&trust_signed_hash=true", UploadCheck::SignedHash),
+            ("s3://bucket/x?endpoint=https://127.0.0.1:9", UploadCheck::ETag),
+            ("s3://bucket/x?endpoint=https://127.0.0.1:9&checksum_algorithm=sha256", UploadCheck::ETag),
+            ("https://account.r2.cloudflarestorage.com/bucket/x", UploadCheck::ETag),
+            ("s3://bucket/x?unsigned_payload=1", UploadCheck::ReadBack),
+            ("s3://bucket/x?aws_unsigned_payload=Yes&trust_signed_hash=true", UploadCheck::ReadBack),
+            ("s3://bucket/x?skip_signature=true", UploadCheck::ReadBack),
+            ("gs://bucket/x", UploadCheck::ReadBack),
         ] {
             assert_eq!(read(url, &[]).unwrap().check(), check, "{url}");
         }
-        assert_eq!(read("s3://bucket/x", &[("AWS_ENDPOINT", "https://127.0.0.1:9")]).unwrap().check(), Check::ETag);
+        assert_eq!(
+            read("s3://bucket/x", &[("AWS_ENDPOINT", "https://127.0.0.1:9")]).unwrap().check(),
+            UploadCheck::ETag
+        );
     }
 
     #[test]

@@ -33,11 +33,11 @@ const INVALID_PARTS: [&str; 4] = ["InvalidPart", "InvalidPartOrder", "EntityTooS
 const BROKEN_MAX: usize = 64;
 
 /// Interrupted uploads, oldest first.
-pub(super) type Broken = VecDeque<(Path, Begun)>;
+pub(super) type Broken = VecDeque<(Path, StartedUpload)>;
 
 /// A multipart upload that exists in the store.
 #[derive(Clone, Debug)]
-pub(super) struct Begun {
+pub(super) struct StartedUpload {
     id: String,
     size: u64,
     done: BTreeMap<usize, PartId>,
@@ -61,14 +61,14 @@ pub(super) async fn begin(
         Some(begun) => begun,
         None => {
             let id = bucket.parts.create_multipart(&path).await.map_err(not_written)?;
-            Begun { id, size, done: BTreeMap::new(), failed_rounds: 0 }
+            StartedUpload { id, size, done: BTreeMap::new(), failed_rounds: 0 }
         }
     };
     // Keep the consecutive parts from the start. Parts after a gap are sent again.
     let whole = (0..).take_while(|nth| begun.done.contains_key(nth)).count();
     let offset = u64::try_from(whole).unwrap_or(0).saturating_mul(at.part as u64).min(size);
     begun.done.retain(|nth, _| *nth < whole);
-    Ok(Box::new(Parts {
+    Ok(Box::new(PartedUpload {
         at: At { offset, ..at },
         bucket: bucket.clone(),
         begun: Arc::new(Mutex::new(begun)),
@@ -100,7 +100,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn take(broken: &mut Broken, path: &Path, size: u64) -> Option<Begun> {
+fn take(broken: &mut Broken, path: &Path, size: u64) -> Option<StartedUpload> {
     let found = broken.iter().position(|(known, begun)| known == path && begun.size == size)?;
     broken.remove(found).map(|(_, begun)| begun)
 }
@@ -210,18 +210,18 @@ impl Upload for Whole {
 }
 
 /// A multipart upload with concurrent requests.
-struct Parts {
+struct PartedUpload {
     at: At,
     bucket: Arc<Bucket>,
-    begun: Arc<Mutex<Begun>>,
+    begun: Arc<Mutex<StartedUpload>>,
     sending: JoinSet<Result<(), object_store::Error>>,
     next: usize,
     /// List that receives the upload if it is interrupted. `None` if it is complete or cannot be resumed.
     broken: Option<Arc<Mutex<Broken>>>,
 }
 
-impl Parts {
-    fn begun(&self) -> Begun {
+impl PartedUpload {
+    fn begun(&self) -> StartedUpload {
         lock(&self.begun).clone()
     }
 
@@ -262,7 +262,7 @@ impl Parts {
 
     /// Assembles the object from its parts.
     async fn complete(&mut self) -> Result<(), ObjectError> {
-        let Begun { id, done, failed_rounds, .. } = self.begun();
+        let StartedUpload { id, done, failed_rounds, .. } = self.begun();
         let parts: Vec<PartId> = done.into_values().collect();
         let mut tries = 1;
         loop {
@@ -293,7 +293,7 @@ impl Parts {
 }
 
 #[async_trait]
-impl Upload for Parts {
+impl Upload for PartedUpload {
     fn offset(&self) -> u64 {
         self.at.offset
     }
@@ -325,7 +325,7 @@ impl Upload for Parts {
     }
 }
 
-impl Drop for Parts {
+impl Drop for PartedUpload {
     fn drop(&mut self) {
         let Some(broken) = self.broken.take() else { return };
         let (begun, path) = (self.begun(), self.at.path.clone());
@@ -350,7 +350,7 @@ mod tests {
     use object_store::multipart::MultipartStore;
     use object_store::{MultipartId, PutResult, Result};
 
-    use super::super::bucket::Check;
+    use super::super::bucket::UploadCheck;
     use super::*;
 
     /// A store whose first `left` completion requests time out.
@@ -387,7 +387,7 @@ mod tests {
     fn failing(completions: u32) -> Arc<Bucket> {
         let store = Arc::new(InMemory::new());
         let parts = Arc::new(Slow { store: store.clone(), left: AtomicU32::new(completions) });
-        Arc::new(Bucket::of_parts(store, parts, Check::ReadBack))
+        Arc::new(Bucket::of_parts(store, parts, UploadCheck::ReadBack))
     }
 
     /// Starts or resumes an upload. Returns the offset at which it began, and whether it was completed.

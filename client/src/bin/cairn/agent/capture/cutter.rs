@@ -50,7 +50,7 @@ pub(crate) enum Uncut {
 }
 
 /// The circumstances of one cut.
-pub(crate) struct Request<'a> {
+pub(crate) struct CutRequest<'a> {
     pub(crate) agent: &'a Agent,
     /// `None` if no command is running.
     pub(crate) pauser: Option<&'a Pauser>,
@@ -60,8 +60,8 @@ pub(crate) struct Request<'a> {
 
 impl Cutter {
     /// Takes a cut, and returns its files. Adds the time for which the command was paused to `paused`.
-    pub(crate) fn cut(&mut self, request: &Request<'_>, paused: &mut Duration) -> Result<Survey, Uncut> {
-        let Request { agent, is_cancelled, .. } = *request;
+    pub(crate) fn cut(&mut self, request: &CutRequest<'_>, paused: &mut Duration) -> Result<Survey, Uncut> {
+        let CutRequest { agent, is_cancelled, .. } = *request;
         let source = agent.state.source().ok_or_else(|| Uncut::Dropped("the state is gone".into()))?;
         let spool = &agent.home.spool;
         if self
@@ -79,7 +79,7 @@ impl Cutter {
         let mut result = request
             .read_ahead(&mut mirror)
             .and_then(|()| mirror.check_room().map_err(Dropped::Store))
-            .map_err(Failure::Scan);
+            .map_err(CutFailure::Scan);
         // If the state still equals the last cut, that cut is current.
         if result.is_ok() && last != Some(mirror.fingerprint()) {
             result = request.cut(&mut mirror, paused);
@@ -87,15 +87,15 @@ impl Cutter {
         let survey = mirror.survey().clone();
         self.last = result.is_ok().then(|| mirror.fingerprint());
         // A full spool needs the mirror's space for a plain copy.
-        self.mirror = Some(mirror).filter(|_| !matches!(result, Err(Failure::Scan(Dropped::Store(_)))));
+        self.mirror = Some(mirror).filter(|_| !matches!(result, Err(CutFailure::Scan(Dropped::Store(_)))));
         self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(spool)));
         match result {
             Ok(()) => Ok(survey),
             Err(_) if is_cancelled() => Err(Uncut::Interrupted),
-            Err(Failure::Scan(dropped)) => Err(request.explain(dropped)),
-            Err(Failure::Pause(PauseEnd::Expired)) => Err(request.explain(Dropped::Stopped)),
-            Err(Failure::Pause(PauseEnd::Failed(why))) => Err(Uncut::Dropped(why)),
-            Err(Failure::Pause(PauseEnd::Interrupted | PauseEnd::Resumed)) => Err(Uncut::Interrupted),
+            Err(CutFailure::Scan(dropped)) => Err(request.explain(dropped)),
+            Err(CutFailure::Pause(PauseEnd::Expired)) => Err(request.explain(Dropped::Stopped)),
+            Err(CutFailure::Pause(PauseEnd::Failed(why))) => Err(Uncut::Dropped(why)),
+            Err(CutFailure::Pause(PauseEnd::Interrupted | PauseEnd::Resumed)) => Err(Uncut::Interrupted),
         }
     }
 
@@ -120,12 +120,12 @@ impl Cutter {
     }
 }
 
-enum Failure {
+enum CutFailure {
     Scan(Dropped),
     Pause(PauseEnd),
 }
 
-impl Request<'_> {
+impl CutRequest<'_> {
     fn handles(&self) -> Handles {
         Handles::of(&self.pauser.map(Pauser::processes).unwrap_or_default())
     }
@@ -139,11 +139,11 @@ impl Request<'_> {
         Ok(())
     }
 
-    fn cut(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), Failure> {
+    fn cut(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), CutFailure> {
         let (mut backoff, mut tries) = (UNJOURNALED_BACKOFF, 1);
         loop {
             match self.cut_once(mirror, paused) {
-                Err(Failure::Scan(Dropped::Unjournaled(_)))
+                Err(CutFailure::Scan(Dropped::Unjournaled(_)))
                     if tries < UNJOURNALED_TRIES && *paused < self.agent.job.pause_max => {}
                 result => return result,
             }
@@ -152,9 +152,9 @@ impl Request<'_> {
         }
     }
 
-    fn cut_once(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), Failure> {
+    fn cut_once(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), CutFailure> {
         let Some(pauser) = self.pauser.filter(|_| self.pause) else {
-            return mirror.cut(&self.handles(), false, self.is_cancelled).map_err(Failure::Scan);
+            return mirror.cut(&self.handles(), false, self.is_cancelled).map_err(CutFailure::Scan);
         };
         let limit = self.agent.job.pause_max;
         let ends_at = Instant::now() + limit;
@@ -162,7 +162,7 @@ impl Request<'_> {
         let scan = |processes: &[_]| mirror.cut(&Handles::of(processes), true, &must_stop);
         let (result, length) = self.agent.paused.count(|| pauser.pause(limit, scan));
         *paused += length;
-        result.map_err(Failure::Pause)?.map_err(Failure::Scan)
+        result.map_err(CutFailure::Pause)?.map_err(CutFailure::Scan)
     }
 
     fn explain(&self, dropped: Dropped) -> Uncut {

@@ -58,7 +58,7 @@ pub(crate) struct DatabaseArgs {
 /// Result of a snapshot.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Answer {
+enum SnapshotResult {
     Done,
     /// The file only begins like a database.
     NoDatabase,
@@ -75,17 +75,17 @@ pub(crate) async fn snapshot(database: &Path, target: &Path) -> Result<bool, Fau
     let shown = database.display();
     for _ in 0..TRIES {
         let fault = match ask(database, target).await {
-            Ok(Answer::Done) => return Ok(true),
-            Ok(Answer::NoDatabase) => return Ok(false),
-            Ok(Answer::Changed) => continue,
-            Ok(Answer::Locked) => {
+            Ok(SnapshotResult::Done) => return Ok(true),
+            Ok(SnapshotResult::NoDatabase) => return Ok(false),
+            Ok(SnapshotResult::Changed) => continue,
+            Ok(SnapshotResult::Locked) => {
                 let time = humantime::format_duration(LOCKED_MAX);
                 FileFault::other(format!("{shown} stayed locked for {time}: no snapshot could be taken")).hint(
                     "keep write transactions short; if the application sets `PRAGMA locking_mode=EXCLUSIVE`, use \
                      --snapshot with a command that writes the snapshot",
                 )
             }
-            Ok(Answer::Failed(why)) => FileFault::other(format!("cannot take a snapshot of {shown}: {why}")),
+            Ok(SnapshotResult::Failed(why)) => FileFault::other(format!("cannot take a snapshot of {shown}: {why}")),
             Err(error) => FileFault::new("take a snapshot of", database, &error),
         };
         return Err(fault.into());
@@ -95,7 +95,7 @@ pub(crate) async fn snapshot(database: &Path, target: &Path) -> Result<bool, Fau
     Err(FileFault::other(message).hint(hint).into())
 }
 
-async fn ask(database: &Path, target: &Path) -> io::Result<Answer> {
+async fn ask(database: &Path, target: &Path) -> io::Result<SnapshotResult> {
     let mut command = helper();
     command.arg(getpid().as_raw_nonzero().to_string()).arg(database).arg(target);
     // Use a separate process group, so that Ctrl-C reaches only the agent, which may still want a final save.
@@ -117,39 +117,39 @@ use tests::helper;
 
 /// `cairn database`
 pub(crate) fn run(args: &DatabaseArgs) -> ExitCode {
-    let answer = take(args).unwrap_or_else(|error| Answer::Failed(Cause(&error).to_string()));
+    let answer = take(args).unwrap_or_else(|error| SnapshotResult::Failed(Cause(&error).to_string()));
     let written = serde_json::to_string(&answer).map(|line| writeln!(io::stdout().lock(), "{line}"));
     if matches!(written, Ok(Ok(()))) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn take(args: &DatabaseArgs) -> io::Result<Answer> {
+fn take(args: &DatabaseArgs) -> io::Result<SnapshotResult> {
     exit_with_agent(args.parent)?;
     let target = open_target(&args.target)?;
     let database = open_regular(&args.source)?;
     if !until(|| locks::lock_database(&database)) {
-        return Ok(Answer::Locked);
+        return Ok(SnapshotResult::Locked);
     }
     if has_false_header(&database) {
-        return Ok(Answer::NoDatabase);
+        return Ok(SnapshotResult::NoDatabase);
     }
     if is_in_joint_commit(&args.source) {
         let why = "its journal belongs to an unfinished commit of several databases; open it with the application";
-        return Ok(Answer::Failed(why.into()));
+        return Ok(SnapshotResult::Failed(why.into()));
     }
     let spool = args.target.parent().unwrap_or(Path::new("."));
     for _ in 0..COPIES_MAX {
         let index = locks::open_index(&args.source);
         if !until(|| index.as_ref().is_none_or(locks::lock_log)) {
-            return Ok(Answer::Locked);
+            return Ok(SnapshotResult::Locked);
         }
         if let Some(copies) = copy::copy(&args.source, &database, &target, spool)? {
             // Closing the files releases the locks.
             drop((index, database));
             fold(&target, copies.journal.as_ref(), copies.log.as_ref())?;
-            return Ok(Answer::Done);
+            return Ok(SnapshotResult::Done);
         }
     }
-    Ok(Answer::Changed)
+    Ok(SnapshotResult::Changed)
 }
 
 /// Opens the target. It must not be a symbolic link, which any member of the spool's group could have put there.

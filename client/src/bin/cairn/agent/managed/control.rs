@@ -28,7 +28,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::epoch::EpochFile;
-use super::message::{self, Answer, EXCHANGE_MAX, Request, receive, send, short};
+use super::message::{self, ControlReply, ControlRequest, EXCHANGE_MAX, receive, send, short};
 use crate::agent::driver::Orders;
 use crate::agent::managed::args::OrderArg;
 use crate::agent::signals::Signals;
@@ -190,7 +190,7 @@ impl Server {
         if user != 0 && user != geteuid().as_raw() {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        let request: Request = timeout(EXCHANGE_MAX, receive(&mut stream)).await??;
+        let request: ControlRequest = timeout(EXCHANGE_MAX, receive(&mut stream)).await??;
         let until = Instant::now() + Duration::from_millis(request.within_ms).min(WITHIN_MAX);
         let answer = match request.order {
             OrderArg::Status => self.status(until).await,
@@ -236,7 +236,7 @@ impl Server {
         Some(latest)
     }
 
-    async fn promote(&self, until: Instant) -> Answer {
+    async fn promote(&self, until: Instant) -> ControlReply {
         let latest = self.execute(Order::Promote, until).await;
         if latest.role == Role::Promoted
             && let Some(why) = latest.unwritten
@@ -247,7 +247,7 @@ impl Server {
         answer(latest.role == Role::Promoted, latest.role, latest.trouble)
     }
 
-    async fn demote(&self, until: Instant) -> Answer {
+    async fn demote(&self, until: Instant) -> ControlReply {
         let latest = self.execute(Order::Demote, until).await;
         if latest.role == Role::Unpromoted {
             self.receive(until).await
@@ -257,7 +257,7 @@ impl Server {
     }
 
     /// Waits at most [`COPY_MAX`] for the newest version, so that this machine has the best promotion score.
-    async fn receive(&self, until: Instant) -> Answer {
+    async fn receive(&self, until: Instant) -> ControlReply {
         let until = until.min(Instant::now() + COPY_MAX);
         // An agent that replaces a killed one saves the state first.
         self.settled(0, until).await;
@@ -270,7 +270,7 @@ impl Server {
         self.status(until).await
     }
 
-    async fn status(&self, until: Instant) -> Answer {
+    async fn status(&self, until: Instant) -> ControlReply {
         let latest = self.latest.borrow().clone();
         match (latest.role, latest.epoch) {
             (Role::Promoted | Role::Demoting, Some(epoch)) => self.check_owner(latest, epoch, until).await,
@@ -280,7 +280,7 @@ impl Server {
     }
 
     /// Checks with any node that `epoch` is still current and the name still has an owner.
-    async fn check_owner(&self, latest: MachineStatus, epoch: Epoch, until: Instant) -> Answer {
+    async fn check_owner(&self, latest: MachineStatus, epoch: Epoch, until: Instant) -> ControlReply {
         let shown = Client::new(self.endpoints.clone(), left(until)).show(&self.name).await;
         let name = &self.name;
         match shown {
@@ -316,7 +316,7 @@ impl Server {
     }
 
     /// Computes this machine's promotion score from the number of versions it lacks.
-    async fn rate(&self, until: Instant) -> Answer {
+    async fn rate(&self, until: Instant) -> ControlReply {
         let head = self.head(until).await;
         let MachineStatus { role, received, trouble, .. } = self.latest.borrow().clone();
         let (score, why) = match (head, received) {
@@ -330,7 +330,7 @@ impl Server {
                 (Some(SCORE_FRESH.saturating_sub(missing).max(2)), String::new())
             }
         };
-        Answer { score, ..answer(true, role, why) }
+        ControlReply { score, ..answer(true, role, why) }
     }
 }
 
@@ -339,7 +339,7 @@ fn left(until: Instant) -> Duration {
     until.saturating_duration_since(Instant::now()).max(STATUS_MIN)
 }
 
-fn answer(done: bool, role: Role, why: String) -> Answer {
+fn answer(done: bool, role: Role, why: String) -> ControlReply {
     let score = (role == Role::Promoted).then_some(SCORE_PROMOTED);
-    Answer { done, role: message::role_name(role).into(), score, why }
+    ControlReply { done, role: message::role_name(role).into(), score, why }
 }

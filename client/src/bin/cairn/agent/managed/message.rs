@@ -24,15 +24,15 @@ const LINE_BYTES_MAX: u64 = 65_536;
 
 /// An order to an agent.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Request {
+pub(super) struct ControlRequest {
     pub(super) order: OrderArg,
     /// Time-out in milliseconds, after which the agent cancels the order.
     pub(super) within_ms: u64,
 }
 
-/// Reply to a [`Request`].
+/// Reply to a [`ControlRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Answer {
+pub(super) struct ControlReply {
     /// Whether the order was carried out.
     pub(super) done: bool,
     /// `promoted`, `unpromoted` or `lost`.
@@ -58,21 +58,23 @@ pub(crate) async fn order(globals: &Globals, args: OrderArgs, output: &Output) -
     let within = globals.timeout();
     let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
     // Wait 10% longer than the agent, so that it can cancel the order and reply first.
-    let asked =
-        timeout(within.saturating_add(within / 10), ask(&args.control, Request { order: args.order, within_ms }))
-            .await;
+    let asked = timeout(
+        within.saturating_add(within / 10),
+        ask(&args.control, ControlRequest { order: args.order, within_ms }),
+    )
+    .await;
     let answer = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let answer = answer.map_err(|error| {
         let message = format!("the agent does not reply: {}", Cause(&error));
         Error::unavailable(message).hint("check that `cairn attend` is running")
     })?;
-    let Answer { done, role, score, why } = answer;
+    let ControlReply { done, role, score, why } = answer;
     let score = score.map_or_else(|| "-".into(), |score| score.to_string());
     output.print_plain(format!("{role} {score} {}\n", why.replace('\n', " ")).as_bytes())?;
     Ok(u8::from(!done))
 }
 
-async fn ask(control: &Path, request: Request) -> io::Result<Answer> {
+async fn ask(control: &Path, request: ControlRequest) -> io::Result<ControlReply> {
     let (_folder, path) = short(control)?;
     let mut stream = UnixStream::connect(path).await?;
     send(&mut stream, &request).await?;

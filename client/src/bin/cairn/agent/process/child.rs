@@ -22,16 +22,16 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use super::descendants;
-use super::messages::{Line, Order, Orders, PauseReport, Word};
+use super::messages::{AgentMessage, GuardMessage, Line, Orders, PauseReport};
 use super::pauser::Pauser;
-use crate::agent::driver::Job;
+use crate::agent::driver::AgentConfig;
 
 /// Maximum number of unread reports from the guard, about the command and about pauses.
 const REPORTS_MAX: usize = 16;
 
 /// A running command. Dropping this kills it and all its descendants.
-pub(crate) struct Ward {
-    reports: mpsc::Receiver<Word>,
+pub(crate) struct GuardedChild {
+    reports: mpsc::Receiver<GuardMessage>,
     sorter: AbortHandle,
     orders: Orders,
     pauser: Arc<Pauser>,
@@ -42,11 +42,11 @@ pub(crate) struct Ward {
     guard_failure: Option<&'static str>,
 }
 
-impl Ward {
+impl GuardedChild {
     /// Starts the guard, which starts the command in the job's folder or its nearest existing ancestor. Must be called on a
     /// thread that runs until this process exits.
     pub(crate) async fn start(
-        job: &Job,
+        job: &AgentConfig,
         variables: &[(&str, OsString)],
         lock: &Path,
         term: Term,
@@ -92,12 +92,12 @@ impl Ward {
 
     /// Forwards a signal to the command.
     pub(crate) async fn signal(&self, number: i32) {
-        self.orders.send(Order::Signal(number)).await;
+        self.orders.send(AgentMessage::Signal(number)).await;
     }
 
     /// Kills the command with all its descendants.
     pub(crate) async fn kill(&self) {
-        self.orders.send(Order::Kill).await;
+        self.orders.send(AgentMessage::Kill).await;
     }
 
     /// Returns the channel to the guard.
@@ -114,8 +114,8 @@ impl Ward {
         self.guard_failure
     }
 
-    /// Waits for the guard's next message. [`Word::Ended`] and [`Word::Failed`] are final. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Word {
+    /// Waits for the guard's next message. [`GuardMessage::Ended`] and [`GuardMessage::Failed`] are final. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> GuardMessage {
         let (message, failure) = tokio::select! {
             message = self.reports.recv() => (message, "the guard process ended unexpectedly"),
             _ = self.late.ring() => (None, "the guard process missed the deadline of the lease"),
@@ -125,7 +125,7 @@ impl Ward {
         }
         self.guard_failure.get_or_insert(failure);
         // The guard died or hangs. Its death kills the command, but not the command's descendants.
-        Word::Ended(self.destroy().await)
+        GuardMessage::Ended(self.destroy().await)
     }
 
     /// Kills the guard, the command and all descendants. Used when the guard has failed to do so.
@@ -137,7 +137,7 @@ impl Ward {
     }
 }
 
-impl Drop for Ward {
+impl Drop for GuardedChild {
     fn drop(&mut self) {
         self.sorter.abort();
     }
@@ -147,7 +147,7 @@ impl Drop for Ward {
 /// driver is busy.
 async fn sort(
     socket: OwnedReadHalf,
-    about_command: mpsc::Sender<Word>,
+    about_command: mpsc::Sender<GuardMessage>,
     about_pauses: SyncSender<(u64, PauseReport)>,
 ) {
     let mut lines = BufReader::new(socket).lines();

@@ -36,10 +36,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use super::descendants::{self, Reaped};
-use super::messages::{Line, Order, PauseEnd, PauseReport, Word};
+use super::messages::{AgentMessage, GuardMessage, Line, PauseEnd, PauseReport};
 use crate::agent::args::{GuardArgs, WardArgs};
 use crate::agent::lock::Lock;
-use pause::{Pause, Progress};
+use pause::{Pause, PauseEvent};
 
 /// Longest wait for a previous guard to kill the processes of a killed agent.
 const PREVIOUS_GUARD_TIMEOUT: Duration = Duration::from_secs(20);
@@ -121,10 +121,10 @@ async fn guard(args: GuardArgs) -> io::Result<()> {
     guard.alarms.kill.set(kill)?;
     let message = match guard.start(&args) {
         Ok(pid) => {
-            agent.send(Word::Started { pid: pid.as_raw_nonzero().get() }).await;
-            Word::Ended(guard.watch(&mut agent).await?)
+            agent.send(GuardMessage::Started { pid: pid.as_raw_nonzero().get() }).await;
+            GuardMessage::Ended(guard.watch(&mut agent).await?)
         }
-        Err(error) => Word::Failed(error.to_string()),
+        Err(error) => GuardMessage::Failed(error.to_string()),
     };
     agent.send(message).await;
     drop(ignored);
@@ -145,19 +145,19 @@ async fn begin(args: &GuardArgs, agent: &mut Agent) -> io::Result<Option<(Lock, 
             return Ok(held.map(|lock| (lock, stop, kill)));
         }
         if start.elapsed() >= PREVIOUS_GUARD_TIMEOUT {
-            agent.send(Word::Failed("processes of a previous agent are still running".into())).await;
+            agent.send(GuardMessage::Failed("processes of a previous agent are still running".into())).await;
             return Ok(None);
         }
         tokio::select! {
             order = agent.order() => match order {
-                Some(Order::Until { stop, kill }) => lease = Some((stop, kill)),
-                Some(Order::Signal(number)) if !is_ending(number, args.stop_signal) => {}
-                Some(Order::Pause { number, .. }) => {
+                Some(AgentMessage::Until { stop, kill }) => lease = Some((stop, kill)),
+                Some(AgentMessage::Signal(number)) if !is_ending(number, args.stop_signal) => {}
+                Some(AgentMessage::Pause { number, .. }) => {
                     agent.report(number, PauseReport::Ended(PauseEnd::Interrupted, Duration::ZERO)).await;
                 }
-                Some(Order::Resume { .. }) => {}
-                Some(Order::Signal(_) | Order::Kill) | None => {
-                    agent.send(Word::Ended(Ended::default())).await;
+                Some(AgentMessage::Resume { .. }) => {}
+                Some(AgentMessage::Signal(_) | AgentMessage::Kill) | None => {
+                    agent.send(GuardMessage::Ended(Ended::default())).await;
                     return Ok(None);
                 }
             },
@@ -213,28 +213,28 @@ impl Guard {
                 // If the guard was suspended, handle queued renewals before its expired timers.
                 biased;
                 order = agent.order() => match order {
-                    Some(Order::Until { stop, kill }) => {
+                    Some(AgentMessage::Until { stop, kill }) => {
                         self.alarms.stop.set(stop)?;
                         self.alarms.kill.set(kill)?;
                     }
-                    Some(Order::Signal(number)) => self.pass(agent, number).await,
-                    Some(Order::Pause { number, limit }) => {
+                    Some(AgentMessage::Signal(number)) => self.pass(agent, number).await,
+                    Some(AgentMessage::Pause { number, limit }) => {
                         self.resume(agent, PauseEnd::Interrupted).await;
                         self.pause = Some(Pause::new(number, limit));
                         if std::mem::take(&mut self.skips_pause) {
                             self.resume(agent, PauseEnd::Interrupted).await;
                         }
                     }
-                    Some(Order::Resume { number }) => {
+                    Some(AgentMessage::Resume { number }) => {
                         if self.pause.as_ref().is_some_and(|pause| pause.number == number) {
                             self.resume(agent, PauseEnd::Resumed).await;
                         }
                     }
-                    Some(Order::Kill) | None => self.kill().await,
+                    Some(AgentMessage::Kill) | None => self.kill().await,
                 },
                 rang = self.alarms.stop.ring() => {
                     rang?;
-                    agent.send(Word::Stopping).await;
+                    agent.send(GuardMessage::Stopping).await;
                     self.pass(agent, self.stop_signal).await;
                 }
                 rang = self.alarms.kill.ring() => {
@@ -242,12 +242,12 @@ impl Guard {
                     self.kill().await;
                 }
                 (number, progress) = paused => match progress {
-                    Progress::Stopped(all) => {
+                    PauseEvent::Stopped(all) => {
                         let all = all.iter().map(|pid| pid.as_raw_nonzero().get()).collect();
                         agent.report(number, PauseReport::Stopped(all)).await;
                     }
-                    Progress::Failed(why) => self.resume(agent, PauseEnd::Failed(why)).await,
-                    Progress::Expired => self.resume(agent, PauseEnd::Expired).await,
+                    PauseEvent::Failed(why) => self.resume(agent, PauseEnd::Failed(why)).await,
+                    PauseEvent::Expired => self.resume(agent, PauseEnd::Expired).await,
                 },
                 _ = self.children.recv() => self.reap(),
             }
@@ -333,12 +333,12 @@ impl Agent {
     }
 
     /// Waits for the next order. Returns `None` if the agent has exited or sent an invalid message. Cancel-safe.
-    async fn order(&mut self) -> Option<Order> {
+    async fn order(&mut self) -> Option<AgentMessage> {
         let line = self.orders.next_line().await.ok()??;
         serde_json::from_str(&line).ok()
     }
 
-    async fn send(&mut self, message: Word) {
+    async fn send(&mut self, message: GuardMessage) {
         self.write(&Line::Command(message)).await;
     }
 

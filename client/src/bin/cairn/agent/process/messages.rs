@@ -17,7 +17,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// A message from the agent to the guard. Closing the socket has the same effect as `Kill`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Order {
+pub(crate) enum AgentMessage {
     /// Sets the lease deadlines: send the stop signal to the command at `stop` and kill it at `kill`, unless they are
     /// extended. The first such order starts the command.
     Until { stop: Moment, kill: Moment },
@@ -34,7 +34,7 @@ pub(crate) enum Order {
 /// A message from the guard to the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Word {
+pub(crate) enum GuardMessage {
     /// The command has started.
     Started { pid: i32 },
     /// The lease was not renewed in time, so the command is being sent its stop signal.
@@ -49,7 +49,7 @@ pub(crate) enum Word {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Line {
-    Command(Word),
+    Command(GuardMessage),
     /// A report about the pause with this number.
     Pause(u64, PauseReport),
 }
@@ -90,11 +90,11 @@ impl Orders {
 
     /// Sends the deadlines of a renewed lease.
     pub(crate) async fn extend(&self, term: Term) {
-        self.send(Order::Until { stop: term.stop_at(), kill: term.kill_at() }).await;
+        self.send(AgentMessage::Until { stop: term.stop_at(), kill: term.kill_at() }).await;
     }
 
     /// Sends an order to the guard. If the guard has exited, its reports end.
-    pub(crate) async fn send(&self, order: Order) {
+    pub(crate) async fn send(&self, order: AgentMessage) {
         let Ok(mut line) = serde_json::to_string(&order) else { return };
         line.push('\n');
         // A suspended guard does not read. In that case the agent kills the command itself.

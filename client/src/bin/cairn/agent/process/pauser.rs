@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Handle;
 
 use super::descendants::descendants;
-use super::messages::{Order, Orders, PauseEnd, PauseReport};
+use super::messages::{AgentMessage, Orders, PauseEnd, PauseReport};
 
 /// Time after the limit of a pause within which the guard must have replied.
 const REPLY_MARGIN: Duration = Duration::from_secs(2);
@@ -43,14 +43,14 @@ impl Pauser {
         work: impl FnOnce(&[Pid]) -> T,
     ) -> (Result<T, PauseEnd>, Duration) {
         let (number, begun) = (self.pauses.fetch_add(1, Ordering::Relaxed), Instant::now());
-        self.runtime.block_on(self.orders.send(Order::Pause { number, limit }));
+        self.runtime.block_on(self.orders.send(AgentMessage::Pause { number, limit }));
         let mut result = None;
         let mut report = self.report(number, begun + limit);
         if let Some(PauseReport::Stopped(processes)) = &report {
             result = Some(work(&processes.iter().copied().filter_map(Pid::from_raw).collect::<Vec<_>>()));
         }
         if !matches!(report, Some(PauseReport::Ended(..))) {
-            self.runtime.block_on(self.orders.send(Order::Resume { number }));
+            self.runtime.block_on(self.orders.send(AgentMessage::Resume { number }));
             report = self.report(number, (begun + limit).max(Instant::now()));
         }
         match (report, result) {

@@ -20,7 +20,7 @@ use crate::commands::segments::outage;
 use crate::destination;
 use crate::globals::Globals;
 use crate::terminal::output::{Format, Output};
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::ProgressLine;
 use crate::terminal::report::Report;
 use crate::terminal::waiting::Waiting;
 use cairn_client::views;
@@ -83,7 +83,7 @@ impl Follower<'_> {
         let mut is_started = false;
         let mut retry = Retry::new();
         loop {
-            let progress = Progress::new();
+            let progress = ProgressLine::new();
             standby.observe(progress.observer());
             let next = standby.next().await.map(|known| known.cloned());
             standby.observe(None);

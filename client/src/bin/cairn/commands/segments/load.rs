@@ -20,7 +20,7 @@ use crate::commands::segments::args::{FromArg, LoadArgs};
 use crate::commands::segments::names::for_each;
 use crate::destination;
 use crate::terminal::output::Output;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::ProgressLine;
 use crate::terminal::report::Report;
 use cairn_client::views;
 
@@ -117,7 +117,7 @@ async fn load(
         None => None,
     };
     let (claims, stale) = (args.claim, args.stale);
-    let progress = Progress::new();
+    let progress = ProgressLine::new();
     let options = LoadOptions {
         version,
         on: args.on,

@@ -92,26 +92,26 @@ fn warning(segment: &SegmentDetail, version: Option<Version>) -> Option<String> 
 
 /// A location of durable bytes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Place<'a> {
+enum Location<'a> {
     Node(&'a NodeName),
     GlobalStorage,
 }
 
 /// Returns the node that holds all other versions, if `removed` is the only version that would survive its loss.
 fn last_holder(versions: &[VersionDetail], removed: Version) -> Option<&NodeName> {
-    let before: BTreeSet<Place<'_>> = versions.iter().flat_map(places).collect();
-    let after: BTreeSet<Place<'_>> =
+    let before: BTreeSet<Location<'_>> = versions.iter().flat_map(places).collect();
+    let after: BTreeSet<Location<'_>> =
         versions.iter().filter(|detail| detail.version != removed).flat_map(places).collect();
     match after.first() {
-        Some(Place::Node(node)) if after.len() == 1 && before.len() > 1 => Some(*node),
+        Some(Location::Node(node)) if after.len() == 1 && before.len() > 1 => Some(*node),
         _ => None,
     }
 }
 
-fn places(detail: &VersionDetail) -> impl Iterator<Item = Place<'_>> {
+fn places(detail: &VersionDetail) -> impl Iterator<Item = Location<'_>> {
     let holders = detail.holders.iter().filter(|holder| holder.state == CopyState::Durable);
     let object = detail.object.iter().filter(|object| object.state == CopyState::Durable);
-    holders.map(|holder| Place::Node(&holder.node)).chain(object.map(|_| Place::GlobalStorage))
+    holders.map(|holder| Location::Node(&holder.node)).chain(object.map(|_| Location::GlobalStorage))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The application's result, printed as JSON on its standard output.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct AppResult {
     pub(super) pid: u32,
     pub(super) version: u64,
     pub(super) epoch: u64,
@@ -51,10 +51,10 @@ pub(crate) fn run(args: AppArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn save(client: &Client, name: Name, path: PathBuf) -> Result<Report, Failure> {
+async fn save(client: &Client, name: Name, path: PathBuf) -> Result<AppResult, Failure> {
     let options = SaveOptions::new(name, Source::File { path, take: false });
     let Saved { version, epoch, size, digest, owner, replicas, .. } = client.save(options).await?;
-    Ok(Report {
+    Ok(AppResult {
         pid: std::process::id(),
         version: version.0,
         epoch: epoch.0,
@@ -66,11 +66,11 @@ async fn save(client: &Client, name: Name, path: PathBuf) -> Result<Report, Fail
     })
 }
 
-async fn load(client: &Client, name: Name, path: PathBuf) -> Result<Report, Failure> {
+async fn load(client: &Client, name: Name, path: PathBuf) -> Result<AppResult, Failure> {
     let output = Some(Output::File { path, force: false, link: false });
     let options = LoadOptions { claim: true, output, ..LoadOptions::new(name) };
     let Loaded { version, epoch, size, digest, owner, sources, path, .. } = client.load(options).await?;
-    Ok(Report {
+    Ok(AppResult {
         pid: std::process::id(),
         version: version.0,
         epoch: epoch.0,
@@ -83,7 +83,7 @@ async fn load(client: &Client, name: Name, path: PathBuf) -> Result<Report, Fail
 }
 
 /// Runs the application against the node at `endpoint` and returns its result. Dropping the future kills the process.
-pub(super) async fn start(endpoint: &str, words: &[&OsStr]) -> Result<Report, Failure> {
+pub(super) async fn start(endpoint: &str, words: &[&OsStr]) -> Result<AppResult, Failure> {
     let program = std::env::current_exe().map_err(Failure::io("cannot find the cairnd executable"))?;
     let mut command = Command::new(program);
     command

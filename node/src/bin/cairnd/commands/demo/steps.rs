@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::app::{self, Report};
+use super::app::{self, AppResult};
 use super::compare::same_bytes;
 use crate::failure::Failure;
 use crate::local_cluster::{Cluster, NodePlan};
@@ -104,8 +104,8 @@ pub(super) async fn run(cluster: &mut Cluster, file: &Path, format: Format) -> R
 }
 
 /// Returns the JSON of a save or a load that has just finished.
-fn summary(report: &Report, begun: Instant) -> Value {
-    let Report { pid, version, epoch, size, digest, owner, nodes, .. } = report;
+fn summary(report: &AppResult, begun: Instant) -> Value {
+    let AppResult { pid, version, epoch, size, digest, owner, nodes, .. } = report;
     json!({
         "pid": pid, "version": version, "epoch": epoch, "size": size, "digest": digest, "owner": owner,
         "nodes": nodes, "elapsed_ms": u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -135,7 +135,7 @@ impl Holder {
     }
 }
 
-async fn holders(cluster: &Cluster, saved: &Report) -> Result<Vec<Holder>, Failure> {
+async fn holders(cluster: &Cluster, saved: &AppResult) -> Result<Vec<Holder>, Failure> {
     let name: Name = NAME.parse().map_err(|e| Failure::new(format!("{NAME}: {e}")))?;
     let shown = cluster.client(REQUEST_TIMEOUT).show(&name).await?;
     let version = shown.versions.into_iter().find(|version| version.version.0 == saved.version);

@@ -37,7 +37,7 @@ pub(super) struct Pause {
 }
 
 /// The next event of a pause.
-pub(super) enum Progress {
+pub(super) enum PauseEvent {
     /// These are all the processes, and none can run.
     Stopped(Vec<Pid>),
     /// The command cannot be stopped, for this reason.
@@ -48,7 +48,7 @@ pub(super) enum Progress {
 
 /// The state of all threads of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum ThreadsState {
     Runnable,
     Stopped,
     /// The process is stopped, and a debugger has taken hold of at least one thread.
@@ -78,16 +78,16 @@ impl Pause {
     }
 
     /// Waits for the next event. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Progress {
+    pub(super) async fn next(&mut self) -> PauseEvent {
         if self.is_complete {
             tokio::time::sleep_until(self.ends_at).await;
-            return Progress::Expired;
+            return PauseEvent::Expired;
         }
         loop {
-            self.pending.retain(|pid| state(*pid) == State::Runnable);
+            self.pending.retain(|pid| state(*pid) == ThreadsState::Runnable);
             if Instant::now() >= self.ends_at {
-                return self.pending.first().map_or(Progress::Expired, |pid| {
-                    Progress::Failed(format!("{} cannot be stopped within --pause-max", describe(*pid)))
+                return self.pending.first().map_or(PauseEvent::Expired, |pid| {
+                    PauseEvent::Failed(format!("{} cannot be stopped within --pause-max", describe(*pid)))
                 });
             }
             if !self.pending.is_empty() {
@@ -97,11 +97,11 @@ impl Pause {
             match self.stop_children() {
                 Ok(0) => {
                     self.is_complete = true;
-                    return Progress::Stopped(self.found.clone());
+                    return PauseEvent::Stopped(self.found.clone());
                 }
                 // The guard's other timers must get their turn, however fast the command starts processes.
                 Ok(_) => tokio::task::yield_now().await,
-                Err(why) => return Progress::Failed(why),
+                Err(why) => return PauseEvent::Failed(why),
             }
         }
     }
@@ -115,7 +115,7 @@ impl Pause {
         new.retain(|pid| !known.contains(&pid.as_raw_nonzero()));
         for pid in new.iter().copied() {
             self.found.push(pid);
-            if state(pid) == State::Stopped {
+            if state(pid) == ThreadsState::Stopped {
                 continue;
             }
             if let Ok(group) = getpgid(Some(pid)) {
@@ -143,7 +143,7 @@ impl Drop for Pause {
     }
 }
 
-fn state(pid: Pid) -> State {
+fn state(pid: Pid) -> ThreadsState {
     let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
     let states = threads.filter_map(|thread| {
         // The state follows the program's name, which is in parentheses and can contain any byte.
@@ -154,15 +154,15 @@ fn state(pid: Pid) -> State {
 }
 
 /// Combines the state letters of a process's threads.
-fn combine(threads: impl Iterator<Item = u8>) -> State {
-    let mut all = State::Unseen;
+fn combine(threads: impl Iterator<Item = u8>) -> ThreadsState {
+    let mut all = ThreadsState::Unseen;
     for letter in threads {
         match letter {
             b'Z' | b'X' => {}
-            b't' => all = State::Traced,
-            b'T' if all == State::Unseen => all = State::Stopped,
+            b't' => all = ThreadsState::Traced,
+            b'T' if all == ThreadsState::Unseen => all = ThreadsState::Stopped,
             b'T' => {}
-            _ => return State::Runnable,
+            _ => return ThreadsState::Runnable,
         }
     }
     all
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn process_has_stopped_only_when_all_its_threads_have() {
         let states = ["TT", "ZT", "TD", "ST", "Tt", "Z", ""].map(|letters| combine(letters.bytes()));
-        use State::{Runnable, Stopped, Traced, Unseen};
+        use ThreadsState::{Runnable, Stopped, Traced, Unseen};
         assert_eq!(states, [Stopped, Stopped, Runnable, Runnable, Traced, Unseen, Unseen]);
     }
 }
