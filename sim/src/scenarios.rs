@@ -2,33 +2,33 @@
 //! and `tier` contain shared helpers.
 
 mod agents;
-mod ahead;
-mod asleep;
-mod behind;
 mod blocks;
 mod claim;
+mod clock_jump;
 mod copies;
 mod corrupt;
+mod damaged_holder;
 mod full;
 mod global;
 mod keys;
-mod lasting;
 mod leader;
+mod load_from_global;
+mod local_acks;
 mod members;
-mod once;
-mod parting;
 mod partition;
 mod power;
-mod reborn;
-mod recall;
 mod recovery;
+mod remove_voter;
 mod repair;
-mod returned;
+mod restore_from_global;
+mod retried_claim;
 mod save_load;
 mod scrub;
+mod slow_first_save;
+mod snapshot_catch_up;
 mod storage;
 mod surplus;
-mod thirty;
+mod thirty_nodes;
 mod tier;
 mod upgrade;
 mod zone;
@@ -66,30 +66,33 @@ pub static ALL: &[Play] = &[
     play!(leader, Spec::default()),
     play!(corrupt, Spec::default()),
     play!(blocks, Spec { executors: 5, ..chained() }),
-    play!(parting, Spec::default()),
+    play!(remove_voter, Spec::default()),
     play!(partition, Spec { executors: 4, storage: 1, ..Spec::default() }),
-    play!(behind, Spec::default()),
-    play!(lasting, Spec { executors: 3, storage: 1, ..Spec::slow() }),
-    play!(ahead, Spec { executors: 4, zones: 2, ..Spec::default() }),
-    play!(asleep, Spec { executors: 4, ..Spec::default() }),
-    play!(once, Spec { executors: 4, ..Spec::default() }),
+    play!(snapshot_catch_up, Spec::default()),
+    play!(slow_first_save, Spec { executors: 3, storage: 1, ..Spec::slow() }),
+    play!(local_acks, Spec { executors: 4, zones: 2, ..Spec::default() }),
+    play!(clock_jump, Spec { executors: 4, ..Spec::default() }),
+    play!(retried_claim, Spec { executors: 4, ..Spec::default() }),
     play!(members, Spec { executors: 4, storage: 1, ..Spec::repairing() }),
     play!(recovery, Spec { executors: 5, storage: 1, ..Spec::repairing() }),
     play!(repair, Spec { executors: 5, storage: 1, ..Spec::repairing() }),
     play!(full, Spec { executors: 5, ..Spec::repairing() }),
-    play!(returned, Spec { executors: 4, storage: 1, ..Spec::repairing() }),
+    play!(damaged_holder, Spec { executors: 4, storage: 1, ..Spec::repairing() }),
     play!(zone, Spec { executors: 6, zones: 3, ..Spec::repairing() }),
     play!(scrub, Spec::repairing()),
     play!(surplus, Spec { executors: 5, ..Spec::repairing().unscrubbed() }),
-    play!(thirty, Spec { executors: 22, storage: 8, zones: 5, step: Duration::from_millis(5), ..Spec::repairing() }),
+    play!(
+        thirty_nodes,
+        Spec { executors: 22, storage: 8, zones: 5, step: Duration::from_millis(5), ..Spec::repairing() }
+    ),
     play!(upgrade, Spec { executors: 5, late: 1, supports: Level::FIRST, ..Spec::default() }),
     play!(keys, Spec { executors: 5, late: 2, step: Duration::from_millis(2), ..Spec::default() }),
     play!(storage, Spec { executors: 2, storage: 2, ..Spec::default() }),
     play!(agents, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     // At least one of any three machines has global storage, so every version with two replicas can be archived.
     play!(global, Spec { executors: 4, storage: 1, ..tiered(Tiered::AllBut(2)) }),
-    play!(recall, Spec { executors: 4, storage: 1, ..tiered(Tiered::Only(&["n1", "n2", "s1"])) }),
-    play!(reborn, Spec { executors: 4, storage: 1, ..tiered(Tiered::Everybody) }),
+    play!(load_from_global, Spec { executors: 4, storage: 1, ..tiered(Tiered::Only(&["n1", "n2", "s1"])) }),
+    play!(restore_from_global, Spec { executors: 4, storage: 1, ..tiered(Tiered::Everybody) }),
 ];
 
 /// Returns a cluster with global storage, for a long scenario.

@@ -18,7 +18,7 @@ fn replay(scenario: &str, seed: u64) -> String {
 
 fn play(scenario: &str) {
     // The scenario with thirty nodes takes as long as all the others together.
-    let seeds = if scenario == "thirty" { 1 } else { 4 };
+    let seeds = if scenario == "thirty_nodes" { 1 } else { 4 };
     for seed in 1..=seeds {
         replay(scenario, seed);
     }
@@ -49,7 +49,7 @@ fn changed_blocks_leave_the_owner_once_despite_bad_bases_and_broken_chains() {
 
 #[test]
 fn loaded_copy_survives_a_clock_jump_on_all_nodes() {
-    play("asleep");
+    play("clock_jump");
 }
 
 #[test]
@@ -94,12 +94,12 @@ fn majority_makes_progress_when_the_leader_is_cut_off() {
 
 #[test]
 fn a_node_that_is_far_behind_gets_a_snapshot() {
-    play("behind");
+    play("snapshot_catch_up");
 }
 
 #[test]
 fn a_save_that_lasts_for_hours_is_committed() {
-    play("lasting");
+    play("slow_first_save");
 }
 
 #[test]
@@ -114,22 +114,22 @@ fn saves_continue_while_global_storage_fails_and_are_archived_later() {
 
 #[test]
 fn version_without_copies_loads_intact_from_global_storage_or_fails() {
-    play("recall");
+    play("load_from_global");
 }
 
 #[test]
 fn archived_versions_survive_the_loss_of_all_nodes() {
-    play("reborn");
+    play("restore_from_global");
 }
 
 #[test]
 fn locally_acknowledged_versions_are_kept_until_they_are_replicated() {
-    play("ahead");
+    play("local_acks");
 }
 
 #[test]
 fn retried_load_with_claim_does_not_claim_twice() {
-    play("once");
+    play("retried_claim");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn removed_node_cannot_rejoin_with_its_old_data_directory() {
 
 #[test]
 fn removed_voter_is_marked_only_once_its_vote_is_not_needed() {
-    play("parting");
+    play("remove_voter");
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn repair_avoids_a_full_disk() {
 
 #[test]
 fn damaged_copies_of_a_returning_holder_are_repaired() {
-    play("returned");
+    play("damaged_holder");
 }
 
 #[test]
@@ -174,12 +174,12 @@ fn application_keeps_running_through_agent_failures() {
 
 #[test]
 fn thirty_nodes_replace_their_voters() {
-    play("thirty");
+    play("thirty_nodes");
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    for scenario in ["save_load", "power", "leader", "partition", "reborn", "agents", "keys"] {
+    for scenario in ["save_load", "power", "leader", "partition", "restore_from_global", "agents", "keys"] {
         let (first, second, other) = (replay(scenario, 7), replay(scenario, 7), replay(scenario, 8));
         assert_eq!(first, second);
         assert_ne!(first, other);
