@@ -1,11 +1,14 @@
-//! Paths of the executables and examples, which are built once per test process.
+//! Paths of the executables and examples, which a test process builds when it first needs them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 
 /// Cargo feature that enables crash points in a debug build.
 pub const CRASH_POINTS: &str = "cairn-sim/crash-points";
+
+/// The targets that every test needs. The simulator is not among them, so a change to a node does not rebuild it.
+const PROGRAMS: &[&str] = &["--bin", "cairn", "--bin", "cairnd"];
 
 /// Returns the path of `cairnd`.
 pub fn cairnd() -> PathBuf {
@@ -19,12 +22,14 @@ pub fn cairn() -> PathBuf {
 
 /// Returns the path of `s3d`, the S3 server for tests.
 pub fn s3d() -> PathBuf {
-    folder().join("s3d")
+    static BUILT: Once = Once::new();
+    build_once(&BUILT, &["--bin", "s3d"]).join("s3d")
 }
 
 /// Returns the path of an example of the client crate.
 pub fn example(name: &str) -> PathBuf {
-    folder().join("examples").join(name)
+    static BUILT: Once = Once::new();
+    build_once(&BUILT, &["--examples"]).join("examples").join(name)
 }
 
 /// Ensures that `cairnd` has crash points. A release build has none, so this builds and selects the debug
@@ -33,7 +38,7 @@ pub fn with_crash_points() {
     let own = own_folder();
     if is_release(&own) {
         let debug = own.parent().unwrap_or(&own).join("debug");
-        compile(false);
+        compile(false, &[PROGRAMS, &["--examples"]].concat());
         take_from(&debug);
     }
 }
@@ -50,11 +55,20 @@ pub fn folder() -> PathBuf {
 
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
-/// Builds the executables for a single test or for `soak`. Under `cargo test --workspace` they are already up to
+/// Builds `cairn` and `cairnd` for a single test or for `soak`. Under `cargo test --workspace` they are already up to
 /// date.
 fn build() -> PathBuf {
     let folder = own_folder();
-    compile(is_release(&folder));
+    compile(is_release(&folder), PROGRAMS);
+    folder
+}
+
+/// Builds further `targets` beside the programs, unless those are from elsewhere. Returns their directory.
+fn build_once(built: &Once, targets: &[&str]) -> PathBuf {
+    let folder = folder();
+    if folder == own_folder() {
+        built.call_once(|| compile(is_release(&folder), targets));
+    }
     folder
 }
 
@@ -66,10 +80,10 @@ fn own_folder() -> PathBuf {
     if folder.ends_with("deps") { folder.parent().unwrap_or(folder) } else { folder }.to_owned()
 }
 
-fn compile(release: bool) {
+fn compile(release: bool, targets: &[&str]) {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
-    build.args(["build", "--workspace", "--bins", "--examples", "--quiet", "--locked"]);
+    build.args(["build", "--workspace", "--quiet", "--locked"]).args(targets);
     // Use the same features as `cargo test --workspace`, so that nothing is built twice.
     build.args(["--features", CRASH_POINTS]);
     build.args(["--profile", if release { "release" } else { "test" }]);

@@ -78,7 +78,6 @@ mod s3_deviations;
 mod seaweed;
 mod selection;
 mod single_files;
-mod soak;
 mod spool;
 mod sqlite;
 mod state_origin;

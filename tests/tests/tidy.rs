@@ -6,17 +6,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate and the crates that it may import.
-const EDGES: [(&str, &[&str]); 7] = [
+const EDGES: [(&str, &[&str]); 8] = [
     ("store", &[]),
     ("client", &["store"]),
     ("node", &["store", "client"]),
     ("sim", &["store", "client", "node"]),
-    ("tests", &["store", "client", "sim"]),
+    ("tests", &["store", "client"]),
+    ("soak", &["store", "client", "sim", "tests"]),
     ("parsers", &["store", "client", "node"]),
     ("fuzz", &["parsers"]),
 ];
 
-/// The modules of `sim` that `tests` may use: the history of replies to clients, and its checkers.
+/// The modules of `sim` that `soak` may use: the history of replies to clients, and its checkers.
 const SIM_MODULES: [&str; 4] = ["expect", "history", "invariants", "linear"];
 
 /// The modules of `store` that `store::meta` and `store::plan` may import: the basic types, and themselves.
@@ -78,7 +79,7 @@ fn root() -> PathBuf {
 /// Returns the directory of a crate.
 fn folder(name: &str) -> PathBuf {
     match name {
-        "parsers" | "fuzz" => root().join("tests").join(name),
+        "parsers" | "fuzz" | "soak" => root().join("tests").join(name),
         _ => root().join(name),
     }
 }
@@ -260,8 +261,8 @@ fn crates_import_leftward_only() {
 }
 
 #[test]
-fn tests_use_only_the_checkers_of_the_simulation() {
-    for path in sources(&root().join("tests")).into_iter().filter(|path| !path.ends_with("tidy.rs")) {
+fn soaks_use_only_the_checkers_of_the_simulation() {
+    for path in sources(&folder("soak")) {
         for line in code(&path) {
             let Some((_, used)) = line.split_once("cairn_sim::") else { continue };
             let module = used.split([':', ';', '{']).next().unwrap_or_default();

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use cairn_store::node::NodeName;
-use cairn_tests::load::{Load, Workload};
 use cairn_tests::site::Site;
 
 use crate::args::{RoundArgs, is_over};
 use crate::ground::Ground;
+use crate::load::{Load, Workload};
 use crate::report::note;
 use crate::terms::Terms;
 

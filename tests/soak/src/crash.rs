@@ -10,7 +10,6 @@ use anyhow::{bail, ensure};
 use cairn_sim::history::Reply;
 use cairn_store::node::{NodeName, Role};
 use cairn_tests::bins;
-use cairn_tests::load::Workload;
 use cairn_tests::site::{Host, SETTLE_TIMEOUT, Site};
 use cairn_tests::store::url_of;
 use cairn_tests::wait::within;
@@ -18,6 +17,7 @@ use rustix::process::Signal;
 
 use crate::args::{CrashArgs, is_over};
 use crate::ground::{Ground, SMALL_LOG};
+use crate::load::Workload;
 use crate::recover;
 use crate::report::note;
 

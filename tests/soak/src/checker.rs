@@ -32,12 +32,11 @@ use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
-
-use crate::bins;
-use crate::chance::Chance;
-use crate::run::Run;
-use crate::site::{SETTLE_TIMEOUT, Site};
-use crate::wait::within;
+use cairn_tests::bins;
+use cairn_tests::chance::Chance;
+use cairn_tests::run::Run;
+use cairn_tests::site::{SETTLE_TIMEOUT, Site};
+use cairn_tests::wait::within;
 
 /// Time-out of one call in an audit, including retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,19 +53,19 @@ fn listed(detail: &SegmentDetail) -> Listed {
 
 /// Runs the checks, and collects their counters and violations.
 #[derive(Debug, Default)]
-pub struct Checker {
+pub(crate) struct Checker {
     /// Descriptions of all violations.
-    pub wrong: Vec<String>,
+    pub(crate) wrong: Vec<String>,
     /// Number of loads of acknowledged versions, over all audits.
-    pub loaded: u64,
+    pub(crate) loaded: u64,
     /// Number of copies whose bytes were compared on disk.
-    pub copies: u64,
+    pub(crate) copies: u64,
     /// Number of names that were checked for linearizability.
-    pub searched: usize,
+    pub(crate) searched: usize,
     /// Number of files that clients may leave in a spool. It is 0 unless a fault can undo or prevent their clean-up.
-    pub spooled_max: u64,
+    pub(crate) spooled_max: u64,
     /// Whether disks may lose data. If so, only the contents of copies are checked, not their number.
-    pub disks_lose: bool,
+    pub(crate) disks_lose: bool,
     ids: Ids,
 }
 
@@ -76,7 +75,13 @@ impl Checker {
     ///
     /// # Errors
     /// The audit cannot continue, for example because the cluster does not recover.
-    pub fn audit(&mut self, site: &mut Site, history: &History, names: &[Name], seed: u64) -> anyhow::Result<()> {
+    pub(crate) fn audit(
+        &mut self,
+        site: &mut Site,
+        history: &History,
+        names: &[Name],
+        seed: u64,
+    ) -> anyhow::Result<()> {
         let nodes = site.until_whole()?;
         healed::wait(site)?;
         let mut incarnations = Vec::new();
@@ -114,7 +119,7 @@ impl Checker {
     ///
     /// # Errors
     /// A name cannot be removed.
-    pub fn close(&mut self, site: &mut Site, names: &[Name]) -> anyhow::Result<()> {
+    pub(crate) fn close(&mut self, site: &mut Site, names: &[Name]) -> anyhow::Result<()> {
         let client = site.client(CALL_TIMEOUT);
         for name in names {
             match site.wait(client.remove(request_id::new_id(), name, None)) {
@@ -137,12 +142,12 @@ impl Checker {
     }
 
     /// Resets the per-cluster state for a new cluster.
-    pub fn reset_for_new_cluster(&mut self) {
+    pub(crate) fn reset_for_new_cluster(&mut self) {
         self.ids = Ids::default();
     }
 
     /// Checks the complete history of calls and replies.
-    pub fn read(&mut self, history: &History) {
+    pub(crate) fn read(&mut self, history: &History) {
         self.wrong.extend(owner::violations(history));
         self.wrong.extend(bytes::violations(history));
         self.wrong.extend(requests::violations(history));
@@ -155,7 +160,7 @@ impl Checker {
     ///
     /// # Errors
     /// A save fails, or the cluster does not become healthy.
-    pub fn progress(&mut self, site: &mut Site, names: &[Name]) -> anyhow::Result<()> {
+    pub(crate) fn progress(&mut self, site: &mut Site, names: &[Name]) -> anyhow::Result<()> {
         for name in names {
             let client = site.client(CALL_TIMEOUT);
             let owner = match site.wait(client.show(name)) {
@@ -186,7 +191,7 @@ impl Checker {
     ///
     /// # Errors
     /// `cairnd fsck` cannot be started.
-    pub fn check_data_dir(&mut self, site: &Site, index: usize) -> anyhow::Result<()> {
+    pub(crate) fn check_data_dir(&mut self, site: &Site, index: usize) -> anyhow::Result<()> {
         let host = &site.hosts[index];
         let run =
             Run::from(Command::new(bins::cairnd()).args(["fsck", "-o", "jsonl", "--dir"]).arg(&host.dir).output()?);

@@ -8,13 +8,13 @@ use anyhow::ensure;
 use cairn_sim::history::{Call, History, Reply};
 use cairn_store::name::Name;
 use cairn_tests::chance::Chance;
-use cairn_tests::checker::Checker;
-use cairn_tests::load::{Load, Workload};
-use cairn_tests::recorder::Book;
 use cairn_tests::site::{Counter, SETTLE_TIMEOUT, Site};
 use cairn_tests::wait::within;
 use tempfile::TempDir;
 
+use crate::checker::Checker;
+use crate::load::{Load, Workload};
+use crate::recorder::Book;
 use crate::report::{Report, note};
 
 /// Setting for the number of log entries between snapshots. It is low enough that every soak takes several.

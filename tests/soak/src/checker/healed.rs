@@ -7,10 +7,10 @@ use anyhow::Context;
 use cairn_sim::invariants::healed::{self, Sight};
 use cairn_sim::invariants::replicated;
 use cairn_store::node::NodeName;
+use cairn_tests::site::{SETTLE_TIMEOUT, Site};
+use cairn_tests::wait::within;
 
 use super::CALL_TIMEOUT;
-use crate::site::{SETTLE_TIMEOUT, Site};
-use crate::wait::within;
 
 /// Checks invariant G: waits until all nodes have the same state and every version has the requested number of intact
 /// copies.

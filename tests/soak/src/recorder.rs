@@ -13,7 +13,7 @@ use cairn_store::node::NodeName;
 /// Call [`Book::freeze`] before a power cut. A later reply may depend on an fsync that raced with the cut and falsely
 /// reported success, so it is ignored and the call stays open.
 #[derive(Debug)]
-pub struct Book {
+pub(crate) struct Book {
     start: Instant,
     pages: Mutex<Pages>,
 }
@@ -29,7 +29,7 @@ struct Pages {
 
 /// Position of a call in the history.
 #[derive(Clone, Copy, Debug)]
-pub struct CallIndex(usize);
+pub(crate) struct CallIndex(usize);
 
 impl Default for Book {
     fn default() -> Self {
@@ -39,7 +39,7 @@ impl Default for Book {
 
 impl Book {
     /// Records the start of a call.
-    pub fn record_call(&self, node: &NodeName, request: RequestId, name: &Name, ask: Ask) -> CallIndex {
+    pub(crate) fn record_call(&self, node: &NodeName, request: RequestId, name: &Name, ask: Ask) -> CallIndex {
         let mut pages = self.pages();
         let asked = self.now();
         let call = Call { node: node.clone(), request, name: name.clone(), ask, asked, reply: None };
@@ -49,7 +49,7 @@ impl Book {
     }
 
     /// Records the reply to a call. A call with an unknown outcome stays open.
-    pub fn record_reply(&self, index: CallIndex, told: Reply) {
+    pub(crate) fn record_reply(&self, index: CallIndex, told: Reply) {
         let mut pages = self.pages();
         let is_trusted = !pages.frozen && pages.eras.get(index.0) == Some(&pages.era);
         if is_trusted && told != Reply::Unknown {
@@ -59,30 +59,25 @@ impl Book {
     }
 
     /// Ignores all replies until [`Book::thaw`].
-    pub fn freeze(&self) {
+    pub(crate) fn freeze(&self) {
         self.pages().frozen = true;
     }
 
     /// Records replies again, but only for calls that start from now on.
-    pub fn thaw(&self) {
+    pub(crate) fn thaw(&self) {
         let mut pages = self.pages();
         pages.frozen = false;
         pages.era += 1;
     }
 
     /// Returns the history so far.
-    pub fn history(&self) -> History {
+    pub(crate) fn history(&self) -> History {
         self.pages().history.clone()
     }
 
     /// Returns the number of calls.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.pages().history.calls.len()
-    }
-
-    /// Returns whether no call was made.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     fn now(&self) -> Moment {

@@ -12,13 +12,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_tests::load::Workload;
 use cairn_tests::site::{Host, Site};
 use rustix::process::Signal;
 
 use crate::args::{FileSystem, PowerArgs, is_over};
 use crate::ground::{Ground, SMALL_LOG};
 use crate::image::{Image, run as tool, skip_reason};
+use crate::load::Workload;
 use crate::report::note;
 use crate::terms::Terms;
 

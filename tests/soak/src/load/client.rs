@@ -16,10 +16,10 @@ use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_sim::history::{Ask, Reply};
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Ack, Version};
+use cairn_tests::chance::Chance;
 
 use super::names::{Asked, KEEP_LARGE, KEEP_SMALL, Slot};
 use super::{Shared, Sink};
-use crate::chance::Chance;
 
 /// Size of the smallest large segment, in bytes. It is above the size from which writes bypass the page cache.
 const LARGE_MIN: u64 = 5 << 20;

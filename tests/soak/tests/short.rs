@@ -1,4 +1,6 @@
-//! A short run of each soak test that needs no special disk. Long runs are started manually (see docs/testing.md).
+//! A short run of each soak test that needs no special disk. `.ci/long soak` runs longer ones.
+
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_tests::load::Workload;
 use cairn_tests::site::Site;
 
 use crate::args::{KillArgs, is_over};
 use crate::ground::{Ground, SNAPSHOT_EVERY};
+use crate::load::Workload;
 use crate::report::note;
 
 /// Percentage of rounds in which a killed node's data directory is checked.

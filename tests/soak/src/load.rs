@@ -24,29 +24,27 @@ use tokio::task::JoinHandle;
 
 pub(crate) use sink::Sink;
 
-pub use names::{KEEP_LARGE, KEEP_SMALL};
-
-use crate::chance::Chance;
 use crate::recorder::Book;
-use crate::site::Site;
+use cairn_tests::chance::Chance;
+use cairn_tests::site::Site;
 use client::Worker;
 use names::Names;
 
 /// Parameters of a workload.
 #[derive(Clone, Copy, Debug)]
-pub struct Workload {
+pub(crate) struct Workload {
     /// Random seed.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Number of concurrent clients.
-    pub clients: usize,
+    pub(crate) clients: usize,
     /// Number of active names.
-    pub names: usize,
+    pub(crate) names: usize,
     /// Number of active names that have large segments.
-    pub large: usize,
+    pub(crate) large: usize,
     /// Percentage of saves that request only one replica. With fewer copies, more loads pull from another node.
-    pub sparse_percent: u64,
+    pub(crate) sparse_percent: u64,
     /// Minimum and maximum time-out of a call, in milliseconds.
-    pub timeout_ms: (u64, u64),
+    pub(crate) timeout_ms: (u64, u64),
 }
 
 impl Default for Workload {
@@ -71,7 +69,7 @@ struct Shared {
 }
 
 /// A running workload.
-pub struct Load {
+pub(crate) struct Load {
     shared: Arc<Shared>,
     tasks: Vec<JoinHandle<()>>,
     handle: Handle,
@@ -87,7 +85,7 @@ impl Load {
     ///
     /// # Errors
     /// The directory cannot be created.
-    pub fn start(site: &Site, book: &Arc<Book>, scratch: &Path, workload: Workload) -> anyhow::Result<Self> {
+    pub(crate) fn start(site: &Site, book: &Arc<Book>, scratch: &Path, workload: Workload) -> anyhow::Result<Self> {
         std::fs::create_dir_all(scratch)?;
         let host = |index: usize| (site.hosts[index].name.clone(), site.hosts[index].addresses.rpc.clone());
         let mut base = vec![0; LARGE_MAX];
@@ -118,26 +116,26 @@ impl Load {
     ///
     /// # Errors
     /// The wait was interrupted, or a client hangs.
-    pub fn halt(&self) -> anyhow::Result<()> {
+    pub(crate) fn halt(&self) -> anyhow::Result<()> {
         self.shared.halted.store(true, Ordering::SeqCst);
         // Longer than any call with its retries. A save extends its time-out while it makes progress.
-        crate::wait::within(Duration::from_secs(180), "the clients are idle", || {
+        cairn_tests::wait::within(Duration::from_secs(180), "the clients are idle", || {
             Ok((self.shared.busy.load(Ordering::SeqCst) == 0).then_some(()))
         })
     }
 
     /// Resumes the clients.
-    pub fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.shared.halted.store(false, Ordering::SeqCst);
     }
 
     /// Returns the names that were retired since the previous call.
-    pub fn take_done(&self) -> Vec<Name> {
+    pub(crate) fn take_done(&self) -> Vec<Name> {
         self.shared.names.take_done()
     }
 
     /// Returns the active names.
-    pub fn active(&self) -> Vec<Name> {
+    pub(crate) fn active(&self) -> Vec<Name> {
         self.shared.names.active()
     }
 }

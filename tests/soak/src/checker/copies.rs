@@ -12,10 +12,10 @@ use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Copy, CopyState, Version, VersionRecord};
 use cairn_store::time::WallTime;
+use cairn_tests::site::Site;
 use uuid::Uuid;
 
 use super::CALL_TIMEOUT;
-use crate::site::Site;
 
 /// Number of times that a name is checked before a violation is reported.
 const CHECK_ATTEMPTS: u32 = 4;

@@ -1,8 +1,7 @@
 //! `soak stall`: SIGSTOP suspends a node for longer than an election takes. It then resumes as if no time had passed.
 
-use rustix::process::Signal;
-
 use cairn_tests::site::Site;
+use rustix::process::Signal;
 
 use crate::args::RoundArgs;
 use crate::ground::{Ground, SNAPSHOT_EVERY};

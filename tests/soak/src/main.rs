@@ -6,6 +6,7 @@
 //! - `ground`: state shared by all soaks: the directory, the random generator, the history and the checker;
 //! - `terms`: the leader of each term; `rounds`: the loop for temporary faults; `tracer`: system call fault
 //!   injection; `network`: a router that drops packets;
+//! - `load`, `recorder`: the clients and their history; `checker`: the simulation's invariants, from the outside;
 //! - `recover`: the crash points of a recovery;
 //! - the remaining modules: one kind of fault each.
 //!
@@ -19,6 +20,7 @@
 )]
 
 mod args;
+mod checker;
 mod crash;
 mod eio;
 mod failover;
@@ -26,10 +28,12 @@ mod full;
 mod ground;
 mod image;
 mod kill;
+mod load;
 mod namespaces;
 mod network;
 mod partition;
 mod power;
+mod recorder;
 mod recover;
 mod report;
 mod rounds;

@@ -6,9 +6,9 @@ use cairn_sim::history::Ask;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
+use cairn_tests::chance::Chance;
 
 use super::Workload;
-use crate::chance::Chance;
 
 /// Number of calls after which a name is retired. It is below the limit of the linearizability check.
 const CALLS: usize = 32;
@@ -17,9 +17,9 @@ const OPEN: usize = 5;
 /// Number of recent requests per name that may be repeated.
 const REMEMBERED: usize = 4;
 /// Number of versions that small segments keep, which is enough for all of them.
-pub const KEEP_SMALL: u32 = 64;
+pub(crate) const KEEP_SMALL: u32 = 64;
 /// Number of versions that large segments keep.
-pub const KEEP_LARGE: u32 = 3;
+pub(crate) const KEEP_LARGE: u32 = 3;
 
 /// Name prefix of large segments.
 const LARGE: &str = "large/";

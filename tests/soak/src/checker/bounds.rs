@@ -3,9 +3,8 @@
 use std::fs;
 
 use cairn_sim::invariants::bounded::{self, Bound};
-
-use crate::run::peak_kib;
-use crate::site::Site;
+use cairn_tests::run::peak_kib;
+use cairn_tests::site::Site;
 
 /// Memory limit of a node in a soak, in KiB. The caches of the log and the catalogue take a large part of it.
 const MEMORY_KIB_MAX: u64 = 512 << 10;
