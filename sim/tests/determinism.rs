@@ -1,6 +1,8 @@
-//! Runs a few random seeds twice to check that runs are deterministic. `.ci/run` runs many more.
+//! Runs a few random seeds twice to check that runs are deterministic.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
+
+mod seeds;
 
 use std::process::Command;
 
@@ -15,9 +17,10 @@ fn replay(seed: u64) -> String {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    let runs: Vec<_> = (9_001..9_009).map(replay).collect();
+    let seeds = 9_001..9_001 + 2 * seeds::count();
+    let runs: Vec<_> = seeds.clone().map(replay).collect();
     // Repeat them concurrently: the load exposes any dependence on real time.
-    let again: Vec<_> = (9_001..9_009).map(|seed| std::thread::spawn(move || replay(seed))).collect();
+    let again: Vec<_> = seeds.map(|seed| std::thread::spawn(move || replay(seed))).collect();
     let again: Vec<_> = again.into_iter().map(|line| line.join().unwrap()).collect();
     assert_eq!(again, runs);
     let trace = |line: &str| line.split_once("trace ").unwrap().1.to_owned();

@@ -1,6 +1,8 @@
-//! Runs every scenario with a few fixed seeds, one process per run, and checks that runs are deterministic.
+//! Runs every scenario with fixed seeds, one process per run, and checks that runs are deterministic.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
+
+mod seeds;
 
 use std::process::Command;
 
@@ -18,7 +20,7 @@ fn replay(scenario: &str, seed: u64) -> String {
 
 fn play(scenario: &str) {
     // The scenario with thirty nodes takes as long as all the others together.
-    let seeds = if scenario == "thirty_nodes" { 1 } else { 4 };
+    let seeds = if scenario == "thirty_nodes" { 1 } else { seeds::count() };
     for seed in 1..=seeds {
         replay(scenario, seed);
     }
@@ -179,7 +181,10 @@ fn thirty_nodes_replace_their_voters() {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    for scenario in ["save_load", "power", "leader", "partition", "restore_from_global", "agents", "keys"] {
+    for scenario in ["save_load", "power", "leader", "partition", "restore_from_global", "agents", "keys"]
+        .into_iter()
+        .take(2 * seeds::count() as usize)
+    {
         let (first, second, other) = (replay(scenario, 7), replay(scenario, 7), replay(scenario, 8));
         assert_eq!(first, second);
         assert_ne!(first, other);

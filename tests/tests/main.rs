@@ -1,97 +1,13 @@
-//! Behaviour tests with real processes, one file for each behaviour. They form a single test binary, so they are
-//! linked once and tests from different files can run in parallel.
+//! The core tests with real processes: one folder for each subject, and one file for each behaviour. They form a single
+//! test binary, so they are linked once and tests from different files can run in parallel.
 //!
-//! `cargo test -p cairn-tests takeover::` runs one file.
+//! `cargo test --workspace --test behaviour takeover::` runs one file. The slower tests are in `extended.rs`.
 
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
 mod access;
-mod addresses;
-mod attributes;
-mod bad_agents;
-mod bad_disk;
-mod bad_names;
-mod bad_outputs;
-mod bad_sources;
-mod bad_wire;
-mod bench;
-mod chain;
-mod changed_blocks;
-mod commands;
-mod compatibility;
-mod connection_limit;
-mod containers;
-mod copied_data_dir;
-mod crash_all;
-mod data_dir;
-mod dead_clients;
-mod demo;
-mod dev;
-mod examples;
-mod failover;
-mod file_systems;
-mod follow;
-mod fsck;
-mod global;
-mod global_damage;
-mod global_no_links;
-mod global_recovery;
-mod holes;
-mod hooks;
-mod http;
-mod in_memory;
-mod interrupted;
-mod journal;
-mod kubernetes;
-mod leases;
-mod load_elsewhere;
-mod manual;
-mod manual_setup;
-mod members;
-mod memory;
-mod moves;
-mod no_quorum;
-mod node_down;
-mod ocf;
-mod operations;
-mod page;
-mod partial_states;
-mod pauses;
-mod pipes;
-mod placement;
-mod primary;
-mod programs;
-mod prometheus;
-mod readme;
-mod real_input;
-mod recipe;
-mod recovery;
-mod released_data;
-mod repair;
-mod replaced;
-mod replication;
-mod request_tracing;
-mod rollback;
-mod rolling;
-mod s3;
-mod s3_deviations;
-mod seaweed;
-mod selection;
-mod single_files;
-mod spool;
-mod sqlite;
-mod state_origin;
-mod stops;
-mod storage_only;
-mod systemd;
-mod takeover;
-mod ten_nodes;
-mod terminal;
+mod agent;
+mod cluster;
+mod data;
+mod segments;
 mod tidy;
-mod trees;
-mod unique_names;
-mod unsaved;
-mod upgrade;
-mod verification;
-mod versions;
-mod watch;

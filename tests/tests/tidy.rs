@@ -60,8 +60,8 @@ const UNSAFE: [&str; 1] = ["client/src/files/fcntl.rs"];
 /// Maximum number of lines in a source file, not counting its tests.
 const LINES_MAX: usize = 500;
 
-/// The libraries whose imports are checked for circles.
-const LAYERED: [&str; 3] = ["store", "client", "node"];
+/// The sources of the libraries and programs whose imports are checked for circles.
+const LAYERED: [&str; 5] = ["store/src", "client/src", "client/src/bin/cairn", "node/src", "node/src/bin/cairnd"];
 
 /// Maximum number of files that import each other in a circle.
 const CIRCLE_MAX: usize = 4;
@@ -149,16 +149,16 @@ fn paths_in(text: &str, module: &[String]) -> Vec<Module> {
     paths
 }
 
-/// Returns the imports between the files of a crate's library, without its tests.
+/// Returns the imports between the files of a library or a program, without its tests.
 fn imports(name: &str) -> Imports {
-    let src = folder(name).join("src");
+    let src = root().join(name);
     let mut files = BTreeMap::new();
     for path in sources(&src) {
         let relative = path.strip_prefix(&src).unwrap();
         if !relative.starts_with("bin") && !is_test(relative) {
             let stem = relative.with_extension("");
             let parts = stem.iter().map(|part| part.to_str().unwrap().to_owned());
-            let module: Module = parts.filter(|part| part != "lib" && part != "mod").collect();
+            let module: Module = parts.filter(|part| !["lib", "main", "mod"].contains(&part.as_str())).collect();
             files.insert(module, code(&path).join("\n"));
         }
     }
@@ -227,7 +227,7 @@ fn at_most_four_files_import_each_other_in_a_circle() {
     }
 }
 
-/// In `node`, this keeps the parts from importing `core`, `service` or `work`, which import them.
+/// In `node`, this keeps the parts from importing `core`, `service` or `background`, which import them.
 #[test]
 fn top_level_modules_import_each_other_one_way_only() {
     let top = |module: Module| -> Module { module.into_iter().take(1).collect() };
@@ -256,6 +256,30 @@ fn crates_import_leftward_only() {
                 let found = code(&path).into_iter().find(|line| line.contains(&import) && !line.contains('"'));
                 assert_eq!(found, None, "{} imports {import}", short(&path));
             }
+        }
+    }
+}
+
+/// The paths of release 0.1.0 are for its users. Cairn's own code has one path to each item.
+#[test]
+fn released_paths_are_used_only_by_the_released_program() {
+    let released = fs::read_to_string(root().join("tests/released/0.1.0/client.txt")).unwrap();
+    let modules: BTreeSet<_> =
+        released.lines().filter_map(|line| line.split_once("::")).map(|(first, _)| first).collect();
+    assert!(modules.contains("dial") && modules.contains("hangup"));
+    for path in EDGES.iter().flat_map(|(name, _)| sources(&folder(name))) {
+        if short(&path).contains("/released_") {
+            continue;
+        }
+        let text = code(&path).join("\n");
+        let is_library = short(&path).starts_with("client/src") && !short(&path).contains("/bin/");
+        let text = if is_library { text } else { text.replace("crate::", "").replace("cairn_client::", "crate::") };
+        for used in paths_in(&text.replace("super::", ""), &[]).iter().filter_map(|path| path.first()) {
+            assert!(
+                used == "hangup" || !modules.contains(used.as_str()),
+                "{} uses the old path {used}",
+                short(&path)
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the interface at the crate's root. `tests/tests/examples.rs` runs it against a real cluster.
+//! Tests of the interface at the crate's root. `tests/tests/manual/examples.rs` runs it against a real cluster.
 
 use cairn_client::protocol::api::{self, Code, NodeState, Progress};
 use cairn_client::{Ack, Client, Epoch, ErrorKind, LoadOptions, SaveOptions, Source};

@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_tests::cluster::gone;
+use cairn_tests::savers::{Ending, Saver, until_all_saved};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, bins, prepared, released, run};
 use rustix::process::Signal;
 
 use super::user::{User, assert_key_refused};
 use super::{DENIED, NO_KEY, assert_denied, operate};
-use crate::rolling::{Ending, Saver, until_all_saved};
 
 const CONFLICT: i32 = 4;
 const NODES: [&str; 4] = ["n1", "n2", "n3", "s1"];

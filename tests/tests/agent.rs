@@ -1,0 +1,11 @@
+//! The failover agent, `cairn run`.
+
+mod bad_agents;
+mod failover;
+mod hooks;
+mod moves;
+mod partial_states;
+mod pauses;
+mod state_origin;
+mod stops;
+mod unsaved;

@@ -1,0 +1,134 @@
+//! `cairn run` saves states that the application has finished writing, and always keeps one such version.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cairn_tests::Cluster;
+use cairn_tests::agent::{Agent, words};
+use cairn_tests::probe::sample;
+use cairn_tests::wait::until;
+use rustix::process::Signal;
+
+const FAST: [&str; 4] = ["--every", "200ms", "--replicas", "0"];
+
+fn start(cluster: &Cluster, more: &[&str], script: &str) -> (Agent, PathBuf) {
+    let path = cluster.scratch().join("state");
+    let agent = Agent::start(cluster.command("n1", words("app", &path, &[&FAST[..], more].concat(), script)));
+    (agent, path)
+}
+
+fn load(cluster: &Cluster, version: &str) -> String {
+    let out = cluster.scratch().join(format!("out-{version}"));
+    cluster.cairn("n1", ["load", "app", "--version", version, "--force", "--out", out.to_str().unwrap()]).expect(0);
+    fs::read_to_string(out).unwrap()
+}
+
+#[test]
+fn partial_state_of_a_killed_command_is_not_saved() {
+    let cluster = Cluster::start(1, 0);
+    let script = r#"echo whole > "$CAIRN_STATE"; echo ready
+        trap 'echo half > "$CAIRN_STATE"; sleep 1000; echo end >> "$CAIRN_STATE"' TERM
+        while :; do sleep 0.05; done"#;
+    let (mut agent, path) = start(&cluster, &["--grace", "500ms"], script);
+    agent.until("saved");
+    agent.signal(Signal::TERM);
+    let ended = agent.end().expect(1);
+    assert!(ended.error()["message"].as_str().unwrap().contains("may be half written"), "{ended:?}");
+    assert_eq!(cluster.show("n1", "app")["head"], 1);
+    assert_eq!(fs::read_to_string(&path).unwrap(), "half\n", "the partial state must stay in place");
+
+    // The next agent starts with the partial state, and saves only after the command has replaced it.
+    let script = r#"echo "begins with $(cat "$CAIRN_STATE")"; trap 'exit 0' TERM
+        until [ -e "$CAIRN_STATE.go" ]; do sleep 0.05; done
+        echo new > "$CAIRN_STATE.new"; mv "$CAIRN_STATE.new" "$CAIRN_STATE"
+        while :; do sleep 0.05; done"#;
+    let (mut again, _) = start(&cluster, &[], script);
+    assert_eq!(again.until_output("begins with "), "half");
+    until("the agent reports an unsaved state", || {
+        (sample(&cluster, "n1", "cairn_agent_unsaved_seconds") > 0.0).then_some(())
+    });
+    assert_eq!(again.count("saved"), 0, "{:?}", again.all());
+    fs::write(path.with_extension("go"), "").unwrap();
+    assert_eq!(again.until("saved")["version"], 2);
+    assert_eq!(load(&cluster, "2"), "new\n");
+    again.signal(Signal::TERM);
+    again.end().expect(0);
+}
+
+#[test]
+fn command_that_fails_on_its_local_state_falls_back_to_saved_versions() {
+    let cluster = Cluster::start(1, 0);
+    // The command accepts only the first version.
+    let script = r#"echo "begins with $(cat "$CAIRN_STATE" 2>/dev/null) of $CAIRN_VERSION"
+        case "$(cat "$CAIRN_STATE" 2>/dev/null)" in one | '') ;; *) exit 9 ;; esac
+        trap 'exit 0' TERM
+        put() { echo "$1" > "$CAIRN_STATE.new"; mv "$CAIRN_STATE.new" "$CAIRN_STATE"; }
+        if [ "$CAIRN_VERSION" = 0 ]; then
+            put one; until [ -e "$CAIRN_STATE.one" ]; do sleep 0.05; done
+            put two; until [ -e "$CAIRN_STATE.two" ]; do sleep 0.05; done
+            printf half > "$CAIRN_STATE"; exit 9
+        fi
+        while :; do sleep 0.05; done"#;
+    let (mut agent, path) = start(&cluster, &["--restarts", "3"], script);
+    for state in ["one", "two"] {
+        agent.until("saved");
+        fs::write(path.with_extension(state), "").unwrap();
+    }
+    until("the command runs with the first version", || {
+        (agent.until_output("begins with ") == "one of 1").then_some(())
+    });
+    let begun = agent
+        .output()
+        .iter()
+        .filter_map(|line| line.strip_prefix("begins with ").map(str::to_owned))
+        .collect::<Vec<_>>();
+    assert_eq!(begun, [" of 0", "half of 2", "two of 2", "one of 1"]);
+    assert_eq!(fs::read_to_string(path.with_extension("replaced")).unwrap(), "half");
+    agent.signal(Signal::TERM);
+    agent.end().expect(0);
+    // The skipped version is kept, because the failure may have had another cause.
+    assert_eq!(load(&cluster, "2"), "two\n");
+}
+
+#[test]
+fn partial_states_never_evict_the_last_complete_version() {
+    let cluster = Cluster::start(1, 0);
+    let script = r#"echo "whole" > "$CAIRN_STATE"
+        until [ -e "$CAIRN_STATE.go" ]; do sleep 0.05; done
+        exec > "$CAIRN_STATE"
+        for part in 1 2 3 4; do
+            echo "part $part"
+            until [ -e "$CAIRN_STATE.$part" ]; do sleep 0.05; done
+        done
+        kill -9 $$"#;
+    let (mut agent, path) = start(&cluster, &["--restarts", "0"], script);
+    agent.until("saved");
+    fs::write(path.with_extension("go"), "").unwrap();
+    for part in ["1", "2", "3", "4"] {
+        agent.until("saved");
+        fs::write(path.with_extension(part), "").unwrap();
+    }
+    // 128 + SIGKILL, as a shell reports it.
+    agent.end().expect(137);
+    let shown = cluster.show("n1", "app");
+    let versions: Vec<String> =
+        shown["versions"].as_array().unwrap().iter().map(|version| version["version"].to_string()).collect();
+    assert!(versions.iter().any(|version| load(&cluster, version) == "whole\n"), "{versions:?}");
+}
+
+#[test]
+fn state_of_another_name_is_refused() {
+    let cluster = Cluster::start(1, 0);
+    let path = cluster.scratch().join("state");
+    fs::write(&path, "mine").unwrap();
+    let run = |name: &str, more: &[&str]| {
+        let more = [&FAST[..], more].concat();
+        Agent::start(cluster.command("n1", words(name, Path::new(&path), &more, "true"))).end()
+    };
+    run("app/one", &[]).expect(0);
+    let error = run("app/two", &[]).expect(4).error();
+    assert!(error["message"].as_str().unwrap().contains("is the state of app/one"), "{error}");
+    assert!(error["hint"].as_str().unwrap().contains("--force"), "{error}");
+    run("app/two", &["--force"]).expect(0);
+    assert_eq!(cluster.show("n1", "app/two")["head"], 1);
+}

@@ -1,0 +1,17 @@
+//! Runs the README's walkthrough verbatim.
+
+use cairn_tests::bins::CRASH_POINTS;
+use cairn_tests::walk;
+
+#[test]
+fn readme_walkthrough_runs_as_written() {
+    let readme = include_str!("../../../README.md");
+    let section = readme.split("\n## ").find(|section| section.starts_with("Save and load")).expect("the section");
+    // Use the same profile and features as the other tests, to avoid building the programs twice.
+    let cargo = format!("cargo() {{ command cargo \"$@\" --workspace --profile test --features {CRASH_POINTS}; }}");
+    let script = format!("{cargo}\ntrap 'kill %1 2>/dev/null; wait' EXIT\n{}", walk::blocks(section, 4));
+    let output = walk::run(&script, &[]).expect(0).text();
+    for expected in ["n1 (durable)", "identical", "owner     n2", "VERSION"] {
+        assert!(output.contains(expected), "{expected:?} is missing: {output}");
+    }
+}

@@ -1,0 +1,11 @@
+//! Names, versions and owners, as the command line presents them.
+
+mod commands;
+mod follow;
+mod leases;
+mod rollback;
+mod selection;
+mod terminal;
+mod unique_names;
+mod versions;
+mod watch;
