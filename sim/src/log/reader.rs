@@ -44,8 +44,10 @@ impl RaftLogReader<Types> for MemReader {
         Ok(self.read(range, usize::MAX))
     }
 
+    /// Returns no entries if `start` has been purged, like the real log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        Ok(self.read(start..end, READ_MAX))
+        let entries = self.read(start..end, READ_MAX);
+        Ok(if entries.first().is_some_and(|first| first.log_id.index == start) { entries } else { Vec::new() })
     }
 
     async fn entries_stream<RB>(

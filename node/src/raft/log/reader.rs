@@ -89,8 +89,11 @@ impl RaftLogReader<Types> for WalReader {
         self.read(from, to, usize::MAX)
     }
 
+    /// Returns no entries if `start` has been purged since Raft planned the read. Raft would send later entries as if
+    /// they began at `start`, whereas it turns an empty result into a heartbeat.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        self.read(start, end, SEND_BYTES_MAX)
+        let entries = self.read(start, end, SEND_BYTES_MAX)?;
+        Ok(if entries.first().is_some_and(|first| first.log_id.index == start) { entries } else { Vec::new() })
     }
 
     /// Reads in bounded steps, because Raft may request the whole log after a restart.

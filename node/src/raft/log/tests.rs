@@ -128,6 +128,17 @@ async fn stale_commits_and_empty_truncations_are_ignored() {
 }
 
 #[tokio::test]
+async fn read_for_a_follower_never_skips_a_purged_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    log.blocking_append(ticks(1, 0..10)).await.unwrap();
+    let mut reader = log.get_log_reader().await;
+    log.purge(id(1, 4)).await.unwrap();
+    assert_eq!(reader.limited_get_log_entries(4, 10).await.unwrap(), []);
+    assert_eq!(reader.limited_get_log_entries(5, 10).await.unwrap(), ticks(1, 5..10));
+}
+
+#[tokio::test]
 async fn a_purge_removes_chunks_and_may_go_beyond_the_end() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
