@@ -58,7 +58,7 @@ static MEMORY: PeakAlloc = PeakAlloc;
 /// A fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Name of the target and of its directory in `tests/corpus`.
+    /// Name of the target and of its file in `tests/corpus`.
     pub name: &'static str,
     /// Function that parses one input.
     pub run: fn(&[u8]),

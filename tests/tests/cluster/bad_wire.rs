@@ -480,8 +480,8 @@ fn request_outside_the_rest_of_a_copy_ends_a_pull() {
 fn snapshot_that_began_before_the_close_is_not_finished() {
     let cluster = prepared::start_open(2, 0);
     let mut socket = handshake(&cluster, Port::Data, &introduction(member(&cluster)));
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/frames");
-    send(socket.as_mut(), &fs::read(corpus.join("seed-snapshot")).unwrap());
+    let begin = include_str!("../../corpus/frames.txt").lines().find_map(|line| line.strip_prefix("seed-snapshot "));
+    send(socket.as_mut(), &base64_simd::STANDARD.decode_to_vec(begin.unwrap()).unwrap());
     until("the cluster is closed", || (cluster.cairn("n1", ["access", "close", "--yes"]).code == 0).then_some(()));
     // A whole snapshot, which would get a reply.
     for record in cairn_store::meta::State::default().records().map(Result::unwrap).chain([Vec::new()]) {
