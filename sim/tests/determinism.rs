@@ -2,13 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
-mod seeds;
-
-use std::process::Command;
+mod support;
 
 /// Runs one seed and returns its result line, which contains a hash of all events.
 fn replay(seed: u64) -> String {
-    let mut run = Command::new(env!("CARGO_BIN_EXE_cairn-sim"));
+    let mut run = support::simulator();
     let run = run.args(["replay", &seed.to_string()]).env("RUST_BACKTRACE", "0").output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
     assert!(run.status.success(), "{out}{err}");
@@ -17,7 +15,7 @@ fn replay(seed: u64) -> String {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    let seeds = 9_001..9_001 + 2 * seeds::count();
+    let seeds = 9_001..9_001 + 2 * support::seeds();
     let runs: Vec<_> = seeds.clone().map(replay).collect();
     // Repeat them concurrently: the load exposes any dependence on real time.
     let again: Vec<_> = seeds.map(|seed| std::thread::spawn(move || replay(seed))).collect();

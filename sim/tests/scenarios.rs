@@ -2,13 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
-mod seeds;
-
-use std::process::Command;
+mod support;
 
 /// Runs one seed and returns its result line.
 fn replay(scenario: &str, seed: u64) -> String {
-    let run = Command::new(env!("CARGO_BIN_EXE_cairn-sim"))
+    let run = support::simulator()
         .args(["replay", &seed.to_string(), "--scenario", scenario])
         .env("RUST_BACKTRACE", "0")
         .output()
@@ -20,7 +18,7 @@ fn replay(scenario: &str, seed: u64) -> String {
 
 fn play(scenario: &str) {
     // The scenario with thirty nodes takes as long as all the others together.
-    let seeds = if scenario == "thirty_nodes" { 1 } else { seeds::count() };
+    let seeds = if scenario == "thirty_nodes" { 1 } else { support::seeds() };
     for seed in 1..=seeds {
         replay(scenario, seed);
     }
@@ -183,7 +181,7 @@ fn thirty_nodes_replace_their_voters() {
 fn the_same_seed_gives_the_same_trace() {
     for scenario in ["save_load", "power", "leader", "partition", "restore_from_global", "agents", "keys"]
         .into_iter()
-        .take(2 * seeds::count() as usize)
+        .take(2 * support::seeds() as usize)
     {
         let (first, second, other) = (replay(scenario, 7), replay(scenario, 7), replay(scenario, 8));
         assert_eq!(first, second);
