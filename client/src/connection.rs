@@ -1,11 +1,21 @@
 //! Sending a request to whichever node replies.
 //!
-//! - [`dial`]: endpoint failover, and one shared connection; `json_calls`: the requests added since 0.2.0;
-//! - [`retry`]: the deadline of a retried request; [`backoff`]: the delays of every retry loop;
-//! - `poll`: long-running work on a node.
+//! - `send`: the one way to send a request; `poll`: long-running work on a node;
+//! - `client`: the endpoints, and the choice among them;
+//! - `session`: the connection to one node; `v0_1`: the forms in which older nodes know a request;
+//! - [`dial`]: opens a connection;
+//! - `retry`: the deadline of a retried request; [`backoff`]: the delays of every retry loop.
 
 pub mod backoff;
+mod client;
 pub mod dial;
-pub(crate) mod json_calls;
 pub(crate) mod poll;
 pub mod retry;
+mod send;
+mod session;
+mod v0_1;
+
+pub(crate) use client::shortened;
+pub use client::{Client, Contact, OnContact, TIMEOUT_MAX};
+pub(crate) use session::Session;
+pub(crate) use v0_1::too_old;

@@ -1,6 +1,8 @@
-//! The modules of release 0.1.0, under their paths of that release. Cairn itself does not use these paths.
+//! The interface of release 0.1.0, under its paths of that release. Cairn itself does not use it.
 
-pub use crate::connection::{dial, retry};
+pub mod dial;
+
+pub use crate::connection::retry;
 pub use crate::files::{source, tree};
 pub use crate::protocol::{api, codec, fault, lease, request_id as request, wire};
 pub use crate::requests::{

@@ -1,7 +1,8 @@
 //! The RPC service. A handler decodes a request, consults the planners, acts and encodes the reply.
 //!
 //! - [`listen`]: accepts connections; [`http`]: the endpoints for probes and monitoring;
-//! - [`client`], [`json`]: the requests of 0.1.0 and those added since; `guard`: the check of the caller's rights;
+//! - `dispatch`: passes a client's request to its handler; `guard`: the check of the caller's rights;
+//! - `v0_1`: translates the requests of older clients;
 //! - [`member_requests`]: the requests of other members;
 //! - [`save`], [`load`]: the two main operations; [`segments`]: the other requests about segments;
 //! - [`members`]: requests about members; [`access`]: manages keys;
@@ -11,12 +12,11 @@
 //! - [`errors`]: translates rejections of the state machine into errors of the public API.
 
 pub mod access;
-pub mod client;
+mod dispatch;
 pub mod errors;
 pub mod global;
 mod guard;
 pub mod http;
-pub mod json;
 pub mod listen;
 pub mod load;
 pub mod member_requests;
@@ -26,11 +26,12 @@ pub mod repairs;
 pub mod save;
 pub mod segments;
 pub mod step;
+mod v0_1;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::json::CairnJson;
+use cairn_client::protocol::api::call::CairnJson;
 use cairn_client::protocol::api::{Cairn, Error, FRAME_BYTES_MAX, WAIT_MAX};
 use cairn_client::protocol::codec;
 use cairn_store::access::{Names, Right};
@@ -43,7 +44,6 @@ use crate::core::Core;
 use crate::env::Stream;
 use crate::raft::rpc::Peer;
 use crate::transfer::spool_upload;
-use json::JsonServer;
 use member_requests::PeerServer;
 
 /// Idle time-out of a client connection. It is longer than any request may take.
@@ -76,12 +76,12 @@ impl Service {
             Speaker::Client => {
                 let channel = BaseChannel::new(CLIENT_CHANNEL, codec::limited(stream, codec::Answering, bytes_max));
                 let requests = channel.max_concurrent_requests(self.core.limits.requests);
-                self.run(CLIENT_IDLE, requests.execute(self.clone().serve())).await;
+                self.run(CLIENT_IDLE, requests.execute(Cairn::serve(self.clone()))).await;
             }
             Speaker::Json => {
                 let channel = BaseChannel::new(CLIENT_CHANNEL, codec::limited(stream, codec::Json, bytes_max));
                 let requests = channel.max_concurrent_requests(self.core.limits.requests);
-                self.run(CLIENT_IDLE, requests.execute(JsonServer(self.clone()).serve())).await;
+                self.run(CLIENT_IDLE, requests.execute(CairnJson::serve(self.clone()))).await;
             }
             Speaker::Uploader => {
                 if let Err(error) =

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
+use cairn_client::protocol::api::file::Save;
 use cairn_client::protocol::api::{Error, LoadRequest, Loaded, Progress, SaveRequest, Saved, SegmentDetail};
 use cairn_client::protocol::key::Key;
 use cairn_store::digest::Digest;
@@ -149,11 +150,7 @@ impl Cluster {
         let client = self.client(node)?;
         let deadline = Instant::now() + JOB_MAX * self.pace;
         let result = loop {
-            let asked = client.call(true, |rpc, context| {
-                let request = request.clone();
-                async move { rpc.save(context, request).await }
-            });
-            match asked.await {
+            match client.send(&Save::from(request.clone())).await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
                 Ok(Progress::Running { .. }) => break Err(Error::unavailable("the save timed out").unknown()),
                 Ok(Progress::Done(saved)) => break Ok(saved),
@@ -216,11 +213,7 @@ impl Cluster {
         let client = self.client(node)?;
         let deadline = Instant::now() + JOB_MAX * self.pace;
         loop {
-            let asked = client.call(true, |rpc, context| {
-                let request = request.clone();
-                async move { rpc.load(context, request).await }
-            });
-            match asked.await {
+            match client.send(request).await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
                 Ok(Progress::Running { .. }) => return Ok(Err(Error::unavailable("the load timed out").unknown())),
                 Ok(Progress::Done(loaded)) => {

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{NodeInfo, NodeState};
 use cairn_store::node::{NodeName, Role};
 use tokio::runtime::{Handle, Runtime};

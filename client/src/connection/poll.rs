@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::connection::dial::{Client, Session};
+use super::send::ANSWER_MAX;
 use crate::connection::retry::{Failure, Retry};
+use crate::connection::{Client, Session};
+use crate::protocol::api::call::Call;
 use crate::protocol::api::{Error, Progress};
 use crate::protocol::fault::Fault;
 
-/// Time-out of a hello or a poll. A node replies to a hello immediately, and to a poll within
-/// [`POLL`](crate::protocol::api::POLL).
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Minimum interval between polls, in case a node replies immediately.
 pub(crate) const POLL_MIN: Duration = Duration::from_millis(20);
 
@@ -43,21 +42,18 @@ impl<E: Into<Fault>> From<E> for AttemptEnd {
 }
 
 /// Polls on one connection until the work is done or the connection fails.
-pub(crate) async fn follow<T, F>(
+pub(crate) async fn follow<T, C: Call<Reply = Progress<T>>>(
     client: &Client,
     session: &Session,
     retry: &mut Retry,
     observe: impl Fn(u64, u64),
-    ask: impl Fn(crate::protocol::api::CairnClient, tarpc::context::Context) -> F,
-) -> Result<T, AttemptEnd>
-where
-    F: Future<Output = Result<Result<Progress<T>, Error>, tarpc::client::RpcError>>,
-{
+    request: &C,
+) -> Result<T, AttemptEnd> {
     // The first poll reports earlier work. Only later changes count as progress.
     let mut joined = false;
     loop {
         let asked = Instant::now();
-        let answer = client.ask(session, ANSWER_MAX.min(retry.left()), &ask).await;
+        let answer = client.ask(session, ANSWER_MAX.min(retry.left()), request).await;
         if joined && answer.is_err() && retry.left().is_zero() {
             // The deadline cut the last poll short. The real cause is that the work has stalled.
             return Err(Failure::unanswered(no_progress()).into());

@@ -15,7 +15,8 @@ use super::save::{SaveOptions, Saved, Source};
 use super::segment::{Segment, SegmentSummary};
 use super::value::{Epoch, Version};
 use super::watch::Watch;
-use crate::connection::dial::{self, KeyConnect};
+use crate::connection;
+use crate::connection::dial::KeyConnect;
 use crate::protocol::key;
 use crate::protocol::request_id::new_id;
 use crate::requests::deliver::Output;
@@ -29,14 +30,14 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// expires. Its methods must run in a tokio runtime with IO and timers enabled. Their futures can be dropped at any
 /// point, although the cluster may still complete the operation.
 #[derive(Clone, Debug)]
-pub struct Client(dial::Client);
+pub struct Client(connection::Client);
 
 impl Client {
     /// Creates a client that tries `endpoints` in order. Each is `HOST:PORT` or `unix:PATH`.
     ///
     /// Put the node on this machine first: saves need it, and a claim makes the node that replies the owner.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self(dial::Client::new(endpoints.into_iter().map(Into::into).collect(), TIMEOUT_DEFAULT))
+        Self(connection::Client::new(endpoints.into_iter().map(Into::into).collect(), TIMEOUT_DEFAULT))
     }
 
     /// Creates a client for the comma-separated endpoints in `CAIRN_ENDPOINTS`, or else for those in the key file
@@ -54,7 +55,7 @@ impl Client {
     #[must_use]
     pub fn with_key(&self, path: impl AsRef<Path>) -> Self {
         let connect = Arc::new(KeyConnect::File(path.as_ref().to_owned()));
-        Self(dial::Client::with_connect(connect, self.0.endpoints().to_vec(), self.0.timeout()))
+        Self(connection::Client::with_connect(connect, self.0.endpoints().to_vec(), self.0.timeout()))
     }
 
     /// Returns a client with another time-out and its own connection. The default is 30 seconds.

@@ -1,7 +1,7 @@
 //! The first frame of a connection between programs of release 0.2.0 or newer. Its body is extensible JSON: unknown
 //! fields are ignored.
 //!
-//! A client sends an introduction to use [`CairnJson`](crate::protocol::api::json::CairnJson). A member sends one once the
+//! A client sends an introduction to use [`CairnJson`](crate::protocol::api::call::CairnJson). A member sends one once the
 //! cluster's level is 3 or higher, so that a node whose program is too old is refused with a reason. All other
 //! connections still start with a [`Greeting`]. The reply to either is a [`Welcome`](crate::protocol::wire::Welcome). A 0.1.0
 //! node closes the connection when it receives an introduction.

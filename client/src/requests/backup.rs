@@ -8,7 +8,8 @@ use std::time::Duration;
 use cairn_store::meta::{Backup, BackupError, RestoreStep};
 use tokio::time::timeout;
 
-use crate::connection::dial::{Client, Stream, dial, unreached};
+use crate::connection::Client;
+use crate::connection::dial::{Stream, dial, unreached};
 use crate::connection::poll::AttemptEnd;
 use crate::connection::retry::{Failure, Retry};
 use crate::files::atomic_file::AtomicFile;
@@ -133,10 +134,10 @@ impl Client {
     async fn restore_details(&self, backup: &Backup) -> Result<(), Error> {
         let Some(source) = backup.source() else { return Ok(()) };
         for versions in backup.attribute_batches() {
-            self.call_new(true, &RestoreAttributes { source, versions, wait: self.wait_in_all() }).await?;
+            self.send(&RestoreAttributes { source, versions, wait: self.wait_in_all() }).await?;
         }
         for kept in backup.kept_batches() {
-            self.call_new(true, &RestoreKept { source, kept, wait: self.wait_in_all() }).await?;
+            self.send(&RestoreKept { source, kept, wait: self.wait_in_all() }).await?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Kind};
 
-use crate::connection::dial::Client;
+use crate::connection::Client;
 use crate::connection::retry::{Failure, Retry};
 use crate::protocol::api::{ClaimRequest, Claimed, Error};
 use crate::protocol::request_id;
@@ -40,7 +40,7 @@ impl Client {
     /// the one in `options`.
     ///
     /// ```no_run
-    /// # async fn example(client: cairn_client::connection::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(client: cairn_client::connection::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use cairn_client::protocol::api::Code;
     /// use cairn_client::requests::claim::ClaimOptions;
     ///
@@ -69,6 +69,6 @@ impl Client {
         let request = request.step(&hello.incarnation.to_string());
         let request = ClaimRequest { request, wait: self.wait_in_all(), name, lease, if_epoch, create };
         let limit = self.share().min(retry.left());
-        self.ask(&session, limit, |client, context| async move { client.claim(context, request).await }).await
+        self.ask(&session, limit, &request).await
     }
 }

@@ -27,7 +27,7 @@ use cairn_store::segment::{Kind, Version};
 use rustix::fs::ioctl_ficlone;
 use tokio::sync::mpsc;
 
-use crate::connection::dial::Client;
+use crate::connection::Client;
 use crate::connection::retry::{Failure, Retry};
 use crate::files::atomic_file::AtomicFile;
 use crate::files::blocking::{StopOnDrop, blocking};

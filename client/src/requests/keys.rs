@@ -5,8 +5,7 @@ use std::time::Duration;
 use cairn_store::access::{KeyName, Rights};
 use cairn_store::meta::Backup;
 
-use crate::connection::dial::Client;
-use crate::connection::json_calls::Answer;
+use crate::connection::Client;
 use crate::protocol::api::access::{
     Access, AddKey, Close, IsClosed, Issued, KeyInfo, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess,
 };
@@ -26,7 +25,7 @@ impl Client {
         let secret = draw()?;
         let (key, wait) = (KeyPair::of(&secret).public(), self.wait_in_all());
         let request = AddKey { request: new_id(), name, key, rights, span, is_invitation: false, wait };
-        Ok(hand_out(secret, self.call_new(true, &request).await?))
+        Ok(hand_out(secret, self.send(&request).await?))
     }
 
     /// Creates a key with which one node can join within `span`.
@@ -37,7 +36,7 @@ impl Client {
         let name = name.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
         let (rights, span) = (Rights::to_join(), Some(span));
         let request = AddKey { request: new_id(), name, key, rights, span, is_invitation: true, wait };
-        Ok(hand_out(secret, self.call_new(true, &request).await?))
+        Ok(hand_out(secret, self.send(&request).await?))
     }
 
     /// Replaces a key. The old one stays valid for `grace`. Without `span`, the new one gets the same lifetime.
@@ -50,32 +49,32 @@ impl Client {
         let secret = draw()?;
         let (key, wait) = (KeyPair::of(&secret).public(), self.wait_in_all());
         let request = RenewKey { request: new_id(), name, key, span, grace, wait };
-        Ok(hand_out(secret, self.call_new(true, &request).await?))
+        Ok(hand_out(secret, self.send(&request).await?))
     }
 
     /// Removes a key, and any predecessor that is in its grace period.
     pub async fn remove_key(&self, name: KeyName) -> Result<(), Error> {
-        self.call_new(true, &RemoveKey { request: new_id(), name, wait: self.wait_in_all() }).await
+        self.send(&RemoveKey { request: new_id(), name, wait: self.wait_in_all() }).await
     }
 
     /// Returns the cluster's keys, and the callers that have none.
     pub async fn access(&self) -> Result<Access, Error> {
-        self.call_new(false, &ShowAccess { wait: self.wait() }).await
+        self.send(&ShowAccess { wait: self.wait() }).await
     }
 
     /// Closes the cluster to callers without a key, permanently.
     pub async fn close(&self) -> Result<Access, Error> {
-        self.call_new(true, &Close { wait: self.wait_in_all() }).await
+        self.send(&Close { wait: self.wait_in_all() }).await
     }
 
     /// Gives the cluster a new key. Existing key files keep working, but trust the old key until they are renewed.
     pub async fn rotate(&self) -> Result<Access, Error> {
-        self.call_new(true, &Rotate { request: new_id(), wait: self.wait_in_all() }).await
+        self.send(&Rotate { request: new_id(), wait: self.wait_in_all() }).await
     }
 
     /// Returns whether the node that replies refuses callers without a key.
     pub async fn is_closed(&self) -> Result<bool, Error> {
-        Ok(matches!(self.call_json(false, &IsClosed {}).await?, Answer::Reply(true)))
+        self.send(&IsClosed {}).await
     }
 
     /// Restores the keys of a backup whose restore has begun.
@@ -83,7 +82,7 @@ impl Client {
         let Some(source) = backup.source() else { return Ok(()) };
         for grants in backup.key_batches() {
             let request = RestoreKeys { source, time: backup.state.time, grants, wait: self.wait_in_all() };
-            self.call_new(true, &request).await?;
+            self.send(&request).await?;
         }
         Ok(())
     }

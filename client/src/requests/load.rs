@@ -14,9 +14,9 @@ use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::{Kind, Version};
 
-use crate::connection::dial::{Client, shortened};
 use crate::connection::poll::{AttemptEnd, follow};
 use crate::connection::retry::{Failure, Retry};
+use crate::connection::{Client, shortened};
 use crate::files::blocking::blocking;
 use crate::files::replaced::Replaced;
 use crate::protocol::api::{Code, Error, LoadRequest, Loaded};
@@ -84,7 +84,7 @@ impl Client {
     /// unknown.
     ///
     /// ```no_run
-    /// # async fn example(client: cairn_client::connection::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(client: cairn_client::connection::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use cairn_client::requests::deliver::Output;
     /// use cairn_client::requests::load::LoadOptions;
     ///
@@ -215,11 +215,7 @@ impl Client {
                 observer(Step { phase: Phase::Sending, done, total });
             }
         };
-        let brought = follow(self, &session, retry, observe, |rpc, context| {
-            let request = request.clone();
-            async move { rpc.load(context, request).await }
-        })
-        .await;
+        let brought = follow(self, &session, retry, observe, &request).await;
         if anywhere && self.endpoints().len() > 1 && brought.as_ref().is_err_and(AttemptEnd::is_retryable) {
             // Another node may be able to reach the leader.
             self.leave(&session);

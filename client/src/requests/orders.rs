@@ -18,8 +18,7 @@ use cairn_store::segment::{Epoch, Version};
 use cairn_store::steering::{Order, OrderStep, Rule, Rules, Stage, Task, epoch_after_rollback};
 use tokio::time::{Instant, sleep};
 
-use crate::connection::dial::Client;
-use crate::connection::json_calls::Answer;
+use crate::connection::Client;
 use crate::connection::poll::POLL_MIN;
 use crate::protocol::api::steer::{
     AdvanceOrder, AwaitOrder, PostOrder, Posted, RollBack, SetRule, ShowSteering, Steered,
@@ -46,19 +45,13 @@ pub struct Executed {
 impl Client {
     /// Returns a segment's rules and the labels of its versions. A node of release 0.1.0 knows neither.
     pub async fn steering(&self, name: &Name) -> Result<Steered, Error> {
-        if !self.hello().await?.has_json_service() {
-            return Ok(Steered::default());
-        }
-        match self.call_json(false, &ShowSteering { name: name.clone(), wait: self.wait() }).await? {
-            Answer::Reply(steered) => Ok(steered),
-            Answer::Old(_) => Ok(Steered::default()),
-        }
+        self.send(&ShowSteering { name: name.clone(), wait: self.wait() }).await
     }
 
     /// Replaces one of a segment's rules, and returns all of them.
     pub async fn set_rule(&self, name: &Name, rule: Rule) -> Result<Rules, Error> {
         let (request, wait) = (request_id::new_id(), self.wait_in_all());
-        self.call_new(true, &SetRule { request, name: name.clone(), rule, wait }).await
+        self.send(&SetRule { request, name: name.clone(), rule, wait }).await
     }
 
     /// Makes `node` the owner. The newest version is loaded there first, so a running application stays up meanwhile.
@@ -102,7 +95,7 @@ impl Client {
     /// half the client's time-out.
     pub async fn accept_order(&self, name: &Name, epoch: Epoch) -> Result<Option<Order>, Error> {
         let request = AwaitOrder { name: name.clone(), epoch, wait: self.wait() / 2 };
-        let Some(order) = self.call_new(false, &request).await? else { return Ok(None) };
+        let Some(order) = self.send(&request).await? else { return Ok(None) };
         let order = self.advance_order(name, order.id, OrderStep::Accept(epoch)).await?;
         Ok(order.filter(|order| order.stage == Stage::Accepted))
     }
@@ -114,7 +107,7 @@ impl Client {
         order: RequestId,
         step: OrderStep,
     ) -> Result<Option<Order>, Error> {
-        self.call_new(true, &AdvanceOrder { name: name.clone(), order, step, wait: self.wait() }).await
+        self.send(&AdvanceOrder { name: name.clone(), order, step, wait: self.wait() }).await
     }
 
     /// Commits a rollback, for an agent as part of its `order`. The holders verify their copies first, which may take
@@ -127,22 +120,20 @@ impl Client {
     ) -> Result<Saved, Error> {
         let request =
             RollBack { request: request_id::new_id(), name: name.clone(), version, order, wait: self.wait_in_all() };
-        let mut polled = self.call_new(true, &request).await?;
+        let mut polled = self.send(&request).await?;
         loop {
             match polled {
                 Progress::Done(saved) => return Ok(saved),
                 Progress::Running { .. } => sleep(POLL_MIN).await,
             }
-            polled = self
-                .call_new(true, &request)
-                .await
-                .map_err(|error| if error.retryable { error.unknown() } else { error })?;
+            polled =
+                self.send(&request).await.map_err(|error| if error.retryable { error.unknown() } else { error })?;
         }
     }
 
     async fn post(&self, name: &Name, task: &Task, dry_run: bool) -> Result<Posted, Error> {
         let (request, wait) = (request_id::new_id(), self.wait_in_all());
-        self.call_new(!dry_run, &PostOrder { request, name: name.clone(), task: task.clone(), dry_run, wait }).await
+        self.send(&PostOrder { request, name: name.clone(), task: task.clone(), dry_run, wait }).await
     }
 
     /// Keeps an order alive until it ends. Gives it up if no agent accepts it, or after the client's time-out.

@@ -2,7 +2,7 @@
 //! done.
 //!
 //! An attempt connects, sends a hello, puts the file into *that* node's spool and polls
-//! [`save`](crate::protocol::api::Cairn::save). After a lost connection, a new attempt uses the same request id. It spools the
+//! a [`Save`](crate::protocol::api::file::Save). After a lost connection, a new attempt uses the same request id. It spools the
 //! file again only if it reaches a different node. All spooled files are removed at the end, whatever the outcome.
 //!
 //! - `job`: the state of a save and its attempts. `supply`: sources that can be read only once.
@@ -26,7 +26,7 @@ use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Ack, Epoch, KEEP_DEFAULT, Version};
 
-use crate::connection::dial::Client;
+use crate::connection::Client;
 use crate::files::tree::Selection;
 use crate::protocol::api::Saved;
 use crate::protocol::fault::Fault;
@@ -147,7 +147,7 @@ impl Client {
     /// the future is dropped, the spool is still cleaned up, but the node may complete the save.
     ///
     /// ```no_run
-    /// # async fn example(client: cairn_client::connection::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(client: cairn_client::connection::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use cairn_client::protocol::api::Code;
     /// use cairn_client::protocol::fault::Fault;
     /// use cairn_client::requests::save::{SaveOptions, Source};

@@ -19,7 +19,7 @@ use cairn_store::segment::Kind;
 use rustix::fs::OFlags;
 use uuid::Uuid;
 
-use crate::connection::dial::Client;
+use crate::connection::Client;
 use crate::connection::retry::Retry;
 use crate::files::source::{Report, SourceFile};
 use crate::protocol::api::{Code, Error, Hello, Outcome};
@@ -161,7 +161,7 @@ impl Client {
     /// that file becomes the owner's copy.
     ///
     /// ```no_run
-    /// # async fn example(client: cairn_client::connection::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(client: cairn_client::connection::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use std::io::Write;
     /// use cairn_client::requests::save::{SaveOptions, Source};
     ///

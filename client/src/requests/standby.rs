@@ -22,7 +22,7 @@ use cairn_store::segment::{Epoch, Kind, Version};
 use cairn_store::steering::Labels;
 use tokio::time::{Instant, timeout_at};
 
-use crate::connection::dial::Client;
+use crate::connection::Client;
 use crate::files::replaced::Replaced;
 use crate::files::tree::Fingerprint;
 use crate::protocol::api::{Code, SegmentDetail};

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use cairn_store::id::ClusterId;
 
-use crate::connection::dial::{Client, shortened};
-use crate::protocol::api::{CairnClient, Error, Event, WatchRequest, Watched};
+use crate::connection::{Client, shortened};
+use crate::protocol::api::{Error, Event, WatchRequest, Watched};
 
 /// Maximum time for a node to reply, even if nothing has changed. After that, the next node is tried.
 pub const WATCH_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ impl Client {
     /// event or from [`Client::show`]. The changes at that revision are delivered again.
     ///
     /// ```no_run
-    /// # async fn example(client: cairn_client::connection::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(client: cairn_client::connection::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use cairn_client::requests::watch::News;
     ///
     /// let mut watch = client.watch("jobs/", None);
@@ -93,10 +93,6 @@ impl Watch {
             cluster: self.cluster,
             wait: shortened(limit),
         };
-        let ask = |rpc: CairnClient, context| {
-            let request = request.clone();
-            async move { rpc.watch(context, request).await }
-        };
-        self.client.call_within(limit, false, ask).await
+        self.client.send_within(limit, &request).await
     }
 }

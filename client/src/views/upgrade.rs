@@ -1,6 +1,6 @@
 //! Output of `cairn cluster upgrade`.
 
-use crate::protocol::api::json;
+use crate::protocol::api::upgrade;
 use cairn_store::level::Level;
 use cairn_store::node::NodeName;
 use serde::Serialize;
@@ -27,8 +27,8 @@ struct Program<'a> {
 }
 
 impl<'a> Upgrade<'a> {
-    pub fn new(upgrade: &'a json::Upgrade) -> Self {
-        let program = |program: &'a json::Program| Program {
+    pub fn new(upgrade: &'a upgrade::Upgrade) -> Self {
+        let program = |program: &'a upgrade::Program| Program {
             node: &program.node,
             version: program.version.as_deref(),
             supports: program.supports,

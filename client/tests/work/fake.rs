@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cairn_client::protocol::api::call::{CairnJson, Call};
 use cairn_client::protocol::api::file::{Recorded, Save, ShowAttributes};
-use cairn_client::protocol::api::json::{CairnJson, Call};
 use cairn_client::protocol::api::{
-    Cairn, ClaimRequest, Claimed, ClusterStatus, Drain, Error, GlobalStatus, Health, Hello, JoinRequest, Joined,
-    ListRequest, LoadRequest, Loaded, NodeInfo, NodeState, POLL, PeerInfo, PinRequest, Progress, Recovery,
+    Cairn, ClaimRequest, Claimed, ClusterStatus, Code, Drain, Error, GlobalStatus, Health, Hello, JoinRequest,
+    Joined, ListRequest, LoadRequest, Loaded, NodeInfo, NodeState, POLL, PeerInfo, PinRequest, Progress, Recovery,
     ReleaseRequest, Removal, RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs, RestoreRequest, SaveRequest,
     Saved, SegmentDetail, SegmentSummary, UnpinRequest, WatchRequest, Watched,
 };
@@ -313,7 +313,10 @@ impl CairnJson for FakeJson {
         if name == ShowAttributes::NAME {
             return Ok(serde_json::to_value(Recorded::Nothing).unwrap());
         }
-        assert_eq!(name, Save::NAME);
+        if name != Save::NAME {
+            let message = format!("node n1 runs cairnd 0.2.0, which does not know the request {name:?}");
+            return Err(Error::new(Code::Invalid, message));
+        }
         let request: Save = serde_json::from_value(request).unwrap();
         Ok(serde_json::to_value(self.0.save(context, request.save).await?).unwrap())
     }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, Error, Loaded, Outcome, Progress};
 use cairn_client::requests::deliver::Output;
 use cairn_client::requests::fetch::Range;

@@ -14,7 +14,7 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, Error, Event, ListRequest, Outcome, Progress, Saved, Watched};
 use cairn_client::protocol::fault::Fault;
 use cairn_client::protocol::request_id;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::json::{Program, Upgrade};
+use cairn_client::protocol::api::upgrade::{Program, Upgrade};
 use cairn_client::protocol::api::{Error, Hello, POLL, Progress};
 use cairn_store::id::{CopyId, NodeId, RequestId};
 use cairn_store::level::Level;

@@ -20,7 +20,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::file::SaveDetails;
+use cairn_client::protocol::api::file::{self, SaveDetails};
 use cairn_client::protocol::api::{self, Code, Error, Progress, SaveRequest, Saved};
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
@@ -33,7 +33,6 @@ use cairn_store::plan::lag::runs_ahead;
 use cairn_store::plan::place::{Unable, Wish, place, unable};
 use cairn_store::segment::{Epoch, SIZE_MAX, Version};
 use tokio::sync::OwnedSemaphorePermit;
-use uuid::Uuid;
 
 use super::errors::{self, unexpected};
 use super::step::{Answered, in_time, propose_step, until};
@@ -49,25 +48,13 @@ use checks::{check, check_new, check_pin, check_segment, check_tier};
 use transfer::{CopyInputs, Replication, SpoolFile, source_failed};
 
 impl Service {
-    /// Saves only if this is the process for which the client spooled the file.
-    pub(super) async fn save_in(
-        &self,
-        process: Uuid,
-        request: SaveRequest,
-        details: SaveDetails,
-    ) -> Result<Progress<Saved>, Error> {
-        if process != self.core.process {
+    /// Starts a save, or joins the one with the same request id.
+    pub(super) async fn save_here(&self, save: file::Save) -> Result<Progress<Saved>, Error> {
+        let file::Save { save: request, process, details, .. } = save;
+        if process.is_some_and(|process| process != self.core.process) {
             // The other process may have committed the save.
             return Err(Error::unavailable("the node at this endpoint has restarted, or is another one").unknown());
         }
-        self.save_here(request, details).await
-    }
-
-    pub(super) async fn save_here(
-        &self,
-        request: SaveRequest,
-        details: SaveDetails,
-    ) -> Result<Progress<Saved>, Error> {
         check(&request)?;
         // Without a file, the request only asks for the result of an earlier save.
         if self.caller.has_named_key() && !request.file.is_empty() && Ticket::parse(&request.file).is_none() {

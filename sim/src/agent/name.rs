@@ -165,11 +165,7 @@ async fn load(site: &Site, version: Option<Version>) -> Result<(Loaded, Vec<u8>)
     };
     let deadline = Instant::now() + LONG_TIMEOUT;
     let loaded = loop {
-        let asked = client.call(false, |rpc, context| {
-            let request = request.clone();
-            async move { rpc.load(context, request).await }
-        });
-        match asked.await? {
+        match client.send(&request).await? {
             Progress::Done(loaded) => break loaded,
             Progress::Running { .. } if Instant::now() < deadline => {}
             Progress::Running { .. } => return Err(Error::unavailable("the load timed out").into()),

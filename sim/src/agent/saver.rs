@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use cairn_client::agent::machine::{Event, Look, Unsaved, Writer};
+use cairn_client::protocol::api::file::Save;
 use cairn_client::protocol::api::{Code, Error, Progress, SaveRequest, Saved, SegmentDetail};
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_store::digest::Digest;
@@ -148,11 +149,7 @@ async fn save(
     disk.write_spool_unsynced(&request.file, bytes).map_err(|error| Error::unavailable(error.to_string()))?;
     let deadline = Instant::now() + SAVE_MAX;
     let saved = loop {
-        let asked = client.call(true, |rpc, context| {
-            let request = request.clone();
-            async move { rpc.save(context, request).await }
-        });
-        match asked.await {
+        match client.send(&Save::from(request.clone())).await {
             Ok(Progress::Done(saved)) => break Ok(saved),
             Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
             Ok(Progress::Running { .. }) => {

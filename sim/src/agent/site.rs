@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::agent::machine::{Order, Settings};
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
+use cairn_client::protocol::api::file::Save;
 use cairn_client::protocol::api::{
     ClaimRequest, Code, Error, LoadRequest, Loaded, PinRequest, Progress, ReleaseRequest, RemoveRequest, SaveRequest,
     UnpinRequest,
@@ -208,59 +209,40 @@ impl Desk {
                 self.load(&client, load, timeout).await?
             }
             Ask::Claim => {
-                let answer = client.call(true, |rpc, context| {
-                    let (lease, name) = (lease_of(request), name.clone());
-                    let claim = ClaimRequest { request, wait, name, lease, if_epoch: None, create: None };
-                    async move { rpc.claim(context, claim).await }
-                });
-                match answer.await {
+                let answer = client
+                    .send(&ClaimRequest {
+                        request,
+                        wait,
+                        name: name.clone(),
+                        lease: lease_of(request),
+                        if_epoch: None,
+                        create: None,
+                    })
+                    .await;
+                match answer {
                     Ok(claimed) => Reply::Claimed { epoch: claimed.epoch, head: claimed.head, owner: claimed.owner },
                     Err(error) => Reply::error(&error),
                 }
             }
-            Ask::Release { epoch } => done(
-                client
-                    .call(true, |rpc, context| {
-                        let release = ReleaseRequest { request, wait, name: name.clone(), epoch };
-                        async move { rpc.release(context, release).await }
-                    })
-                    .await,
-            ),
-            Ask::Remove { version } => done(
-                client
-                    .call(true, |rpc, context| {
-                        let remove = RemoveRequest { request, wait, name: name.clone(), version, dry_run: false };
-                        async move { rpc.remove(context, remove).await }
-                    })
-                    .await,
-            ),
-            Ask::Pin { version } => done(
-                client
-                    .call(true, |rpc, context| {
-                        let pin = PinRequest { request, wait, name: name.clone(), version };
-                        async move { rpc.pin(context, pin).await }
-                    })
-                    .await,
-            ),
-            Ask::Unpin { version } => done(
-                client
-                    .call(true, |rpc, context| {
-                        let unpin = UnpinRequest { request, wait, name: name.clone(), version };
-                        async move { rpc.unpin(context, unpin).await }
-                    })
-                    .await,
-            ),
+            Ask::Release { epoch } => {
+                done(client.send(&ReleaseRequest { request, wait, name: name.clone(), epoch }).await)
+            }
+            Ask::Remove { version } => {
+                done(client.send(&RemoveRequest { request, wait, name: name.clone(), version, dry_run: false }).await)
+            }
+            Ask::Pin { version } => {
+                done(client.send(&PinRequest { request, wait, name: name.clone(), version }).await)
+            }
+            Ask::Unpin { version } => {
+                done(client.send(&UnpinRequest { request, wait, name: name.clone(), version }).await)
+            }
         })
     }
 
     async fn save(&self, client: &Client, save: SaveRequest, timeout: Duration) -> Reply {
         let deadline = Instant::now() + timeout * JOB_TIMEOUT_FACTOR;
         loop {
-            let asked = client.call(true, |rpc, context| {
-                let save = save.clone();
-                async move { rpc.save(context, save).await }
-            });
-            match asked.await {
+            match client.send(&Save::from(save.clone())).await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
                 Ok(Progress::Running { .. }) => return Reply::Unknown,
                 Ok(Progress::Done(saved)) => {
@@ -285,11 +267,7 @@ impl Desk {
         let deadline = Instant::now() + timeout * JOB_TIMEOUT_FACTOR;
         let (loaded, jumped) = loop {
             let jumped = self.cluster.moment().jumped;
-            let asked = client.call(true, |rpc, context| {
-                let load = load.clone();
-                async move { rpc.load(context, load).await }
-            });
-            match asked.await {
+            match client.send(&load).await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
                 Ok(Progress::Running { .. }) => return Ok(Reply::Unknown),
                 Ok(Progress::Done(loaded)) => break (loaded, jumped),

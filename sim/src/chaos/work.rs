@@ -185,11 +185,10 @@ impl Worker<'_> {
         let Some(machine) = self.executor(None) else { return Ok(()) };
         let client = self.desk.cluster.client_for(&machine.name, TIMEOUT)?;
         let from = 1 + self.rng.below(self.desk.cluster.moment().revision + 2);
-        let asked = client.call(false, |rpc, context| {
-            let request = WatchRequest { prefix: String::new(), from: Some(from), cluster: None, wait: TIMEOUT / 3 };
-            async move { rpc.watch(context, request).await }
-        });
-        let Ok(watched) = asked.await else { return Ok(()) };
+        let asked = client
+            .send(&WatchRequest { prefix: String::new(), from: Some(from), cluster: None, wait: TIMEOUT / 3 })
+            .await;
+        let Ok(watched) = asked else { return Ok(()) };
         self.desk.tally.call(format!("watch {}", if watched.relist { "relist" } else { "done" }));
         if watched.relist {
             return Ok(());

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use cairn_client::connection::dial::Connect;
 use cairn_client::protocol::api::Error;
 use cairn_client::protocol::api::access::{AddKey, Close, RemoveKey, RenewKey, Rotate};
-use cairn_client::protocol::api::json::{CairnJsonClient, Call};
+use cairn_client::protocol::api::call::{CairnJsonClient, Call};
 use cairn_client::protocol::codec;
 use cairn_client::protocol::introduction::{First, Introduction};
 use cairn_client::protocol::key::{Key, Secret};

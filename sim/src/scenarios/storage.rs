@@ -21,12 +21,17 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     ensure!(refused.code == Code::Conflict, "{refused:?}");
     let request = cluster.new_request();
     let client = cluster.client("s2")?;
-    let asked = client.call(true, |rpc, context| {
-        let (wait, name) = (Duration::from_secs(5), saved.name.clone());
-        let claim = ClaimRequest { request, wait, name, lease: None, if_epoch: None, create: None };
-        async move { rpc.claim(context, claim).await }
-    });
-    let refused = asked.await.err().context("a storage node claimed")?;
+    let asked = client
+        .send(&ClaimRequest {
+            request,
+            wait: Duration::from_secs(5),
+            name: saved.name.clone(),
+            lease: None,
+            if_epoch: None,
+            create: None,
+        })
+        .await;
+    let refused = asked.err().context("a storage node claimed")?;
     ensure!(refused.code == Code::Conflict, "{refused:?}");
 
     // The owner and its disk become unavailable. n2 takes over the version, which the storage nodes hold too.

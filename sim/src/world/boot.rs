@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use cairn_client::connection::dial::Client;
-use cairn_client::protocol::api::json::Admitted;
-use cairn_client::protocol::api::{Code, Error, JoinRequest};
+use cairn_client::connection::Client;
+use cairn_client::protocol::api::upgrade::{Admitted, Join};
+use cairn_client::protocol::api::{Code, Error};
 use cairn_node::cluster::identity::Identity;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::env::{Env, Objects};
@@ -102,21 +102,16 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
 #[error("too old to join: {0}")]
 pub(super) struct TooOld(Error);
 
-/// Sends the join request that the machine's program would send. 0.1.0 uses a different one.
+/// Sends the join request that the machine's program would send.
 async fn join(client: &Client, machine: &Machine, keys: NodeKeys) -> Result<Admitted, Error> {
     let profile = machine.profile().map_err(|error| Error::new(Code::Invalid, error.to_string()))?;
     let incarnation = machine.incarnation();
-    if machine.supports() > Level::FIRST {
-        return client.join_with(incarnation, profile, Some(keys)).await;
+    let is_first_release = machine.supports() == Level::FIRST;
+    let mut request = Join::new(incarnation, profile, Some(keys).filter(|_| !is_first_release), client.wait_in_all());
+    if is_first_release {
+        request.supports = Level::FIRST;
     }
-    let request = JoinRequest { incarnation, profile, wait: client.wait_in_all() };
-    client
-        .call(true, |rpc, context| {
-            let request = request.clone();
-            async move { rpc.join(context, request).await }
-        })
-        .await
-        .map(Admitted::open)
+    client.send(&request).await
 }
 
 /// Creates or joins a cluster, and returns the node's identity and keyring.

@@ -8,11 +8,10 @@ use cairn_client::protocol::api::access::{
     Access, AccessReport, AddKey, Close, IsClosed, Issued, KeyInfo, NodeAccess, RemoveKey, RenewKey, RestoreKeys,
     Rotate, ShowAccess,
 };
-use cairn_client::protocol::api::json::{
-    CairnJsonRequest, CairnJsonResponse, Call, FinishUpgrade, Join, ShowUpgrade,
-};
+use cairn_client::protocol::api::call::{CairnJsonRequest, CairnJsonResponse, Call};
+use cairn_client::protocol::api::upgrade::Join;
 use cairn_client::protocol::api::{
-    CairnRequest, CairnResponse, Code, Error, FRAME_BYTES_MAX, JoinRequest, LoadRequest, Progress, SaveRequest,
+    self, CairnRequest, CairnResponse, Code, Error, FRAME_BYTES_MAX, JoinRequest, LoadRequest, Progress, SaveRequest,
     WatchRequest,
 };
 use cairn_client::protocol::codec;
@@ -69,17 +68,12 @@ fn document(value: &Value) {
         assert_json_round_trip::<C>(value);
         assert_json_round_trip::<C::Reply>(value);
     }
-    call::<Join>(value);
-    call::<ShowUpgrade>(value);
-    call::<FinishUpgrade>(value);
-    call::<AddKey>(value);
-    call::<RenewKey>(value);
-    call::<RemoveKey>(value);
-    call::<ShowAccess>(value);
-    call::<Close>(value);
-    call::<Rotate>(value);
-    call::<RestoreKeys>(value);
-    call::<IsClosed>(value);
+    macro_rules! each {
+        ($($($request:ident)::+ => $name:literal -> $reply:ty, $is_mutating:expr;)*) => {
+            $(call::<api::$($request)::+>(value);)*
+        };
+    }
+    cairn_client::with_calls!(each);
 }
 
 fn assert_json_round_trip<T: Serialize + DeserializeOwned>(value: &Value) {

@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, SegmentDetail};
 use cairn_client::protocol::fault::Fault;
 use cairn_client::protocol::request_id;

@@ -1,5 +1,6 @@
 //! With `log.audit`, a node logs each change and each refusal with its caller.
 
+use cairn_client::protocol::api::file::Save;
 use cairn_client::protocol::api::{Code, SaveRequest};
 use cairn_client::protocol::request_id;
 use cairn_client::protocol::tls::KeyPair;
@@ -84,10 +85,7 @@ fn name_of_a_spool_file_does_not_let_a_key_save_it() {
         labels: Default::default(),
         archive: None,
     };
-    let refused = block_on(client.call(true, |rpc, context| {
-        let request = request.clone();
-        async move { rpc.save(context, request).await }
-    }));
+    let refused = block_on(client.send(&Save::from(request.clone())));
     assert_eq!(refused.unwrap_err().code, Code::Denied);
     let line = line_with(&cluster, "n1", &[("key", "curious"), ("what", "save")]);
     assert!(line["result"].as_str().unwrap().contains("may not save the spool file"), "{line}");

@@ -4,7 +4,8 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
-use cairn_client::connection::dial::{Client, Connect, DialError};
+use cairn_client::connection::Client;
+use cairn_client::connection::dial::{Connect, DialError};
 use cairn_client::protocol::introduction::{First, Introduction};
 use cairn_client::protocol::key::{Key, Secret};
 use cairn_client::protocol::wire::{self, PullAnswer, Welcome};

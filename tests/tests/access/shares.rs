@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use cairn_client::connection::dial::Connect;
-use cairn_client::protocol::api::json::CairnJsonClient;
+use cairn_client::protocol::api::call::CairnJsonClient;
 use cairn_client::protocol::codec;
 use cairn_client::protocol::introduction::{First, Introduction};
 use cairn_client::protocol::wire::{self, RefusalCode, Welcome};

@@ -8,7 +8,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::dial::{self, Client, Connect, DialError, KeyConnect, Stream};
+use cairn_client::connection::Client;
+use cairn_client::connection::dial::{self, Connect, DialError, KeyConnect, Stream};
 use cairn_client::protocol::key::local::RUNTIME_VARIABLE;
 use cairn_client::protocol::key::{KEY_VARIABLE, Key};
 use cairn_client::protocol::wire::{self, Body, Pull, Refusal, RefusalCode};

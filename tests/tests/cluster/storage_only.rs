@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::Code;
 use cairn_client::protocol::fault::Fault;
 use cairn_client::requests::load::LoadOptions;

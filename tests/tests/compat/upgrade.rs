@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_client::protocol::api::json::CairnJsonClient;
+use cairn_client::protocol::api::call::CairnJsonClient;
 use cairn_client::protocol::codec;
 use cairn_client::protocol::introduction::{First, Introduction};
 use cairn_client::protocol::wire::{self, Welcome};

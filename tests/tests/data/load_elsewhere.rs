@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::requests::deliver::Output;
 use cairn_client::requests::fetch::Range;
 use cairn_client::requests::load::LoadOptions;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, Progress, SaveRequest, Saved};
 use cairn_client::protocol::fault::Fault;
 use cairn_client::protocol::request_id;

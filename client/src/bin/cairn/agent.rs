@@ -36,8 +36,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use cairn_client::agent::machine::{Settings, Topic};
+use cairn_client::connection::TIMEOUT_MAX;
 use cairn_client::connection::backoff::Backoff;
-use cairn_client::connection::dial::TIMEOUT_MAX;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::fault::Fault;
 use cairn_store::name::Name;

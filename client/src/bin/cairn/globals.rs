@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::key;
 
 use crate::terminal::output::Format;

@@ -142,7 +142,7 @@ fn correction(endpoint: &str) -> String {
 }
 
 /// Formats a duration, truncated to milliseconds.
-pub(super) fn format_millis(span: Duration) -> humantime::FormattedDuration {
+pub(crate) fn format_millis(span: Duration) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
 }
 

@@ -1,4 +1,4 @@
-//! The requests of the [JSON service](super::json) that concern keys. Secrets never travel: a client draws its own,
+//! The requests that concern keys. Secrets never travel: a client draws its own,
 //! and sends only the public key.
 
 use std::time::Duration;
@@ -9,8 +9,6 @@ use cairn_store::meta::Source;
 use cairn_store::node::NodeName;
 use cairn_store::time::LogTime;
 use serde::{Deserialize, Serialize};
-
-use super::json::calls;
 
 /// A request to add a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,17 +96,6 @@ pub struct RestoreKeys {
 /// Asks whether the node refuses callers without a key. Needs no right and no quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsClosed {}
-
-calls! {
-    AddKey: "add_key" -> Issued,
-    RenewKey: "renew_key" -> Issued,
-    RemoveKey: "remove_key" -> (),
-    ShowAccess: "show_access" -> Access,
-    Close: "close" -> Access,
-    Rotate: "rotate" -> Access,
-    RestoreKeys: "restore_keys" -> (),
-    IsClosed: "is_closed" -> bool,
-}
 
 /// A key that the cluster has just accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

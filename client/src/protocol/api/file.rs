@@ -1,5 +1,4 @@
-//! Requests of the [JSON service](super::json) that save a version with more than [`SaveRequest`] can say, and return
-//! the attributes of a file.
+//! The request that saves a version, and those for the attributes of a file.
 
 use std::time::Duration;
 
@@ -12,20 +11,27 @@ use cairn_store::segment::Version;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::json::Call;
-use super::{Progress, SaveRequest, Saved};
+use super::SaveRequest;
 
-/// A save, which is polled like [`Cairn::save`](super::Cairn::save).
+/// A save. The client polls it with the same request id until it is done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Save {
     /// The fields of release 0.1.0.
     pub save: SaveRequest,
     /// The node's process for which the file was spooled, from its [`Hello`](super::Hello). Any other one refuses.
-    pub process: Uuid,
+    /// `None` lets any process save it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<Uuid>,
     /// The fields that were added since.
     #[serde(flatten)]
     pub details: SaveDetails,
+}
+
+impl From<SaveRequest> for Save {
+    fn from(save: SaveRequest) -> Self {
+        Self { save, process: None, details: SaveDetails::default() }
+    }
 }
 
 /// The parts of a save that release 0.1.0 did not have.
@@ -41,11 +47,6 @@ pub struct SaveDetails {
     pub pin: bool,
     /// Whether the file was uploaded. If it is gone, the client can upload it again.
     pub is_uploaded: bool,
-}
-
-impl Call for Save {
-    const NAME: &'static str = "save";
-    type Reply = Progress<Saved>;
 }
 
 /// A request for the attributes of a version that was just loaded.
@@ -76,11 +77,6 @@ pub enum Recorded {
     Removed,
 }
 
-impl Call for ShowAttributes {
-    const NAME: &'static str = "show_attributes";
-    type Reply = Recorded;
-}
-
 /// A step of a restore: the attributes of versions that have been restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -91,9 +87,4 @@ pub struct RestoreAttributes {
     pub versions: Vec<(SegmentId, Version, Attributes)>,
     /// Longest time to wait for a quorum.
     pub wait: Duration,
-}
-
-impl Call for RestoreAttributes {
-    const NAME: &'static str = "restore_attributes";
-    type Reply = ();
 }

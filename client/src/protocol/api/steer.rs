@@ -1,4 +1,4 @@
-//! The requests of the [JSON service](super::json) that steer a segment: its rules, the orders to its agent, and
+//! The requests that steer a segment: its rules, the orders to its agent, and
 //! rollbacks.
 
 use std::collections::BTreeMap;
@@ -8,21 +8,8 @@ use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::{Kept, Source};
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
-use cairn_store::steering::{Labels, Order, OrderStep, Rule, Rules, Task};
+use cairn_store::steering::{Labels, OrderStep, Rule, Rules, Task};
 use serde::{Deserialize, Serialize};
-
-use super::json::calls;
-use super::{Progress, Saved};
-
-calls! {
-    ShowSteering: "show_steering" -> Steered,
-    SetRule: "set_rule" -> Rules,
-    PostOrder: "post_order" -> Posted,
-    AdvanceOrder: "advance_order" -> Option<Order>,
-    AwaitOrder: "await_order" -> Option<Order>,
-    RollBack: "roll_back" -> Progress<Saved>,
-    RestoreKept: "restore_kept" -> (),
-}
 
 /// A request for the parts of a segment that [`SegmentDetail`](super::SegmentDetail) lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

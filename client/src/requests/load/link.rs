@@ -10,7 +10,7 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 
-use crate::connection::dial::Client;
+use crate::connection::Client;
 use crate::files::blocking::blocking;
 use crate::files::folder_of;
 use crate::protocol::api::Hello;

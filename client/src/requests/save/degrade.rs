@@ -11,7 +11,7 @@ use cairn_store::node::NodeName;
 
 use super::job::SaveJob;
 use super::{MoreOptions, SaveOptions};
-use crate::connection::dial::Client;
+use crate::connection::Client;
 use crate::protocol::api::{Code, NodeInfo, NodeState, Outcome, Saved};
 use crate::protocol::fault::Fault;
 
@@ -38,7 +38,7 @@ impl Client {
     /// client's full time-out.
     ///
     /// ```no_run
-    /// # async fn example(client: cairn_client::connection::dial::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(client: cairn_client::connection::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use cairn_client::requests::save::{SaveOptions, Source};
     ///
     /// let source = Source::File { path: "state.db".into(), take: false };

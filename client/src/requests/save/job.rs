@@ -17,10 +17,9 @@ use super::route::{Route, Uploads, Way};
 use super::stream::StreamSource;
 use super::upload::{Uploaded, Uploading, explain};
 use super::{MoreOptions, SaveOptions, Source};
-use crate::connection::dial::{Client, Session};
-use crate::connection::json_calls::too_old;
 use crate::connection::poll::{AttemptEnd, follow};
 use crate::connection::retry::{Failure, Retry};
+use crate::connection::{Client, Session};
 use crate::files::blocking::{StopOnDrop, blocking};
 use crate::files::source::SourceFile;
 use crate::files::tree::describe_file;
@@ -189,9 +188,6 @@ impl SaveJob {
         let session = client.session(retry.left()).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
-        if self.details.pin && !hello.has_json_service() {
-            return Err(too_old(&hello).into());
-        }
         match self.route.choose(client, &session, &hello).await? {
             Way::Spool(spool) => self.spool(spool, &hello, retry).await?,
             Way::Upload => self.upload(client, &session, &hello, retry).await?,
@@ -205,16 +201,8 @@ impl SaveJob {
                 observer(Step { phase: Phase::Sending, done, total });
             }
         };
-        if self.details != SaveDetails::default() && hello.has_json_service() {
-            let save = Save { save: request, process: hello.process, details: self.details.clone() };
-            let ask = |_, context| client.send_json(&session, context, &save);
-            return follow(client, &session, retry, observe, ask).await;
-        }
-        follow(client, &session, retry, observe, |rpc, context| {
-            let request = request.clone();
-            async move { rpc.save(context, request).await }
-        })
-        .await
+        let save = Save { save: request, process: Some(hello.process), details: self.details.clone() };
+        follow(client, &session, retry, observe, &save).await
     }
 
     async fn spool(&mut self, spool: Spool, hello: &Hello, retry: &mut Retry) -> Result<(), Fault> {

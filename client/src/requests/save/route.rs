@@ -14,10 +14,9 @@ use futures::future::join_all;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use tokio::time::timeout;
 
-use crate::connection::dial::{Client, Session};
-use crate::connection::json_calls::{self, too_old};
 use crate::connection::poll::AttemptEnd;
-use crate::connection::retry::Failure;
+use crate::connection::retry::{Failure, Retry};
+use crate::connection::{Client, Session, too_old};
 use crate::files::blocking::blocking;
 use crate::protocol::api::{Code, Error, Hello};
 use crate::protocol::fault::Fault;
@@ -137,12 +136,17 @@ fn is_usable_spool(dir: &Path) -> bool {
 /// Returns whether another endpoint than the session's has a usable spool, or is silent at an address of this machine.
 async fn has_other_local_node(client: &Client, session: &Session) -> bool {
     let others = client.endpoints().iter().filter(|endpoint| **endpoint != *session.endpoint);
-    let is_local =
-        others.map(async |endpoint| match json_calls::hello(client.connector(), endpoint, SURVEY_TIMEOUT).await {
-            Some(hello) => is_usable_spool(&hello.spool),
-            None => is_local_address(endpoint).await,
-        });
+    let is_local = others.map(async |endpoint| match hello_of(client, endpoint).await {
+        Some(hello) => is_usable_spool(&hello.spool),
+        None => is_local_address(endpoint).await,
+    });
     join_all(is_local).await.contains(&true)
+}
+
+/// Greets the node at `endpoint` once.
+async fn hello_of(client: &Client, endpoint: &str) -> Option<Hello> {
+    let (client, retry) = (client.redirected(endpoint.into(), SURVEY_TIMEOUT), Retry::new(SURVEY_TIMEOUT, false));
+    client.greet(&client.session(retry.left()).await.ok()?, &retry).await.ok()
 }
 
 async fn is_local_address(endpoint: &str) -> bool {

@@ -12,7 +12,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::connection::dial::{CONNECT_MAX, Client, Stream, dial_as, unreached};
+use crate::connection::Client;
+use crate::connection::dial::{CONNECT_MAX, Stream, dial_as, unreached};
 use crate::connection::poll::AttemptEnd;
 use crate::connection::retry::{Failure, Retry};
 use crate::files::BUFFER_BYTES;

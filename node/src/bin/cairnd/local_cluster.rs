@@ -16,7 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::dial::{Client, KeyConnect};
+use cairn_client::connection::Client;
+use cairn_client::connection::dial::KeyConnect;
 use cairn_client::protocol::api::{NodeInfo, NodeState};
 use cairn_store::node::{NodeName, Role};
 use tokio::task::spawn_blocking;

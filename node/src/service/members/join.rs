@@ -1,6 +1,6 @@
 //! Adds a node to the cluster.
 
-use cairn_client::protocol::api::json::{Admitted, Join};
+use cairn_client::protocol::api::upgrade::{Admitted, Join};
 use cairn_client::protocol::api::{Code, Error, Joined};
 use cairn_store::access::Right;
 use cairn_store::meta::{Command, Outcome, Rejection};

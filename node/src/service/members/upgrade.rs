@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::json::{Program, Upgrade};
+use cairn_client::protocol::api::upgrade::{Program, Upgrade};
 use cairn_client::protocol::api::{Code, Error};
 use cairn_store::level::Level;
 use cairn_store::meta::Rejection;

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use cairn_client::protocol::api::file::Save;
 use cairn_client::protocol::api::{ClaimRequest, Code, Error, LoadRequest, Progress, SaveRequest};
 use cairn_client::protocol::key::Key;
 use cairn_client::requests::fetch::{Fetch, FetchError, Wanted};
@@ -133,27 +134,26 @@ impl Holder {
             Right::Save => {
                 let save = SaveRequest { wait, replicas: 1, ..cluster.save_request(name.as_str())? };
                 machine.disk.write_spool(&save.file, &cluster.rng.bytes(1 + cluster.rng.index(20_000)))?;
-                let asked = client.call(true, |rpc, context| {
-                    let save = save.clone();
-                    async move { rpc.save(context, save).await }
-                });
-                asked.await.map(|progress| matches!(progress, Progress::Done(_)))
+                let asked = client.send(&Save::from(save.clone())).await;
+                asked.map(|progress| matches!(progress, Progress::Done(_)))
             }
             Right::Load => {
                 let load = LoadRequest { wait, ..cluster.load_request(name.as_str())? };
-                let asked = client.call(false, |rpc, context| {
-                    let load = load.clone();
-                    async move { rpc.load(context, load).await }
-                });
-                asked.await.map(|progress| matches!(progress, Progress::Done(_)))
+                let asked = client.send(&load).await;
+                asked.map(|progress| matches!(progress, Progress::Done(_)))
             }
             Right::Claim => {
-                let asked = client.call(true, |rpc, context| {
-                    let name = name.clone();
-                    let claim = ClaimRequest { request, wait, name, lease: None, if_epoch: None, create: None };
-                    async move { rpc.claim(context, claim).await }
-                });
-                asked.await.map(|_| true)
+                let asked = client
+                    .send(&ClaimRequest {
+                        request,
+                        wait,
+                        name: name.clone(),
+                        lease: None,
+                        if_epoch: None,
+                        create: None,
+                    })
+                    .await;
+                asked.map(|_| true)
             }
             Right::Rm => client.remove(request, name, None).await.map(|()| true),
             _ => client.show(name).await.map(|_| true),

@@ -3,16 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use cairn_client::protocol::api::access::{
-    AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess,
-};
-use cairn_client::protocol::api::file::{RestoreAttributes, Save, SaveDetails, ShowAttributes};
-use cairn_client::protocol::api::json::{Admitted, Call, FinishUpgrade, Join, ShowUpgrade};
-use cairn_client::protocol::api::steer::{
-    AdvanceOrder, AwaitOrder, PostOrder, RestoreKept, RollBack, SetRule, ShowSteering,
-};
-use cairn_client::protocol::api::{Error, Joined, SaveRequest};
+use cairn_client::protocol::api::call::Call;
+use cairn_client::protocol::api::file::{Save, SaveDetails};
+use cairn_client::protocol::api::upgrade::Admitted;
+use cairn_client::protocol::api::{self, Error, Joined, SaveRequest};
 use cairn_client::protocol::introduction::Introduction;
+use cairn_client::with_calls;
 use cairn_store::access::PublicKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -50,21 +46,17 @@ fn flattened<T: Serialize + DeserializeOwned>(fields: &Value) -> Vec<Value> {
 }
 
 macro_rules! calls {
-    ($($call:ident),*) => {
+    ($($($request:ident)::+ => $name:literal -> $reply:ty, $is_mutating:expr;)*) => {
         [$(
-            (format!("{}:request", $call::NAME), Document::of::<$call>()),
-            (format!("{}:reply", $call::NAME), Document::of::<<$call as Call>::Reply>()),
+            (format!("{}:request", $name), Document::of::<api::$($request)::+>()),
+            (format!("{}:reply", $name), Document::of::<<api::$($request)::+ as Call>::Reply>()),
         )*]
     };
 }
 
 /// Returns the types of all documents, by name.
 fn documents() -> BTreeMap<String, Document> {
-    let mut documents = BTreeMap::from(calls! {
-        ShowUpgrade, FinishUpgrade, Join, Save, ShowAttributes, RestoreAttributes,
-        AddKey, RenewKey, RemoveKey, ShowAccess, Close, Rotate, RestoreKeys, IsClosed,
-        ShowSteering, SetRule, PostOrder, AdvanceOrder, AwaitOrder, RollBack, RestoreKept
-    });
+    let mut documents = BTreeMap::from(with_calls!(calls));
     let save =
         || flattened::<SaveDetails>(&json!({ "save": samples::<SaveRequest>()[0], "process": Uuid::from_u128(1) }));
     let admitted = || flattened::<Joined>(&json!({ "cluster_key": PublicKey([1; 32]), "revision": 2 }));
@@ -87,6 +79,16 @@ fn extends(new: &Value, old: &Value) -> bool {
             new.len() == old.len() && new.iter().zip(old).all(|(new, old)| extends(new, old))
         }
         _ => new == old,
+    }
+}
+
+/// JSON cannot express every type: a map whose keys are tuples, for example, fails only when it has an entry.
+#[test]
+fn every_document_survives_a_round_trip() {
+    for (name, document) in documents() {
+        for sample in (document.samples)() {
+            assert_eq!((document.again)(sample.clone()).unwrap(), sample, "{name}");
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_client::agent::machine::{
     Action, Capture, Ended, Event, Exit, Look, Machine, Mark, Order, Settings, Task, Topic,
 };
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::files::tree::Owner;
 use cairn_client::protocol::lease::Moment;
 use cairn_store::id::RequestId;

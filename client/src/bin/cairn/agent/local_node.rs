@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, Error, Hello};
 use cairn_client::protocol::fault::FileFault;
 use cairn_client::requests::spool::Spool;

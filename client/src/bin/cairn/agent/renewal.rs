@@ -4,8 +4,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_client::connection::Client;
 use cairn_client::connection::backoff::Backoff;
-use cairn_client::connection::dial::Client;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::lease::{Alarm, Moment, Term};
 use cairn_client::protocol::request_id;

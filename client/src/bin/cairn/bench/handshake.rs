@@ -1,6 +1,7 @@
 //! `cairn bench handshake`: the number of new connections per second that one node accepts.
 
-use cairn_client::connection::dial::{CONNECT_MAX, Client, dial};
+use cairn_client::connection::Client;
+use cairn_client::connection::dial::{CONNECT_MAX, dial};
 
 use super::args::HandshakeArgs;
 use super::clients::{Repeat, Tally, repeat};

@@ -11,7 +11,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use cairn_client::connection::dial::{CONNECT_MAX, Client, channel, dial};
+use cairn_client::connection::Client;
+use cairn_client::connection::dial::{CONNECT_MAX, channel, dial};
 use cairn_client::protocol::api::CairnClient;
 use cairn_client::protocol::key::KEY_VARIABLE;
 use cairn_store::digest::Digest;

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client::connection::dial::{CONNECT_MAX, Client, channel, dial};
+use cairn_client::connection::Client;
+use cairn_client::connection::dial::{CONNECT_MAX, channel, dial};
 use cairn_client::protocol::api::{CairnClient, ClaimRequest};
 use cairn_client::protocol::request_id;
 use cairn_client::requests::save::{SaveOptions, Source};

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::requests::save::{SaveOptions, Source};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;

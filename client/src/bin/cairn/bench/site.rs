@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_client::connection::dial::{Client, Connect, KeyConnect, SocketConnect};
+use cairn_client::connection::Client;
+use cairn_client::connection::dial::{Connect, KeyConnect, SocketConnect};
 use cairn_client::protocol::api::NodeInfo;
 use cairn_client::protocol::key::local::OPERATOR_FILE;
 use cairn_client::protocol::request_id;

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_client::requests::spool::Spool;

@@ -5,7 +5,7 @@ pub(crate) mod args;
 use std::io;
 use std::net::SocketAddr;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::files::writers;
 use cairn_store::access::Rights;
 use rustix::fs::{FileType, Mode, fchmod, fstat};

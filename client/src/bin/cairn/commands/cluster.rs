@@ -1,6 +1,6 @@
 //! `cairn cluster`
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::Code;
 
 use crate::commands::recovery::args::{RecoverArgs, RecoveryArgs};
@@ -49,7 +49,7 @@ pub(crate) async fn status(client: &Client, output: &Output) -> Result<u8, Repor
 
 pub(crate) async fn peers(client: &Client, output: &Output) -> Result<u8, Report> {
     let peers = client.peers().await?;
-    // A node cannot refuse this request other than by listing nobody. The next one needs the same right.
+    // A node of 0.2.0 can refuse this request only by listing nobody. The next one needs the same right.
     if peers.is_empty()
         && let Err(error) = client.health().await
         && error.code == Code::Denied

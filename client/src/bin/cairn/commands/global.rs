@@ -4,7 +4,7 @@ pub(crate) mod args;
 
 use std::io::{self, IsTerminal};
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::Code;
 use cairn_client::protocol::wire::BackupOf;
 

@@ -5,7 +5,7 @@ pub(crate) mod drain;
 
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, Error, NodeInfo, NodeState};
 use futures::future::join_all;
 use tokio::time::timeout;

@@ -3,7 +3,7 @@
 pub(crate) mod args;
 
 use cairn_client::agent::machine::Origin;
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use cairn_store::steering::{Placement, Retention, Rule, Rules};

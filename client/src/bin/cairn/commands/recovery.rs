@@ -4,7 +4,7 @@ pub(crate) mod args;
 pub(crate) mod meta;
 pub(crate) mod recover;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Error, Recovery};
 use cairn_store::meta::Phase;
 

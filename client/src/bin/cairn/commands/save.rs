@@ -7,7 +7,7 @@ use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::time::Instant;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::Saved;
 use cairn_client::protocol::request_id;
 use cairn_client::requests::save::{Degraded, MoreOptions, SaveOptions, Source};

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_client::connection::dial::{Client, Contact};
+use cairn_client::connection::{Client, Contact};
 
 use crate::terminal::output::Output;
 

@@ -1,7 +1,7 @@
 //! The keys with which a node creates or joins a cluster.
 
 use cairn_client::connection::dial::KeyConnect;
-use cairn_client::protocol::api::json::Admitted;
+use cairn_client::protocol::api::upgrade::Admitted;
 use cairn_client::protocol::key::local::OPERATOR_FILE;
 use cairn_client::protocol::key::{self, Key, KeyError, Secret};
 use cairn_client::protocol::tls::KeyPair;

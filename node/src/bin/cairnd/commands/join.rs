@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::dial::{Client, KeyConnect};
+use cairn_client::connection::Client;
+use cairn_client::connection::dial::KeyConnect;
 use cairn_client::protocol::api::{Code, NodeState, Outcome};
 use cairn_client::protocol::key::Key;
 use cairn_node::cluster::identity::Identity;

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::agent::machine::{Machine, Order, Role};
+use cairn_client::connection::Client;
 use cairn_client::connection::backoff::Backoff;
-use cairn_client::connection::dial::Client;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{NodeInfo, NodeState};
 use cairn_client::protocol::key::local::RUNTIME_VARIABLE;
 use tokio::time::sleep;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use cairn_client::connection::Client;
 use cairn_client::connection::backoff::Backoff;
-use cairn_client::connection::dial::Client;
 use cairn_client::protocol::api::{Code, Drain, Error};
 use cairn_store::name::Name;
 use cairn_store::segment::Version;

@@ -1,6 +1,6 @@
 //! `cairn claim`
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::request_id;
 use cairn_client::requests::claim::ClaimOptions;
 

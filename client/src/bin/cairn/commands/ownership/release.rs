@@ -1,6 +1,6 @@
 //! `cairn release`
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::request_id;
 
 use crate::commands::ownership::args::ReleaseArgs;

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::wire::BackupOf;
 use cairn_client::requests::backup::read_backup;

@@ -1,6 +1,6 @@
 //! `cairn spool`
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::views::View;
 use serde::Serialize;
 

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::path::{Path, absolute};
 use std::time::Duration;
 
+use cairn_client::connection::Client;
 use cairn_client::connection::backoff::Backoff;
-use cairn_client::connection::dial::Client;
 use cairn_client::files::tree::Owner;
 use cairn_client::protocol::api::Hello;
 use cairn_client::requests::deliver::Output as Target;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::files::replaced::Replaced;
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::protocol::request_id;

@@ -1,6 +1,6 @@
 //! `cairn ls`
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_store::name::Name;
 
 use crate::commands::segments::args::LsArgs;

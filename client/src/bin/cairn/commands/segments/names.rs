@@ -1,6 +1,6 @@
 //! Commands on several segments: resolving the names and labels, and acting on each.
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::views::counted;
 use cairn_store::name::Name;

@@ -1,6 +1,6 @@
 //! `cairn pin`, `cairn unpin`
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::request_id;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;

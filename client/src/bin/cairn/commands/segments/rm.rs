@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, SegmentDetail, VersionDetail};
 use cairn_client::protocol::request_id;
 use cairn_store::name::Name;

@@ -1,6 +1,6 @@
 //! `cairn show`, `cairn history`
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::steer::Steered;
 use cairn_client::protocol::api::{NodeInfo, SegmentDetail};
 use cairn_store::name::Name;

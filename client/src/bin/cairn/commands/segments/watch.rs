@@ -1,6 +1,6 @@
 //! `cairn watch`
 
-use cairn_client::connection::dial::{Client, TIMEOUT_MAX};
+use cairn_client::connection::{Client, TIMEOUT_MAX};
 use cairn_client::protocol::api::Code;
 use cairn_client::requests::watch::{News, Watch};
 use cairn_store::name::Name;

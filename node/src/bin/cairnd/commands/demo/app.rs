@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use cairn_client::connection::dial::Client;
+use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Loaded, Saved};
 use cairn_client::requests::deliver::Output;
 use cairn_client::requests::load::LoadOptions;

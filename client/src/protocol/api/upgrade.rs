@@ -1,9 +1,4 @@
-//! Requests added since 0.2.0. They are extensible JSON documents: fields may be added but never changed, and unknown
-//! fields are ignored.
-//!
-//! [`Cairn`](super::Cairn) stays as it was in 0.1.0, because its messages cannot be extended. Each request here
-//! implements [`Call`], which gives it a name and a reply type. A node rejects an unknown name with an error that
-//! includes its program version.
+//! The requests that join a cluster and upgrade it.
 
 use std::time::Duration;
 
@@ -12,38 +7,9 @@ use cairn_store::id::Incarnation;
 use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::node::{NodeName, Profile};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::{Error, Joined};
-
-/// The RPC service for JSON requests. Connections to it start with an
-/// [`Introduction`](crate::protocol::introduction::Introduction).
-#[tarpc::service]
-pub trait CairnJson {
-    /// Executes the request with this name.
-    async fn call(name: String, request: Value) -> Result<Value, Error>;
-}
-
-/// A request of the JSON service.
-pub trait Call: Serialize + DeserializeOwned {
-    /// The name that identifies the request on the wire.
-    const NAME: &'static str;
-    /// The type of the reply.
-    type Reply: Serialize + DeserializeOwned;
-}
-
-/// Implements [`Call`] for each `Request: "name" -> Reply`.
-macro_rules! calls {
-    ($($request:ident: $name:literal -> $reply:ty),* $(,)?) => {
-        $(impl $crate::protocol::api::json::Call for $request {
-            const NAME: &'static str = $name;
-            type Reply = $reply;
-        })*
-    };
-}
-pub(super) use calls;
+use super::Joined;
 
 /// A request for the progress of an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,11 +26,6 @@ impl ShowUpgrade {
     }
 }
 
-impl Call for ShowUpgrade {
-    const NAME: &'static str = "show_upgrade";
-    type Reply = Upgrade;
-}
-
 /// A request to finish an upgrade now. Afterwards no node can be downgraded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -78,11 +39,6 @@ impl FinishUpgrade {
     pub fn new(wait: Duration) -> Self {
         Self { wait }
     }
-}
-
-impl Call for FinishUpgrade {
-    const NAME: &'static str = "finish_upgrade";
-    type Reply = Upgrade;
 }
 
 /// A request to join the cluster. Unlike [`JoinRequest`](super::JoinRequest), it includes the level that the node
@@ -108,11 +64,6 @@ impl Join {
     pub fn new(incarnation: Incarnation, profile: Profile, keys: Option<NodeKeys>, wait: Duration) -> Self {
         Self { incarnation, profile, supports: Level::NEWEST, keys, wait }
     }
-}
-
-impl Call for Join {
-    const NAME: &'static str = "join";
-    type Reply = Admitted;
 }
 
 /// The result of a [`Join`].

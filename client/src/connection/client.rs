@@ -1,0 +1,259 @@
+//! A client's endpoints and time-out, and the choice of the node to which its clones share one connection.
+//!
+//! All timers are tokio's, so the same code runs in a simulation that supplies its own [`Connect`].
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::dial::{CONNECT_MAX, Connect, SocketConnect, unreached};
+use super::retry::Failure;
+use super::session::Session;
+use crate::files::tree::Owner;
+use crate::protocol::api::Error;
+use crate::protocol::codec::PATIENCE_MAX;
+
+/// Maximum time-out of a client. Longer ones would overflow.
+pub const TIMEOUT_MAX: Duration = PATIENCE_MAX;
+
+/// Minimum time for one attempt on a connection before the next endpoint is tried.
+const SHARE_MIN: Duration = Duration::from_secs(1);
+
+/// A change in the client's contact with the nodes, for progress displays.
+#[derive(Clone, Copy, Debug)]
+pub enum Contact<'a> {
+    /// The client is contacting this endpoint.
+    Asking(&'a str),
+    /// The node replied.
+    Answered,
+    /// The node did not reply, or replied with a retryable error. Another attempt follows.
+    Failed(&'a Error),
+}
+
+/// A callback that receives each [`Contact`].
+pub type OnContact = Arc<dyn Fn(Contact<'_>) + Send + Sync>;
+
+#[derive(Debug, Default)]
+struct State {
+    session: Option<Session>,
+    /// Index of the endpoint to try first.
+    first: usize,
+    /// Whether a request has ever received a reply or the data port check has run. The check runs at most once.
+    probed: bool,
+}
+
+/// A client of a cluster. Clones are cheap and share one connection.
+#[derive(Clone)]
+pub struct Client {
+    connect: Arc<dyn Connect>,
+    endpoints: Arc<[String]>,
+    timeout: Duration,
+    state: Arc<Mutex<State>>,
+    contact: Option<OnContact>,
+    file_owner: Owner,
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("endpoints", &self.endpoints).field("timeout", &self.timeout).finish()
+    }
+}
+
+impl Client {
+    /// Creates a client that tries `endpoints` in order. It connects on the first request.
+    ///
+    /// `timeout` limits each call including its retries. For a save or a load, it limits the time without progress.
+    pub fn new(endpoints: Vec<String>, timeout: Duration) -> Self {
+        Self::with_connect(Arc::new(SocketConnect), endpoints, timeout)
+    }
+
+    /// Works like [`Client::new`], but opens connections with `connect`.
+    pub fn with_connect(connect: Arc<dyn Connect>, endpoints: Vec<String>, timeout: Duration) -> Self {
+        let timeout = timeout.min(TIMEOUT_MAX);
+        Self {
+            connect,
+            endpoints: endpoints.into(),
+            timeout,
+            state: Arc::default(),
+            contact: None,
+            file_owner: Owner::default(),
+        }
+    }
+
+    /// Creates a client for another endpoint that opens connections in the same way.
+    pub(crate) fn redirected(&self, endpoint: String, timeout: Duration) -> Self {
+        Self::with_connect(Arc::clone(&self.connect), vec![endpoint], timeout)
+    }
+
+    /// Creates a client with another time-out that opens its own connections in the same way.
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self::with_connect(Arc::clone(&self.connect), self.endpoints.to_vec(), timeout)
+    }
+
+    /// Sets a callback that is notified of each attempt to contact a node and of its result.
+    #[must_use]
+    pub fn telling(self, contact: OnContact) -> Self {
+        Self { contact: Some(contact), ..self }
+    }
+
+    /// Sets the user and group that own the files and directories that this client loads.
+    #[must_use]
+    pub fn loading_as(self, file_owner: Owner) -> Self {
+        Self { file_owner, ..self }
+    }
+
+    pub(crate) fn file_owner(&self) -> Owner {
+        self.file_owner
+    }
+
+    /// Returns the time-out of each call.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Returns the endpoints that the client tries.
+    pub fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
+    /// Returns the connector that opens the client's connections.
+    pub fn connector(&self) -> &dyn Connect {
+        self.connect.as_ref()
+    }
+
+    /// Returns the `wait` for a read-only request. It is slightly shorter than the client's time-out for one node, so
+    /// that the node's own error arrives in time.
+    pub fn wait(&self) -> Duration {
+        shortened(self.share())
+    }
+
+    /// Returns the `wait` for a mutating request. It covers the client's retries on all nodes, so that the cluster
+    /// remembers the reply for all of them.
+    pub fn wait_in_all(&self) -> Duration {
+        shortened(self.timeout)
+    }
+
+    /// Returns the current connection, or connects to the first endpoint that replies.
+    pub(crate) async fn session(&self, left: Duration) -> Result<Session, Failure> {
+        let first = {
+            let state = self.state();
+            if let Some(session) = state.session.as_ref().filter(|session| !session.is_spent()) {
+                return Ok(session.clone());
+            }
+            state.first
+        };
+        let (mut causes, deadline) = (Vec::new(), Instant::now() + left);
+        for turn in 0..self.endpoints.len() {
+            let index = (first + turn) % self.endpoints.len();
+            let Some(endpoint) = self.endpoints.get(index) else { continue };
+            // Split the time evenly among the remaining endpoints: a powered-off machine uses up its whole share.
+            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = u32::try_from(self.endpoints.len() - turn).unwrap_or(u32::MAX);
+            self.notify(Contact::Asking(endpoint));
+            match Session::open(&self.connect, endpoint, (left / remaining).min(CONNECT_MAX)).await {
+                Ok(session) => {
+                    let mut state = self.state();
+                    state.first = index;
+                    state.session = Some(session.clone());
+                    return Ok(session);
+                }
+                Err(error) => causes.push((endpoint.as_str(), error)),
+            }
+        }
+        self.state().first = (first + 1) % self.endpoints.len().max(1);
+        let error = unreached(&causes);
+        self.notify(Contact::Failed(&error));
+        Err(Failure::unreached(error))
+    }
+
+    pub(super) fn notify(&self, contact: Contact<'_>) {
+        if let Some(notify) = &self.contact {
+            notify(contact);
+        }
+    }
+
+    /// Abandons a connection, so that the next attempt uses the next endpoint.
+    pub(crate) fn leave(&self, session: &Session) {
+        self.leave_for(session, None);
+    }
+
+    /// Works like [`Client::leave`], but continues with the endpoint at `index` if that is given.
+    pub(crate) fn leave_for(&self, session: &Session, index: Option<usize>) {
+        let mut state = self.state();
+        if state.session.as_ref().is_some_and(|current| current.is(session)) {
+            state.first = index.unwrap_or(state.first + 1) % self.endpoints.len().max(1);
+            state.session = None;
+        }
+    }
+
+    /// Records that the endpoints are not data ports, or are being checked. Returns whether that was known already.
+    pub(super) fn set_probed(&self) -> bool {
+        std::mem::replace(&mut self.state().probed, true)
+    }
+
+    /// Returns one endpoint's share of the time-out.
+    pub(crate) fn share(&self) -> Duration {
+        let endpoints = u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX).max(1);
+        (self.timeout / endpoints).max(SHARE_MIN).min(self.timeout)
+    }
+
+    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn shortened(span: Duration) -> Duration {
+    span - (span / 10).min(Duration::from_millis(500))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::future::BoxFuture;
+
+    use super::*;
+    use crate::connection::dial::Stream;
+    use crate::protocol::introduction::First;
+    use crate::protocol::wire::{self, Welcome};
+
+    /// Only the last endpoint accepts connections. The others never respond, like powered-off machines.
+    #[derive(Default)]
+    struct Unresponsive(AtomicUsize);
+
+    impl Connect for Unresponsive {
+        fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Box::pin(async move {
+                if endpoint != "last:1" {
+                    return std::future::pending().await;
+                }
+                let (here, mut there) = tokio::io::duplex(1 << 10);
+                tokio::spawn(async move {
+                    let _ = First::receive(&mut there).await;
+                    let _ = wire::send(&mut there, &Welcome(Ok(()))).await;
+                });
+                Ok::<Box<dyn Stream>, _>(Box::new(here))
+            })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unresponsive_endpoints_leave_time_for_the_others() {
+        let endpoints = ["first:1", "second:1", "last:1"].map(str::to_owned).to_vec();
+        let client = Client::with_connect(Arc::new(Unresponsive::default()), endpoints, Duration::from_millis(600));
+        let session = client.session(client.timeout()).await;
+        assert_eq!(session.map(|session| session.endpoint.to_string()).map_err(|f| f.error), Ok("last:1".into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_round_rotates_the_first_endpoint() {
+        let endpoints = ["first:1", "second:1"].map(str::to_owned).to_vec();
+        let client = Client::with_connect(Arc::new(Unresponsive::default()), endpoints, Duration::from_millis(600));
+        assert!(client.session(client.timeout()).await.is_err());
+        assert_eq!(client.state().first, 1);
+    }
+}

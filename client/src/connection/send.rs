@@ -1,0 +1,199 @@
+//! The one way to send a request. [`Client::send`] repeats it until it gets a final reply or the time-out expires.
+//! After a broken connection or a retryable error it moves on to the next endpoint.
+//!
+//! An operation whose request depends on the node, such as a save or a claim, makes the attempts itself, with
+//! `Client::greet` and `Client::ask`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_store::id::{CopyId, RequestId};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use serde_json::Value;
+use tarpc::client::RpcError;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use super::client::{Client, Contact};
+use super::dial::{dial, format_millis};
+use super::retry::{Failure, Retry};
+use super::session::{Exchanged, Session};
+use crate::protocol::api::call::Call;
+use crate::protocol::api::short::Greet;
+use crate::protocol::api::{Code, Error, Hello};
+use crate::protocol::wire::{self, Pull, PullAnswer};
+
+/// Time-out of a hello or a poll. A node replies to a hello immediately, and to a poll within
+/// [`POLL`](crate::protocol::api::POLL).
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Time-out of the check whether an endpoint is a data port.
+const PROBE_MAX: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Repeats a request until it gets a final reply or the time-out expires. The future can be dropped at any point.
+    ///
+    /// # Errors
+    /// The node's refusal, or after the time-out the last error with `Code::Unavailable`. Its outcome is unknown if the
+    /// request is mutating, and an attempt may have reached a node without getting a reply.
+    pub async fn send<C: Call>(&self, request: &C) -> Result<C::Reply, Error> {
+        self.send_within(self.share(), request).await
+    }
+
+    /// Works like [`Client::send`], with a time-out of `limit` for each attempt.
+    pub(crate) async fn send_within<C: Call>(&self, limit: Duration, request: &C) -> Result<C::Reply, Error> {
+        decode::<C>(self.send_document(limit, request.is_mutating(), C::NAME, encode(request)?).await?)
+    }
+
+    /// Boxed and free of type parameters, so that the loop is compiled once for all requests and callers.
+    fn send_document(
+        &self,
+        limit: Duration,
+        is_mutating: bool,
+        name: &'static str,
+        body: Value,
+    ) -> BoxFuture<'_, Result<Value, Error>> {
+        async move { self.repeat(limit, is_mutating, |session| session.exchange(name, body.clone())).await }.boxed()
+    }
+
+    /// Repeats `exchange` until it gets a final reply or the time-out expires.
+    pub(crate) async fn repeat<T, F: Future<Output = Exchanged<T>>>(
+        &self,
+        limit: Duration,
+        is_mutating: bool,
+        exchange: impl Fn(&Session) -> F,
+    ) -> Result<T, Error> {
+        let mut retry = Retry::new(self.timeout(), is_mutating);
+        let has_others = self.endpoints().len() > 1;
+        let mut too_old = BTreeSet::new();
+        loop {
+            let session = match self.session(retry.left()).await {
+                Ok(session) => session,
+                Err(failure) => {
+                    retry.again(failure).await?;
+                    continue;
+                }
+            };
+            let failure = match self.attempt(&session, limit.min(retry.left()), exchange(&session)).await {
+                Ok(reply) => return Ok(reply),
+                Err(failure) => failure,
+            };
+            // Another node may run a newer release, or be able to reach the leader.
+            if has_others && session.is_too_old(&failure.error) && too_old.insert(session.endpoint.clone()) {
+                self.leave(&session);
+                continue;
+            }
+            if has_others && failure.error.retryable {
+                self.leave(&session);
+            }
+            retry.again(failure).await?;
+        }
+    }
+
+    /// Returns the identity of the node at the other end of this connection.
+    pub(crate) async fn greet(&self, session: &Session, retry: &Retry) -> Result<Hello, Failure> {
+        let hello = self.ask(session, ANSWER_MAX.min(retry.left()), &Greet {}).await;
+        // The actual request has not been sent yet.
+        hello.map_err(|failure| Failure { sent: false, ..failure })
+    }
+
+    /// Sends a request once, on one connection. Abandons the connection if there is no reply.
+    pub(crate) async fn ask<C: Call>(
+        &self,
+        session: &Session,
+        limit: Duration,
+        request: &C,
+    ) -> Result<C::Reply, Failure> {
+        let body = encode(request).map_err(Failure::unreached)?;
+        let reply = self.attempt(session, limit, session.exchange(C::NAME, body)).await?;
+        decode::<C>(reply).map_err(Failure::answered)
+    }
+
+    async fn attempt<T>(
+        &self,
+        session: &Session,
+        limit: Duration,
+        exchange: impl Future<Output = Exchanged<T>>,
+    ) -> Result<T, Failure> {
+        self.notify(Contact::Asking(&session.endpoint));
+        let result = match timeout(limit, exchange).await {
+            Ok(Ok(reply)) => {
+                self.set_probed();
+                reply.map_err(|error| match session.is_too_old(&error) {
+                    true => Failure::unreached(error),
+                    false => Failure::answered(error),
+                })
+            }
+            Ok(Err(error)) => Err(self.broken(session, limit, error).await),
+            Err(_) => {
+                self.leave(session);
+                let (endpoint, limit) = (&session.endpoint, format_millis(limit));
+                Err(Failure::unanswered(Error::unavailable(format!("no reply from {endpoint} within {limit}"))))
+            }
+        };
+        match &result {
+            Err(failure) if failure.error.retryable => self.notify(Contact::Failed(&failure.error)),
+            _ => self.notify(Contact::Answered),
+        }
+        result
+    }
+
+    /// Returns the failure of an attempt that got no reply. Abandons the connection unless it is merely busy.
+    async fn broken(&self, session: &Session, limit: Duration, error: RpcError) -> Failure {
+        let endpoint = &session.endpoint;
+        let failure = match error {
+            RpcError::Send(cause) => {
+                Failure::unreached(Error::unavailable(format!("cannot send to {endpoint}: {cause}")))
+            }
+            // tarpc sends this error only when a connection has too many requests in flight, so the request was not
+            // started. The kind cannot be matched: tarpc writes `WouldBlock` as a signed number and reads it as an
+            // unsigned one.
+            RpcError::Server(error) => {
+                return Failure::unreached(Error::unavailable(format!("{endpoint} is busy: {}", error.detail)));
+            }
+            _ if self.is_data_port(endpoint, limit).await => Failure::unreached(self.data_port(endpoint)),
+            error => Failure::unanswered(Error::unavailable(format!("lost the connection to {endpoint}: {error}"))),
+        };
+        self.leave(session);
+        failure
+    }
+
+    /// Returns whether an endpoint that has never replied is a node's data port, by sending it a data plane request.
+    /// Checks at most once.
+    async fn is_data_port(&self, endpoint: &str, limit: Duration) -> bool {
+        if self.set_probed() {
+            return false;
+        }
+        let asked = async {
+            let mut stream = dial(self.connector(), endpoint, PROBE_MAX).await.ok()?;
+            let (request, copy) = (RequestId(Uuid::nil()), CopyId(Uuid::nil()));
+            wire::send(&mut stream, &Pull { request, copy, from_block: 0 }).await.ok()?;
+            wire::receive::<PullAnswer>(&mut stream).await.ok()
+        };
+        timeout(PROBE_MAX.min(limit), asked).await.ok().flatten().is_some()
+    }
+
+    /// Returns the error for an endpoint that is a data port. It is retryable only if there are other endpoints.
+    fn data_port(&self, endpoint: &str) -> Error {
+        let message = format!("{endpoint} is the data port of a node (listen.data), which does not accept commands");
+        let error = match self.endpoints().len() {
+            1 => Error::new(Code::Invalid, message),
+            _ => Error::unavailable(message),
+        };
+        error.hint("use the node's listen.rpc address: ENDPOINT in `cairn node ls`, port 7420 by default")
+    }
+}
+
+fn encode<C: Call>(request: &C) -> Result<Value, Error> {
+    serde_json::to_value(request)
+        .map_err(|error| Error::new(Code::Internal, format!("cannot encode the request {:?}: {error}", C::NAME)))
+}
+
+fn decode<C: Call>(reply: Value) -> Result<C::Reply, Error> {
+    serde_json::from_value(reply).map_err(|error| {
+        Error::new(Code::Internal, format!("a node sent an unexpected reply to {:?}: {error}", C::NAME)).unknown()
+    })
+}
+
+#[cfg(test)]
+mod tests;

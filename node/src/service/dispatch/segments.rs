@@ -1,0 +1,165 @@
+//! The requests about segments, each with the right that it needs.
+
+use cairn_client::protocol::api::file::{Save, ShowAttributes};
+use cairn_client::protocol::api::short::ShowSegment;
+use cairn_client::protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
+use cairn_client::protocol::api::{
+    ClaimRequest, ListRequest, LoadRequest, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest,
+    WatchRequest,
+};
+use cairn_store::access::Right;
+use cairn_store::id::RequestId;
+use cairn_store::name::Name;
+use cairn_store::steering::{Rule, Task};
+
+use super::{Handle, Reply};
+use crate::service::Service;
+use crate::service::guard::Asked;
+
+impl Service {
+    /// Describes a change of a segment, and replaces its id by the one under which the cluster knows it.
+    fn change_of(&self, what: &'static str, right: &'static [Right], name: &Name, id: &mut RequestId) -> Asked {
+        *id = self.caller.scoped(*id);
+        Asked::new(what, right).on(name).changing(Some(*id))
+    }
+}
+
+impl Handle for Save {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("save", &[Right::Save], &self.save.name, &mut self.save.request).polled();
+        service.guard(asked, service.save_here(self)).await
+    }
+}
+
+impl Handle for LoadRequest {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("load", &[Right::Load], &self.name, &mut self.request).polled();
+        if self.claim {
+            service.check(&asked.clone().needing(&[Right::Claim]))?;
+        }
+        service.guard(if self.claim { asked } else { asked.reading() }, service.load_anywhere(self)).await
+    }
+}
+
+impl Handle for ShowAttributes {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("show attributes", &[Right::Load]).on(&self.name);
+        service.guard(asked, service.show_attributes(self)).await
+    }
+}
+
+impl Handle for ListRequest {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("list", &[Right::Watch]).below(&self.prefix);
+        service.guard(asked, service.list_segments(self)).await
+    }
+}
+
+impl Handle for ShowSegment {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("show", &[Right::Watch]).on(&self.name);
+        service.guard(asked, service.show_segment(self.name, self.wait)).await
+    }
+}
+
+impl Handle for WatchRequest {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("watch", &[Right::Watch]).below(&self.prefix);
+        service.guard(asked, service.watch_segments(self)).await
+    }
+}
+
+impl Handle for RemoveRequest {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("rm", &[Right::Rm], &self.name, &mut self.request);
+        service.guard(if self.dry_run { asked.reading() } else { asked }, service.remove_segment(self)).await
+    }
+}
+
+impl Handle for PinRequest {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("pin", &[Right::Save], &self.name, &mut self.request);
+        service.guard(asked, service.pin_version(self)).await
+    }
+}
+
+impl Handle for UnpinRequest {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("unpin", &[Right::Save], &self.name, &mut self.request);
+        service.guard(asked, service.unpin_versions(self)).await
+    }
+}
+
+impl Handle for ClaimRequest {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("claim", &[Right::Claim], &self.name, &mut self.request);
+        service.guard(asked, service.claim_here(self)).await
+    }
+}
+
+impl Handle for RenewRequest {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("renew", &[Right::Claim], &self.name, &mut self.request);
+        service.guard(asked, service.renew_lease(self)).await
+    }
+}
+
+impl Handle for ReleaseRequest {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("release", &[Right::Claim], &self.name, &mut self.request);
+        service.guard(asked, service.release_segment(self)).await
+    }
+}
+
+impl Handle for ShowSteering {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("show rules", &[Right::Watch]).on(&self.name);
+        service.guard(asked, service.show_steering(self)).await
+    }
+}
+
+impl Handle for SetRule {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let (what, right): (_, &[Right]) = match self.rule {
+            Rule::Placement(_) => ("place", &[Right::Claim]),
+            Rule::Maintenance(_) => ("maintenance", &[Right::Claim]),
+            Rule::Retention(_) => ("retain", &[Right::Save]),
+        };
+        let asked = service.change_of(what, right, &self.name, &mut self.request);
+        service.guard(asked, service.set_rule(self)).await
+    }
+}
+
+impl Handle for PostOrder {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let is_rollback = matches!(self.task, Task::RollBack(_));
+        let what = if is_rollback { "order rollback" } else { "order move" };
+        let asked = service.change_of(what, &[Right::Claim], &self.name, &mut self.request);
+        if is_rollback {
+            service.check(&asked.clone().needing(&[Right::Save]))?;
+        }
+        service.guard(if self.dry_run { asked.reading() } else { asked }, service.post_order(self)).await
+    }
+}
+
+impl Handle for AdvanceOrder {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("answer order", &[Right::Claim]).on(&self.name).changing(Some(self.order));
+        service.guard(asked, service.advance_order(self)).await
+    }
+}
+
+impl Handle for AwaitOrder {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("await order", &[Right::Claim]).on(&self.name);
+        service.guard(asked, service.await_order(self)).await
+    }
+}
+
+impl Handle for RollBack {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("rollback", &[Right::Save], &self.name, &mut self.request).polled();
+        service.check(&asked.clone().needing(&[Right::Claim]))?;
+        service.guard(asked, service.roll_back(self)).await
+    }
+}
