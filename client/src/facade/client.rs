@@ -87,9 +87,8 @@ impl Client {
         source: impl Into<Source>,
         options: SaveOptions,
     ) -> Result<Saved, Error> {
-        let more = options.more()?;
         let options = options.into_inner(parse(name)?, source.into()).await?;
-        let done = self.0.save_with(options, more).await.map_err(Error::wrap)?;
+        let done = self.0.save_version(options).await.map_err(Error::wrap)?;
         Ok(Saved { inner: done.saved, is_degraded: done.under_replicated, warnings: done.warnings })
     }
 

@@ -207,8 +207,7 @@ impl SaveOptions {
         Self { dereference: true, ..self }
     }
 
-    /// Returns the options that [`Self::into_inner`] cannot hold.
-    pub(super) fn more(&self) -> Result<save::MoreOptions, Error> {
+    fn selection(&self) -> Result<Selection, Error> {
         let parse = |text: &String| {
             let invalid = |why: String| {
                 Error::invalid(format!("invalid pattern {text:?}: {why}"), "use a pattern such as *.log")
@@ -216,17 +215,11 @@ impl SaveOptions {
             text.parse().map_err(invalid)
         };
         let exclude = self.exclude.iter().map(parse).collect::<Result<_, _>>()?;
-        Ok(save::MoreOptions {
-            may_degrade: self.replicas.is_none() && self.ack.is_none(),
-            selection: Selection { exclude, dereference: self.dereference },
-            keep_as_before: self.keep.is_none(),
-            attributes: None,
-            pin: self.pin,
-            upload: self.upload,
-        })
+        Ok(Selection { exclude, dereference: self.dereference })
     }
 
     pub(super) async fn into_inner(self, name: Name, source: Source) -> Result<save::SaveOptions, Error> {
+        let selection = self.selection()?;
         let request = self.request_id.as_deref().map(request_id::id_of).transpose();
         let request = request.map_err(|error| Error::invalid(error.to_string(), "choose another id"))?;
         let defaults = save::SaveOptions::new(name, source.resolve().await);
@@ -240,6 +233,11 @@ impl SaveOptions {
             archive: self.archive.map(Archive::into_inner),
             request: request.unwrap_or(defaults.request),
             repeats: request.is_some(),
+            may_degrade: self.replicas.is_none() && self.ack.is_none(),
+            selection,
+            keep_as_before: self.keep.is_none(),
+            pin: self.pin,
+            upload: self.upload,
             ..defaults
         })
     }

@@ -5,7 +5,7 @@
 //! a [`Save`](crate::protocol::api::file::Save). After a lost connection, a new attempt uses the same request id. It spools the
 //! file again only if it reaches a different node. All spooled files are removed at the end, whatever the outcome.
 //!
-//! - `job`: the state of a save and its attempts. `supply`: sources that can be read only once.
+//! - `job`: the state of a save and its attempts. `stream`: sources that can be read only once.
 //! - `route`: chooses between the local spool and an `upload`.
 //! - `degrade`: saving with fewer copies while a node is down.
 
@@ -24,6 +24,7 @@ use cairn_store::archive::Policy;
 use cairn_store::attributes::Attributes;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
+use cairn_store::node::NodeName;
 use cairn_store::segment::{Ack, Epoch, KEEP_DEFAULT, Version};
 
 use crate::connection::Client;
@@ -34,8 +35,6 @@ use crate::protocol::request_id;
 use crate::requests::progress::Observer;
 use crate::requests::spool::Spooled;
 use job::SaveJob;
-
-pub use degrade::Degraded;
 
 /// The content to save.
 pub enum Source {
@@ -72,7 +71,7 @@ impl fmt::Debug for Source {
     }
 }
 
-/// Options of [`Client::save`]. The defaults are those of the CLI.
+/// Options of [`Client::save_version`].
 pub struct SaveOptions {
     /// The name to save under. A new name is registered.
     pub name: Name,
@@ -99,6 +98,19 @@ pub struct SaveOptions {
     pub repeats: bool,
     /// Callback for progress reports.
     pub observer: Option<Observer>,
+    /// Accept one copy on another node while a node is down, instead of failing with `Code::Durability`.
+    pub may_degrade: bool,
+    /// The entries to save if the source is a directory.
+    pub selection: Selection,
+    /// Keep as many versions as before. `keep` then applies only to a new name, or if the node runs
+    /// release 0.1.0.
+    pub keep_as_before: bool,
+    /// The attributes to save with a single file. By default, a [`Source::File`] has its own, and other sources none.
+    pub attributes: Option<Attributes>,
+    /// Pin the version with its commit, so that no other save can displace it first.
+    pub pin: bool,
+    /// Send the content over the connection, even if this machine has a node. A [`Source::Spooled`] ignores it.
+    pub upload: bool,
 }
 
 impl SaveOptions {
@@ -117,26 +129,29 @@ impl SaveOptions {
             request: request_id::new_id(),
             repeats: false,
             observer: None,
+            may_degrade: false,
+            selection: Selection::default(),
+            keep_as_before: false,
+            attributes: None,
+            pin: false,
+            upload: false,
         }
     }
 }
 
-/// The options of [`Client::save_with`] that [`SaveOptions`] lacks, because its fields are those of release 0.1.0.
-#[derive(Clone, Debug, Default)]
-pub struct MoreOptions {
-    /// Accept one copy on another node while a node is down, as [`Client::save_degraded`] does.
-    pub may_degrade: bool,
-    /// The entries to save if the source is a directory.
-    pub selection: Selection,
-    /// Keep as many versions as before. [`SaveOptions::keep`] then applies only to a new name, or if the node runs
-    /// release 0.1.0.
-    pub keep_as_before: bool,
-    /// The attributes to save with a single file. By default, a [`Source::File`] has its own, and other sources none.
-    pub attributes: Option<Attributes>,
-    /// Pin the version with its commit, so that no other save can displace it first.
-    pub pin: bool,
-    /// Send the content over the connection, even if this machine has a node. A [`Source::Spooled`] ignores it.
-    pub upload: bool,
+/// A committed version, and whether it has the copies that were requested.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SaveOutcome {
+    /// The committed version.
+    pub saved: Saved,
+    /// Whether the version was committed with only one copy on another node, because other nodes are down. The
+    /// cluster creates the missing copies later.
+    pub under_replicated: bool,
+    /// The nodes that were down. Empty if no copies are missing, or if the result is that of an earlier save.
+    pub down: Vec<NodeName>,
+    /// Warnings about the content, such as links that lead out of a directory.
+    pub warnings: Vec<String>,
 }
 
 impl Client {
@@ -145,28 +160,13 @@ impl Client {
     ///
     /// The client's time-out limits the time without progress. Needs a tokio runtime with a blocking thread pool. If
     /// the future is dropped, the spool is still cleaned up, but the node may complete the save.
-    ///
-    /// ```no_run
-    /// # async fn example(client: cairn_client::connection::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use cairn_client::protocol::api::Code;
-    /// use cairn_client::protocol::fault::Fault;
-    /// use cairn_client::requests::save::{SaveOptions, Source};
-    ///
-    /// let source = Source::File { path: "state.db".into(), take: false };
-    /// let options = SaveOptions { replicas: 1, ..SaveOptions::new("jobs/one".parse()?, source) };
-    /// match client.save(options).await {
-    ///     Ok(saved) => println!("version {} is durable on {} nodes", saved.version, saved.replicas.len() + 1),
-    ///     Err(Fault::Request(error)) if error.code == Code::Conflict => println!("another node owns it: {error}"),
-    ///     Err(fault) => return Err(fault.into()),
-    /// }
-    /// # Ok(()) }
-    /// ```
-    pub async fn save(&self, options: SaveOptions) -> Result<Saved, Fault> {
-        let mut job = SaveJob::open(options, MoreOptions::default()).await?;
+    pub async fn save_version(&self, options: SaveOptions) -> Result<SaveOutcome, Fault> {
+        let may_degrade = options.may_degrade;
+        let mut job = SaveJob::open(options).await?;
         let outcome = job.run(self).await;
-        for warning in job.take_warnings() {
-            tracing::warn!("{warning}");
-        }
-        job.end(outcome).await
+        let (outcome, down) = if may_degrade { self.degrade(&mut job, outcome).await } else { (outcome, None) };
+        let warnings = job.take_warnings();
+        let saved = job.end(outcome).await?;
+        Ok(SaveOutcome { saved, under_replicated: down.is_some(), down: down.unwrap_or_default(), warnings })
     }
 }

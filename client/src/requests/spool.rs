@@ -168,7 +168,7 @@ impl Client {
     /// let mut file = client.spool().await?.writer()?;
     /// file.write_all(b"the state")?;
     /// let source = Source::Spooled(file.commit());
-    /// let saved = client.save(SaveOptions::new("jobs/one".parse()?, source)).await?;
+    /// let saved = client.save_version(SaveOptions::new("jobs/one".parse()?, source)).await?.saved;
     /// println!("version {} of epoch {}", saved.version, saved.epoch);
     /// # Ok(()) }
     /// ```

@@ -29,7 +29,11 @@ async fn stream_is_saved_with_one_copy_while_a_node_is_down() {
         let node = Fake::start(Script { saves, others: ONE_DOWN.into(), ..Script::default() }).await;
         let (client, options) = (client(&[&node]), SaveOptions { request, ..options() });
         // Spawn the save, as callers do, to check that its future is `Send`.
-        let done = tokio::spawn(async move { client.save_degraded(options).await }).await.unwrap().unwrap();
+        let done =
+            tokio::spawn(async move { client.save_version(SaveOptions { may_degrade: true, ..options }).await })
+                .await
+                .unwrap()
+                .unwrap();
         assert_eq!((&done.saved, done.under_replicated), (&weaker, true));
         assert_eq!(done.down, ["n3".parse().unwrap()]);
         let asked = node.saves();
@@ -47,12 +51,15 @@ async fn durability_error_with_all_nodes_up_is_returned() {
     let node = Fake::start(Script { saves: refused(vec![]), others: BOTH_UP.into(), ..Script::default() }).await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
-    let fault = client(&[&node]).save_degraded(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
+    let fault = client(&[&node])
+        .save_version(SaveOptions { may_degrade: true, ..SaveOptions::new(name(), file(&path, true)) })
+        .await
+        .unwrap_err();
     assert_eq!((code(&fault), node.saves().len()), (Some(Code::Durability), 1), "{fault}");
     assert!(path.exists() && node.spooled() == 0);
     // A strict save does not fall back, even while a node is down.
     let node = Fake::start(Script { saves: refused(vec![]), others: ONE_DOWN.into(), ..Script::default() }).await;
-    let fault = client(&[&node]).save(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
+    let fault = client(&[&node]).save_version(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
     assert_eq!((code(&fault), node.saves().len()), (Some(Code::Durability), 1), "{fault}");
 }
 
@@ -63,13 +70,13 @@ async fn retry_finds_the_earlier_degraded_result_after_all_nodes_are_up() {
     let options = || SaveOptions { repeats: true, ..SaveOptions::new(name(), file(path.path(), false)) };
     let saves = refused(vec![Ok(Progress::Done(saved()))]);
     let node = Fake::start(Script { saves, others: BOTH_UP.into(), ..Script::default() }).await;
-    let done = client(&[&node]).save_degraded(options()).await.unwrap();
+    let done = client(&[&node]).save_version(SaveOptions { may_degrade: true, ..options() }).await.unwrap();
     assert_eq!((done.saved, done.under_replicated, done.down.len()), (saved(), true, 0));
     assert_eq!(node.saves()[1].1, b"", "the second request must only look up the earlier result");
 
     // Without an earlier result, the first refusal is returned.
     let saves = refused(vec![Err(Error::new(Code::Invalid, "no file"))]);
     let node = Fake::start(Script { saves, others: BOTH_UP.into(), ..Script::default() }).await;
-    let fault = client(&[&node]).save_degraded(options()).await.unwrap_err();
+    let fault = client(&[&node]).save_version(SaveOptions { may_degrade: true, ..options() }).await.unwrap_err();
     assert_eq!((code(&fault), node.spooled()), (Some(Code::Durability), 0), "{fault}");
 }

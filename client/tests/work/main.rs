@@ -53,7 +53,7 @@ async fn save_is_polled_with_one_request_id_and_leaves_the_spool_empty() {
             .await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
-    let answer = client(&[&node]).save(SaveOptions::new(name(), file(&path, false))).await.unwrap();
+    let answer = client(&[&node]).save_version(SaveOptions::new(name(), file(&path, false))).await.unwrap().saved;
     assert_eq!(answer, saved());
     let asked = node.saves();
     assert_eq!(asked.len(), 3);
@@ -72,11 +72,11 @@ async fn transient_errors_are_retried_and_permanent_ones_returned() {
     .await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
-    client(&[&node]).save(SaveOptions::new(name(), file(&path, false))).await.unwrap();
+    client(&[&node]).save_version(SaveOptions::new(name(), file(&path, false))).await.unwrap();
 
     let conflict = Error::new(Code::Conflict, "n9 owns it");
     let node = Fake::start(Script { saves: vec![Err(conflict.clone())], ..Script::default() }).await;
-    let fault = client(&[&node]).save(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
+    let fault = client(&[&node]).save_version(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
     assert_eq!(fault, Fault::Request(conflict));
     assert_eq!(fs::read(&path).unwrap(), b"state", "a moved file must be put back");
     assert_eq!(node.spooled(), 0);
@@ -97,7 +97,7 @@ async fn moved_file_is_removed_once_it_is_saved() {
     let node = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
-    client(&[&node]).save(SaveOptions::new(name(), file(&path, true))).await.unwrap();
+    client(&[&node]).save_version(SaveOptions::new(name(), file(&path, true))).await.unwrap();
     assert!(!path.exists());
     assert_eq!(node.spooled(), 0);
 }
@@ -109,7 +109,7 @@ async fn save_fails_over_to_the_next_node_with_the_same_request_id() {
     let second = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let path = first.dir().join("state");
     fs::write(&path, "state").unwrap();
-    client(&[&first, &second]).save(SaveOptions::new(name(), file(&path, true))).await.unwrap();
+    client(&[&first, &second]).save_version(SaveOptions::new(name(), file(&path, true))).await.unwrap();
     assert_eq!(first.saves()[0].0, second.saves()[0].0);
     assert_eq!(second.saves()[0].1, b"state");
     assert_eq!((first.spooled(), second.spooled()), (0, 0));
@@ -122,7 +122,7 @@ async fn file_is_spooled_again_after_the_node_restarts() {
     let node = Fake::start(Script { saves: answers, forgets: true, ..Script::default() }).await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
-    client(&[&node]).save(SaveOptions::new(name(), file(&path, false))).await.unwrap();
+    client(&[&node]).save_version(SaveOptions::new(name(), file(&path, false))).await.unwrap();
     let bytes: Vec<_> = node.saves().into_iter().map(|(_, bytes)| bytes).collect();
     assert_eq!(bytes, [b"state", b"state"]);
     assert_eq!(node.spooled(), 0);
@@ -140,19 +140,19 @@ async fn retry_of_a_moved_save_returns_the_same_result() {
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
     for _ in 0..2 {
-        assert_eq!(client(&[&node]).save(repeated(&path, true)).await, Ok(saved()));
+        assert_eq!(client(&[&node]).save_version(repeated(&path, true)).await.unwrap().saved, saved());
         assert!(!path.exists());
     }
     // A node that does not know the request id can only report the missing file.
     let nothing = || Err(Error::new(Code::Invalid, "the file \"\" of the spool cannot be used"));
     let node = Fake::start(Script { saves: vec![nothing()], ..Script::default() }).await;
-    let fault = client(&[&node]).save(repeated(&path, true)).await.unwrap_err();
+    let fault = client(&[&node]).save_version(repeated(&path, true)).await.unwrap_err();
     assert_eq!((fault.code().as_str(), fault.exit(), fault.outcome()), ("io", 1, Outcome::None), "{fault}");
     assert!(fault.to_string().contains(path.to_str().unwrap()), "{fault}");
     // Other errors are returned unchanged. Without a user-supplied id, no request is sent.
     let node = Fake::start(Script { saves: vec![Err(Error::new(Code::Conflict, "n9"))], ..Script::default() }).await;
-    assert_eq!(code(&client(&[&node]).save(repeated(&path, true)).await.unwrap_err()), Some(Code::Conflict));
-    let fault = client(&[&node]).save(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
+    assert_eq!(code(&client(&[&node]).save_version(repeated(&path, true)).await.unwrap_err()), Some(Code::Conflict));
+    let fault = client(&[&node]).save_version(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
     assert_eq!((fault.code().as_str(), node.saves().len()), ("io", 1));
 }
 
@@ -162,7 +162,7 @@ async fn request_id_reused_for_different_bytes_is_a_conflict() {
         let node = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
         let path = node.dir().join("state");
         fs::write(&path, bytes).unwrap();
-        let fault = client(&[&node]).save(repeated(&path, take)).await.unwrap_err();
+        let fault = client(&[&node]).save_version(repeated(&path, take)).await.unwrap_err();
         assert_eq!((code(&fault), fault.outcome()), (Some(Code::Conflict), Outcome::None), "{fault}");
         assert!(fault.hint().unwrap().contains("--request-id"));
         assert_eq!(fs::read(&path).unwrap(), bytes.as_bytes(), "the file must stay in place");
@@ -177,7 +177,7 @@ async fn save_on_a_broken_connection_has_an_unknown_outcome() {
     fs::write(&path, "state").unwrap();
     let kept = fs::File::open(&path).unwrap();
     let client = Client::new(vec![node.endpoint()], Duration::from_millis(400));
-    let fault = client.save(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
+    let fault = client.save_version(SaveOptions::new(name(), file(&path, true))).await.unwrap_err();
     assert_eq!((code(&fault), fault.outcome()), (Some(Code::Unavailable), Outcome::Unknown), "{fault}");
     assert_eq!(fs::read(&path).unwrap(), b"state");
     assert_eq!(node.spooled(), 0);
@@ -194,7 +194,7 @@ async fn moving_a_hard_linked_file_copies_it_and_removes_only_that_link() {
     let (path, other) = (node.dir().join("state"), node.dir().join("other"));
     fs::write(&path, "state").unwrap();
     fs::hard_link(&path, &other).unwrap();
-    client(&[&node]).save(SaveOptions::new(name(), file(&path, true))).await.unwrap();
+    client(&[&node]).save_version(SaveOptions::new(name(), file(&path, true))).await.unwrap();
     assert!(!path.exists());
     assert_eq!((fs::read(&other).unwrap(), other.metadata().unwrap().nlink()), (b"state".to_vec(), 1));
     assert_eq!(node.spooled(), 0);
@@ -211,7 +211,7 @@ async fn refusal_after_failover_keeps_the_outcome_unknown() {
         let path = first.dir().join("state");
         fs::write(&path, "state").unwrap();
         let save = SaveOptions::new(name(), file(&path, false));
-        let fault = client(&[&first, &second]).save(save).await.unwrap_err();
+        let fault = client(&[&first, &second]).save_version(save).await.unwrap_err();
         assert_eq!((code(&fault), fault.outcome()), (Some(Code::Conflict), outcome), "{fault}");
     }
 }
@@ -221,7 +221,7 @@ async fn save_through_a_remote_node_is_invalid() {
     let node = Fake::start(Script { elsewhere: true, ..Script::default() }).await;
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
-    let fault = client(&[&node]).save(SaveOptions::new(name(), file(&path, false))).await.unwrap_err();
+    let fault = client(&[&node]).save_version(SaveOptions::new(name(), file(&path, false))).await.unwrap_err();
     assert_eq!((code(&fault), fault.outcome()), (Some(Code::Invalid), Outcome::None));
 }
 
@@ -231,8 +231,8 @@ async fn save_picks_the_local_node_among_the_endpoints() {
     let here = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let path = here.dir().join("state");
     fs::write(&path, "state").unwrap();
-    client(&[&elsewhere, &here]).save(SaveOptions::new(name(), file(&path, false))).await.unwrap();
-    let fault = client(&[&elsewhere]).save(SaveOptions::new(name(), file(&path, false))).await.unwrap_err();
+    client(&[&elsewhere, &here]).save_version(SaveOptions::new(name(), file(&path, false))).await.unwrap();
+    let fault = client(&[&elsewhere]).save_version(SaveOptions::new(name(), file(&path, false))).await.unwrap_err();
     assert_eq!(code(&fault), Some(Code::Invalid));
 }
 
@@ -245,12 +245,13 @@ async fn unreadable_spool_fails_a_save_only_if_no_other_endpoint_is_local() {
     fs::create_dir(&mark).unwrap();
     let here = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let options = || SaveOptions::new(name(), Source::stream(&b"state"[..]));
-    assert_eq!(client(&[&unreadable, &here]).save(options()).await, Ok(saved()));
+    assert_eq!(client(&[&unreadable, &here]).save_version(options()).await.unwrap().saved, saved());
 
     let remote = Fake::start(Script { elsewhere: true, ..Script::default() }).await;
     let down = format!("unix:{}", here.dir().join("nobody").display());
     for other in [unreadable.endpoint(), remote.endpoint(), down] {
-        let fault = Client::new(vec![unreadable.endpoint(), other], TIMEOUT).save(options()).await.unwrap_err();
+        let fault =
+            Client::new(vec![unreadable.endpoint(), other], TIMEOUT).save_version(options()).await.unwrap_err();
         assert!(fault.to_string().starts_with("cannot recognise the spool"), "{fault}");
     }
 }
@@ -278,7 +279,7 @@ async fn save_without_progress_times_out() {
         let path = node.dir().join("state");
         fs::write(&path, "state").unwrap();
         let client = Client::new(vec![node.endpoint()], Duration::from_millis(500));
-        let save = client.save(SaveOptions::new(name(), source(&path)));
+        let save = client.save_version(SaveOptions::new(name(), source(&path)));
         let fault = tokio::time::timeout(TIMEOUT, save).await.unwrap().unwrap_err();
         assert_eq!((code(&fault), fault.outcome()), (Some(Code::Unavailable), outcome), "{fault}");
     }
@@ -292,7 +293,7 @@ async fn steps_without_bytes_count_as_progress() {
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
     let client = Client::new(vec![node.endpoint()], Duration::from_millis(500));
-    assert_eq!(client.save(SaveOptions::new(name(), file(&path, false))).await, Ok(saved()));
+    assert_eq!(client.save_version(SaveOptions::new(name(), file(&path, false))).await.unwrap().saved, saved());
 }
 
 #[tokio::test]
@@ -302,7 +303,7 @@ async fn file_written_into_the_spool_is_saved() {
     let hello = client.hello().await.unwrap();
     let mut file = Spool::recognise(&hello.spool, hello.incarnation).unwrap().unwrap().writer().unwrap();
     file.write_all(b"direct").unwrap();
-    client.save(SaveOptions::new(name(), Source::Spooled(file.commit()))).await.unwrap();
+    client.save_version(SaveOptions::new(name(), Source::Spooled(file.commit()))).await.unwrap();
     assert_eq!(node.saves()[0].1, b"direct");
     assert_eq!(node.spooled(), 0);
 }
@@ -313,7 +314,7 @@ async fn dropped_save_restores_the_file_and_empties_the_spool() {
     let path = node.dir().join("state");
     fs::write(&path, "state").unwrap();
     let client = client(&[&node]);
-    let save = client.save(SaveOptions::new(name(), file(&path, true)));
+    let save = client.save_version(SaveOptions::new(name(), file(&path, true)));
     let asked = async {
         while node.saves().is_empty() {
             tokio::time::sleep(Duration::from_millis(1)).await;

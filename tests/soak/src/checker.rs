@@ -175,7 +175,7 @@ impl Checker {
                 let _ = site.wait(at.claim(ClaimOptions::new(name.clone())));
             }
             let source = Source::stream(std::io::Cursor::new(format!("the last of {name}").into_bytes()));
-            let saved = site.wait(at.save(SaveOptions::new(name.clone(), source)));
+            let saved = site.wait(at.save_version(SaveOptions::new(name.clone(), source)));
             saved.with_context(|| format!("G: {name} can no longer be saved"))?;
         }
         let client = site.client(CALL_TIMEOUT);

@@ -73,7 +73,7 @@ async fn client_library_gets_the_same_refusals_as_typed_errors() {
     let client = Client::new(vec![cluster.node("s1").endpoint], Duration::from_secs(30));
     let conflict = |fault: &Fault| matches!(fault, Fault::Request(error) if error.code == Code::Conflict);
     let source = Source::File { path: cluster.scratch().join("typed"), take: false };
-    let saved = client.save(SaveOptions::new("typed".parse().unwrap(), source)).await;
+    let saved = client.save_version(SaveOptions::new("typed".parse().unwrap(), source)).await;
     assert!(conflict(&saved.unwrap_err()));
     assert!(conflict(&client.load(LoadOptions::new("typed".parse().unwrap())).await.unwrap_err()));
     // Queries work as on any other node.

@@ -54,7 +54,8 @@ async fn client_library_saves_over_the_unix_socket() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "over-unix", 3_000_001, 1);
     let client = over_unix(&cluster.node("n1"));
-    let saved = client.save(SaveOptions::new("over/unix".parse().unwrap(), copying(&file))).await.unwrap();
+    let saved =
+        client.save_version(SaveOptions::new("over/unix".parse().unwrap(), copying(&file))).await.unwrap().saved;
     assert_stored(&cluster, &saved, &file, 2);
     assert!(file.exists(), "the source must be copied, not moved");
 }
@@ -64,7 +65,8 @@ async fn client_library_saves_over_loopback_tcp() {
     let cluster = CLUSTER.get();
     let file = files::random(&cluster.scratch(), "over-tcp", 3_000_001, 2);
     let client = over_tcp(&cluster.node("n1"));
-    let saved = client.save(SaveOptions::new("over/tcp".parse().unwrap(), copying(&file))).await.unwrap();
+    let saved =
+        client.save_version(SaveOptions::new("over/tcp".parse().unwrap(), copying(&file))).await.unwrap().saved;
     assert_stored(&cluster, &saved, &file, 2);
     let shown = client.show(&"over/tcp".parse().unwrap()).await.unwrap();
     assert_eq!((shown.segment, shown.summary.head), (saved.segment, Some(saved.version)));
@@ -83,7 +85,11 @@ async fn file_written_directly_into_the_spool_becomes_the_owners_copy() {
     let spooled = file.commit();
     let (path, inode) = (spooled.path().to_owned(), fs::metadata(spooled.path()).unwrap().ino());
     assert!(cluster.spooled("n1").contains(&spooled.name().to_owned()));
-    let saved = client.save(SaveOptions::new("straight".parse().unwrap(), Source::Spooled(spooled))).await.unwrap();
+    let saved = client
+        .save_version(SaveOptions::new("straight".parse().unwrap(), Source::Spooled(spooled)))
+        .await
+        .unwrap()
+        .saved;
 
     assert_stored(&cluster, &saved, &cluster.scratch().join("straight"), 2);
     assert!(!path.exists(), "the node must take the file out of the spool");
@@ -254,7 +260,7 @@ async fn save_from_the_machine_of_another_node_is_refused_with_a_hint() {
         assert!(error["hint"].as_str().unwrap().contains("--endpoint"), "{error}");
         assert_eq!((&error["code"], &error["outcome"]), (&"invalid".into(), &"none".into()));
         let options = SaveOptions { replicas: 0, ..SaveOptions::new("far".parse().unwrap(), copying(&file)) };
-        let fault = over_unix(&node).save(options).await.unwrap_err();
+        let fault = over_unix(&node).save_version(options).await.unwrap_err();
         assert!(matches!(&fault, Fault::Request(error) if error.code == Code::Invalid), "{fault}");
         cluster.cairn("n1", ["show", "far"]).expect(3);
     }

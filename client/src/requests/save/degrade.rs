@@ -10,77 +10,38 @@ use std::collections::BTreeSet;
 use cairn_store::node::NodeName;
 
 use super::job::SaveJob;
-use super::{MoreOptions, SaveOptions};
 use crate::connection::Client;
 use crate::protocol::api::{Code, NodeInfo, NodeState, Outcome, Saved};
 use crate::protocol::fault::Fault;
 
-/// A committed version, and whether it has the copies that were requested.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Degraded {
-    /// The committed version.
-    pub saved: Saved,
-    /// Whether the version was committed with only one copy on another node, because other nodes are down. The
-    /// cluster creates the missing copies later.
-    pub under_replicated: bool,
-    /// The nodes that were down. Empty if no copies are missing, or if the result is that of an earlier save.
-    pub down: Vec<NodeName>,
-    /// Warnings about the content, such as links that lead out of a directory.
-    pub warnings: Vec<String>,
-}
-
 impl Client {
-    /// Works like [`Client::save`], but retries with `Ack::One` if the save fails with `Code::Durability` because a
-    /// node is down.
-    ///
-    /// The save still fails if the cluster has too few members or no free space. Each of the two saves gets the
-    /// client's full time-out.
-    ///
-    /// ```no_run
-    /// # async fn example(client: cairn_client::connection::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use cairn_client::requests::save::{SaveOptions, Source};
-    ///
-    /// let source = Source::File { path: "state.db".into(), take: false };
-    /// let done = client.save_degraded(SaveOptions::new("jobs/one".parse()?, source)).await?;
-    /// if done.under_replicated {
-    ///     println!("version {} has one copy on another node: {:?} are down", done.saved.version, done.down);
-    /// }
-    /// # Ok(()) }
-    /// ```
-    pub async fn save_degraded(&self, options: SaveOptions) -> Result<Degraded, Fault> {
-        self.save_with(options, MoreOptions { may_degrade: true, ..MoreOptions::default() }).await
-    }
-
-    /// Works like [`Client::save`], with the options that were added later. Returns warnings instead of logging them.
-    pub async fn save_with(&self, options: SaveOptions, more: MoreOptions) -> Result<Degraded, Fault> {
-        let may_degrade = more.may_degrade;
-        let mut job = SaveJob::open(options, more).await?;
-        let mut outcome = job.run(self).await;
-        let mut degraded = None;
-        if let Err(Fault::Request(refusal)) = &outcome
-            && may_degrade
-            && refusal.outcome == Outcome::None
-        {
-            let need = if refusal.code == Code::Durability { job.needed() } else { 0 };
-            let down = self.down_for(need, job.size()).await;
-            if !down.is_empty() {
-                job.weaken();
-                outcome = job.run(self).await;
-                degraded = Some(down);
-            } else if job.repeats() && matches!(refusal.code, Code::Durability | Code::Conflict) {
-                // An earlier save with this id may have succeeded in degraded mode.
-                job.weaken();
-                job.only_ask(refusal.clone().into());
-                match job.run(self).await {
-                    Err(fault) if !fault.retryable() => {}
-                    earlier => (outcome, degraded) = (earlier, Some(Vec::new())),
-                }
-            }
+    /// Repeats a save with `Ack::One` if it has failed because a node is down. The second save gets the client's full
+    /// time-out again. Returns the final result, and the nodes that were down if that is the second save's.
+    pub(super) async fn degrade(
+        &self,
+        job: &mut SaveJob,
+        first: Result<Saved, Fault>,
+    ) -> (Result<Saved, Fault>, Option<Vec<NodeName>>) {
+        let refusal = match &first {
+            Err(Fault::Request(refusal)) if refusal.outcome == Outcome::None => refusal,
+            _ => return (first, None),
+        };
+        let need = if refusal.code == Code::Durability { job.needed() } else { 0 };
+        let down = self.down_for(need, job.size()).await;
+        if !down.is_empty() {
+            job.weaken();
+            return (job.run(self).await, Some(down));
         }
-        let warnings = job.take_warnings();
-        let saved = job.end(outcome).await?;
-        Ok(Degraded { saved, under_replicated: degraded.is_some(), down: degraded.unwrap_or_default(), warnings })
+        if !job.repeats() || !matches!(refusal.code, Code::Durability | Code::Conflict) {
+            return (first, None);
+        }
+        // An earlier save with this id may have succeeded in degraded mode.
+        job.weaken();
+        job.only_ask(refusal.clone().into());
+        match job.run(self).await {
+            Err(fault) if !fault.retryable() => (first, None),
+            earlier => (earlier, Some(Vec::new())),
+        }
     }
 
     /// Returns the down nodes that caused a save to be refused. `need` is the number of other nodes that had to hold

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::route::{Route, Uploads, Way};
 use super::stream::StreamSource;
 use super::upload::{Uploaded, Uploading, explain};
-use super::{MoreOptions, SaveOptions, Source};
+use super::{SaveOptions, Source};
 use crate::connection::poll::{AttemptEnd, follow};
 use crate::connection::retry::{Failure, Retry};
 use crate::connection::{Client, Session};
@@ -59,8 +59,8 @@ pub(super) struct SaveJob {
 }
 
 impl SaveJob {
-    pub(super) async fn open(options: SaveOptions, more: MoreOptions) -> Result<Self, Fault> {
-        let MoreOptions { selection, keep_as_before, mut attributes, pin, upload, .. } = more;
+    pub(super) async fn open(options: SaveOptions) -> Result<Self, Fault> {
+        let SaveOptions { selection, keep_as_before, mut attributes, pin, upload, .. } = options;
         let mut warnings = Vec::new();
         let (mut supply, mut file, mut missing, mut take, mut given) = (None, None, None, false, None);
         match options.source {
@@ -459,7 +459,7 @@ mod tests {
             [(spool.writer().unwrap().commit(), Kind::File), (spool.writer().unwrap().commit_tree(), Kind::Tree)]
         {
             let options = SaveOptions::new("jobs/one".parse().unwrap(), Source::Spooled(spooled));
-            assert_eq!(SaveJob::open(options, MoreOptions::default()).await.unwrap().request.kind, kind);
+            assert_eq!(SaveJob::open(options).await.unwrap().request.kind, kind);
         }
     }
 }

@@ -118,7 +118,7 @@ impl Worker {
                     repeats: true,
                     ..SaveOptions::new(name, source)
                 };
-                let saved = client.save(options).await?;
+                let saved = client.save_version(options).await?.saved;
                 let (segment, version, digest) = (saved.segment, saved.version, saved.digest);
                 Reply::Saved { segment, version, epoch: saved.epoch, digest, owner: saved.owner }
             }

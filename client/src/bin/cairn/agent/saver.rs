@@ -15,7 +15,7 @@ use cairn_client::agent::cut::Fingerprint;
 use cairn_client::agent::machine::{Event, Look, Origin, Print, Unsaved, Writer};
 use cairn_client::protocol::api::{Code, Error, SegmentDetail};
 use cairn_client::protocol::fault::{Fault, FileFault};
-use cairn_client::requests::save::{Degraded, MoreOptions, SaveOptions, Source};
+use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
 use cairn_store::archive::Policy;
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
@@ -245,17 +245,14 @@ impl Newest {
             epoch: Some(save.epoch),
             if_version: Some(self.version.unwrap_or(Version::NONE)),
             labels: labels.clone(),
-            ..SaveOptions::new(agent.job.name.clone(), Source::Spooled(spooled))
-        };
-        let more = MoreOptions {
             may_degrade: terms.degradable && save.ack.is_none(),
             keep_as_before: terms.keep_as_before,
             attributes: attributes.clone(),
-            ..MoreOptions::default()
+            ..SaveOptions::new(agent.job.name.clone(), Source::Spooled(spooled))
         };
         // The save may commit even if its reply is lost, so the cached content is no longer reliable.
         (self.digest, self.cut) = (None, None);
-        let Degraded { saved, under_replicated, .. } = agent.client.save_with(options, more).await?;
+        let SaveOutcome { saved, under_replicated, .. } = agent.client.save_version(options).await?;
         self.version = Some(saved.version);
         self.digest = Some(saved.digest);
         self.size = Some(size);

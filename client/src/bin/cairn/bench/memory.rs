@@ -25,7 +25,7 @@ pub(super) async fn run(
     let (name, left) = (site.name("memory")?, site.copies().len());
     let source = Source::File { path: ground.random("source", args.size).await?, take: true };
     stage.say("saving");
-    site.client.save(SaveOptions { replicas: 1, ..SaveOptions::new(name.clone(), source) }).await?;
+    site.client.save_version(SaveOptions { replicas: 1, ..SaveOptions::new(name.clone(), source) }).await?;
     stage.say("loading");
     let node = site.client_of(&site.without_copy(&name).await?.endpoint);
     node.load(LoadOptions::new(name.clone())).await?;

@@ -37,7 +37,7 @@ impl Claimant {
     pub(super) async fn new(client: &Client, name: Name) -> Result<Self, Report> {
         // The name must exist, so save an empty version without replicas.
         let source = Source::stream(std::io::empty());
-        client.save(SaveOptions { replicas: 0, ..SaveOptions::new(name.clone(), source) }).await?;
+        client.save_version(SaveOptions { replicas: 0, ..SaveOptions::new(name.clone(), source) }).await?;
         let endpoint = client.endpoints().first().map(String::as_str).unwrap_or_default();
         let dialled = dial(client.connector(), endpoint, CONNECT_MAX).await;
         let stream = dialled.map_err(|error| Report::internal(format!("cannot reach {endpoint}: {error}")))?;

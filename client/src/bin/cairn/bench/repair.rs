@@ -117,7 +117,7 @@ pub(super) async fn run(
 async fn save(site: &TestCluster, ground: &Ground, owner: &Client, nth: u64, size: u64) -> Result<(), Report> {
     let source = Source::File { path: ground.random(&format!("segment-{nth}"), size).await?, take: true };
     let options = SaveOptions { replicas: 1, ..SaveOptions::new(site.name(&format!("repair/{nth}"))?, source) };
-    owner.save(options).await?;
+    owner.save_version(options).await?;
     Ok(())
 }
 

@@ -74,7 +74,7 @@ impl Repeat for Application {
             .map_err(|error| Fault::from(FileFault::new("write to", self.spool.dir(), &error)))?;
         let source = Source::Spooled(file.commit());
         let options = SaveOptions { replicas: self.replicas, ..SaveOptions::new(self.name.clone(), source) };
-        self.client.save(options).await?;
+        self.client.save_version(options).await?;
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::Saved;
 use cairn_client::protocol::request_id;
-use cairn_client::requests::save::{Degraded, MoreOptions, SaveOptions, Source};
+use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
 use cairn_store::node::NodeName;
 use tokio::sync::oneshot;
 
@@ -39,17 +39,14 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         repeats: args.request_id.is_some(),
         request: args.request_id.unwrap_or_else(request_id::new_id),
         observer: progress.observer(),
-        ..SaveOptions::new(args.name, source)
-    };
-    let more = MoreOptions {
         may_degrade: !args.copies.is_typed,
         selection: args.selection.into(),
         keep_as_before: args.copies.keep_as_before,
-        attributes: None,
         pin: args.pin,
         upload: args.upload,
+        ..SaveOptions::new(args.name, source)
     };
-    let Degraded { saved, under_replicated, down, warnings, .. } = client.save_with(options, more).await?;
+    let SaveOutcome { saved, under_replicated, down, warnings, .. } = client.save_version(options).await?;
     drop(progress);
     for warning in warnings {
         // A failed write to stderr cannot be reported.

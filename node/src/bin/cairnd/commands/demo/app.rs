@@ -53,7 +53,7 @@ pub(crate) fn run(args: AppArgs) -> Result<(), Failure> {
 
 async fn save(client: &Client, name: Name, path: PathBuf) -> Result<AppResult, Failure> {
     let options = SaveOptions::new(name, Source::File { path, take: false });
-    let Saved { version, epoch, size, digest, owner, replicas, .. } = client.save(options).await?;
+    let Saved { version, epoch, size, digest, owner, replicas, .. } = client.save_version(options).await?.saved;
     Ok(AppResult {
         pid: std::process::id(),
         version: version.0,
