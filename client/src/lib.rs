@@ -56,6 +56,7 @@ pub mod protocol;
 #[doc(hidden)]
 pub mod requests;
 mod v0_1;
+#[cfg(feature = "views")]
 #[doc(hidden)]
 pub mod views;
 

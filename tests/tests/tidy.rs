@@ -321,15 +321,32 @@ fn crash_points_are_listed_and_absent_from_normal_builds() {
     assert!(listed.len() > 50);
     assert_eq!(listed, marked, "store/src/crash.rs must list exactly the crash points in the code");
 
-    // Crash points are compiled only in test builds.
+    let crates = dependencies(&["--workspace"]);
+    assert!(crates.contains("cairn-node"), "{crates:?}");
+    assert!(!crates.contains("fail"), "a normal build includes crash points");
+}
+
+#[test]
+fn library_alone_has_no_dependency_of_the_command_line() {
+    let crates = dependencies(&["-p", "cairn-client", "--no-default-features"]);
+    assert!(crates.contains("tarpc"), "{crates:?}");
+    for name in ["clap", "comfy-table", "h2", "indicatif", "sd-notify", "tracing-subscriber"] {
+        assert!(!crates.contains(name), "an application would compile {name}");
+    }
+}
+
+/// Returns the crates that a normal build of these packages compiles.
+fn dependencies(packages: &[&str]) -> BTreeSet<String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut tree = std::process::Command::new(cargo);
-    tree.args(["tree", "--workspace", "--locked", "--offline", "-e", "normal,build", "--prefix", "none"]);
+    tree.args(["tree", "--locked", "--offline", "-e", "normal,build", "--prefix", "none"]).args(packages);
     let output = tree.current_dir(root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let output = String::from_utf8(output.stdout).unwrap();
-    assert!(output.lines().any(|line| line.starts_with("cairn-node ")), "{output}");
-    assert!(!output.lines().any(|line| line.starts_with("fail ")), "a normal build includes crash points");
+    String::from_utf8(output.stdout)
+        .unwrap()
+        .lines()
+        .filter_map(|line| Some(line.split_once(' ')?.0.into()))
+        .collect()
 }
 
 #[test]
