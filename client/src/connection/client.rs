@@ -88,7 +88,8 @@ impl Client {
     }
 
     /// Creates a client with another time-out that opens its own connections in the same way.
-    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self::with_connect(Arc::clone(&self.connect), self.endpoints.to_vec(), timeout)
     }
 

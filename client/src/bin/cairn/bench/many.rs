@@ -12,8 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use cairn_client::connection::Client;
-use cairn_client::connection::dial::{CONNECT_MAX, channel, dial};
-use cairn_client::protocol::api::CairnClient;
 use cairn_client::protocol::key::KEY_VARIABLE;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, NodeId, RequestId, SegmentId};
@@ -53,17 +51,17 @@ pub(super) fn shape(args: &ManyArgs) -> Shape {
 
 /// A client that looks up segments over its own connection.
 struct LookupClient {
-    rpc: CairnClient,
+    client: Client,
     next: u64,
     segments: u64,
 }
 
 impl LookupClient {
     async fn new(client: &Client, nth: u64, segments: u64) -> Result<Self, Report> {
-        let endpoint = client.endpoints().first().map(String::as_str).unwrap_or_default();
-        let dialled = dial(client.connector(), endpoint, CONNECT_MAX).await;
-        let stream = dialled.map_err(|error| Report::internal(format!("cannot reach {endpoint}: {error}")))?;
-        Ok(Self { rpc: channel(stream), next: nth, segments })
+        let client = client.with_timeout(client.timeout());
+        // Connect before the measurement.
+        client.hello().await?;
+        Ok(Self { client, next: nth, segments })
     }
 }
 
@@ -71,8 +69,7 @@ impl Repeat for LookupClient {
     async fn once(&mut self) -> Result<(), Report> {
         // A prime stride spreads the look-ups over all names. Each reader starts at a different one.
         self.next = (self.next + 7_919) % self.segments;
-        let answer = self.rpc.show(tarpc::context::current(), name(self.next)?, CONNECT_MAX).await;
-        answer.map_err(|error| Report::internal(format!("a look-up got no reply: {error}")))??;
+        self.client.show(&name(self.next)?).await?;
         Ok(())
     }
 }

@@ -4,8 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_client::connection::Client;
-use cairn_client::connection::dial::{CONNECT_MAX, channel, dial};
-use cairn_client::protocol::api::{CairnClient, ClaimRequest};
+use cairn_client::protocol::api::ClaimRequest;
 use cairn_client::protocol::request_id;
 use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_store::name::Name;
@@ -29,7 +28,7 @@ const VALUE_BYTES: usize = 1 << 10;
 
 /// A client that claims its own name over its own connection.
 pub(super) struct Claimant {
-    rpc: CairnClient,
+    client: Client,
     name: Name,
 }
 
@@ -38,10 +37,10 @@ impl Claimant {
         // The name must exist, so save an empty version without replicas.
         let source = Source::stream(std::io::empty());
         client.save_version(SaveOptions { replicas: 0, ..SaveOptions::new(name.clone(), source) }).await?;
-        let endpoint = client.endpoints().first().map(String::as_str).unwrap_or_default();
-        let dialled = dial(client.connector(), endpoint, CONNECT_MAX).await;
-        let stream = dialled.map_err(|error| Report::internal(format!("cannot reach {endpoint}: {error}")))?;
-        Ok(Self { rpc: channel(stream), name })
+        let client = client.with_timeout(CLAIM_MAX);
+        // Connect before the measurement.
+        client.hello().await?;
+        Ok(Self { client, name })
     }
 }
 
@@ -49,8 +48,7 @@ impl Repeat for Claimant {
     async fn once(&mut self) -> Result<(), Report> {
         let (request, name) = (request_id::new_id(), self.name.clone());
         let request = ClaimRequest { request, wait: CLAIM_MAX, name, lease: None, if_epoch: None, create: None };
-        let answer = self.rpc.claim(tarpc::context::current(), request).await;
-        answer.map_err(|error| Report::internal(format!("a claim got no reply: {error}")))??;
+        self.client.send(&request).await?;
         Ok(())
     }
 }
