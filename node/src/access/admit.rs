@@ -14,9 +14,9 @@ const PROGRAM_CHARS_MAX: usize = 32;
 /// The kind of peer on an admitted connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Speaker {
-    /// An application, an operator, or a node that is joining.
+    /// A client that uses the service of release 0.1.0, or the data plane.
     Client,
-    /// A client that uses the JSON service.
+    /// An application, an operator, or a node that is joining.
     Json,
     /// A client that uploads a file.
     Uploader,

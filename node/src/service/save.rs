@@ -4,11 +4,13 @@
 //! - `transfer`: makes the copies and replaces targets that fail;
 //! - `own`: makes the owner's copy;
 //! - `push`: makes the copy on one target;
+//! - `commit`: makes the copies a version;
 //! - `global`: waits for global storage;
 //! - `inherit`: takes over a first save from a node that has stopped;
 //! - `settled`: finds the result of an earlier try, and makes a refusal final.
 
 mod checks;
+mod commit;
 mod global;
 mod inherit;
 mod own;
@@ -27,15 +29,14 @@ use cairn_store::crash_point;
 use cairn_store::disk::Ticket;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::state::REGISTRATION_TTL;
-use cairn_store::meta::{Command, Commit, Outcome, Scope, State};
+use cairn_store::meta::{Command, Outcome, Scope, State};
 use cairn_store::node::Role;
-use cairn_store::plan::lag::runs_ahead;
 use cairn_store::plan::place::{Unable, Wish, place, unable};
 use cairn_store::segment::{Epoch, SIZE_MAX, Version};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::errors::{self, unexpected};
-use super::step::{Answered, in_time, propose_step, until};
+use super::step::{propose_step, until};
 use super::{Service, WAIT_MAX};
 use crate::access::gate::caller::{Caller, Share};
 use crate::cluster::planning::candidates;
@@ -101,9 +102,6 @@ struct Target {
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a long first save refreshes its registration, which expires if it has no version.
 const REFRESH_NAME_EVERY: Duration = Duration::from_secs(REGISTRATION_TTL.as_secs() / 3);
-
-/// Interval at which a save checks whether the pushes of earlier versions have finished or failed.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of times that one request may register its name, if the name is freed in between.
 const REGISTERS_MAX: u32 = 64;
@@ -317,98 +315,6 @@ impl Save {
                 {
                     self.free_name(taken).await;
                 }
-            }
-        }
-    }
-
-    async fn commit(&self, target: Target, mut transfer: Replication) -> Result<Saved, Error> {
-        let Self { core, request, meter, .. } = self;
-        transfer.until_enough().await?;
-        let object = self.deposit(&mut transfer).await?;
-        if object.is_none() {
-            // Once this version has a replica, the replicas of earlier versions no longer matter.
-            transfer.keep_while_alone(meter.while_queued(&core.env, self.earlier_copies(target))).await?;
-        }
-        // Check again: the wait may have been long, and receipts expire.
-        let table = transfer.until_enough().await?;
-        crash_point!("save.enough");
-        // The transfer had no overall deadline. The commit gets the client's full time-out.
-        let deadline = self.deadline();
-        let commit = Commit {
-            segment: target.segment,
-            owner: core.me(),
-            epoch: target.epoch,
-            after: target.head,
-            size: table.size(),
-            digest: table.digest(),
-            receipts: transfer.receipts(),
-            wanted: request.replicas,
-            ack: request.ack,
-            keep: target.keep,
-            labels: request.labels.clone(),
-        };
-        let propose = || {
-            let step = until(core, self.step("commit"), deadline);
-            core.cluster.propose(
-                self.command(step, commit.clone(), object, &core.now().state).by(self.caller.who()),
-                deadline,
-            )
-        };
-        let reply = match in_time(core, deadline, propose).await? {
-            Answered::Again(Err(refused)) if !self.is_unchanged(target) => {
-                // The first proposal may have been applied, and its version removed since.
-                return Err(errors::explain(core, &request.name, &refused).unknown());
-            }
-            // Proposing twice is harmless: a commit names the version that it follows.
-            answered => answered.reply(),
-        };
-        crash_point!("save.committed");
-        let (version, epoch, digest) = match errors::answer(core, &request.name, reply)? {
-            Outcome::Committed { version, epoch, digest, .. } => (version, epoch, digest),
-            other => return Err(unexpected(&other)),
-        };
-        let replicas = transfer.replicas();
-        transfer.finish_in_background(version);
-        self.archived(Saved {
-            name: request.name.clone(),
-            segment: target.segment,
-            kind: request.kind,
-            version,
-            epoch,
-            size: table.size(),
-            digest,
-            owner: Some(core.cluster.profile.name.clone()),
-            replicas,
-            ack: request.ack,
-            bytes_sent: meter.transferred(),
-            archived: false,
-        })
-        .await
-    }
-
-    /// Whether the segment's epoch and head are the same as when this save began.
-    fn is_unchanged(&self, target: Target) -> bool {
-        let state = self.core.now().state;
-        let known = state.segments.get(&target.segment);
-        known.is_some_and(|known| (known.epoch, known.head) == (target.epoch, target.head))
-    }
-
-    /// Waits while the commit would remove an earlier version whose first replica is still being pushed.
-    async fn earlier_copies(&self, target: Target) {
-        let (core, mut view) = (&self.core, self.core.cluster.view.clone());
-        loop {
-            let state = view.borrow_and_update().state.clone();
-            let stays = |node| state.stays(node);
-            let is_pushed = |version| core.transfers.pushed.is_held(target.segment, version);
-            // If the name was taken over, the commit reports that.
-            let ours = state.segments.get(&target.segment).filter(|known| known.epoch == target.epoch);
-            if !ours.is_some_and(|known| runs_ahead(known, target.keep, stays, is_pushed)) {
-                return;
-            }
-            // Poll as well, because a failed push does not change the state.
-            if let Some(Err(_)) = core.env.timeout(POLL_INTERVAL, view.changed()).await {
-                // This node is stopping and will apply no more entries.
-                std::future::pending().await
             }
         }
     }

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use cairn_client::protocol::api::{Code, Error, Saved};
-use cairn_store::archive::{Object, ObjectReceipt, Policy};
+use cairn_store::archive::{Object, ObjectReceipt};
 use cairn_store::id::{NodeId, SegmentId};
-use cairn_store::level::Level;
-use cairn_store::meta::{Command, Commit, Request, State};
+use cairn_store::meta::State;
 use cairn_store::plan::place::{Wish, place};
 use cairn_store::segment::{Ack, Version};
 
@@ -71,27 +70,6 @@ impl Save {
             Ok(Report::Deposited(receipt)) => Ok(Some(receipt)),
             Ok(other) => Err(not_reached(GlobalError::Unreached(format!("{other:?}")))),
             Err(error) => Err(not_reached(GlobalError::Unreached(error.message))),
-        }
-    }
-
-    /// Builds the commit command, including the object's receipt, a changed archive policy and the details.
-    pub(super) fn command(
-        &self,
-        request: Request,
-        commit: Commit,
-        object: Option<ObjectReceipt>,
-        state: &State,
-    ) -> Command {
-        let known: Option<Policy> = state.archive(commit.segment).and_then(|archive| archive.policy);
-        let policy = self.request.archive.filter(|wanted| Some(*wanted) != known);
-        let (attributes, pin) =
-            (self.details.attributes.clone().filter(|_| state.level >= Level::ATTRIBUTES), self.details.pin);
-        if attributes.is_some() || pin {
-            Command::SaveWith { request, commit, policy, object, attributes, pin }
-        } else if policy.is_some() || object.is_some() {
-            Command::Save { request, commit, policy, object }
-        } else {
-            Command::Commit { request, commit }
         }
     }
 
