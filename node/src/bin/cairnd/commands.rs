@@ -2,7 +2,7 @@
 //!
 //! - `init`, `join`, `start`: set up and run a node; `first_keys`: the keys with which it creates or joins a cluster;
 //! - `recover`: creates a new cluster from a node of a lost one;
-//! - `dev`, `demo`: a local cluster on loopback;
+//! - `dev`, `demo`: a local cluster on loopback; `local_cluster`: plans, starts, monitors and stops its processes;
 //! - `config`: checks and prints a configuration; `fsck`: checks a stopped node;
 //! - `man`: manual pages; `completions`: shell completions.
 
@@ -14,6 +14,7 @@ pub(crate) mod first_keys;
 pub(crate) mod fsck;
 pub(crate) mod init;
 pub(crate) mod join;
+pub(crate) mod local_cluster;
 pub(crate) mod man;
 pub(crate) mod recover;
 pub(crate) mod start;

@@ -2,8 +2,7 @@
 //!
 //! - `args`: the command line; `commands`: one module for each command;
 //! - `data_dir`: a node's data directory; `process`: the set-up of its process;
-//! - `local_cluster`: plans, starts, monitors and stops the processes of `dev` and `demo`;
-//! - `output`: printing; `failure`: errors and exit codes.
+//! - `output`: printing; `logs`: logging; `failure`: errors and exit codes.
 
 // The binary builds the real `Env` and never runs in the simulation, so it may bypass `Env`.
 #![allow(clippy::disallowed_methods)]
@@ -12,7 +11,7 @@ mod args;
 mod commands;
 mod data_dir;
 mod failure;
-mod local_cluster;
+mod logs;
 mod output;
 mod process;
 

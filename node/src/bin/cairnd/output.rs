@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::failure::{Failure, UNAVAILABLE};
-use crate::process::logs::StderrWriter;
+use crate::logs::StderrWriter;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {

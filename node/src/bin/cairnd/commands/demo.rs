@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 
 use crate::args::DemoArgs;
 use crate::commands::dev::temporary_dir;
+use crate::commands::local_cluster::{BasePort, Cluster, ClusterLayout, Spec};
 use crate::failure::{Failure, USAGE};
-use crate::local_cluster::{BasePort, Cluster, ClusterLayout, Spec};
 use crate::output::Format;
 use crate::process::signals::Signals;
 use crate::{output, small_runtime};

@@ -7,8 +7,8 @@ use cairn_store::node::Role;
 use tempfile::TempDir;
 
 use crate::args::DevArgs;
+use crate::commands::local_cluster::{BasePort, Cluster, ClusterLayout, Spec};
 use crate::failure::Failure;
-use crate::local_cluster::{BasePort, Cluster, ClusterLayout, Spec};
 use crate::output::Format;
 use crate::process::parent;
 use crate::process::signals::Signals;

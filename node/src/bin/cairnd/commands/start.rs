@@ -23,10 +23,11 @@ use crate::commands::first_keys;
 use crate::data_dir::local_keys::{self, Publisher};
 use crate::data_dir::{Folder, advice, is_removed, owner, role, spool};
 use crate::failure::{CONFLICT, Failure};
+use crate::logs;
 #[cfg(all(feature = "crash-points", debug_assertions))]
 use crate::process::crash;
 use crate::process::signals::Signals;
-use crate::process::{descriptors, logs, parent};
+use crate::process::{descriptors, parent};
 
 /// Bounds of the number of worker threads, which is otherwise one per core. Each thread has its own allocator memory.
 const WORKERS_MIN: usize = 2;

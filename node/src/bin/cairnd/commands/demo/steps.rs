@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::app::{self, AppResult};
 use super::compare::same_bytes;
+use crate::commands::local_cluster::{Cluster, NodePlan};
 use crate::failure::Failure;
-use crate::local_cluster::{Cluster, NodePlan};
 use crate::output::{self, Format, table};
 
 /// The name under which the application saves.
