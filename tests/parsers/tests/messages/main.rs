@@ -33,6 +33,9 @@ use serde::de::DeserializeOwned;
 
 const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
 
+/// Internal types whose name in the released `Debug` text is another one. The name is not sent.
+const RENAMED: [(&str, &str); 1] = [("GlobalReport", "TierWord")];
+
 /// Requests and replies that contain openraft types. Their `Debug` text may change, but their bytes must not.
 const RAFT_REQUESTS: [&str; 4] = ["Append", "Vote", "PreVote", "Transfer"];
 const RAFT_REPLIES: [&str; 6] = ["Append", "Vote", "PreVote", "Transfer", "Propose", "ReadIndex"];
@@ -89,7 +92,7 @@ fn compare(file: &str, write: impl Fn() -> Vec<String>, again: impl Fn(&str, &[u
 
 /// Formats a request or reply as a fixture line. Messages named in `opaque` get no `Debug` text.
 fn call<T: Serialize + Debug>(message: &T, opaque: &[&str]) -> String {
-    let meaning = format!("{message:?}");
+    let meaning = RENAMED.iter().fold(format!("{message:?}"), |text, (now, released)| text.replace(now, released));
     let name = meaning.split(|c: char| !c.is_alphanumeric()).next().unwrap().to_owned();
     let bytes = options().serialize(message).unwrap();
     line(&name, &bytes, if opaque.contains(&name.as_str()) { "" } else { &meaning })
