@@ -28,7 +28,7 @@
 //! All operations are methods of [`Client`] and fail with an [`Error`]. The example `tour` shows more of them, and
 //! `primes` is a whole application that survives the loss of its node.
 //!
-//! The modules of release 0.1.0, such as `cairn_client::connection::dial`, still work but are hidden from this documentation.
+//! The modules of release 0.1.0, such as `cairn_client::dial`, still work but are hidden from this documentation.
 
 // Each module imports only those listed before it. All but `facade` are internal: they are public for the programs.
 //

@@ -119,6 +119,7 @@ impl Client {
         let result = match timeout(limit, exchange).await {
             Ok(Ok(reply)) => {
                 self.set_probed();
+                session.set_replied();
                 reply.map_err(|error| match session.is_too_old(&error) {
                     true => Failure::unreached(error),
                     false => Failure::answered(error),
@@ -142,9 +143,6 @@ impl Client {
     async fn broken(&self, session: &Session, limit: Duration, error: RpcError) -> Failure {
         let endpoint = &session.endpoint;
         let failure = match error {
-            RpcError::Send(cause) => {
-                Failure::unreached(Error::unavailable(format!("cannot send to {endpoint}: {cause}")))
-            }
             // tarpc sends this error only when a connection has too many requests in flight, so the request was not
             // started. The kind cannot be matched: tarpc writes `WouldBlock` as a signed number and reads it as an
             // unsigned one.
@@ -152,9 +150,14 @@ impl Client {
                 return Failure::unreached(Error::unavailable(format!("{endpoint} is busy: {}", error.detail)));
             }
             _ if self.is_data_port(endpoint, limit).await => Failure::unreached(self.data_port(endpoint)),
+            RpcError::Send(cause) => {
+                Failure::unreached(Error::unavailable(format!("cannot send to {endpoint}: {cause}")))
+            }
             error => Failure::unanswered(Error::unavailable(format!("lost the connection to {endpoint}: {error}"))),
         };
-        self.leave(session);
+        if !session.spend_if_split() {
+            self.leave(session);
+        }
         failure
     }
 

@@ -6,11 +6,12 @@
 //! | 0.2.0 | that one, and a second for the requests that it knows only in their forms of 0.1.0 |
 //! | 0.1.0 | only the second |
 //!
-//! This file and [`v0_1`](super::v0_1) are the only ones that know the difference.
+//! Requests are translated only here and in [`v0_1`](super::v0_1).
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -47,15 +48,26 @@ pub(crate) struct Session {
 struct Link {
     connect: Arc<dyn Connect>,
     service: Service,
-    /// Opened on first use.
-    old: OnceCell<OldChannel>,
+    old: Mutex<OldService>,
+    /// Whether any request has had a reply.
+    has_replied: AtomicBool,
     is_spent: AtomicBool,
+}
+
+#[derive(Default)]
+struct OldService {
+    /// Opened on first use.
+    channel: Arc<OnceCell<OldChannel>>,
+    /// The requests that the node has rejected in today's form.
+    names: BTreeSet<&'static str>,
 }
 
 enum Service {
     Json(CairnJsonClient),
     /// The peer serves only the requests of 0.1.0. It is a node of that release, or a proxy written for it.
     OnlyOld(Hello),
+    /// The peer has accepted the greeting of 0.1.0 and answered no request, as a data port of that release does.
+    Mute,
 }
 
 impl fmt::Debug for Session {
@@ -75,15 +87,20 @@ impl Session {
                 }
                 // A node of 0.1.0 closes the connection, but so does a node that is shutting down.
                 Err(error @ DialError::Greeting(WireError::Io(_))) => {
-                    let (hello, channel) = greet_old(connect.as_ref(), endpoint, limit).await.ok_or(error)?;
-                    Ok((Service::OnlyOld(hello), Some(channel)))
+                    let channel = match open_old(connect.as_ref(), endpoint, limit).await {
+                        Err(DialError::Connect(_)) => return Err(error),
+                        opened => opened?,
+                    };
+                    let hello = CairnClient::from(channel.clone()).hello(context()).await;
+                    Ok((hello.map_or(Service::Mute, Service::OnlyOld), Some(channel)))
                 }
                 Err(error) => Err(error),
             }
         };
         let (service, old) = timeout(limit, opened).await.unwrap_or(Err(DialError::Timeout(limit)))?;
-        let link =
-            Link { connect: Arc::clone(connect), service, old: OnceCell::new_with(old), is_spent: false.into() };
+        let old = Mutex::new(OldService { channel: Arc::new(OnceCell::new_with(old)), names: BTreeSet::new() });
+        let (has_replied, is_spent) = (false.into(), false.into());
+        let link = Link { connect: Arc::clone(connect), service, old, has_replied, is_spent };
         Ok(Self { endpoint: endpoint.into(), link: Arc::new(link) })
     }
 
@@ -97,6 +114,27 @@ impl Session {
         self.link.is_spent.load(Ordering::Relaxed)
     }
 
+    /// Records that a connection has broken. Returns whether the endpoint deserves a new session, because the node may
+    /// only have closed the idle one of two connections.
+    pub(super) fn spend_if_split(&self) -> bool {
+        let may_be_idle = self.is_split() && self.link.has_replied.load(Ordering::Relaxed);
+        self.link.is_spent.fetch_or(may_be_idle, Ordering::Relaxed);
+        may_be_idle
+    }
+
+    fn is_split(&self) -> bool {
+        matches!(self.link.service, Service::Json(_)) && self.old().channel.initialized()
+    }
+
+    fn old(&self) -> MutexGuard<'_, OldService> {
+        self.link.old.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that the node has replied.
+    pub(super) fn set_replied(&self) {
+        self.link.has_replied.store(true, Ordering::Relaxed);
+    }
+
     /// Returns whether `error` says that this node's release lacks the request.
     pub(super) fn is_too_old(&self, error: &Error) -> bool {
         matches!(&self.link.service, Service::OnlyOld(hello) if *error == v0_1::too_old(hello))
@@ -108,48 +146,61 @@ impl Session {
         async move {
             let reply = session.translate(name, body).await?;
             // An endpoint may have several addresses, so two connections to it may lead to different nodes.
-            let is_split = matches!(session.link.service, Service::Json(_)) && session.link.old.initialized();
-            if is_split && reply.as_ref().is_err_and(|error| error.retryable) {
-                session.link.is_spent.store(true, Ordering::Relaxed);
+            if session.is_split() && reply.as_ref().is_err_and(|error| error.retryable) {
+                session.old().channel = Arc::default();
             }
             Ok(reply)
         }
         .boxed()
     }
 
-    async fn translate(&self, name: &str, body: Value) -> Exchanged<Value> {
-        let unsupported = match &self.link.service {
-            Service::Json(rpc) => match rpc.call(context(), name.into(), body.clone()).await? {
-                Err(error) if error.code == Code::Invalid && error.message.contains(UNKNOWN_REQUEST) => error,
-                reply => return Ok(reply),
+    async fn translate(&self, name: &'static str, body: Value) -> Exchanged<Value> {
+        let unsent = |why: &str| RpcError::Send(why.into());
+        let request = match &self.link.service {
+            Service::Json(rpc) => match self.old_form_if_known(name, &body) {
+                Some(request) => request,
+                None => match rpc.call(context(), name.into(), body.clone()).await? {
+                    Err(error) if error.code == Code::Invalid && error.message.contains(UNKNOWN_REQUEST) => {
+                        self.old().names.insert(name);
+                        let Some(request) = v0_1::request(name, body, false) else { return Ok(Err(error)) };
+                        request
+                    }
+                    reply => return Ok(reply),
+                },
             },
-            Service::OnlyOld(hello) => match v0_1::implied_reply(name) {
-                Some(reply) if !hello.has_json_service() => return Ok(Ok(reply)),
-                _ => v0_1::too_old(hello),
-            },
+            Service::OnlyOld(hello) if !hello.has_json_service() => {
+                if let Some(reply) = v0_1::implied_reply(name) {
+                    return Ok(Ok(reply));
+                }
+                let Some(request) = v0_1::request(name, body, true) else { return Ok(Err(v0_1::too_old(hello))) };
+                request
+            }
+            // A newer node may merely have dropped the first connection, so the next attempt opens another one.
+            Service::OnlyOld(_) => v0_1::request(name, body, false)
+                .ok_or_else(|| unsent("it has accepted only the protocol of release 0.1.0"))?,
+            Service::Mute => return Err(unsent("it has closed the connection")),
         };
-        let is_first_release = matches!(&self.link.service, Service::OnlyOld(hello) if !hello.has_json_service());
-        let Some(request) = v0_1::request(name, body, is_first_release) else { return Ok(Err(unsupported)) };
         Ok(v0_1::reply(self.old_channel().await?.call(context(), request).await?))
+    }
+
+    /// Returns the old form of a request that the node has already rejected in today's form.
+    fn old_form_if_known(&self, name: &str, body: &Value) -> Option<CairnRequest> {
+        let is_known = self.old().names.contains(name);
+        is_known.then(|| v0_1::request(name, body.clone(), false)).flatten()
     }
 
     /// Returns a client of the node's service of release 0.1.0.
     pub(crate) async fn old_client(&self) -> Result<CairnClient, RpcError> {
-        Ok(self.old_channel().await?.clone().into())
+        Ok(self.old_channel().await?.into())
     }
 
-    async fn old_channel(&self) -> Result<&OldChannel, RpcError> {
-        let opened =
-            self.link.old.get_or_try_init(|| open_old(self.link.connect.as_ref(), &self.endpoint, CONNECT_MAX));
-        opened.await.map_err(|error| RpcError::Send(error.into()))
+    async fn old_channel(&self) -> Result<OldChannel, RpcError> {
+        let channel = Arc::clone(&self.old().channel);
+        let opened = channel.get_or_try_init(|| open_old(self.link.connect.as_ref(), &self.endpoint, CONNECT_MAX));
+        opened.await.cloned().map_err(|error| RpcError::Send(error.into()))
     }
 }
 
 async fn open_old(connect: &dyn Connect, endpoint: &str, limit: Duration) -> Result<OldChannel, DialError> {
     Ok(client::new(Config::default(), codec::transport(dial(connect, endpoint, limit).await?)).spawn())
-}
-
-async fn greet_old(connect: &dyn Connect, endpoint: &str, limit: Duration) -> Option<(Hello, OldChannel)> {
-    let channel = open_old(connect, endpoint, limit).await.ok()?;
-    Some((CairnClient::from(channel.clone()).hello(context()).await.ok()?, channel))
 }

@@ -20,6 +20,7 @@ use crate::protocol::introduction::First;
 use crate::protocol::wire::Welcome;
 
 /// Nodes whose endpoint is their release with a port. `proxy:1` is a program of 0.1.0 in front of a new node.
+/// `flaky:1` is a new node that drops its first connection.
 #[derive(Default)]
 struct Network {
     connections: AtomicUsize,
@@ -32,7 +33,12 @@ impl Connect for Network {
             if release == "refused" {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            self.connections.fetch_add(1, Ordering::Relaxed);
+            let is_first = self.connections.fetch_add(1, Ordering::Relaxed) == 0;
+            let release = match release.as_str() {
+                "flaky" if is_first => "proxy".into(),
+                "flaky" => "0.3.0".into(),
+                _ => release,
+            };
             let (client, node) = tokio::io::duplex(4096);
             tokio::spawn(answer(release, node));
             Ok(Box::new(client) as Box<dyn Stream>)
@@ -81,9 +87,9 @@ fn client(endpoints: &[&str]) -> (Client, Arc<Network>) {
     (Client::with_connect(network.clone(), endpoints, Duration::from_secs(5)), network)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_share_one_connection_unless_the_node_is_older() {
-    for (release, connections) in [("0.3.0", 1), ("0.2.0", 2), ("0.1.0", 2), ("proxy", 2)] {
+    for (release, connections) in [("0.3.0", 1), ("0.2.0", 2), ("0.1.0", 2)] {
         let (client, network) = client(&[&format!("{release}:1")]);
         for _ in 0..2 {
             assert_eq!(client.hello().await, Ok(hello_of(release)));
@@ -100,10 +106,20 @@ async fn request_that_a_node_lacks_goes_to_a_newer_one() {
     assert_eq!(error.message, "node n1 runs cairnd 0.1.0, which does not support this request");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_node_of_the_first_release_is_assumed_to_be_open() {
     assert_eq!(client(&["0.1.0:1"]).0.send(&IsClosed {}).await, Ok(false));
-    assert_eq!(client(&["proxy:1"]).0.send(&IsClosed {}).await.unwrap_err().code, Code::Invalid);
+    assert_eq!(client(&["proxy:1"]).0.send(&IsClosed {}).await.unwrap_err().code, Code::Unavailable);
+}
+
+#[tokio::test]
+async fn proxy_of_the_first_release_serves_the_requests_of_that_release() {
+    assert_eq!(client(&["proxy:1"]).0.hello().await, Ok(hello_of("proxy")));
+}
+
+#[tokio::test]
+async fn node_that_drops_one_connection_is_not_taken_for_an_old_one() {
+    assert!(client(&["flaky:1"]).0.upgrade().await.unwrap().is_finished());
 }
 
 #[tokio::test]
