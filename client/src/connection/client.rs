@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_store::id::RequestId;
 use tokio::time::Instant;
 
 use super::dial::{CONNECT_MAX, Connect, SocketConnect, unreached};
@@ -122,6 +123,11 @@ impl Client {
     /// Returns the connector that opens the client's connections.
     pub fn connector(&self) -> &dyn Connect {
         self.connect.as_ref()
+    }
+
+    /// Returns a new request id.
+    pub fn new_request(&self) -> RequestId {
+        self.connect.new_request()
     }
 
     /// Returns the `wait` for a read-only request. It is slightly shorter than the client's time-out for one node, so

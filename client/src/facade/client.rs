@@ -18,7 +18,6 @@ use super::watch::Watch;
 use crate::connection;
 use crate::connection::dial::KeyConnect;
 use crate::protocol::key;
-use crate::protocol::request_id::new_id;
 use crate::requests::deliver::Output;
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:7420";
@@ -156,12 +155,12 @@ impl Client {
     /// # Errors
     /// [`Conflict`](super::ErrorKind::Conflict): the lease has ended, or the name was claimed again.
     pub async fn renew(&self, name: &str, epoch: Epoch) -> Result<Duration, Error> {
-        self.0.renew(new_id(), &parse(name)?, epoch.0).await.map_err(Error::wrap)
+        self.0.renew(self.0.new_request(), &parse(name)?, epoch.0).await.map_err(Error::wrap)
     }
 
     /// Ends the ownership and the lease that are held in `epoch`. The versions remain.
     pub async fn release(&self, name: &str, epoch: Epoch) -> Result<(), Error> {
-        self.0.release(new_id(), &parse(name)?, epoch.0).await.map_err(Error::wrap)
+        self.0.release(self.0.new_request(), &parse(name)?, epoch.0).await.map_err(Error::wrap)
     }
 
     /// Returns the metadata of a segment and of its versions.
@@ -178,22 +177,22 @@ impl Client {
 
     /// Pins a version, which exempts it from retention.
     pub async fn pin(&self, name: &str, version: Version) -> Result<(), Error> {
-        self.0.pin(new_id(), &parse(name)?, version.0).await.map_err(Error::wrap)
+        self.0.pin(self.0.new_request(), &parse(name)?, version.0).await.map_err(Error::wrap)
     }
 
     /// Unpins a version. It is removed immediately if only the pin retained it.
     pub async fn unpin(&self, name: &str, version: Version) -> Result<(), Error> {
-        self.0.unpin(new_id(), &parse(name)?, Some(version.0)).await.map_err(Error::wrap)
+        self.0.unpin(self.0.new_request(), &parse(name)?, Some(version.0)).await.map_err(Error::wrap)
     }
 
     /// Removes a segment with all of its versions. Refused while a lease is held.
     pub async fn remove(&self, name: &str) -> Result<(), Error> {
-        self.0.remove(new_id(), &parse(name)?, None).await.map_err(Error::wrap)
+        self.0.remove(self.0.new_request(), &parse(name)?, None).await.map_err(Error::wrap)
     }
 
     /// Removes one version. Refused if it is pinned, the newest or the best-replicated version.
     pub async fn remove_version(&self, name: &str, version: Version) -> Result<(), Error> {
-        self.0.remove(new_id(), &parse(name)?, Some(version.0)).await.map_err(Error::wrap)
+        self.0.remove(self.0.new_request(), &parse(name)?, Some(version.0)).await.map_err(Error::wrap)
     }
 
     /// Watches the segments whose names start with `prefix`. The watch reports every change that is committed after

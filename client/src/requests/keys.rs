@@ -11,7 +11,6 @@ use crate::protocol::api::access::{
 };
 use crate::protocol::api::{Code, Error};
 use crate::protocol::key::{Key, Secret};
-use crate::protocol::request_id::new_id;
 use crate::protocol::tls::KeyPair;
 
 impl Client {
@@ -24,7 +23,7 @@ impl Client {
     ) -> Result<(Key, KeyInfo), Error> {
         let secret = draw()?;
         let (key, wait) = (KeyPair::of(&secret).public(), self.wait_in_all());
-        let request = AddKey { request: new_id(), name, key, rights, span, is_invitation: false, wait };
+        let request = AddKey { request: self.new_request(), name, key, rights, span, is_invitation: false, wait };
         Ok(hand_out(secret, self.send(&request).await?))
     }
 
@@ -35,7 +34,7 @@ impl Client {
         let name = format!("invitation-{}", key.fingerprint()).parse::<KeyName>();
         let name = name.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
         let (rights, span) = (Rights::to_join(), Some(span));
-        let request = AddKey { request: new_id(), name, key, rights, span, is_invitation: true, wait };
+        let request = AddKey { request: self.new_request(), name, key, rights, span, is_invitation: true, wait };
         Ok(hand_out(secret, self.send(&request).await?))
     }
 
@@ -48,13 +47,13 @@ impl Client {
     ) -> Result<(Key, KeyInfo), Error> {
         let secret = draw()?;
         let (key, wait) = (KeyPair::of(&secret).public(), self.wait_in_all());
-        let request = RenewKey { request: new_id(), name, key, span, grace, wait };
+        let request = RenewKey { request: self.new_request(), name, key, span, grace, wait };
         Ok(hand_out(secret, self.send(&request).await?))
     }
 
     /// Removes a key, and any predecessor that is in its grace period.
     pub async fn remove_key(&self, name: KeyName) -> Result<(), Error> {
-        self.send(&RemoveKey { request: new_id(), name, wait: self.wait_in_all() }).await
+        self.send(&RemoveKey { request: self.new_request(), name, wait: self.wait_in_all() }).await
     }
 
     /// Returns the cluster's keys, and the callers that have none.
@@ -69,7 +68,7 @@ impl Client {
 
     /// Gives the cluster a new key. Existing key files keep working, but trust the old key until they are renewed.
     pub async fn rotate(&self) -> Result<Access, Error> {
-        self.send(&Rotate { request: new_id(), wait: self.wait_in_all() }).await
+        self.send(&Rotate { request: self.new_request(), wait: self.wait_in_all() }).await
     }
 
     /// Returns whether the node that replies refuses callers without a key.

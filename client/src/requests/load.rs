@@ -140,8 +140,7 @@ impl Client {
                 Err(Undelivered::BadCopy(_)) if deliveries < DELIVERIES_MAX => {
                     deliveries += 1;
                     let version = if loaded.claimed { Some(loaded.version) } else { asked.version };
-                    asked =
-                        LoadRequest { request: request_id::new_id(), version, claim: false, lease: None, ..asked };
+                    asked = LoadRequest { request: self.new_request(), version, claim: false, lease: None, ..asked };
                     let better = self.bring(&asked, anywhere && !loaded.claimed, observer.as_ref()).await;
                     let better = better.map_err(|fault| if loaded.claimed { fault.unknown() } else { fault })?;
                     if loaded.claimed && !is_same_ownership(&loaded, &better) {

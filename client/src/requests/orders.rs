@@ -25,7 +25,6 @@ use crate::protocol::api::steer::{
 };
 use crate::protocol::api::{Code, Error, Progress, Saved};
 use crate::protocol::fault::Fault;
-use crate::protocol::request_id;
 use crate::requests::load::LoadOptions;
 
 /// Time within which an agent must accept an order.
@@ -50,7 +49,7 @@ impl Client {
 
     /// Replaces one of a segment's rules, and returns all of them.
     pub async fn set_rule(&self, name: &Name, rule: Rule) -> Result<Rules, Error> {
-        let (request, wait) = (request_id::new_id(), self.wait_in_all());
+        let (request, wait) = (self.new_request(), self.wait_in_all());
         self.send(&SetRule { request, name: name.clone(), rule, wait }).await
     }
 
@@ -64,7 +63,10 @@ impl Client {
         if summary.owner.as_ref() == Some(node) {
             return Ok(Executed { epoch: summary.epoch, head: summary.head, by_agent: false });
         }
-        let load = |claim| self.load(LoadOptions { on: Some(node.clone()), claim, ..LoadOptions::new(name.clone()) });
+        let load = |claim| {
+            let (on, request) = (Some(node.clone()), self.new_request());
+            self.load(LoadOptions { on, claim, request, ..LoadOptions::new(name.clone()) })
+        };
         if is_leased && summary.head.is_some() {
             load(false).await?;
         }
@@ -119,7 +121,7 @@ impl Client {
         order: Option<RequestId>,
     ) -> Result<Saved, Error> {
         let request =
-            RollBack { request: request_id::new_id(), name: name.clone(), version, order, wait: self.wait_in_all() };
+            RollBack { request: self.new_request(), name: name.clone(), version, order, wait: self.wait_in_all() };
         let mut polled = self.send(&request).await?;
         loop {
             match polled {
@@ -132,7 +134,7 @@ impl Client {
     }
 
     async fn post(&self, name: &Name, task: &Task, dry_run: bool) -> Result<Posted, Error> {
-        let (request, wait) = (request_id::new_id(), self.wait_in_all());
+        let (request, wait) = (self.new_request(), self.wait_in_all());
         self.send(&PostOrder { request, name: name.clone(), task: task.clone(), dry_run, wait }).await
     }
 

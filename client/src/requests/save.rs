@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use cairn_store::archive::Policy;
 use cairn_store::attributes::Attributes;
@@ -71,12 +72,21 @@ impl fmt::Debug for Source {
     }
 }
 
+/// Content that is saved without this process's files or threads, as in a simulation.
+#[derive(Clone, Debug)]
+pub struct InMemory {
+    /// The content of a single file.
+    pub bytes: Arc<[u8]>,
+    /// The file in the node's spool to which the caller has written the bytes. With `None`, they are uploaded.
+    pub spool_file: Option<String>,
+}
+
 /// Options of [`Client::save_version`].
-pub struct SaveOptions {
+pub struct SaveOptions<S = Source> {
     /// The name to save under. A new name is registered.
     pub name: Name,
     /// The content to save.
-    pub source: Source,
+    pub source: S,
     /// Number of other nodes that must hold a durable copy.
     pub replicas: u8,
     /// The durable copies to wait for before the save returns.
@@ -113,9 +123,9 @@ pub struct SaveOptions {
     pub upload: bool,
 }
 
-impl SaveOptions {
+impl<S> SaveOptions<S> {
     /// Creates options with a new request id that wait for durable copies on two other nodes and keep two versions.
-    pub fn new(name: Name, source: Source) -> Self {
+    pub fn new(name: Name, source: S) -> Self {
         Self {
             name,
             source,
@@ -136,6 +146,37 @@ impl SaveOptions {
             pin: false,
             upload: false,
         }
+    }
+
+    /// Returns the same options with another source, and the previous source.
+    fn with_source<T>(self, source: T) -> (SaveOptions<T>, S) {
+        let options = SaveOptions {
+            name: self.name,
+            source,
+            replicas: self.replicas,
+            ack: self.ack,
+            keep: self.keep,
+            if_version: self.if_version,
+            epoch: self.epoch,
+            labels: self.labels,
+            archive: self.archive,
+            request: self.request,
+            repeats: self.repeats,
+            observer: self.observer,
+            may_degrade: self.may_degrade,
+            selection: self.selection,
+            keep_as_before: self.keep_as_before,
+            attributes: self.attributes,
+            pin: self.pin,
+            upload: self.upload,
+        };
+        (options, self.source)
+    }
+
+    /// Converts the source.
+    pub fn map_source<T>(self, convert: impl FnOnce(S) -> T) -> SaveOptions<T> {
+        let (options, source) = self.with_source(());
+        options.with_source(convert(source)).0
     }
 }
 
@@ -162,7 +203,16 @@ impl Client {
     /// the future is dropped, the spool is still cleaned up, but the node may complete the save.
     pub async fn save_version(&self, options: SaveOptions) -> Result<SaveOutcome, Fault> {
         let may_degrade = options.may_degrade;
-        let mut job = SaveJob::open(options).await?;
+        self.complete(SaveJob::open(options).await?, may_degrade).await
+    }
+
+    /// Works like [`Client::save_version`], and sends the same requests.
+    pub async fn save_from_memory(&self, options: SaveOptions<InMemory>) -> Result<SaveOutcome, Fault> {
+        let may_degrade = options.may_degrade;
+        self.complete(SaveJob::in_memory(options), may_degrade).await
+    }
+
+    async fn complete(&self, mut job: SaveJob, may_degrade: bool) -> Result<SaveOutcome, Fault> {
         let outcome = job.run(self).await;
         let (outcome, down) = if may_degrade { self.degrade(&mut job, outcome).await } else { (outcome, None) };
         let warnings = job.take_warnings();

@@ -22,7 +22,6 @@ use crate::protocol::api::{
     PinRequest, Progress, Recovery, ReleaseRequest, Removal, RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs,
     RestoreRequest, SegmentDetail, SegmentSummary, UnpinRequest,
 };
-use crate::protocol::request_id;
 
 /// Minimum time-out of a health request. The node first waits for a quorum.
 const HEALTH_MIN: Duration = Duration::from_secs(4);
@@ -73,7 +72,7 @@ impl Client {
 
     /// Checks whether [`Client::remove`] would be refused now. Removes nothing.
     pub async fn check_remove(&self, name: &Name, version: Option<Version>) -> Result<(), Error> {
-        let (request, wait) = (request_id::new_id(), self.wait());
+        let (request, wait) = (self.new_request(), self.wait());
         self.send(&RemoveRequest { request, wait, name: name.clone(), version, dry_run: true }).await
     }
 

@@ -4,12 +4,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use cairn_store::id::RequestId;
 use futures::future::{BoxFuture, select_ok};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::protocol::fault::Cause;
 use crate::protocol::key::{self, Key, KeyError, local};
+use crate::protocol::request_id;
 use crate::protocol::tls::{self, KeyPair, Pin};
 
 /// Size of the read buffer below TLS, in bytes. The TLS library reads only 4 KiB at a time.
@@ -24,6 +26,11 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 pub trait Connect: Send + Sync {
     /// Connects to `HOST:PORT` or `unix:PATH`.
     fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+
+    /// Returns a new request id. A simulation draws it from its seed.
+    fn new_request(&self) -> RequestId {
+        request_id::new_id()
+    }
 }
 
 /// Connects over TCP and Unix sockets, with the key in the file that `CAIRN_KEY` names, or else with a

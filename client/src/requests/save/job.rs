@@ -15,11 +15,11 @@ use uuid::Uuid;
 
 use super::route::{Route, Uploads, Way};
 use super::stream::StreamSource;
-use super::upload::{Uploaded, Uploading, explain};
-use super::{SaveOptions, Source};
+use super::upload::{UploadSource, Uploaded, Uploading, explain};
+use super::{InMemory, SaveOptions, Source};
 use crate::connection::poll::{AttemptEnd, follow};
 use crate::connection::retry::{Failure, Retry};
-use crate::connection::{Client, Session};
+use crate::connection::{Client, Session, too_old};
 use crate::files::blocking::{StopOnDrop, blocking};
 use crate::files::source::SourceFile;
 use crate::files::tree::describe_file;
@@ -37,6 +37,7 @@ pub(super) struct SaveJob {
     /// A read-once source that has not been spooled yet.
     supply: Option<StreamSource>,
     file: Option<Arc<SourceFile>>,
+    memory: Option<InMemory>,
     /// The error for a missing source file, which an earlier save with the same request id may have moved.
     missing: Option<Fault>,
     repeats: bool,
@@ -59,45 +60,15 @@ pub(super) struct SaveJob {
 }
 
 impl SaveJob {
-    pub(super) async fn open(options: SaveOptions) -> Result<Self, Fault> {
-        let SaveOptions { selection, keep_as_before, mut attributes, pin, upload, .. } = options;
-        let mut warnings = Vec::new();
-        let (mut supply, mut file, mut missing, mut take, mut given) = (None, None, None, false, None);
-        match options.source {
-            Source::File { path, take: wanted } => {
-                take = wanted;
-                let (opened, there) = blocking(move || (open_file(&path), is_there(&path))).await?;
-                match opened {
-                    Ok((opened, own, lost)) => {
-                        file = Some(Arc::new(opened));
-                        attributes.get_or_insert(own);
-                        warnings = lost;
-                    }
-                    Err(fault) if options.repeats && !there => missing = Some(fault),
-                    Err(fault) => return Err(fault),
-                }
-            }
-            Source::Spooled(spooled) => {
-                let path = spooled.path().to_owned();
-                file = Some(Arc::new(blocking(move || SourceFile::open_spooled(&path)).await??));
-                given = Some(spooled);
-            }
-            Source::Stream(stream) => supply = Some(StreamSource::Stream(stream)),
-            Source::Tree(path) => supply = Some(StreamSource::Tree(path, selection)),
-        }
-        let kind = supply.as_ref().map(StreamSource::kind).or_else(|| given.as_ref().map(Spooled::kind));
-        let uploads = match given {
-            // The agent saves through its own node, or not at all.
-            Some(_) => Uploads::Never,
-            None if upload => Uploads::Always,
-            None => Uploads::WithoutLocalNode,
-        };
+    /// Creates a job that has no content yet.
+    fn new(options: SaveOptions<()>) -> Self {
+        let SaveOptions { keep_as_before, attributes, pin, .. } = options;
         let request = SaveRequest {
             request: options.request,
             wait: Duration::ZERO,
             name: options.name,
             file: String::new(),
-            kind: kind.unwrap_or(Kind::File),
+            kind: Kind::File,
             replicas: options.replicas,
             ack: options.ack,
             keep: options.keep,
@@ -106,23 +77,67 @@ impl SaveJob {
             labels: options.labels,
             archive: options.archive,
         };
-        Ok(Self {
+        Self {
             request,
             details: SaveDetails { keep_as_before, attributes, pin, is_uploaded: false },
-            supply,
-            file,
-            missing,
+            supply: None,
+            file: None,
+            memory: None,
+            missing: None,
             repeats: options.repeats,
-            take,
+            take: false,
             copied: false,
             spooled: Vec::new(),
-            given,
+            given: None,
             handed: BTreeMap::new(),
             uploaded: Vec::new(),
-            route: Route::new(uploads),
+            route: Route::new(if options.upload { Uploads::Always } else { Uploads::WithoutLocalNode }),
             observer: options.observer,
-            warnings,
-        })
+            warnings: Vec::new(),
+        }
+    }
+
+    pub(super) async fn open(options: SaveOptions) -> Result<Self, Fault> {
+        let selection = options.selection.clone();
+        let (options, source) = options.with_source(());
+        let mut job = Self::new(options);
+        match source {
+            Source::File { path, take } => {
+                job.take = take;
+                let (opened, there) = blocking(move || (open_file(&path), is_there(&path))).await?;
+                match opened {
+                    Ok((opened, own, lost)) => {
+                        job.file = Some(Arc::new(opened));
+                        job.details.attributes.get_or_insert(own);
+                        job.warnings = lost;
+                    }
+                    Err(fault) if job.repeats && !there => job.missing = Some(fault),
+                    Err(fault) => return Err(fault),
+                }
+            }
+            Source::Spooled(spooled) => {
+                let path = spooled.path().to_owned();
+                job.file = Some(Arc::new(blocking(move || SourceFile::open_spooled(&path)).await??));
+                job.request.kind = spooled.kind();
+                job.given = Some(spooled);
+                // The agent saves through its own node, or not at all.
+                job.route = Route::new(Uploads::Never);
+            }
+            Source::Stream(stream) => job.supply = Some(StreamSource::Stream(stream)),
+            Source::Tree(path) => {
+                job.request.kind = Kind::Tree;
+                job.supply = Some(StreamSource::Tree(path, selection));
+            }
+        }
+        Ok(job)
+    }
+
+    pub(super) fn in_memory(options: SaveOptions<InMemory>) -> Self {
+        let (options, memory) = options.with_source(());
+        let mut job = Self::new(SaveOptions { upload: true, ..options });
+        job.request.file = memory.spool_file.clone().unwrap_or_default();
+        job.memory = Some(memory);
+        job
     }
 
     /// Makes attempts until one has a final result or the client's time-out expires.
@@ -159,7 +174,12 @@ impl SaveJob {
 
     /// Returns the size of the content in bytes, or 0 if unknown.
     pub(super) fn size(&self) -> u64 {
-        self.file.as_ref().map_or(0, |file| file.size())
+        self.content().map_or(0, |content| content.size())
+    }
+
+    fn content(&self) -> Option<UploadSource> {
+        let memory = self.memory.as_ref().map(|memory| UploadSource::Memory(Arc::clone(&memory.bytes)));
+        memory.or_else(|| self.file.clone().map(UploadSource::File))
     }
 
     /// Returns whether an earlier save may have used the same request id.
@@ -188,9 +208,14 @@ impl SaveJob {
         let session = client.session(retry.left()).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
-        match self.route.choose(client, &session, &hello).await? {
-            Way::Spool(spool) => self.spool(spool, &hello, retry).await?,
-            Way::Upload => self.upload(client, &session, &hello, retry).await?,
+        if self.details.pin && !hello.has_json_service() {
+            return Err(too_old(&hello).into());
+        }
+        if self.memory.as_ref().is_none_or(|memory| memory.spool_file.is_none()) {
+            match self.route.choose(client, &session, &hello).await? {
+                Way::Spool(spool) => self.spool(spool, &hello, retry).await?,
+                Way::Upload => self.upload(client, &session, &hello, retry).await?,
+            }
         }
         self.request.wait = client.wait_in_all();
         self.spooled.iter_mut().for_each(Spooled::hand_over);
@@ -241,13 +266,13 @@ impl SaveJob {
             (self.file, self.warnings) = (Some(Arc::new(file)), warnings);
             retry.progress();
         }
-        let file = self.file.clone().ok_or_else(|| FileFault::other("there is no file to save"))?;
-        if self.take {
+        let source = self.content().ok_or_else(|| FileFault::other("there is no file to save"))?;
+        if let Some(file) = self.file.as_ref().filter(|_| self.take) {
             file.check_movable()?;
         }
         self.copied = true;
         let (endpoint, observer) = (&*session.endpoint, self.observer.clone());
-        let uploading = Uploading { client, endpoint, process: hello.process, file, observer };
+        let uploading = Uploading { client, endpoint, process: hello.process, source, observer };
         let uploaded = uploading.run(&self.request, retry).await;
         if uploaded.as_ref().is_err_and(AttemptEnd::is_retryable) {
             client.leave(session);

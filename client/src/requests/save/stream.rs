@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use cairn_store::segment::{Kind, SIZE_MAX};
+use cairn_store::segment::SIZE_MAX;
 
 use crate::files::source::{BUFFER_BYTES, Report, SourceFile};
 use crate::files::tree::{Selection, pack_with};
@@ -19,14 +19,6 @@ pub(super) enum StreamSource {
 }
 
 impl StreamSource {
-    /// Returns the kind of segment that the source produces.
-    pub(super) fn kind(&self) -> Kind {
-        match self {
-            Self::Stream(_) => Kind::File,
-            Self::Tree(..) => Kind::Tree,
-        }
-    }
-
     /// Writes the whole source to a temporary file without a name, from which every attempt can upload it.
     pub(super) fn buffer(self, report: &mut Report<'_>) -> Result<(SourceFile, Vec<String>), Fault> {
         let folder = std::env::temp_dir();

@@ -20,7 +20,7 @@ use crate::files::BUFFER_BYTES;
 use crate::files::blocking::blocking;
 use crate::files::source::SourceFile;
 use crate::protocol::api::{Code, Error, Hello, SaveRequest};
-use crate::protocol::fault::FileFault;
+use crate::protocol::fault::{Fault, FileFault};
 use crate::protocol::introduction::{First, Introduction};
 use crate::protocol::wire::ranges::{Ask, HoleList, check_ranges};
 use crate::protocol::wire::upload::{Admission, Held, Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
@@ -52,13 +52,60 @@ impl Drop for Uploaded {
     }
 }
 
+/// The content of an upload.
+#[derive(Clone)]
+pub(super) enum UploadSource {
+    File(Arc<SourceFile>),
+    Memory(Arc<[u8]>),
+}
+
+impl UploadSource {
+    pub(super) fn size(&self) -> u64 {
+        match self {
+            Self::File(file) => file.size(),
+            Self::Memory(bytes) => bytes.len() as u64,
+        }
+    }
+
+    /// Runs `work`, on a blocking thread if the content is a file.
+    async fn access<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Fault> {
+        match self {
+            Self::File(_) => Ok(blocking(work).await?),
+            Self::Memory(_) => Ok(work()),
+        }
+    }
+
+    fn holes(&self) -> Holes {
+        match self {
+            Self::File(file) => Holes::of(file.file(), file.size()),
+            Self::Memory(_) => Holes::default(),
+        }
+    }
+
+    fn read(&self, piece: Range<u64>) -> Result<Vec<u8>, FileFault> {
+        let index = |offset| usize::try_from(offset).unwrap_or(usize::MAX);
+        match self {
+            Self::File(file) => file.read(piece.start, index(piece.end - piece.start)),
+            Self::Memory(bytes) => Ok(bytes.get(index(piece.start)..index(piece.end)).unwrap_or_default().to_vec()),
+        }
+    }
+
+    /// Fails if the content has changed since it was opened.
+    fn check_complete(&self) -> Result<(), FileFault> {
+        match self {
+            Self::File(file) => file.check_complete(),
+            Self::Memory(_) => Ok(()),
+        }
+    }
+}
+
 /// One attempt to upload a file. No failure of it has an effect on the cluster.
 pub(super) struct Uploading<'a> {
     pub(super) client: &'a Client,
     pub(super) endpoint: &'a str,
     /// The node's process, from its hello.
     pub(super) process: Uuid,
-    pub(super) file: Arc<SourceFile>,
+    pub(super) source: UploadSource,
     pub(super) observer: Option<Observer>,
 }
 
@@ -70,8 +117,8 @@ impl Uploading<'_> {
         retry: &mut Retry,
     ) -> Result<Result<Uploaded, Admission>, AttemptEnd> {
         let Self { client, endpoint, process, .. } = *self;
-        let (file, size) = (self.file.clone(), self.file.size());
-        let holes = HoleList::of(&blocking(move || Holes::of(file.file(), size)).await?);
+        let (source, size) = (self.source.clone(), self.source.size());
+        let holes = HoleList::of(&self.source.access(move || source.holes()).await?);
         let first = First::Introduction(Introduction::uploader());
         let dialled = dial_as(client.connector(), endpoint, CONNECT_MAX, &first).await;
         let mut stream = dialled.map_err(|error| Failure::unreached(unreached(&[(endpoint, error)])))?;
@@ -91,7 +138,7 @@ impl Uploading<'_> {
 
     /// Sends the ranges that the node requests. Returns the digest of the file.
     async fn supply(&self, stream: &mut Box<dyn Stream>, retry: &mut Retry) -> Result<Digest, AttemptEnd> {
-        let (size, mut reader) = (self.file.size(), HashingReader::new(self.file.clone()));
+        let (size, mut reader) = (self.source.size(), HashingReader::new(self.source.clone()));
         retry.begins_at(0);
         loop {
             let ranges = match self.step(wire::receive(stream)).await? {
@@ -101,7 +148,7 @@ impl Uploading<'_> {
                     self.report(reader.at, retry);
                     continue;
                 }
-                Ask::End => return Ok(blocking(move || reader.finish()).await??),
+                Ask::End => return Ok(self.source.access(move || reader.finish()).await??),
                 other => return Err(self.failed(&WireError::Body(format!("unexpected request {other:?}")))),
             };
             check_ranges(&ranges, reader.at..size).map_err(|error| self.failed(&error))?;
@@ -118,7 +165,7 @@ impl Uploading<'_> {
     fn report(&self, done: u64, retry: &mut Retry) {
         retry.stands_at(done);
         if let Some(observer) = &self.observer {
-            observer(Step { phase: Phase::Spooling, done, total: self.file.size() });
+            observer(Step { phase: Phase::Spooling, done, total: self.source.size() });
         }
     }
 
@@ -166,22 +213,23 @@ async fn hold(mut stream: Box<dyn Stream>, every: Duration) {
 
 /// Reads and hashes a file from start to end. The bytes that it skips are holes.
 struct HashingReader {
-    file: Arc<SourceFile>,
+    source: UploadSource,
     hasher: Box<blake3::Hasher>,
     /// The offset up to which the file is hashed.
     at: u64,
 }
 
 impl HashingReader {
-    fn new(file: Arc<SourceFile>) -> Self {
-        Self { file, hasher: Box::default(), at: 0 }
+    fn new(source: UploadSource) -> Self {
+        Self { source, hasher: Box::default(), at: 0 }
     }
 
-    /// Reads `piece` on a blocking thread.
+    /// Reads `piece`.
     async fn advance(mut self, piece: Range<u64>) -> Result<(Self, Vec<u8>), AttemptEnd> {
-        let read = blocking(move || {
+        let source = self.source.clone();
+        let read = source.access(move || {
             self.skip_to(piece.start);
-            let bytes = self.file.read(piece.start, usize::try_from(piece.end - piece.start).unwrap_or(0))?;
+            let bytes = self.source.read(piece)?;
             self.hasher.update(&bytes);
             self.at += bytes.len() as u64;
             Ok::<_, FileFault>((self, bytes))
@@ -199,8 +247,8 @@ impl HashingReader {
 
     /// Returns the digest. Fails if the file has changed since it was opened.
     fn finish(mut self) -> Result<Digest, FileFault> {
-        self.skip_to(self.file.size());
-        self.file.check_complete()?;
+        self.skip_to(self.source.size());
+        self.source.check_complete()?;
         Ok(Digest(self.hasher.finalize().into()))
     }
 }
