@@ -1,30 +1,29 @@
-//! Failover agents on simulated machines.
+//! Failover agents on simulated machines. They run the driver and the state machine of `cairn run`.
 //!
 //! ```text
-//! supervisor ─────restarts──────► driver ──orders──► guard ──► application
-//!                                   │ the real cairn_client::agent::machine::Machine: events in, actions out
-//!                                   ├─ name, keeper, saver: the cluster's own client requests
-//!                                   └─ home: the path of the state and its mark, on the machine's disk
+//! site ──restarts──► cairn_client::agent::driver ──► host ──► guard ──► application
+//!                                                      └────► home: the state and its mark, on the machine's disk
 //! ```
 //!
-//! - [`Site`]: the agent of one machine. A scenario can kill it, suspend it for a given time, or ask it to exit.
-//! - `driver`: executes the actions, as `cairn run` does. `guard`: terminates the application as R5 requires.
-//! - `application`: writes its state in one of several modes, and crashes, hangs or exits. [`Content`]: that state.
-//! - [`Ledger`]: records what the agents did and reported, and checks it.
+//! - [`Deployment`]: one application, with an agent on each of several machines;
+//! - [`Site`]: the agent of one machine. A scenario can kill it, suspend it for a given time, or ask it to exit;
+//! - `host`: the driver's `Host`; `capture`: its copies and cuts; `guard`: stops the application as R5 requires;
+//! - `application`: writes its state in one of several modes, and crashes, hangs or exits; `content`: that state;
+//! - `operator`: moves the application, rolls it back, and sets its rules;
+//! - `ledger`: records what the agents did and reported, and checks it.
 
 mod application;
+mod capture;
 mod content;
-mod driver;
+mod deployment;
 mod guard;
 mod home;
-mod keeper;
+mod host;
 mod ledger;
-mod name;
+mod operator;
 mod pause;
-mod saver;
 mod site;
+mod supervisor;
 
-pub use application::{Behaviour, WriteMode};
-pub use content::Content;
-pub use ledger::Ledger;
-pub use site::{Options, Site};
+pub use deployment::Deployment;
+pub use site::Site;

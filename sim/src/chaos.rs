@@ -3,6 +3,7 @@
 //! ```text
 //! seed ─► plan (plain data)
 //!           ├─ clients ─► work ──► history (requests and replies)
+//!           ├─ agents and their operator, in some runs
 //!           └─ faults ──► strike   (injected into machines, disks, clocks and the network)
 //!         calm (end all faults) ─► read (load every retained version) ─► judge (check the invariants)
 //! ```
@@ -32,7 +33,9 @@ pub use plan::{Fault, Plan};
 pub use rejections::{REJECTIONS, UNMET};
 pub use tally::{ASKED, Counts, LOSSES, Tally};
 
+use crate::agent::Deployment;
 use crate::cluster::Cluster;
+use crate::rng::SplitMix;
 use crate::world::Scenario;
 use client::Desk;
 
@@ -44,6 +47,28 @@ const FAULTS_MIN: u64 = 20;
 /// invariant.
 pub fn random_run(plan: Rc<Plan>, tally: Tally) -> Scenario {
     Box::new(|cluster| play(cluster, plan, tally).boxed_local())
+}
+
+/// Runs an application under agents, and steers it for as long as the clients work.
+async fn deploy(desk: &Desk) -> anyhow::Result<()> {
+    let cluster = &desk.cluster;
+    if !cluster.spec.applications {
+        return Ok(());
+    }
+    let deployment = Deployment::start(cluster, SplitMix::new(cluster.rng.below(u64::MAX)))?;
+    desk.history.borrow_mut().of_agents.insert(deployment.name().clone());
+    let script = async {
+        while desk.busy.get() > 0 {
+            if let Some(command) = deployment.steer().await? {
+                desk.tally.call(format!("{command} done"));
+            }
+        }
+        if deployment.has_saved_cut() {
+            desk.tally.call("cut done".into());
+        }
+        deployment.end().await
+    };
+    deployment.watch(script).await
 }
 
 async fn play(cluster: Cluster, plan: Rc<Plan>, tally: Tally) -> anyhow::Result<()> {
@@ -60,7 +85,8 @@ async fn play(cluster: Cluster, plan: Rc<Plan>, tally: Tally) -> anyhow::Result<
         heal::start_all(&cluster).await;
         struck
     };
-    let (worked, struck) = futures::join!(join_all(clients), storm);
+    let (worked, struck, deployed) = futures::join!(join_all(clients), storm, deploy(&desk));
+    deployed?;
     worked.into_iter().chain(struck).collect::<anyhow::Result<()>>()?;
     let (calls, faults) = tally.so_far();
     ensure!(

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use cairn_node::raft::View;
 use cairn_store::digest::Digest;
 use cairn_store::id::NodeId;
-use cairn_store::meta::{Change, Event, State};
+use cairn_store::meta::{Change, Command, Event, State, SteerCommand};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version, VersionRecord};
+use cairn_store::steering::{Stage, Task};
 use imbl::ordmap::DiffItem;
 
 /// Identifies a version across registrations, because a name never reuses an epoch.
@@ -28,6 +29,10 @@ pub struct Chronicle {
     versions: BTreeMap<Key, Arc<VersionRecord>>,
     nodes: BTreeMap<NodeId, NodeName>,
     drains: Vec<Drain>,
+    /// The task of each order that was accepted, with the segment's name and epoch.
+    accepted: Vec<(Name, Epoch, Task)>,
+    /// The name, revision and digest of each rollback.
+    rollbacks: Vec<(Name, u64, Digest)>,
 }
 
 /// The range of revisions during which a node was draining.
@@ -102,6 +107,38 @@ impl Chronicle {
                 _ => {}
             }
         }
+    }
+
+    /// Records the order that one log entry accepts, or the rollback that it commits.
+    pub fn follow_steering(&mut self, before: &State, command: &Command, after: &State) {
+        let Command::Steer(command) = command else { return };
+        match command {
+            SteerCommand::Advance { segment, .. } => {
+                let order = after.pending_order(*segment).filter(|order| order.stage == Stage::Accepted);
+                if let Some((segment, order)) = after.segments.get(segment).zip(order) {
+                    self.accepted.push((segment.name.clone(), segment.epoch, order.task.clone()));
+                }
+            }
+            SteerCommand::RollBack { rollback, .. } => {
+                let head = before.segments.get(&rollback.segment).map(|segment| segment.head);
+                if let Some(segment) = after.segments.get(&rollback.segment).filter(|new| Some(new.head) != head)
+                    && let Some(record) = segment.versions.get(&segment.head)
+                {
+                    self.rollbacks.push((segment.name.clone(), after.revision, record.digest));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the tasks that the agent of `name` has accepted in this epoch.
+    pub fn accepted(&self, name: &Name, epoch: Epoch) -> impl Iterator<Item = &Task> {
+        self.accepted.iter().filter(move |one| one.0 == *name && one.1 == epoch).map(|(_, _, task)| task)
+    }
+
+    /// Returns the revision and the digest of each rollback of `name`.
+    pub fn rollbacks(&self, name: &Name) -> impl Iterator<Item = (u64, Digest)> {
+        self.rollbacks.iter().filter(move |one| one.0 == *name).map(|(_, revision, digest)| (*revision, *digest))
     }
 
     /// Whether `node` was draining at any revision in `from..=upto`.

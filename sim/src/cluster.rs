@@ -24,7 +24,6 @@ use cairn_store::segment::{Ack, Kind, Version};
 use tokio::time::{Instant, sleep};
 
 use crate::history::Moment;
-use crate::net::Keyed;
 use crate::objects::Store;
 use crate::rng::SplitMix;
 use crate::world::{Action, CLIENTS, Control, Machine, Oracle, Spec};
@@ -93,7 +92,7 @@ impl Cluster {
 
     /// Like [`Self::client`], with an explicit time-out.
     pub fn client_for(&self, machine: &str, timeout: Duration) -> anyhow::Result<Client> {
-        Ok(Client::with_connect(Arc::new(Keyed(self.key())), vec![self.machine(machine)?.rpc()], timeout))
+        Ok(Client::with_connect(Arc::new(self.connector()), vec![self.machine(machine)?.rpc()], timeout))
     }
 
     /// Returns the current moment.
@@ -110,7 +109,7 @@ impl Cluster {
 
     /// Returns a new request id.
     pub fn new_request(&self) -> RequestId {
-        RequestId(uuid::Builder::from_random_bytes(self.rng.bytes(16).try_into().unwrap_or_default()).into_uuid())
+        self.rng.request()
     }
 
     /// Returns a request to save `name` with two replicas.

@@ -219,6 +219,8 @@ pub struct History {
     pub doubled: Vec<RequestId>,
     /// Nodes for which a drain was requested. Their segments may lose their owner without a call that releases them.
     pub drained: BTreeSet<NodeName>,
+    /// The names that agents run under. Their calls are not recorded here.
+    pub of_agents: BTreeSet<Name>,
 }
 
 impl History {

@@ -14,10 +14,11 @@
 //! | I | node [`ids`] are never reused | every observed membership |
 //! | J | a command of `cairn run` runs [`alone`], has [`continued`] from the saved state, and a [`whole`] version is kept | the simulated agents' actions |
 //! | R19 | no entry changes the state for a caller without the [`rights`] to it | every applied entry |
+//! | R20 | a segment is [`steered`] only as its rules and its pending order allow | every applied entry, and the agents' actions |
 //!
 //! Each check is a pure function over plain data that returns the violations as text. The tests with real processes
-//! use the same checks, except [`archived`], which reads the objects directly, [`rights`], which needs the log, and
-//! those of J, which need each machine's clock.
+//! use the same checks, except [`archived`], which reads the objects directly, [`rights`] and [`steered`], which need
+//! the log, and those of J, which need each machine's clock.
 
 pub mod acknowledged;
 pub mod alone;
@@ -33,4 +34,5 @@ pub mod owner;
 pub mod replicated;
 pub mod request;
 pub mod rights;
+pub mod steered;
 pub mod whole;

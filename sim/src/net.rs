@@ -12,10 +12,13 @@ use cairn_client::connection::dial::{self, Connect};
 use cairn_client::protocol::key::Key;
 use cairn_node::env::{Env, Listener, Net, PayloadLimits, Progress, ReadAt, Sink, Stream};
 use cairn_node::transfer::stream;
+use cairn_store::id::RequestId;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::timeout;
 use turmoil::net::{TcpListener, TcpStream};
+
+use crate::rng::SplitMix;
 
 /// Most connections recorded per machine.
 const RECORDS_MAX: usize = 64;
@@ -120,14 +123,29 @@ impl Connect for SimNet {
 }
 
 /// The simulated network for a client that may have a key. With a key, its connections use the real TLS.
-#[derive(Clone, Debug)]
-pub struct Keyed(pub Option<Key>);
+#[derive(Debug)]
+pub struct Keyed {
+    key: Option<Key>,
+    /// The source of the request ids that the client library chooses.
+    ids: SplitMix,
+}
+
+impl Keyed {
+    /// Creates the network of one client. No two clients may have the same seed.
+    pub fn new(key: Option<Key>, seed: u64) -> Self {
+        Self { key, ids: SplitMix::of(seed, "request ids", 0) }
+    }
+}
 
 impl Connect for Keyed {
+    fn new_request(&self) -> RequestId {
+        self.ids.request()
+    }
+
     fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, io::Result<Box<dyn dial::Stream>>> {
         Box::pin(async move {
             let stream = SimNet::default().connect(endpoint).await?;
-            match &self.0 {
+            match &self.key {
                 Some(key) => dial::encrypt(stream, key, None).await,
                 None => Ok(Box::new(stream) as Box<dyn dial::Stream>),
             }

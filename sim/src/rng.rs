@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_node::env::Rng;
+use cairn_store::id::RequestId;
 
 /// SplitMix64 (Steele, Lea, Flood 2014): small, and good enough for choosing faults.
 #[derive(Debug)]
@@ -24,6 +25,11 @@ impl SplitMix {
         let mut bytes = [0; 8];
         hasher.finalize_xof().fill(&mut bytes);
         Self::new(u64::from_le_bytes(bytes))
+    }
+
+    /// Returns a request id.
+    pub fn request(&self) -> RequestId {
+        RequestId(uuid::Builder::from_random_bytes(self.bytes(16).try_into().unwrap_or_default()).into_uuid())
     }
 
     /// Returns a number below `bound`, or 0 if `bound` is 0.

@@ -11,8 +11,8 @@
 //! An operator's [`Task`] also stops the command and saves. A hand-over then releases the name. A rollback keeps it, and
 //! continues at `claimed`.
 //!
-//! A driver passes each [`Event`] and the current time to [`Machine::handle`], and executes the [`Action`]s that it
-//! returns. The machine has no IO, clock or randomness. `cairn run`, `cairn attend` and the simulation are drivers.
+//! The [driver](super::driver) passes each [`Event`] and the current time to [`Machine::handle`], and executes the
+//! [`Action`]s that it returns. The machine has no IO, clock or randomness.
 //!
 //! - `standby`, `claimed`, `expecting`, `running`, `saving`, `executing`, `leaving`: one phase each. No phase
 //!   imports another. `up`: the running command.

@@ -34,7 +34,7 @@ impl Moment {
         Self(Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)))
     }
 
-    /// Returns the moment at `since_boot`. Used by simulations, which supply their own clock.
+    /// Returns the moment at `since_boot`.
     #[doc(hidden)]
     pub fn at(since_boot: Duration) -> Self {
         Self(since_boot)

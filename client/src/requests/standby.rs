@@ -11,7 +11,7 @@
 //! application can start from it. Both only increase while the name keeps its registration.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_store::digest::Digest;
@@ -24,8 +24,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::connection::Client;
 use crate::files::replaced::Replaced;
-use crate::files::tree::Fingerprint;
-use crate::protocol::api::{Code, SegmentDetail};
+use crate::protocol::api::{Code, Loaded, SegmentDetail};
 use crate::protocol::fault::Fault;
 use crate::requests::deliver::Output;
 use crate::requests::load::LoadOptions;
@@ -145,12 +144,6 @@ impl Standby {
         &self.labels
     }
 
-    /// Records that the directory at `path` holds only a saved version, so that the next one replaces it without a
-    /// copy, provided that it stays as it is now.
-    pub fn set_saved(&self, path: &Path) {
-        self.replaced.set_written(Fingerprint::of(path).ok());
-    }
-
     /// Takes the path at which the output's previous content was kept, if a version replaced content that had not
     /// been loaded there. The next call returns `None`.
     pub fn take_replaced(&mut self) -> Option<PathBuf> {
@@ -229,22 +222,32 @@ impl Standby {
     /// # Errors
     /// As for [`Client::load`].
     pub async fn bring(&mut self) -> Result<(), Fault> {
+        let (client, replaced) = (self.client.clone(), self.replaced.clone());
+        self.bring_with(|options| client.load_over(options, &replaced)).await
+    }
+
+    /// Works like [`Standby::bring`], but lets `load` perform the load.
+    pub(crate) async fn bring_with<F>(&mut self, load: impl FnOnce(LoadOptions) -> F) -> Result<(), Fault>
+    where
+        F: Future<Output = Result<Loaded, Fault>>,
+    {
         if !self.lacks() {
             return Ok(());
         }
         let wanted = self.known.as_ref().is_some_and(|known| self.lacks_at_path(known));
         let output = self.output.clone().filter(|_| wanted);
         let (applies, observer) = (output.is_some(), self.observer.clone());
-        let options = LoadOptions { output, observer, ..LoadOptions::new(self.name.clone()) };
-        let loaded = match self.client.load_over(options, &self.replaced).await {
-            Ok(loaded) => loaded,
-            // The segment or version was removed. Check again.
-            Err(Fault::Request(error)) if error.code == Code::NotFound => {
-                self.stale = true;
-                return Ok(());
-            }
-            Err(fault) => return Err(fault),
-        };
+        let request = self.client.new_request();
+        let loaded =
+            match load(LoadOptions { output, observer, request, ..LoadOptions::new(self.name.clone()) }).await {
+                Ok(loaded) => loaded,
+                // The segment or version was removed. Check again.
+                Err(Fault::Request(error)) if error.code == Code::NotFound => {
+                    self.stale = true;
+                    return Ok(());
+                }
+                Err(fault) => return Err(fault),
+            };
         self.refresh_at = Instant::now() + REFRESH;
         if let Some(known) = &mut self.known {
             let version = Some(loaded.version);
@@ -317,6 +320,7 @@ fn standing(shown: &SegmentDetail, before: Option<&Standing>) -> Standing {
 mod tests {
     use std::collections::BTreeMap;
     use std::io;
+    use std::path::Path;
 
     use cairn_store::time::WallTime;
 

@@ -30,24 +30,34 @@ const CRASH_MS_MAX: u64 = 40_000;
 
 /// How an application writes its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteMode {
+pub(super) enum WriteMode {
     /// Replaces the state with a complete new file.
     Renames,
     /// Appends each step in place, in two writes. A crash between them leaves a torn state.
     InPlace,
     /// Like `InPlace`, but slower, and the file stays open throughout.
     KeepsOpen,
+    /// Like `KeepsOpen`, but the application drops a torn step when it starts, as a database does.
+    Journal,
 }
 
 /// Settings shared by all applications of one name.
 #[derive(Debug)]
-pub struct Behaviour {
+pub(super) struct Behaviour {
     /// Write mode. `None` picks a random mode at each start.
-    pub mode: Option<WriteMode>,
+    pub(super) mode: Option<WriteMode>,
     /// Whether the applications sync their writes.
-    pub synced: bool,
+    pub(super) synced: bool,
     /// Once set, newly started applications do not crash, hang or exit on their own.
-    pub calm: Cell<bool>,
+    pub(super) calm: Cell<bool>,
+}
+
+impl Behaviour {
+    /// Parses a state as these applications do. An empty file counts as torn, because a power failure can leave one.
+    pub(super) fn read(&self, bytes: &[u8]) -> Content {
+        let content = Content::read(bytes);
+        Content { whole: content.whole && !bytes.is_empty() || self.mode == Some(WriteMode::Journal), ..content }
+    }
 }
 
 /// The outcome that an application is assigned when it starts.
@@ -77,12 +87,11 @@ pub(super) struct Application {
     mode: WriteMode,
     fate: Fate,
     on_signal: OnSignal,
-    /// Whether the application has stopped replying to health checks.
-    hung: Rc<Cell<bool>>,
 }
 
 impl Application {
-    pub(super) fn new(site: Rc<Site>, hung: Rc<Cell<bool>>) -> Self {
+    pub(super) fn new(site: Rc<Site>) -> Self {
+        site.is_hung.set(false);
         let rng = &site.rng;
         let behaviour = &site.behaviour;
         let mode = rng.one_of([WriteMode::Renames, WriteMode::InPlace, WriteMode::KeepsOpen]);
@@ -102,7 +111,7 @@ impl Application {
         let fate = if calm { Fate::Lasts } else { fate };
         let on_signal = if calm { OnSignal::Finishes } else { on_signal };
         tracing::info!(?mode, ?fate, ?on_signal, "application starting");
-        Self { site, mode, fate, on_signal, hung }
+        Self { site, mode, fate, on_signal }
     }
 
     /// Runs until the application exits or a signal terminates it. Dropping the future kills it.
@@ -133,7 +142,7 @@ impl Application {
         match self.fate {
             Fate::Crashes => return signalled(Signal::SEGV.as_raw()),
             Fate::Fails => return exited(FAILED),
-            Fate::Hangs => self.hung.set(true),
+            Fate::Hangs => self.site.is_hung.set(true),
             Fate::Lasts | Fate::Ends => {}
         }
         std::future::pending().await
@@ -143,11 +152,14 @@ impl Application {
     async fn work(&self, asked: &mut mpsc::UnboundedReceiver<()>) -> io::Result<()> {
         let Site { rng, home, .. } = &*self.site;
         sleep(Duration::from_millis(rng.below(START_MS_MAX))).await;
-        let mut content = home.content();
+        let mut content = self.site.content();
         if !content.whole {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let _open = (self.mode == WriteMode::KeepsOpen).then(|| home.open());
+        if self.mode == WriteMode::Journal && home.read().is_some_and(|bytes| bytes != content.bytes()) {
+            home.replace(self.site.now(), &content.bytes(), true)?;
+        }
+        let _open = matches!(self.mode, WriteMode::KeepsOpen | WriteMode::Journal).then(|| home.open());
         let done_after = rng.below(CRASH_MS_MAX / STEP_MS_MAX);
         for count in 0.. {
             let last = tokio::select! {
@@ -155,7 +167,7 @@ impl Application {
                 _ = asked.recv() => true,
                 () = sleep(Duration::from_millis(rng.below(STEP_MS_MAX))) => false,
             };
-            if self.hung.get() {
+            if self.site.is_hung.get() {
                 std::future::pending::<()>().await;
             }
             self.write(&mut content).await?;
@@ -173,6 +185,7 @@ impl Application {
         let Site { rng, home, behaviour, .. } = &*self.site;
         let step = rng.below(u64::MAX) + 1;
         content.steps.push(step);
+        self.site.ledger.wrote(&self.site.machine.name, step);
         if self.mode == WriteMode::Renames {
             sleep(Duration::from_millis(rng.below(WRITE_MS_MAX))).await;
             return home.replace(self.site.now(), &content.bytes(), behaviour.synced);

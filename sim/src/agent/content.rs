@@ -7,16 +7,16 @@ const WORD_BYTES: usize = size_of::<u64>();
 
 /// The parsed contents of a state file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Content {
+pub(super) struct Content {
     /// The steps before the first torn one.
-    pub steps: Vec<u64>,
+    pub(super) steps: Vec<u64>,
     /// Whether all steps are complete. The application refuses to start with a torn state.
-    pub whole: bool,
+    pub(super) whole: bool,
 }
 
 impl Content {
     /// Parses a state. Empty input is a complete state without steps.
-    pub fn read(bytes: &[u8]) -> Self {
+    pub(super) fn read(bytes: &[u8]) -> Self {
         let mut steps = Vec::new();
         for chunk in bytes.chunks(STEP_BYTES) {
             match number(chunk) {
@@ -28,7 +28,7 @@ impl Content {
     }
 
     /// Encodes the state.
-    pub fn bytes(&self) -> Vec<u8> {
+    pub(super) fn bytes(&self) -> Vec<u8> {
         self.steps.iter().flat_map(|step| step_bytes(*step)).collect()
     }
 }

@@ -1,8 +1,8 @@
 //! The state file on a machine's disk, and the mark beside it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use cairn_client::agent::machine::{Mark, Print};
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_store::digest::Digest;
 
-use super::content::Content;
 use crate::disk::MemDisk;
 use crate::files::Files;
 
@@ -35,8 +34,6 @@ pub(super) struct Home {
     changes: Cell<u64>,
     changed_at: Cell<Duration>,
     writers: Rc<Cell<u32>>,
-    /// Cached digest, and the value of `changes` for which it is valid.
-    known: RefCell<Option<(u64, Digest)>>,
 }
 
 /// A process's write handle to the state file.
@@ -56,7 +53,6 @@ impl Home {
             changes: Cell::default(),
             changed_at: Cell::default(),
             writers: Rc::default(),
-            known: RefCell::default(),
         }
     }
 
@@ -77,15 +73,6 @@ impl Home {
         self.disk.with_files(|files| files.open(STATE)).ok().map(|file| file.with(<[u8]>::to_vec))
     }
 
-    /// Returns the state as the application reads it. An empty file counts as torn, because a power failure can leave
-    /// one.
-    pub(super) fn content(&self) -> Content {
-        match self.read() {
-            Some(bytes) if bytes.is_empty() => Content { whole: false, ..Content::default() },
-            found => Content::read(&found.unwrap_or_default()),
-        }
-    }
-
     /// Returns the [`Print`] of the state, or `None` if there is no state.
     pub(super) fn stat(&self, now: Duration) -> Option<Print> {
         let there = self.disk.with_files(|files| files.exists(STATE));
@@ -95,13 +82,7 @@ impl Home {
 
     /// Returns the digest of the state.
     pub(super) fn digest(&self) -> Option<Digest> {
-        let changes = self.changes.get();
-        if let Some((_, digest)) = self.known.borrow().filter(|(known, _)| *known == changes) {
-            return Some(digest);
-        }
-        let digest = Digest::of(&self.read()?);
-        self.known.replace(Some((changes, digest)));
-        Some(digest)
+        self.read().map(|bytes| Digest::of(&bytes))
     }
 
     /// Whether a process has the state open for writing.
@@ -149,12 +130,11 @@ impl Home {
         });
     }
 
-    /// Moves the state aside.
-    pub(super) fn put_aside(&self, now: Duration) {
-        let moved = self.disk.with_files(|files| files.rename(STATE, ASIDE));
-        if moved.is_ok() {
-            self.changed(now, true);
-        }
+    /// Moves the state aside, and returns its new path.
+    pub(super) fn put_aside(&self, now: Duration) -> Option<PathBuf> {
+        self.disk.with_files(|files| files.rename(STATE, ASIDE)).ok()?;
+        self.changed(now, true);
+        Some(ASIDE.into())
     }
 
     /// Reads the mark. A corrupt mark counts as missing.
@@ -196,7 +176,7 @@ fn add(files: &mut Files, path: &str, bytes: &[u8], synced: bool) -> io::Result<
     Ok(())
 }
 
-pub(super) fn fault(doing: &str, path: &str, error: &io::Error) -> Fault {
+fn fault(doing: &str, path: &str, error: &io::Error) -> Fault {
     FileFault::new(doing, Path::new(path), error).into()
 }
 

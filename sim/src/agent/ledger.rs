@@ -2,23 +2,23 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use cairn_client::agent::machine::{Ended, Exit};
+use cairn_client::agent::machine::{Exit, Mark, Origin, Task};
 use cairn_store::digest::Digest;
 use cairn_store::meta::Change;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Segment, Version};
+use cairn_store::steering;
 
 use super::content::Content;
-use super::site::Site;
 use crate::cluster::Cluster;
 use crate::invariants::bounded::{self, Bound};
 use crate::invariants::continued::{self, Beginning};
-use crate::invariants::whole;
+use crate::invariants::{steered, whole};
 
 /// Most pins on a name: six by its owner, plus those that former owners have not removed yet.
 const PINS_MAX: u64 = 12;
@@ -26,7 +26,7 @@ const PINS_MAX: u64 = 12;
 const RESTARTS_FOR_ALL: usize = 4;
 
 /// The record of one name's agents, and the checks on it.
-pub struct Ledger {
+pub(super) struct Ledger {
     name: Name,
     cluster: Cluster,
     /// Every state that an agent has tried to save.
@@ -42,12 +42,32 @@ pub struct Ledger {
     seen: Cell<u64>,
     /// Whether an agent has failed to write its mark.
     unmarked: Cell<bool>,
+    /// Whether a cut was reported as saved.
+    had_cut: Cell<bool>,
+    /// The revision at which each machine's last command started.
+    started: RefCell<BTreeMap<String, u64>>,
+    /// The same for the command that wrote each step.
+    steps: RefCell<BTreeMap<u64, u64>>,
+    /// The revision at which an agent last went back to an older version.
+    went_back: Cell<u64>,
+    /// Number of rollbacks that were requested and not certainly refused.
+    rollbacks: Cell<usize>,
+    /// The tasks for which an agent has stopped its command and that are not checked yet.
+    executed: RefCell<Vec<Executed>>,
     wrong: RefCell<Vec<String>>,
+}
+
+/// A task that an agent has begun.
+struct Executed {
+    at: Duration,
+    machine: String,
+    epoch: Epoch,
+    task: Task,
 }
 
 /// The last command that ran on any machine.
 struct Last {
-    node: NodeName,
+    machine: String,
     epoch: Epoch,
     /// The complete state that the command left. `None` if it is still running, or if no later command has to
     /// continue from its state.
@@ -58,7 +78,7 @@ struct Last {
 
 impl Ledger {
     /// Creates an empty ledger for `name`.
-    pub fn new(cluster: &Cluster, name: Name) -> Self {
+    pub(super) fn new(cluster: &Cluster, name: Name) -> Self {
         Self {
             name,
             cluster: cluster.clone(),
@@ -69,28 +89,36 @@ impl Ledger {
             ended_well: Cell::default(),
             seen: Cell::default(),
             unmarked: Cell::default(),
+            had_cut: Cell::default(),
+            started: RefCell::default(),
+            steps: RefCell::default(),
+            went_back: Cell::default(),
+            rollbacks: Cell::default(),
+            executed: RefCell::default(),
             wrong: RefCell::default(),
         }
     }
 
     /// Returns the name that the agents run under.
-    pub fn name(&self) -> &Name {
+    pub(super) fn name(&self) -> &Name {
         &self.name
     }
 
     /// Whether a version with a complete state was ever reported as saved.
-    pub fn had_whole(&self) -> bool {
+    pub(super) fn had_whole(&self) -> bool {
         self.whole.get().is_some()
     }
 
-    /// Checks the retained versions, if the cluster's state has changed.
-    ///
-    /// # Errors
-    /// The versions violate an invariant, or an agent has violated one earlier.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub(super) fn had_cut(&self) -> bool {
+        self.had_cut.get()
+    }
+
+    /// Reports the agents' violations, and checks the retained versions if the cluster's state has changed.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
         if let Some(wrong) = self.wrong.borrow().first() {
             bail!("{wrong}");
         }
+        self.check_orders()?;
         let revision = self.cluster.machines().iter().filter_map(|machine| machine.revision()).max().unwrap_or(0);
         if revision <= self.seen.get() {
             return Ok(());
@@ -107,6 +135,28 @@ impl Ledger {
         Ok(())
     }
 
+    /// R20: checks that each task was accepted in the log first, and that no refused rollback has happened.
+    fn check_orders(&self) -> anyhow::Result<()> {
+        let (name, oracle) = (&self.name, self.cluster.oracle.borrow());
+        // The oracle learns of an entry only at the end of the step in which it is applied.
+        let known_until = self.cluster.moment().at.saturating_sub(self.cluster.spec.step * 2);
+        let mut executed = self.executed.borrow_mut();
+        for Executed { machine, epoch, task, .. } in executed.extract_if(.., |executed| executed.at < known_until) {
+            let is_meant = |ordered: &steering::Task| match (ordered, task) {
+                (steering::Task::Move(_), Task::HandOver) => true,
+                (steering::Task::RollBack(ordered), Task::RollBack(version)) => *ordered == version,
+                _ => false,
+            };
+            ensure!(
+                oracle.chronicle.accepted(name, epoch).any(is_meant),
+                "R20: {machine} stops {name} for {task:?} without having accepted that order in epoch {epoch}"
+            );
+        }
+        let (done, allowed) = (oracle.chronicle.rollbacks(name).count(), self.rollbacks.get());
+        ensure!(done <= allowed, "R20: {name} has {done} rollbacks, but all except {allowed} were refused");
+        Ok(())
+    }
+
     /// Returns the segment from the newest state of any node.
     fn segment(&self) -> Option<Arc<Segment>> {
         let views = self.cluster.machines().iter().filter_map(|machine| machine.view());
@@ -114,7 +164,7 @@ impl Ledger {
     }
 
     /// Returns each retained version and whether its state is complete.
-    fn kept(&self) -> Vec<(Version, bool)> {
+    pub(super) fn kept(&self) -> Vec<(Version, bool)> {
         let Some(segment) = self.segment() else { return Vec::new() };
         let contents = self.contents.borrow();
         let is_whole = |digest| contents.get(digest).is_some_and(|content: &Content| content.whole);
@@ -139,11 +189,56 @@ impl Ledger {
         steps.collect()
     }
 
-    /// Whether another node has owned the name after this epoch.
-    fn was_taken_over(&self, node: &NodeName, after: Epoch) -> bool {
+    /// Returns the node that owned the name in this epoch.
+    pub(super) fn owner_in(&self, epoch: Epoch) -> Option<NodeName> {
         let oracle = self.cluster.oracle.borrow();
+        let mut events = oracle.chronicle.events().filter(|event| event.name == self.name && event.epoch == epoch);
+        events.find_map(|event| oracle.chronicle.name_of(event.owner?).cloned())
+    }
+
+    /// Whether the name has had another owner since this epoch.
+    fn was_taken_over(&self, after: Epoch) -> bool {
+        let (node, oracle) = (self.owner_in(after), self.cluster.oracle.borrow());
         let mut owners = oracle.chronicle.events().filter(|event| event.name == self.name && event.epoch > after);
-        owners.any(|event| event.owner.is_some_and(|owner| oracle.chronicle.name_of(owner) != Some(node)))
+        owners.any(|event| event.owner.is_some_and(|owner| oracle.chronicle.name_of(owner) != node.as_ref()))
+    }
+
+    /// Returns the revision and the steps of the last rollback.
+    fn last_rollback(&self) -> Option<(u64, Vec<u64>)> {
+        let (revision, digest) = self.cluster.oracle.borrow().chronicle.rollbacks(&self.name).last()?;
+        Some((revision, self.contents.borrow().get(&digest)?.steps.clone()))
+    }
+
+    /// Whether a rollback has discarded the state of the machine's last command.
+    fn was_rolled_back(&self, machine: &str) -> bool {
+        self.last_rollback().is_some_and(|(revision, _)| self.started.borrow().get(machine) < Some(&revision))
+    }
+
+    pub(super) fn rollback_requested(&self) {
+        self.rollbacks.set(self.rollbacks.get() + 1);
+    }
+
+    pub(super) fn rollback_refused(&self) {
+        self.rollbacks.set(self.rollbacks.get() - 1);
+    }
+
+    /// Records that an agent begins an operator's task.
+    pub(super) fn executes(&self, machine: &str, task: Task, owned: Option<(Epoch, Option<Version>)>) {
+        let (at, epoch) = (self.cluster.moment().at, owned.map(|(epoch, _)| epoch).unwrap_or_default());
+        self.executed.borrow_mut().push(Executed { at, machine: machine.into(), epoch, task });
+    }
+
+    /// R20: checks that an agent which is about to hand the name over has saved the state with this digest.
+    pub(super) fn hands_over(&self, machine: &str, state: Option<Digest>) {
+        let newest = self.segment().and_then(|segment| Some(segment.versions.get(&segment.head)?.digest));
+        if state.is_some() && state != newest {
+            self.add_violation(format!("R20: {machine} hands {} over without its last state", self.name));
+        }
+    }
+
+    /// Records a step that the machine's command writes.
+    pub(super) fn wrote(&self, machine: &str, step: u64) {
+        self.steps.borrow_mut().extend(self.started.borrow().get(machine).map(|started| (step, *started)));
     }
 
     /// Records a violation by an agent.
@@ -159,6 +254,9 @@ impl Ledger {
     /// Records that an agent reported `version` as saved.
     pub(super) fn reported(&self, version: Option<Version>) {
         self.reported.set(version);
+        if self.segment().is_some_and(|segment| matches!(Origin::of(&segment.labels), Origin::Cut(_))) {
+            self.had_cut.set(true);
+        }
         let versions = self.kept();
         if versions.iter().any(|(kept, whole)| Some(*kept) == version && *whole) {
             self.whole.set(version);
@@ -166,56 +264,54 @@ impl Ledger {
     }
 
     /// Records and checks the start of a command.
-    pub(super) fn began(&self, site: &Site, epoch: Epoch, found: &Content) {
+    pub(super) fn began(&self, machine: &str, epoch: Epoch, found: &Content) {
         let saved = self.reported.get().map(|from| self.committed_since(from)).unwrap_or_default();
         let saved: Vec<_> = saved.iter().map(|(version, steps)| (*version, steps.as_slice())).collect();
         let mut last = self.last.borrow_mut();
         let left = last.as_ref().filter(|last| {
-            last.epoch != epoch && last.node == site.node && !self.was_taken_over(&site.node, last.epoch)
+            let is_superseded = || self.was_taken_over(last.epoch) || self.was_rolled_back(machine);
+            last.epoch != epoch && last.machine == machine && !is_superseded()
         });
         let left = left.and_then(|last| last.left.as_deref());
-        let beginning = Beginning { node: &site.machine.name, found: &found.steps, saved: &saved, left };
+        let beginning = Beginning { node: machine, found: &found.steps, saved: &saved, left };
         self.wrong.borrow_mut().extend(continued::violations(&self.name, &beginning));
+        // An agent that goes back, or lacks its mark, may return to a state from before the rollback.
+        let rollback = self.last_rollback().filter(|(at, _)| self.went_back.get() < *at && !self.unmarked.get());
+        self.wrong.borrow_mut().extend(rollback.and_then(|(revision, kept)| {
+            let is_older = |step| self.steps.borrow().get(&step).is_none_or(|started| *started < revision);
+            steered::discarded(&self.name, machine, &found.steps, &kept, is_older)
+        }));
+        self.started.borrow_mut().insert(machine.into(), self.cluster.moment().revision);
         tracing::info!(%epoch, steps = found.steps.len(), whole = found.whole, "command starting");
         let mut began = last.take().filter(|last| last.epoch == epoch).map(|last| last.began).unwrap_or_default();
         began.push(found.whole);
-        *last = Some(Last { node: site.node.clone(), epoch, left: None, began });
+        *last = Some(Last { machine: machine.into(), epoch, left: None, began });
     }
 
-    /// Records that a command has exited or was killed.
-    pub(super) fn ended(&self, site: &Site, ended: &Ended) {
-        tracing::info!(?ended, "command ended");
-        self.leave(site);
-    }
-
-    /// Records a boot. A power failure may have changed the state that the last command left.
-    pub(super) fn rebooted(&self, site: &Site) {
-        self.leave(site);
-    }
-
-    fn leave(&self, site: &Site) {
-        let left = site.home.content();
-        if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.node == site.node) {
+    /// Records the state on a machine after its command has ended, or after a boot.
+    pub(super) fn left(&self, machine: &str, left: Content) {
+        if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.machine == machine) {
             last.left = left.whole.then_some(left.steps);
         }
     }
 
     /// Records that an agent could not write its mark. The next agent cannot know where the state came from.
-    pub(super) fn unmarked(&self, site: &Site) {
+    pub(super) fn unmarked(&self, machine: &str) {
         self.unmarked.set(true);
-        self.excuse(site);
+        self.excuse(machine);
     }
 
     /// Records that an agent moved its command's state aside and rolled back to `version`.
-    pub(super) fn went_back(&self, site: &Site, version: Version) {
-        self.excuse(site);
+    pub(super) fn went_back(&self, machine: &str, version: Version) {
+        self.excuse(machine);
+        self.went_back.set(self.cluster.moment().revision);
         for known in [&self.reported, &self.whole] {
             known.set(known.get().min(Some(version)));
         }
     }
 
-    fn excuse(&self, site: &Site) {
-        if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.node == site.node) {
+    fn excuse(&self, machine: &str) {
+        if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.machine == machine) {
             last.left = None;
         }
     }
@@ -229,12 +325,8 @@ impl Ledger {
 
     /// Runs the final checks. The state that the last command left must be the newest version, unless its agent
     /// reported a failure. Every pin must be known to an agent that will remove it.
-    ///
-    /// # Errors
-    /// One of the checks fails.
-    pub fn check_end(&self, sites: &[Rc<Site>]) -> anyhow::Result<()> {
+    pub(super) fn check_end(&self, marks: impl Iterator<Item = Mark>) -> anyhow::Result<()> {
         self.check()?;
-        let marks = sites.iter().filter_map(|site| site.home.read_mark());
         let known: BTreeSet<Version> = marks.flat_map(|mark| mark.pins).collect();
         let unknown: Vec<Version> = self.pinned().into_iter().filter(|version| !known.contains(version)).collect();
         ensure!(
@@ -246,7 +338,8 @@ impl Ledger {
         }
         let newest = self.committed_since(Version::NONE).pop();
         let last = self.last.borrow();
-        let left = last.as_ref().and_then(|last| last.left.as_ref());
+        let left =
+            last.as_ref().filter(|last| !self.was_rolled_back(&last.machine)).and_then(|last| last.left.as_ref());
         let saved = newest.as_ref().map(|(_, steps)| steps);
         // An application that exits in the middle of a step leaves a torn state.
         ensure!(left.is_none() || left == saved, "J: the last state of {} was not saved", self.name);
@@ -254,14 +347,14 @@ impl Ledger {
     }
 
     /// Records that an agent has exited on its own.
-    pub(super) fn exited(&self, site: &Site, exit: &Exit) {
+    pub(super) fn exited(&self, machine: &str, restarts: u32, exit: &Exit) {
         let last = self.last.borrow();
-        let Some(last) = last.as_ref().filter(|last| last.node == site.node) else { return };
+        let Some(last) = last.as_ref().filter(|last| last.machine == machine) else { return };
         self.ended_well.set(*exit == Exit::Done);
-        let restarts = site.options.settings.restarts as usize;
+        let restarts = restarts as usize;
         if matches!(exit, Exit::Failed { .. }) && restarts >= RESTARTS_FOR_ALL && last.began.len() > restarts {
             let versions = self.kept();
-            let wrong = whole::given_up(&self.name, &site.machine.name, &last.began, &versions);
+            let wrong = whole::given_up(&self.name, machine, &last.began, &versions);
             self.wrong.borrow_mut().extend(wrong);
         }
     }

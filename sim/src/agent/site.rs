@@ -6,27 +6,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::machine::{Order, Settings};
+use cairn_client::agent::driver::AgentConfig;
+use cairn_client::agent::host::Clock;
+use cairn_client::agent::machine::Order;
 use cairn_client::connection::Client;
-use cairn_store::id::RequestId;
-use cairn_store::name::Name;
-use cairn_store::node::NodeName;
-use futures::FutureExt as _;
+use cairn_client::protocol::lease::Moment;
+use cairn_store::segment::Epoch;
 use rustix::process::Signal;
 use tokio::sync::{Mutex, Notify, mpsc};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, yield_now};
 use tokio::time::sleep;
 
 use super::application::Behaviour;
 use super::content::Content;
-use super::driver;
-use super::guard::Running;
 use super::home::Home;
 use super::ledger::Ledger;
 use super::pause::Pause;
+use crate::clock::Skew;
 use crate::cluster::Cluster;
 use crate::invariants::alone::Command;
-use crate::net::SimNet;
+use crate::net::Keyed;
 use crate::rng::SplitMix;
 use crate::world::Machine;
 
@@ -34,173 +33,160 @@ use crate::world::Machine;
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time that a guard has to kill its command after the machine wakes up.
 const WAKE_UP: Duration = Duration::from_millis(200);
-/// Shortest delay before an agent that has exited is restarted.
-const RESTART_MIN: Duration = Duration::from_secs(1);
-/// Longest random addition to that delay, in milliseconds.
-const RESTART_MS_MAX: u64 = 5_000;
 
-/// The options with which an agent is started.
+/// The time since a machine has booted, including sleep.
 #[derive(Clone, Debug)]
-pub struct Options {
-    /// Settings of the agent's state machine.
-    pub settings: Settings,
-    /// Lease duration.
-    pub lease: Duration,
-    /// Number of other nodes that must hold a durable copy.
-    pub replicas: u8,
-    /// Number of versions to keep.
-    pub keep: u32,
+pub(super) struct BootClock {
+    /// The sum of the simulated time and of the clock's jumps, at the boot.
+    booted: Duration,
+    skew: Skew,
+}
+
+impl Clock for BootClock {
+    fn now(&self) -> Moment {
+        Moment::at((elapsed() + self.skew.jumped()).saturating_sub(self.booted))
+    }
+
+    async fn sleep_until(&self, at: Moment) {
+        // An agent that never sleeps must not stall the simulation.
+        yield_now().await;
+        while self.now() < at {
+            sleep((at.since_boot() - self.now().since_boot()).min(CLOCK_POLL_INTERVAL)).await;
+        }
+    }
+}
+
+/// A running command, as the checkers see it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Running {
+    pub(super) epoch: Epoch,
+    /// Expiry of the lease, on the machine's clock.
+    pub(super) lease_end: Duration,
+    pub(super) began: Duration,
+    /// Whether the command started with a complete state.
+    pub(super) whole: bool,
 }
 
 /// The agent of a name on one machine. It starts at each boot and restarts whenever it exits.
 pub struct Site {
     /// The machine that runs the agent.
     pub machine: Rc<Machine>,
-    pub(super) node: NodeName,
-    pub(super) name: Name,
-    pub(super) options: Options,
+    pub(super) config: AgentConfig,
     pub(super) behaviour: Rc<Behaviour>,
     pub(super) home: Home,
     pub(super) ledger: Rc<Ledger>,
     pub(super) rng: SplitMix,
     /// The running command, if any.
     pub(super) running: RefCell<Option<Running>>,
+    /// Whether it has stopped replying to health checks.
+    pub(super) is_hung: Cell<bool>,
     /// Held by a guard for as long as its command exists.
-    pub(super) guard: Arc<Mutex<()>>,
+    pub(super) guard: Mutex<()>,
+    pub(super) killed: Notify,
+    /// Suspend everything on the machine except its node; the agent; the command.
+    pub(super) machine_pause: Pause,
+    pub(super) agent_pause: Pause,
+    pub(super) command_pause: Pause,
     /// Addresses of all nodes, this machine's first.
     endpoints: Vec<String>,
-    /// Simulated time and the sum of clock jumps at the last boot.
-    booted: Cell<(Duration, Duration)>,
-    /// Simulated time of the last clock jump or wake-up.
-    woken: Cell<Duration>,
+    connect: Arc<Keyed>,
+    booted: Cell<Duration>,
+    /// Simulated time of the last clock jump or wake-up, and the sum of the clock's jumps then.
+    woken: Cell<(Duration, Duration)>,
     orders: RefCell<Option<mpsc::UnboundedSender<Order>>>,
-    killed: Notify,
     /// Whether the agent must not be restarted.
     ending: Cell<bool>,
-    /// Suspends everything on the machine except its node.
-    machine_pause: Pause,
-    pub(super) agent_pause: Pause,
 }
 
 impl Site {
     /// Creates an agent, without installing it.
-    ///
-    /// # Errors
-    /// The machine does not exist.
-    pub fn new(
+    pub(super) fn new(
         cluster: &Cluster,
         machine: &str,
-        options: Options,
+        config: AgentConfig,
         behaviour: &Rc<Behaviour>,
         ledger: &Rc<Ledger>,
+        seed: u64,
     ) -> anyhow::Result<Rc<Self>> {
         let machine = cluster.machine(machine)?.clone();
         let others = cluster.machines().iter().filter(|other| other.name != machine.name);
         Ok(Rc::new(Self {
-            node: machine.node_name()?,
-            name: ledger.name().clone(),
-            options,
+            config,
             behaviour: behaviour.clone(),
             home: Home::new(machine.disk.clone()),
             ledger: ledger.clone(),
-            rng: SplitMix::of(cluster.rng.below(u64::MAX), &machine.name, 0),
+            rng: SplitMix::of(seed, "site", 0),
+            connect: Arc::new(Keyed::new(cluster.key(), seed)),
             running: RefCell::default(),
-            guard: Arc::default(),
+            is_hung: Cell::default(),
+            guard: Mutex::default(),
+            killed: Notify::new(),
+            machine_pause: Pause::default(),
+            agent_pause: Pause::default(),
+            command_pause: Pause::default(),
             endpoints: std::iter::once(machine.rpc()).chain(others.map(|other| other.rpc())).collect(),
             booted: Cell::default(),
             woken: Cell::default(),
             orders: RefCell::default(),
-            killed: Notify::new(),
             ending: Cell::default(),
-            machine_pause: Pause::default(),
-            agent_pause: Pause::default(),
             machine,
         }))
     }
 
     /// Writes an initial state file, as if an application had run before.
-    ///
-    /// # Errors
-    /// The disk is full.
-    pub fn put_first_state(&self) -> io::Result<()> {
+    pub(super) fn put_first_state(&self) -> io::Result<()> {
         let content = Content { steps: vec![self.rng.below(u64::MAX) + 1], whole: true };
         self.home.replace(Duration::ZERO, &content.bytes(), true)
     }
 
-    /// Starts the agent, now and at each boot of its machine.
-    pub fn install(self: &Rc<Self>) {
-        let here = self.clone();
-        self.machine.install(Rc::new(move || here.clone().supervise().boxed_local()));
-    }
-
-    /// Restarts the agent whenever it exits, as a service manager does.
-    async fn supervise(self: Rc<Self>) {
-        self.boot();
-        let here = self.clone();
-        let supervised = async move {
-            while !here.ending.get() {
-                let (orders, inbox) = mpsc::unbounded_channel();
-                here.orders.replace(Some(orders));
-                tokio::select! {
-                    biased;
-                    () = here.killed.notified() => tracing::info!("agent killed"),
-                    exit = here.agent_pause.hold(driver::run(&here, inbox)) => tracing::info!(?exit, "agent exited"),
-                }
-                here.orders.take();
-                here.agent_pause.resume();
-                sleep(RESTART_MIN + Duration::from_millis(here.rng.below(RESTART_MS_MAX))).await;
-            }
-        };
-        self.machine_pause.hold(supervised).await;
-    }
-
-    fn boot(&self) {
-        self.booted.set((elapsed(), self.machine.skew.jumped()));
+    pub(super) fn boot(&self) {
+        self.booted.set(elapsed() + self.machine.skew.jumped());
         self.machine_pause.resume();
         self.agent_pause.resume();
+        self.command_pause.resume();
         self.home.reboot();
-        self.ledger.rebooted(self);
+        // A power failure may have changed the state that the last command left.
+        self.ledger.left(&self.machine.name, self.content());
+    }
+
+    /// Returns the state as the application reads it.
+    pub(super) fn content(&self) -> Content {
+        self.home.read().map_or_else(|| Content::read(&[]), |bytes| self.behaviour.read(&bytes))
     }
 
     /// Starts a process that outlives the agent.
-    pub(super) fn spawn(&self, work: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
+    pub(super) fn spawn<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> JoinHandle<T> {
         let pause = self.machine_pause.clone();
         tokio::task::spawn_local(async move { pause.hold(work).await })
     }
 
+    pub(super) fn clock(&self) -> BootClock {
+        BootClock { booted: self.booted.get(), skew: self.machine.skew.clone() }
+    }
+
     /// Returns the time since boot, including sleep.
     pub(super) fn now(&self) -> Duration {
-        let (at, jumped) = self.booted.get();
-        (elapsed() + self.machine.skew.jumped()).saturating_sub(at + jumped)
+        self.clock().now().since_boot()
     }
 
-    /// Waits until the machine's clock reaches `at`.
-    pub(super) async fn until(&self, at: Duration) {
-        loop {
-            let left = at.saturating_sub(self.now());
-            if left.is_zero() {
-                return;
-            }
-            sleep(left.min(CLOCK_POLL_INTERVAL)).await;
-        }
+    /// Returns a client of at most this many nodes, which tries this machine's node first.
+    pub(super) fn client(&self, nodes: usize, timeout: Duration) -> Client {
+        Client::with_connect(self.connect.clone(), self.endpoints.iter().take(nodes).cloned().collect(), timeout)
     }
 
-    /// Returns a client of this machine's node.
-    pub(super) fn client(&self, timeout: Duration) -> Client {
-        self.client_of(self.endpoints.iter().take(1).cloned().collect(), timeout)
+    /// Returns the orders for a new agent.
+    pub(super) fn new_orders(&self) -> mpsc::UnboundedReceiver<Order> {
+        let (orders, inbox) = mpsc::unbounded_channel();
+        self.orders.replace(Some(orders));
+        inbox
     }
 
-    /// Returns a client of all nodes that tries this machine's node first.
-    pub(super) fn client_of_all(&self, timeout: Duration) -> Client {
-        self.client_of(self.endpoints.clone(), timeout)
+    fn has_agent(&self) -> bool {
+        self.orders.borrow().as_ref().is_some_and(|orders| !orders.is_closed())
     }
 
-    fn client_of(&self, endpoints: Vec<String>, timeout: Duration) -> Client {
-        Client::with_connect(Arc::new(SimNet::default()), endpoints, timeout)
-    }
-
-    pub(super) fn new_request(&self) -> RequestId {
-        RequestId(uuid::Builder::from_random_bytes(self.rng.bytes(16).try_into().unwrap_or_default()).into_uuid())
+    pub(super) fn is_ending(&self) -> bool {
+        self.ending.get()
     }
 
     /// Sends an order to the agent, if it is running.
@@ -212,19 +198,19 @@ impl Site {
     }
 
     /// Asks the agent to exit. It is not restarted.
-    pub fn end(&self) {
+    pub(super) fn end(&self) {
         self.ending.set(true);
         self.order(Order::End(Signal::TERM.as_raw()));
     }
 
     /// Returns whether the agent has exited after [`Self::end`].
-    pub fn has_ended(&self) -> bool {
-        self.ending.get() && self.orders.borrow().is_none()
+    pub(super) fn has_ended(&self) -> bool {
+        self.ending.get() && !self.has_agent()
     }
 
     /// Kills the agent. It restarts a few seconds later.
     pub fn kill(&self) {
-        if self.orders.borrow().is_some() {
+        if self.has_agent() {
             self.killed.notify_one();
         }
     }
@@ -240,27 +226,28 @@ impl Site {
     pub async fn sleep_for(&self, span: Duration) {
         self.machine_pause.stop();
         sleep(span).await;
-        self.woken.set(elapsed());
+        self.set_woken();
         self.machine_pause.resume();
     }
 
-    /// Makes the machine's clock jump forward by `span`.
-    pub fn jump(&self, span: Duration) {
-        self.woken.set(elapsed());
-        self.machine.skew.jump(span);
+    fn set_woken(&self) {
+        self.woken.set((elapsed(), self.machine.skew.jumped()));
     }
 
     /// Returns the running command, for [`crate::invariants::alone`]. `None` if there is none or the machine is
     /// asleep.
     pub fn command(&self) -> Option<Command<'_>> {
+        if self.woken.get().1 != self.machine.skew.jumped() {
+            self.set_woken();
+        }
         let (epoch, end) = self.running.borrow().as_ref().map(|running| (running.epoch, running.lease_end))?;
         let awake = !self.machine_pause.is_stopped();
-        let woke = self.woken.get() + WAKE_UP > elapsed();
+        let woke = self.woken.get().0 + WAKE_UP > elapsed();
         awake.then(|| Command { node: &self.machine.name, epoch, leased: self.now() < end, woke })
     }
 
     /// Returns how long the current command has been running, or zero unless it started with a complete state.
-    pub fn steady(&self) -> Duration {
+    pub(super) fn steady(&self) -> Duration {
         let running = self.running.borrow();
         let began = running.as_ref().filter(|running| running.whole).map(|running| running.began);
         began.map_or(Duration::ZERO, |began| self.now().saturating_sub(began))

@@ -5,18 +5,21 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use cairn_client::connection::Client;
-use cairn_client::protocol::api::file::Save;
 use cairn_client::protocol::api::{
-    ClaimRequest, Code, Error, LoadRequest, Loaded, PinRequest, Progress, ReleaseRequest, RemoveRequest, SaveRequest,
+    ClaimRequest, Code, Error, LoadRequest, Loaded, PinRequest, Progress, ReleaseRequest, RemoveRequest, Saved,
     UnpinRequest,
 };
+use cairn_client::protocol::fault::Fault;
+use cairn_client::requests::save::{InMemory, SaveOptions, SaveOutcome};
+use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::disk::Ticket;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
-use cairn_store::segment::{Epoch, Kind, Standing, Version};
+use cairn_store::segment::{Epoch, Standing, Version};
 use tokio::time::Instant;
 
 use super::Tally;
@@ -38,6 +41,8 @@ pub(super) struct Desk {
     pub(super) tally: Tally,
     /// Machine and name of each pending save.
     pub(super) saving: RefCell<BTreeMap<RequestId, (String, Name)>>,
+    /// The content of each save that may still be sent.
+    pub(super) contents: RefCell<BTreeMap<RequestId, InMemory>>,
     /// Allows only one network fault at a time, because the end of one heals all links.
     pub(super) network: tokio::sync::Mutex<()>,
     /// Allows only one permanent loss of a machine at a time, whether by a fault or by a removal.
@@ -63,6 +68,7 @@ impl Desk {
             history: RefCell::default(),
             tally: tally.clone(),
             saving: RefCell::default(),
+            contents: RefCell::default(),
             network: tokio::sync::Mutex::default(),
             members: tokio::sync::Mutex::default(),
             busy: Cell::new(0),
@@ -176,23 +182,19 @@ impl Desk {
         let done = |answer: Result<(), Error>| answer.map_or_else(|error| Reply::error(&error), |()| Reply::Done);
         Ok(match ask {
             Ask::Save { digest: _, replicas, ack, keep, if_version, epoch } => {
-                let (file, kind, labels) = (file_of(request), Kind::File, BTreeMap::new());
-                let save = SaveRequest {
+                let content = self.contents.borrow().get(&request).cloned().context("a save without content")?;
+                let _saving = Saving::begin(self, request, (to.name.clone(), name.clone()));
+                let options = SaveOptions {
                     request,
-                    wait,
-                    name,
-                    file,
-                    kind,
                     replicas,
                     ack,
                     keep,
                     if_version,
                     epoch,
-                    labels,
-                    archive: None,
+                    attributes: attributes_of(request),
+                    ..SaveOptions::new(name, content)
                 };
-                let _saving = Saving::begin(self, request, (to.name.clone(), save.name.clone()));
-                self.save(&client, save, timeout).await
+                self.save(&client, options, timeout).await
             }
             Ask::Load { version, claim, stale } => {
                 let load = LoadRequest {
@@ -239,23 +241,18 @@ impl Desk {
         })
     }
 
-    async fn save(&self, client: &Client, save: SaveRequest, timeout: Duration) -> Reply {
-        let deadline = Instant::now() + timeout * JOB_TIMEOUT_FACTOR;
-        loop {
-            match client.send(&Save::from(save.clone())).await {
-                Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
-                Ok(Progress::Running { .. }) => return Reply::Unknown,
-                Ok(Progress::Done(saved)) => {
-                    return Reply::Saved {
-                        segment: saved.segment,
-                        version: saved.version,
-                        epoch: saved.epoch,
-                        digest: saved.digest,
-                        owner: saved.owner,
-                    };
+    async fn save(&self, client: &Client, options: SaveOptions<InMemory>, timeout: Duration) -> Reply {
+        let is_upload = options.source.spool_file.is_none();
+        match tokio::time::timeout(timeout * JOB_TIMEOUT_FACTOR, client.save_from_memory(options)).await {
+            Ok(Ok(SaveOutcome { saved, .. })) => {
+                if is_upload {
+                    self.tally.call("upload done".into());
                 }
-                Err(error) => return Reply::error(&error),
+                let Saved { segment, version, epoch, digest, owner, .. } = saved;
+                Reply::Saved { segment, version, epoch, digest, owner }
             }
+            Ok(Err(Fault::Request(error))) => Reply::error(&error),
+            Ok(Err(Fault::File(_))) | Err(_) => Reply::Unknown,
         }
     }
 
@@ -368,6 +365,11 @@ fn lease_of(request: RequestId) -> Option<Duration> {
     drawn
         .is_multiple_of(4)
         .then(|| Duration::from_millis(1_000 + u64::try_from(drawn / 4 % 3_000).unwrap_or_default()))
+}
+
+/// Gives three saves in four the attributes of a file. The others are like saves of a stream.
+fn attributes_of(request: RequestId) -> Option<Attributes> {
+    Attributes::try_from(String::from("mode=644")).ok().filter(|_| !request.0.as_u128().is_multiple_of(4))
 }
 
 pub(super) fn file_of(request: RequestId) -> String {

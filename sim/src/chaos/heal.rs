@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use cairn_client::protocol::api::Code;
+use cairn_client::requests::save::InMemory;
 use cairn_store::digest::Digest;
 use cairn_store::id::CopyId;
 use cairn_store::meta::state::COMMIT_WINDOW;
@@ -159,6 +160,8 @@ async fn save_everywhere(desk: &Rc<Desk>) -> anyhow::Result<()> {
         let request = desk.cluster.new_request();
         let bytes = request.0.into_bytes();
         machine.disk.write_spool(&file_of(request), &bytes)?;
+        let content = InMemory { bytes: bytes.into(), spool_file: Some(file_of(request)) };
+        desk.contents.borrow_mut().insert(request, content);
         let ask = Ask::Save {
             digest: Digest::of(&bytes),
             replicas: u8::try_from(others.min(2))?,

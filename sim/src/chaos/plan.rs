@@ -11,6 +11,8 @@ use crate::world::Spec;
 
 /// A seed that is a multiple of this number runs a closed cluster.
 const CLOSED_EVERY: u64 = 3;
+/// One seed in this many also runs an application under failover agents.
+const AGENTS_EVERY: u64 = 4;
 /// Number of concurrent clients.
 const CLIENTS: usize = 6;
 /// Number of steps per client.
@@ -229,7 +231,11 @@ impl Plan {
     /// Generates the plan for `seed`.
     pub fn of(seed: u64) -> Self {
         let rng = SplitMix::of(seed, "plan", 0);
-        let spec = Spec { closed: seed.is_multiple_of(CLOSED_EVERY), ..spec(&rng) };
+        let spec = Spec {
+            closed: seed.is_multiple_of(CLOSED_EVERY),
+            applications: seed.is_multiple_of(AGENTS_EVERY),
+            ..spec(&rng)
+        };
         let clients = (0..CLIENTS).map(|client| {
             let step = |number| step(client * STEPS + number, seed);
             (0..STEPS).map(step).collect()

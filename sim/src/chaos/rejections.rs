@@ -70,7 +70,7 @@ kinds!(
 
 /// Rejections that random runs never or rarely reach, each with the reason. The store's golden scripts and limit
 /// tests cover them.
-pub const UNMET: [(&str, &str); 14] = [
+pub const UNMET: [(&str, &str); 13] = [
     ("TooManyNodes", "needs a thousand members"),
     ("TooManyCopies", "needs a thousand lost copies of a version"),
     ("TooManyPins", "needs 64 pinned versions of a segment"),
@@ -84,5 +84,4 @@ pub const UNMET: [(&str, &str); 14] = [
     ("NoObject", "a random run has no global storage; the scenario `global` does"),
     ("Archived", "a random run has no global storage; the scenario `global` does"),
     ("MembersChanged", "a random run starts at the newest level; the scenario `upgrade` raises the level"),
-    ("Steer", "a random run sets no rules and posts no orders"),
 ];

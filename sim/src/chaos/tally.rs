@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 pub const LOSSES: [&str; 2] = ["LostWrites", "TornWrites"];
 
 /// The kinds of calls that must each succeed at least once in a large batch of seeds.
-pub const ASKED: [&str; 13] = [
+pub const ASKED: [&str; 18] = [
     "save",
+    "upload",
     "load",
     "load --claim",
     "load --stale",
@@ -24,6 +25,10 @@ pub const ASKED: [&str; 13] = [
     "watch",
     "drain",
     "remove a node",
+    "cut",
+    "move",
+    "rollback",
+    "rule",
 ];
 
 /// The counters of one run. Clones share the same counters.

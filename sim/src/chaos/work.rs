@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cairn_client::protocol::api::WatchRequest;
+use cairn_client::requests::save::InMemory;
 use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
@@ -20,6 +21,8 @@ use crate::history::{Ask, Reply};
 use crate::rng::SplitMix;
 use crate::world::Machine;
 
+/// One save in this many is an upload from a machine without a node, on average.
+const UPLOAD_EVERY: u64 = 6;
 /// Largest amount of garbage sent on one connection, in bytes.
 const GARBAGE_BYTES_MAX: u64 = 4_000;
 
@@ -95,8 +98,10 @@ impl Worker<'_> {
         let Some(machine) = self.executor(known.owner.as_ref()) else { return Ok(()) };
         let request = self.desk.cluster.new_request();
         let bytes = self.bytes(request);
+        let spool_file = Some(file_of(request)).filter(|_| self.rng.below(UPLOAD_EVERY) > 0);
         // No application runs on a machine that is off.
-        if !machine.is_on() || machine.disk.write_spool(&file_of(request), &bytes).is_err() {
+        if spool_file.as_ref().is_some_and(|file| !machine.is_on() || machine.disk.write_spool(file, &bytes).is_err())
+        {
             return Ok(());
         }
         let ack = self.rng.one_of([Ack::All, Ack::All, Ack::All, Ack::Quorum, Ack::One, Ack::Local]);
@@ -108,7 +113,9 @@ impl Worker<'_> {
             if_version: Some(known.head).filter(|_| guarded && self.rng.below(2) == 0),
             epoch: Some(known.epoch).filter(|epoch| guarded && *epoch != Epoch::default()),
         };
+        self.desk.contents.borrow_mut().insert(request, InMemory { bytes: bytes.into(), spool_file });
         let reply = self.repeat(&machine, request, name, ask).await?;
+        self.desk.contents.borrow_mut().remove(&request);
         if reply != Reply::Unknown {
             machine.disk.remove_spool(&file_of(request));
         }

@@ -1,5 +1,5 @@
-//! The keys of a scenario's clients. The methods of `Client` that manage keys draw secrets and request ids from the
-//! kernel, so the simulation sends the same requests with seeded ones.
+//! The keys of a scenario's clients. The methods of `Client` that manage keys draw secrets from the kernel, so
+//! the simulation sends the same requests with seeded ones.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -31,6 +31,11 @@ impl Cluster {
     /// Returns the key of this handle's clients.
     pub fn key(&self) -> Option<Key> {
         self.key.borrow().clone()
+    }
+
+    /// Returns the network for a new client.
+    pub fn connector(&self) -> Keyed {
+        Keyed::new(self.key(), self.rng.below(u64::MAX))
     }
 
     /// Returns the caller as which this handle's clients appear in the log.
@@ -117,7 +122,7 @@ impl Cluster {
 
     /// Sends a request over a new connection. The inner error is the node's reply.
     async fn attempt<C: Call>(&self, endpoint: &str, request: &C) -> anyhow::Result<Result<C::Reply, Error>> {
-        let mut stream = Keyed(self.key()).connect(endpoint).await?;
+        let mut stream = self.connector().connect(endpoint).await?;
         First::Introduction(Introduction::client()).send(&mut stream).await?;
         let Welcome(welcome) = wire::receive(&mut stream).await?;
         welcome?;

@@ -103,7 +103,7 @@ pub fn violations(history: &History, chronicle: &Chronicle) -> Vec<String> {
     let mut wrong: Vec<String> = unasked.map(|node| format!("{node} was drained without a request")).collect();
     let calls = history.by_name();
     let names: BTreeSet<&Name> = calls.keys().chain(events.keys()).copied().collect();
-    for name in names {
+    for name in names.into_iter().filter(|name| !history.of_agents.contains(*name)) {
         let timeline = Timeline::of(events.remove(name).unwrap_or_default(), chronicle);
         let calls = calls.get(name).map(Vec::as_slice).unwrap_or_default();
         let first = |call: &Call| first_asked.get(&call.request).copied().unwrap_or(call.asked);

@@ -122,7 +122,8 @@ async fn first_identity(machine: &Machine, spec: &Spec, seeds: &[String]) -> any
         return Ok((identity, machine.first_keyring(spec.closed)));
     }
     let others = seeds.iter().filter(|seed| **seed != machine.rpc()).cloned().collect();
-    let client = Client::with_connect(Arc::new(Keyed(machine.invitation())), others, JOIN_TIMEOUT);
+    // A join has no request id.
+    let client = Client::with_connect(Arc::new(Keyed::new(machine.invitation(), 0)), others, JOIN_TIMEOUT);
     let mut ring = machine.first_keyring(false);
     for _ in 0..JOINS_MAX {
         match join(&client, machine, ring.node_keys(incarnation)).await {

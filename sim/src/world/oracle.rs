@@ -24,7 +24,7 @@ use super::Machine;
 use super::course::Course;
 use crate::chronicle::Chronicle;
 use crate::invariants::ids::Ids;
-use crate::invariants::{archived, deleted, durable, owner, rights};
+use crate::invariants::{archived, deleted, durable, owner, rights, steered};
 use crate::objects::Store;
 
 /// Tolerance of the log time check, because clocks are read within a step.
@@ -80,6 +80,11 @@ struct Confirmed {
 }
 
 impl Oracle {
+    /// Returns the sum of the clock jumps of machines while they were the leader.
+    pub fn leaders_jumped(&self) -> Duration {
+        self.jumped
+    }
+
     /// Checks every machine. `elapsed` is the simulated time since the start of the run.
     pub(super) fn check(
         &mut self,
@@ -189,6 +194,8 @@ impl Oracle {
                 wrong.extend(deleted::expired_receipts(&before, inner, &after));
                 wrong.extend(owner::deposed(&before, inner, &after));
                 wrong.extend(rights::exceeded(&before, who, inner, &after));
+                wrong.extend(steered::violations(&before, inner, &after));
+                self.chronicle.follow_steering(&before, inner, &after);
             }
             if revision.is_multiple_of(FULL_CHECK_EVERY) {
                 wrong.extend(violations(&after));

@@ -51,7 +51,7 @@ pub type Limit<'a> = dyn Fn() -> bool + 'a;
 
 /// A hash of everything that a cut would save. It is comparable only within one mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fingerprint(pub(super) u128);
+pub struct Fingerprint(pub u128);
 
 /// A directory, file or link, with its path relative to [`Source::folder`].
 #[derive(Debug)]

@@ -1,40 +1,31 @@
-//! `cairn run`: the failover agent.
+//! `cairn run`: sets up the failover agent of `cairn_client::agent`, and is its host.
 //!
-//! ```text
-//! signals, guard, lease, replies ──event──► cairn_client::agent::machine::Machine ──action──► this driver
-//! ```
-//!
-//! - `args`: the flags; `driver`: executes the machine's actions;
-//! - `managed`: the agent under a cluster manager, which sends orders through a socket; `signals`: turns signals into
-//!   orders; `task`: moves and rollbacks that operators order;
-//! - `name`: looks up and claims the name, and loads its versions; `renewal`: renews the lease;
+//! - `args`: the flags; `host`: implements the driver's traits with the modules below;
+//! - `signals`: turns signals into orders; `managed`: the agent under a cluster manager, which sends orders through a
+//!   socket;
 //! - `process`: runs, pauses and stops the command; `hook`: user-supplied commands;
-//! - `state`: the state path and its marker file; `capture`: reads the state; `saver`: saves it;
+//! - `state`: the state path and its marker file; `capture`: reads the state;
 //! - `local_node`: the local node; `lock`: allows one agent per name on that node;
 //! - `note`, `status`: reports to the user and the node.
 
 pub(crate) mod args;
 mod capture;
-mod driver;
 mod hook;
+mod host;
 mod local_node;
 mod lock;
 pub(crate) mod managed;
-mod name;
 mod note;
 mod process;
-mod renewal;
-mod saver;
 mod signals;
 mod state;
 mod status;
-mod task;
 
-use crate::agent::process::descendants;
 use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use cairn_client::agent::driver::{AgentConfig, REQUEST_MAX, SaveTerms};
 use cairn_client::agent::machine::{Settings, Topic};
 use cairn_client::connection::TIMEOUT_MAX;
 use cairn_client::connection::backoff::Backoff;
@@ -45,14 +36,16 @@ use rustix::process::Signal;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::agent::args::RunArgs;
+use crate::commands::save::args::CopiesArgs;
 use crate::globals::Globals;
 use crate::programs::on_path;
 use crate::terminal::report::Report;
-use driver::{Agent, AgentConfig, Driver, REQUEST_MAX};
-use hook::Hooks;
+use hook::HookCommands;
+use host::{Application, run_agent};
 use local_node::Home;
 use note::Notes;
-use saver::Terms;
+use process::child::Program;
+use process::descendants;
 use signals::Signals;
 use state::StatePath;
 
@@ -95,7 +88,8 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         owner.give_folder(state.path()).map_err(Fault::from)?;
     }
     let RunArgs { on_claim, on_release, before_save, after_save, snapshot, .. } = args;
-    let hooks = Hooks { on_claim, on_release, before_save, after_save, snapshot };
+    let health = args.health.map(|command| (command, args.health_every));
+    let hooks = HookCommands { on_claim, on_release, before_save, after_save, snapshot, health };
     let settings = Settings {
         standby: args.standby,
         state: state.path().into(),
@@ -109,24 +103,21 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         restarts: args.restarts,
         timeout: globals.timeout,
         last_save: globals.timeout.unwrap_or(LAST_SAVE_MAX),
-        live_snapshot: hooks.has_snapshot(),
-        health_every: args.health.as_ref().map(|_| args.health_every),
+        live_snapshot: hooks.snapshot.is_some(),
+        health_every: hooks.health.as_ref().map(|(_, every)| *every),
         health_failures: args.health_failures,
         ..Settings::default()
     };
-    let job = AgentConfig {
-        name: args.name,
-        command: args.command,
-        folder,
-        lease: Some(args.lease),
-        terms: Terms::new(args.every.0, &args.copies, hooks),
-        capture: settings.capture,
-        pause_max: args.pause_max,
-        stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),
-        health: args.health.map(|command| (command, args.health_every)),
-        timeout: globals.timeout,
-    };
-    Driver::run(Agent::new(job, home, state, notes).loading_as(owner), settings, &mut signals).await
+    let config = AgentConfig { name: args.name, settings, lease: Some(args.lease), terms: save_terms(&args.copies) };
+    let stop_signal = args.stop_signal.unwrap_or(Signal::TERM.as_raw());
+    let program = Program { command: args.command, folder, stop_signal };
+    let application = Application { program, hooks, pause_max: args.pause_max, owner };
+    run_agent(config, application, (&home, state, notes), &mut signals).await
+}
+
+fn save_terms(copies: &CopiesArgs) -> SaveTerms {
+    let CopiesArgs { replicas, keep, keep_as_before, archive, .. } = *copies;
+    SaveTerms { replicas, may_degrade: !copies.is_typed, keep, keep_as_before, archive }
 }
 
 /// Rejects a state that belongs to another name.

@@ -20,6 +20,12 @@ struct PreviousContent {
 }
 
 impl Replaced {
+    /// Records that the directory at `path` holds only a saved version, so that the next load replaces it without a
+    /// copy, provided that it stays as it is now.
+    pub fn set_saved(&self, path: &Path) {
+        self.set_written(Fingerprint::of(path).ok());
+    }
+
     /// Takes the path at which the previous content was kept. Returns `None` if there was no content worth keeping,
     /// or if the path has already been taken.
     pub fn take(&self) -> Option<PathBuf> {

@@ -15,7 +15,6 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::invariants::rights::covers;
-use crate::net::Keyed;
 use crate::world::Machine;
 
 /// The names that the holders change.
@@ -167,7 +166,7 @@ impl Holder {
         let record = state.by_name(name)?.versions.values().last()?;
         let copy = record.durable().find(|copy| copy.node == node)?.id;
         let wanted = Wanted { request: self.cluster.new_request(), copy, size: record.size, digest: record.digest };
-        Some(match Fetch::open(&Keyed(self.cluster.key()), &machine.data(), wanted, 0, TIMEOUT).await {
+        Some(match Fetch::open(&self.cluster.connector(), &machine.data(), wanted, 0, TIMEOUT).await {
             Ok(mut fetch) => fetch.next().await.map(drop),
             Err(error) => Err(error),
         })

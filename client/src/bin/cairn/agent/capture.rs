@@ -9,19 +9,20 @@ pub(crate) mod side_file;
 pub(crate) mod sqlite;
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::agent::cut::{Fingerprint, Handles, Limit, Survey};
-use cairn_client::agent::machine::{Capture, Cut, Event, Look, Print, Writer};
+use cairn_client::agent::machine::{Capture, Cut, Look, Print, Writer};
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_store::segment::Kind;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::Agent;
-use super::process::pauser::Pauser;
+use super::process::pauser::{CurrentPauser, Pauser};
 use copy::Staged;
-use cutter::{CutRequest, Cutter, Uncut};
+use cutter::{CaptureSetup, CutRequest, Cutter, Uncut};
 use side_file::SideFiles;
 
 /// Interval at which the mirror of a state that seems unchanged gets the chance to audit it.
@@ -30,8 +31,10 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 const WARNINGS_MAX: usize = 64;
 
 /// The agent's knowledge of the files of its state.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct StateReader {
+    setup: CaptureSetup,
+    pauser: CurrentPauser,
     known: Mutex<KnownFiles>,
     cutter: Mutex<Cutter>,
     side_files: Mutex<SideFiles>,
@@ -41,8 +44,6 @@ pub(super) struct StateReader {
 
 #[derive(Debug, Default)]
 struct KnownFiles {
-    /// `None` while no command is running.
-    pauser: Option<Arc<Pauser>>,
     /// The files of the newest version. It is empty if they are unknown.
     newest: Arc<Survey>,
     /// The files of the save in progress.
@@ -62,20 +63,31 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce(&Limit<'_>) -> T + Send +
 }
 
 impl StateReader {
-    pub(super) fn set_pauser(&self, pauser: Option<Arc<Pauser>>) {
-        lock(&self.known).pauser = pauser;
+    pub(super) fn new(setup: CaptureSetup) -> Self {
+        Self {
+            setup,
+            pauser: CurrentPauser::default(),
+            known: Mutex::default(),
+            cutter: Mutex::default(),
+            side_files: Mutex::default(),
+            warned: Mutex::default(),
+        }
+    }
+
+    /// Returns the place for the means to pause the running command.
+    pub(super) fn pauser(&self) -> CurrentPauser {
+        self.pauser.clone()
     }
 
     /// Records the files from which a command starts as those of the newest version. If that is a cut, it is unknown
     /// which of them were open.
-    pub(super) async fn begin_run(self: &Arc<Self>, agent: &Agent, has_closed_version: bool) {
-        let source = agent.state.source().filter(|_| has_closed_version && agent.job.capture == Capture::Auto);
+    pub(super) async fn begin_run(&self, has_closed_version: bool) {
+        let source = self.setup.state.source().filter(|_| has_closed_version && self.setup.capture == Capture::Auto);
         let surveyed = blocking(|_| source.map(|source| Survey::of(&source, &Handles::of(&[])).closed())).await;
         lock(&self.known).newest = Arc::new(surveyed.ok().flatten().unwrap_or_default());
     }
 
-    /// Records that the files of the last inspection or cut are now those of the newest version. Open files count only
-    /// if they `are_in_use`: a version with half a checkpoint must not end the wait for later ones.
+    /// Records that the files of the last inspection or cut are now those of the newest version.
     pub(super) fn set_saved(&self, are_in_use: bool) {
         let mut known = lock(&self.known);
         if are_in_use || known.inspected.writer() != Writer::Open {
@@ -90,18 +102,18 @@ impl StateReader {
     }
 
     /// Looks at the state. With `is_for_save`, a save may follow. Returns `None` if there is no state.
-    pub(super) async fn look(self: &Arc<Self>, agent: &Arc<Agent>, is_for_save: bool) -> Option<Look> {
-        let print = if agent.state.is_blank() { None } else { agent.state.look().await }?;
-        let (reader, agent) = (Arc::clone(self), Arc::clone(agent));
-        let looked = blocking(move |_| reader.survey(&agent, print, is_for_save)).await;
+    pub(super) async fn look(self: &Arc<Self>, is_for_save: bool) -> Option<Look> {
+        let print = if self.setup.state.is_blank() { None } else { self.setup.state.look().await }?;
+        let reader = Arc::clone(self);
+        let looked = blocking(move |_| reader.survey(print, is_for_save)).await;
         Some(looked.ok().flatten().unwrap_or(Look::new(print, Writer::Unknown)))
     }
 
-    fn survey(&self, agent: &Agent, mut print: Print, is_for_save: bool) -> Option<Look> {
-        let (source, pauser) = (agent.state.source()?, lock(&self.known).pauser.clone());
+    fn survey(&self, mut print: Print, is_for_save: bool) -> Option<Look> {
+        let (source, pauser) = (self.setup.state.source()?, self.pauser.get());
         let handles = Handles::of(&pauser.as_deref().map(Pauser::processes).unwrap_or_default());
         let survey = Survey::of(&source, &handles);
-        if agent.job.capture != Capture::Closed {
+        if self.setup.capture != Capture::Closed {
             let is_audit_due =
                 |cutter: MutexGuard<'_, Cutter>| cutter.read_at.is_some_and(|at| at.elapsed() >= AUDIT_INTERVAL);
             let is_open = survey.writer() == Writer::Open || survey.has_database();
@@ -109,8 +121,8 @@ impl StateReader {
             print.sure &= !must_read;
         }
         let mut side_file = None;
-        if source.kind == Kind::File && !agent.job.terms.hooks.has_snapshot() {
-            let written = (!agent.job.command.is_empty()).then(|| handles.data_files());
+        if source.kind == Kind::File && !self.setup.has_snapshot {
+            let written = self.setup.has_command.then(|| handles.data_files());
             side_file =
                 lock(&self.side_files).find(&source.path, survey.has_database(), written.as_ref(), is_for_save);
         }
@@ -135,23 +147,24 @@ impl StateReader {
     }
 
     /// Takes a cut.
-    pub(super) async fn cut(self: Arc<Self>, agent: Arc<Agent>, pause: bool) -> Event {
+    pub(super) async fn cut(self: &Arc<Self>, pause: bool) -> (Cut, Duration) {
+        let reader = Arc::clone(self);
         let cut = blocking(move |is_cancelled| {
-            let (pauser, mut paused) = (lock(&self.known).pauser.clone(), Duration::ZERO);
-            let request = CutRequest { agent: &agent, pauser: pauser.as_deref(), pause, is_cancelled };
-            let taken = lock(&self.cutter).cut(&request, &mut paused);
+            let (pauser, mut paused) = (reader.pauser.get(), Duration::ZERO);
+            let request = CutRequest { setup: &reader.setup, pauser: pauser.as_deref(), pause, is_cancelled };
+            let taken = lock(&reader.cutter).cut(&request, &mut paused);
             let cut = match taken {
                 Ok(survey) => {
-                    let mut known = lock(&self.known);
+                    let mut known = lock(&reader.known);
                     known.inspected = Arc::new(survey);
                     Cut::Taken(known.inspected.open(&known.newest))
                 }
                 Err(Uncut::Dropped(why)) => Cut::Dropped(why),
                 Err(Uncut::Interrupted) => Cut::Interrupted,
             };
-            Event::Cut(cut, paused)
+            (cut, paused)
         });
-        cut.await.unwrap_or_else(|fault| Event::Cut(Cut::Dropped(fault.to_string()), Duration::ZERO))
+        cut.await.unwrap_or_else(|fault| (Cut::Dropped(fault.to_string()), Duration::ZERO))
     }
 
     /// Returns the fingerprint of the cut that was just taken.
@@ -160,13 +173,31 @@ impl StateReader {
     }
 
     /// Writes the cut that was just taken into the spool.
-    pub(super) async fn stage_cut(self: &Arc<Self>, agent: &Agent) -> Result<Staged, Fault> {
-        let (reader, spool) = (Arc::clone(self), agent.home.spool.clone());
-        blocking(move |is_cancelled| lock(&reader.cutter).stage(&spool, is_cancelled)).await?
+    pub(super) async fn stage_cut(self: &Arc<Self>) -> Result<Staged, Fault> {
+        let reader = Arc::clone(self);
+        let staged = blocking(move |is_cancelled| lock(&reader.cutter).stage(&reader.setup.spool, is_cancelled));
+        staged.await?.inspect(|staged| self.warn(&staged.warnings))
+    }
+
+    /// Copies the state into the spool.
+    pub(super) async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
+        let CaptureSetup { state, spool, .. } = &self.setup;
+        let staged = copy::stage(spool, state.path(), state.selection(), may_be_open).await;
+        staged.inspect(|staged| self.warn(&staged.warnings))
+    }
+
+    /// Copies the output of the snapshot command into the spool. Also returns whether it is empty.
+    pub(super) async fn stage_snapshot(&self, snapshot: &Path) -> Result<(Staged, bool), Fault> {
+        let CaptureSetup { state, spool, .. } = &self.setup;
+        let staged = copy::stage(spool, snapshot, state.selection(), true).await?;
+        let staged = staged.with_attributes_of(state.path()).await?;
+        self.warn(&staged.warnings);
+        let is_empty = staged.size == 0 || fs::read_dir(snapshot).is_ok_and(|mut entries| entries.next().is_none());
+        Ok((staged, is_empty))
     }
 
     /// Logs each warning once, however often the state is saved.
-    pub(super) fn warn(&self, warnings: &[String]) {
+    fn warn(&self, warnings: &[String]) {
         let mut warned = lock(&self.warned);
         for warning in warnings {
             if warned.len() < WARNINGS_MAX && warned.insert(warning.clone()) {

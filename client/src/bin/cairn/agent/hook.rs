@@ -1,22 +1,26 @@
 //! User-supplied commands: the hooks around an ownership and around a save, the snapshot command and the health
 //! check. Each runs under `sh -c` with the application's environment variables.
 
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::machine::{Event, Topic};
+use cairn_client::agent::host::Hook;
 use cairn_client::files::tree;
 use cairn_client::protocol::fault::{Fault, FileFault};
-use cairn_store::segment::{Epoch, Version};
+use cairn_store::name::Name;
+use cairn_store::segment::Epoch;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::driver::Agent;
+use super::process::pauser::PausedTime;
+use super::state::StatePath;
 
 /// Time-out of the snapshot command.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(3600);
@@ -32,14 +36,9 @@ const ERROR_BYTES_MAX: u64 = 4096;
 /// Suffix of a hidden link beside the state. Its text is the epoch for which `--on-release` has yet to run.
 const UNRELEASED: &str = ".cairn-unreleased";
 
-/// Returns the epoch of an ownership whose agent was killed before it had run `--on-release`.
-pub(super) fn unreleased(agent: &Agent) -> Option<Epoch> {
-    fs::read_link(agent.state.hidden(UNRELEASED)).ok()?.to_str()?.parse().ok().map(Epoch)
-}
-
 /// The commands that run as part of an ownership or a save.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Hooks {
+pub(super) struct HookCommands {
     /// Runs before the application first starts in an ownership. If it fails, the application does not start.
     pub(super) on_claim: Option<String>,
     /// Runs when that ownership ends, after the application has stopped.
@@ -50,56 +49,95 @@ pub(super) struct Hooks {
     pub(super) after_save: Option<String>,
     /// Writes the state to `CAIRN_SNAPSHOT`.
     pub(super) snapshot: Option<String>,
+    /// The health check, and its time-out.
+    pub(super) health: Option<(String, Duration)>,
+}
+
+/// Runs the commands of one agent.
+pub(super) struct Hooks {
+    commands: HookCommands,
+    variables: Vec<(&'static str, OsString)>,
+    state: StatePath,
+    /// The application's pauses, which do not count against a time-out.
+    paused: Arc<PausedTime>,
 }
 
 impl Hooks {
-    pub(super) fn has_snapshot(&self) -> bool {
-        self.snapshot.is_some()
+    pub(super) fn new(
+        commands: HookCommands,
+        name: &Name,
+        state: &StatePath,
+        endpoints: &[String],
+        paused: Arc<PausedTime>,
+    ) -> Self {
+        let variables = vec![
+            ("CAIRN_NAME", name.to_string().into()),
+            ("CAIRN_STATE", state.path().into()),
+            ("CAIRN_ENDPOINTS", endpoints.join(",").into()),
+        ];
+        Self { commands, variables, state: state.clone(), paused }
     }
 
-    pub(super) async fn on_claim(&self, agent: &Agent, epoch: Epoch) -> Result<(), String> {
-        if self.on_release.is_some() {
-            // A link is created with its text in one step, and never through another link.
-            let _ = symlink(epoch.to_string(), agent.state.hidden(UNRELEASED));
+    /// Returns the environment variables that the application and every hook get.
+    pub(super) fn variables(&self) -> &[(&'static str, OsString)] {
+        &self.variables
+    }
+
+    /// Returns the epoch of an ownership whose agent was killed before it had run `--on-release`.
+    pub(super) fn unreleased(&self) -> Option<Epoch> {
+        fs::read_link(self.state.hidden(UNRELEASED)).ok()?.to_str()?.parse().ok().map(Epoch)
+    }
+
+    pub(super) async fn run_hook(&self, hook: Hook) -> Result<(), String> {
+        let HookCommands { on_claim, on_release, before_save, after_save, .. } = &self.commands;
+        let epoch = |epoch: Epoch| Some(("CAIRN_EPOCH", epoch.to_string().into()));
+        let (flag, command, variable) = match hook {
+            Hook::OnClaim(claimed) => {
+                if on_release.is_some() {
+                    // A link is created with its text in one step, and never through another link.
+                    let _ = symlink(claimed.to_string(), self.state.hidden(UNRELEASED));
+                }
+                ("on-claim", on_claim, epoch(claimed))
+            }
+            Hook::OnRelease(released) => ("on-release", on_release, epoch(released)),
+            Hook::BeforeSave => ("before-save", before_save, None),
+            Hook::AfterSave(saved) => {
+                let version = saved.map(|version| version.to_string()).unwrap_or_default();
+                ("after-save", after_save, Some(("CAIRN_SAVED", version.into())))
+            }
+        };
+        let Some(command) = command else { return Ok(()) };
+        let done = run(self, command, variable, HOOK_MAX).await;
+        if matches!(hook, Hook::OnRelease(_)) {
+            let _ = fs::remove_file(self.state.hidden(UNRELEASED));
         }
-        let Some(command) = &self.on_claim else { return Ok(()) };
-        let done = run(agent, command, &[("CAIRN_EPOCH", Path::new(&epoch.to_string()))], HOOK_MAX).await;
-        done.map_err(|why| format!("the --on-claim command failed: {why}"))
+        done.map_err(|why| format!("the --{flag} command failed: {why}"))
     }
 
-    pub(super) async fn on_release(&self, agent: &Agent, epoch: Epoch) {
-        let Some(command) = &self.on_release else { return };
-        if let Err(why) = run(agent, command, &[("CAIRN_EPOCH", Path::new(&epoch.to_string()))], HOOK_MAX).await {
-            tracing::warn!("the --on-release command failed: {why}");
-        }
-        let _ = fs::remove_file(agent.state.hidden(UNRELEASED));
-    }
-
-    pub(super) async fn before_save(&self, agent: &Agent) -> Result<(), Fault> {
-        let Some(command) = &self.before_save else { return Ok(()) };
-        let done = run(agent, command, &[], HOOK_MAX).await;
-        done.map_err(|why| FileFault::other(format!("the --before-save command failed: {why}")).into())
-    }
-
-    pub(super) async fn after_save(&self, agent: &Agent, saved: Option<Version>) {
-        let Some(command) = &self.after_save else { return };
-        let version = saved.map(|version| version.to_string()).unwrap_or_default();
-        if let Err(why) = run(agent, command, &[("CAIRN_SAVED", Path::new(&version))], HOOK_MAX).await {
-            tracing::warn!("the --after-save command failed: {why}");
-        }
-    }
-
-    /// Runs the snapshot command and returns its output. Returns `None` if no such command is configured.
-    pub(super) async fn snapshot(&self, agent: &Agent) -> Result<Option<Snapshot>, Fault> {
-        let Some(command) = &self.snapshot else { return Ok(None) };
-        let snapshot = Snapshot::new(agent)?;
+    /// Runs the snapshot command and returns its output.
+    pub(super) async fn snapshot(&self) -> Result<Snapshot, Fault> {
         let failed = |why| Fault::from(FileFault::other(format!("the --snapshot command failed: {why}")));
+        let command = self.commands.snapshot.as_ref().ok_or_else(|| failed("it is not set".into()))?;
+        let snapshot = Snapshot::new(&self.state)?;
         let path = snapshot.path();
-        run(agent, command, &[("CAIRN_SNAPSHOT", path)], SNAPSHOT_MAX).await.map_err(failed)?;
+        run(self, command, Some(("CAIRN_SNAPSHOT", path.into())), SNAPSHOT_MAX).await.map_err(failed)?;
         if fs::symlink_metadata(path).is_err() {
             return Err(failed("it wrote nothing to the path in CAIRN_SNAPSHOT".into()));
         }
-        Ok(Some(snapshot))
+        Ok(snapshot)
+    }
+
+    /// Runs the health check.
+    pub(super) async fn check_health(&self) -> Result<(), String> {
+        let Some((command, limit)) = &self.commands.health else { return Ok(()) };
+        let paused = self.paused.total();
+        let checked = run(self, command, None, *limit).await;
+        if checked.is_ok() || self.paused.total() == paused {
+            return checked;
+        }
+        // The check may have a time-out of its own, so it gets one more chance after the pause.
+        unpaused(&self.paused, AFTER_PAUSE).await;
+        run(self, command, None, *limit).await
     }
 }
 
@@ -110,15 +148,15 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    fn new(agent: &Agent) -> Result<Self, FileFault> {
-        let folder = agent.state.hidden(".snapshot");
+    fn new(state: &StatePath) -> Result<Self, FileFault> {
+        let folder = state.hidden(".snapshot");
         // A killed agent may have left the directory behind.
         let _ = tree::remove(&folder);
         fs::DirBuilder::new()
             .mode(0o700)
             .create(&folder)
             .map_err(|error| FileFault::new("create", &folder, &error))?;
-        let path = folder.join(agent.state.path().file_name().unwrap_or_default());
+        let path = folder.join(state.path().file_name().unwrap_or_default());
         Ok(Self { folder, path })
     }
 
@@ -134,30 +172,15 @@ impl Drop for Snapshot {
     }
 }
 
-/// Runs the health check.
-pub(super) async fn check_health(agent: &Agent) -> Event {
-    let Some((command, limit)) = &agent.job.health else { return Event::Checked(Ok(())) };
-    let paused = agent.paused.total();
-    let mut checked = run(agent, command, &[], *limit).await;
-    if checked.is_err() && agent.paused.total() > paused {
-        // The check may have a time-out of its own, so it gets one more chance after the pause.
-        unpaused(agent, AFTER_PAUSE).await;
-        checked = run(agent, command, &[], *limit).await;
-    }
-    if let Err(why) = &checked
-        && ["exit status: 126", "exit status: 127"].iter().any(|code| why.starts_with(code))
-    {
-        // The shell could not run the check, so the result is no evidence about the application.
-        agent.notes.say_once(Topic::Waiting, None, None, &format!("cannot run the --health command: {why}"));
-        return Event::Checked(Ok(()));
-    }
-    Event::Checked(checked)
-}
-
 /// Runs a command to completion. Its process group is killed after `limit`, or if the future is dropped.
-async fn run(agent: &Agent, command: &str, variables: &[(&str, &Path)], limit: Duration) -> Result<(), String> {
+async fn run(
+    hooks: &Hooks,
+    command: &str,
+    variable: Option<(&str, OsString)>,
+    limit: Duration,
+) -> Result<(), String> {
     let mut shell = Command::new("sh");
-    shell.args(["-c", command]).envs(agent.variables(None)).envs(variables.iter().copied());
+    shell.args(["-c", command]).envs(hooks.variables.iter().cloned()).envs(variable);
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
     let mut child = shell.spawn().map_err(|error| error.to_string())?;
     let mut group = Group(child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw));
@@ -182,7 +205,7 @@ async fn run(agent: &Agent, command: &str, variables: &[(&str, &Path)], limit: D
     let done = tokio::select! {
         biased;
         status = ended => Some(status),
-        () = unpaused(agent, limit) => None,
+        () = unpaused(&hooks.paused, limit) => None,
     };
     if done.is_some() {
         group.0 = None;
@@ -200,11 +223,11 @@ async fn run(agent: &Agent, command: &str, variables: &[(&str, &Path)], limit: D
 }
 
 /// Waits until the command has not been paused for `span` in total.
-async fn unpaused(agent: &Agent, span: Duration) {
-    let (mut counted, mut left) = (agent.paused.total(), span);
+async fn unpaused(pauses: &PausedTime, span: Duration) {
+    let (mut counted, mut left) = (pauses.total(), span);
     while !left.is_zero() {
         sleep(left).await;
-        let paused = agent.paused.total();
+        let paused = pauses.total();
         left = paused.saturating_sub(counted);
         counted = paused;
     }

@@ -79,16 +79,6 @@ impl Home {
         })
     }
 
-    /// Returns a client that uses only the local node.
-    pub(super) fn client(&self, timeout: Duration) -> Client {
-        Client::new(self.endpoints.iter().take(1).cloned().collect(), timeout)
-    }
-
-    /// Returns a client that uses any of the endpoints.
-    pub(super) fn any(&self, timeout: Duration) -> Client {
-        Client::new(self.endpoints.clone(), timeout)
-    }
-
     /// Takes the lock that allows only one agent per name on this node.
     pub(super) fn lock(&self, name: &Name) -> Result<Lock, Report> {
         let path = Lock::path(self.spool.dir(), "run", name);

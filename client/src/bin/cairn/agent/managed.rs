@@ -14,15 +14,14 @@ mod message;
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_client::agent::driver::AgentConfig;
 use cairn_client::agent::machine::{Capture, Settings};
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::fault::Fault;
 
-use super::driver::{Agent, AgentConfig, Driver};
-use super::hook::Hooks;
+use super::host::{Application, run_agent};
 use super::lock::Lock;
 use super::note::Notes;
-use super::saver::Terms;
 use super::state::StatePath;
 use crate::agent::managed::args::AttendArgs;
 use crate::globals::Globals;
@@ -76,19 +75,8 @@ pub(crate) async fn attend(globals: &Globals, args: AttendArgs) -> Result<u8, Re
         last_save: LAST_SAVE_MAX,
         ..Settings::default()
     };
-    let job = AgentConfig {
-        name,
-        command: Vec::new(),
-        folder: "/".into(),
-        lease,
-        terms: Terms::new(every.0, &copies, Hooks::default()),
-        capture: settings.capture,
-        pause_max: Duration::ZERO,
-        stop_signal: 0,
-        health: None,
-        timeout: None,
-    };
-    Driver::run(Agent::new(job, home, state, notes), settings, &mut control).await
+    let config = AgentConfig { name, settings, lease, terms: super::save_terms(&copies) };
+    run_agent(config, Application::default(), (&home, state, notes), &mut control).await
 }
 
 /// Returns the error for an agent that was stopped before it could save the state of a killed predecessor.

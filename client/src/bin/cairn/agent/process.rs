@@ -1,7 +1,7 @@
 //! The command's processes.
 //!
 //! ```text
-//! driver ──► child ──messages──► guard ──► the command and its descendants
+//! host ──► child ──messages──► guard ──► the command and its descendants
 //! ```
 //!
 //! - `child`: the agent's handle to the command; `pauser`: its handle for pauses;

@@ -2,12 +2,11 @@
 
 use std::io;
 
+use cairn_client::agent::driver::Orders;
 use cairn_client::agent::machine::Order;
 use cairn_client::hangup::Hangup;
 use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use super::driver::Orders;
 
 /// The agent's signal handlers. Once they are installed, these signals no longer terminate the process.
 pub(super) struct Signals {

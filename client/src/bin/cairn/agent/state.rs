@@ -10,17 +10,15 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use cairn_client::agent::cut::Source;
 use cairn_client::agent::machine::{Mark, Print};
-use cairn_client::files::replaced::sync_folder_of;
-use cairn_client::files::sqlite::is_database;
+use cairn_client::files::replaced::{Replaced, sync_folder_of};
+use cairn_client::files::sqlite::{self, is_database};
 use cairn_client::files::sync::sync_tree;
 use cairn_client::files::tree::{self, Selection, pack_with, walk_selected};
 use cairn_client::protocol::fault::{Fault, FileFault};
-use cairn_client::requests::deliver::Output;
 use cairn_store::digest::Digest;
 use cairn_store::disk::{open_regular, read_text};
 use cairn_store::name::Name;
@@ -36,22 +34,20 @@ const ENTRIES_MAX: usize = 1_000_000;
 /// timestamps changing.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The state path. Clones share the cached digest.
+/// The state path.
 #[derive(Clone, Debug)]
-pub(super) struct StatePath {
+pub(crate) struct StatePath {
     path: PathBuf,
     /// Whether the path was given with a trailing slash.
     is_folder: bool,
     /// The entries of a directory that belong to the state.
     selection: Selection,
-    /// The digest of the content last hashed or loaded, with its fingerprint.
-    known: Arc<Mutex<Option<(Print, Digest)>>>,
 }
 
 impl StatePath {
     /// Checks that the parent directory exists and that the path can be saved and replaced. A path with a trailing
     /// slash is a directory, and is created if it is missing.
-    pub(super) fn open(given: &Path) -> Result<Self, Report> {
+    pub(crate) fn open(given: &Path) -> Result<Self, Report> {
         let failed = |doing: &str, path: &Path, error: &io::Error, hint: &str| {
             Report::from(Fault::from(FileFault::new(doing, path, error).hint(hint)))
         };
@@ -98,32 +94,32 @@ impl StatePath {
             }
             Err(error) => return Err(failed("use", &path, &error, "choose another path")),
         }
-        Ok(Self { path, is_folder, selection: Selection::default(), known: Arc::default() })
+        Ok(Self { path, is_folder, selection: Selection::default() })
     }
 
     /// Limits the state to the selected entries, if it is a directory.
-    pub(super) fn selecting(self, selection: Selection) -> Self {
+    pub(crate) fn selecting(self, selection: Selection) -> Self {
         Self { selection, ..self }
     }
 
-    pub(super) fn selection(&self) -> &Selection {
+    pub(crate) fn selection(&self) -> &Selection {
         &self.selection
     }
 
     /// Returns whether there is no state yet: the path does not exist, or is an empty directory given with a trailing
     /// slash.
-    pub(super) fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         let empty = || fs::read_dir(&self.path).is_ok_and(|mut entries| entries.next().is_none());
         self.kind().is_none() || self.is_folder && empty()
     }
 
     /// Returns the absolute path.
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Checks that the state can be saved. The command may have replaced it with a symlink.
-    pub(super) fn check(&self) -> Result<(), FileFault> {
+    pub(crate) fn check(&self) -> Result<(), FileFault> {
         match fs::symlink_metadata(&self.path) {
             Ok(there) if !there.is_file() && !there.is_dir() => {
                 let message = format!("{} is neither a file nor a directory", self.path.display());
@@ -134,18 +130,18 @@ impl StatePath {
     }
 
     /// Returns the kind of the state, or `None` if it does not exist.
-    pub(super) fn kind(&self) -> Option<Kind> {
+    pub(crate) fn kind(&self) -> Option<Kind> {
         let there = fs::symlink_metadata(&self.path).ok()?;
         Some(if there.is_dir() { Kind::Tree } else { Kind::File })
     }
 
     /// Returns the files of the state, or `None` if it does not exist.
-    pub(super) fn source(&self) -> Option<Source> {
+    pub(crate) fn source(&self) -> Option<Source> {
         Some(Source { path: self.path.clone(), kind: self.kind()?, selection: self.selection.clone() })
     }
 
     /// Returns whether the directory has entries that are left out of its versions.
-    pub(super) fn has_excluded(&self) -> bool {
+    fn has_excluded(&self) -> bool {
         let count = |selection: &Selection| {
             let mut entries = 0_usize;
             let walked = walk_selected(&self.path, selection, &mut |_| {
@@ -160,22 +156,40 @@ impl StatePath {
 
     /// Returns the size in bytes if the state is a file. Returns `None` if it does not exist, or is a directory,
     /// whose tar stream has a different size.
-    pub(super) fn size(&self) -> Option<u64> {
+    pub(crate) fn size(&self) -> Option<u64> {
         fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file).map(|there| there.len())
     }
 
     /// Returns whether the state is a database with changes beside its file, which the file's digest does not cover.
-    pub(super) fn has_log(&self) -> bool {
+    pub(crate) fn has_log(&self) -> bool {
         sidecars(&self.path).iter().any(|log| fs::metadata(log).is_ok_and(|there| there.len() > 0))
     }
 
-    /// Returns the output that loads a version to this path.
-    pub(super) fn output(&self) -> Output {
-        Output::File { path: self.path.clone(), force: true, link: false }
+    /// Lets a version replace the saved last state of a command without leaving a copy of it. A directory with excluded
+    /// entries is still kept, because no version has them.
+    pub(crate) fn give_up_saved(&self, replaced: &Replaced) -> Result<(), FileFault> {
+        if self.kind() == Some(Kind::Tree) {
+            if !self.has_excluded() {
+                replaced.set_saved(&self.path);
+            }
+        } else if !sidecars(&self.path).is_empty() {
+            // A load would move the side files of a database aside. The database goes first: it is useless without them.
+            let files = sqlite::sidecars(&self.path).into_iter().filter(|file| file.exists()).collect::<Vec<_>>();
+            for file in files.first().map(|_| &self.path).into_iter().chain(&files) {
+                fs::remove_file(file).map_err(|error| FileFault::new("remove", file, &error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the state is a loaded directory that has not changed since.
+    pub(crate) async fn is_as_loaded(&self) -> bool {
+        let path = self.path.clone();
+        tokio::task::spawn_blocking(move || tree::is_as_loaded(&path)).await.unwrap_or(false)
     }
 
     /// Computes the state's fingerprint on a blocking thread. Returns `None` if the state does not exist.
-    pub(super) async fn look(&self) -> Option<Print> {
+    pub(crate) async fn look(&self) -> Option<Print> {
         let (path, selection) = (self.path.clone(), self.selection.clone());
         let looked = tokio::task::spawn_blocking(move || print(&path, &selection)).await;
         match looked.unwrap_or_else(|error| Err(io::Error::other(error))) {
@@ -187,7 +201,7 @@ impl StatePath {
     }
 
     /// Makes the state durable at the path.
-    pub(super) async fn sync(&self) -> Result<(), FileFault> {
+    pub(crate) async fn sync(&self) -> Result<(), FileFault> {
         let (path, selection) = (self.path.clone(), self.selection.clone());
         let content = move || {
             let followed = if path.is_dir() { selected::followed(&path, &selection)? } else { Vec::new() };
@@ -202,22 +216,10 @@ impl StatePath {
         synced.await.unwrap_or_else(|error| Err(FileFault::other(error.to_string())))
     }
 
-    /// Caches the digest of the content with fingerprint `print`.
-    pub(super) fn set_known(&self, print: Option<Print>, digest: Option<Digest>) {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = print.zip(digest);
-    }
-
-    /// Returns the digest of the file, or of the directory's tar stream. Unless it is cached, reads the whole state
-    /// on blocking threads.
-    pub(super) async fn digest(&self, print: Print) -> Option<Digest> {
-        let known = *self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, digest)) = known.filter(|(known, _)| known.content == print.content && print.content != 0) {
-            return Some(digest);
-        }
+    /// Returns the digest of the file, or of the directory's tar stream. Reads the whole state on blocking threads.
+    pub(crate) async fn digest(&self) -> Option<Digest> {
         let here = self.clone();
-        let digest = tokio::task::spawn_blocking(move || here.read_digest()).await.ok()??;
-        self.set_known(Some(print), Some(digest));
-        Some(digest)
+        tokio::task::spawn_blocking(move || here.read_digest()).await.ok()?
     }
 
     fn read_digest(&self) -> Option<Digest> {
@@ -243,7 +245,7 @@ impl StatePath {
     }
 
     /// Returns the path of a hidden sibling: a dot, the state's file name, and `end`.
-    pub(super) fn hidden(&self, end: &str) -> PathBuf {
+    pub(crate) fn hidden(&self, end: &str) -> PathBuf {
         let mut name = OsString::from(".");
         name.push(self.path.file_name().unwrap_or_default());
         name.push(end);
@@ -255,18 +257,18 @@ impl StatePath {
     }
 
     /// Reads the marker. Returns `None` if it is missing or damaged.
-    pub(super) fn read_mark(&self) -> Option<Mark> {
+    pub(crate) fn read_mark(&self) -> Option<Mark> {
         serde_json::from_str(&read_text(&self.mark_path()).ok()?).ok()
     }
 
     /// Returns the name that the state belongs to, if it is not `name`.
-    pub(super) fn other_name(&self, name: &Name) -> Option<Name> {
+    pub(crate) fn other_name(&self, name: &Name) -> Option<Name> {
         self.read_mark().map(|mark| mark.name).filter(|other| other != name)
     }
 
     /// Assigns the path to `name` by removing another name's marker. The caller must hold the path's lock, because
     /// the marker could otherwise belong to a running agent.
-    pub(super) fn give_to(&self, name: &Name) -> Result<(), FileFault> {
+    pub(crate) fn give_to(&self, name: &Name) -> Result<(), FileFault> {
         let path = self.mark_path();
         match self.other_name(name) {
             Some(_) => fs::remove_file(&path).map_err(|error| FileFault::new("remove", &path, &error)),
@@ -275,7 +277,7 @@ impl StatePath {
     }
 
     /// Writes the marker durably.
-    pub(super) fn write_mark(&self, mark: &Mark) -> Result<(), FileFault> {
+    pub(crate) fn write_mark(&self, mark: &Mark) -> Result<(), FileFault> {
         let (path, draft) = (self.mark_path(), self.hidden(".cairn-new"));
         let failed = |error: &io::Error| FileFault::new("write", &path, error);
         let text = serde_json::to_string(mark).map_err(|error| failed(&error.into()))?;
@@ -379,7 +381,7 @@ mod tests {
         assert_eq!((state.kind(), state.look().await), (None, None));
         fs::write(state.path(), "one").unwrap();
         let one = state.look().await.unwrap();
-        assert_eq!(state.digest(one).await, Some(Digest(blake3::hash(b"one").into())));
+        assert_eq!(state.digest().await, Some(Digest(blake3::hash(b"one").into())));
         let young = Print { sure: false, ..one };
         assert!(!young.is_still(&young), "the file may have been rewritten within the same tick");
         let old = loop {
@@ -393,7 +395,7 @@ mod tests {
         fs::write(state.path(), "two").unwrap();
         let two = state.look().await.unwrap();
         assert!(two.content != old.content && two.file == old.file);
-        assert_eq!(state.digest(two).await, Some(Digest(blake3::hash(b"two").into())));
+        assert_eq!(state.digest().await, Some(Digest(blake3::hash(b"two").into())));
         fs::write(dir.path().join("new"), "three").unwrap();
         fs::rename(dir.path().join("new"), state.path()).unwrap();
         assert_ne!(state.look().await.unwrap().file, old.file, "the file was replaced");

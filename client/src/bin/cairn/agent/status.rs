@@ -1,14 +1,14 @@
 //! The agent's status file in the spool, from which the node reports unsaved state.
 
+use std::path::Path;
 use std::time::Duration;
 
 use cairn_client::agent::machine::Machine;
 use cairn_client::agent::status_file::{AgentStatus, StatusFile};
 use cairn_client::protocol::lease::Moment;
-use cairn_store::time::WallTime;
-
-use super::driver::Agent;
 use cairn_client::views;
+use cairn_store::name::Name;
+use cairn_store::time::WallTime;
 
 /// The status of an agent.
 pub(super) struct StatusReporter {
@@ -18,11 +18,10 @@ pub(super) struct StatusReporter {
 }
 
 impl StatusReporter {
-    pub(super) fn new(agent: &Agent) -> Self {
-        let name = &agent.job.name;
-        let file = StatusFile::create(agent.home.spool.dir(), name);
+    pub(super) fn new(spool: &Path, name: &Name, every: Option<Duration>) -> Self {
+        let file = StatusFile::create(spool, name);
         let file = file.inspect_err(|error| tracing::warn!("cannot create the agent's status file: {error}")).ok();
-        Self { file, last: AgentStatus::new(name.clone(), agent.job.terms.every) }
+        Self { file, last: AgentStatus::new(name.clone(), every) }
     }
 
     /// Writes the file if the status has changed.

@@ -12,6 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_client::agent::cut::{Handles, Source, Survey};
+use cairn_client::agent::host::StagedState;
 use cairn_client::agent::machine::Writer;
 use cairn_client::files::source::SourceFile;
 use cairn_client::files::sqlite::{self, is_database};
@@ -19,6 +20,8 @@ use cairn_client::files::tree::{Selection, describe_file, pack_with};
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::requests::spool::{Spool, SpoolFile, Spooled};
 use cairn_store::attributes::Attributes;
+use cairn_store::digest::Digest;
+use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -61,6 +64,30 @@ impl Staged {
             Ok(self)
         });
         replaced.await.unwrap_or_else(|error| Err(FileFault::other(format!("cannot read the state: {error}")).into()))
+    }
+}
+
+impl StagedState for Staged {
+    fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn attributes(&self) -> Option<&Attributes> {
+        self.attributes.as_ref()
+    }
+
+    async fn digest(&self) -> Option<Digest> {
+        let path = self.spooled.path().to_owned();
+        let hashed = spawn_blocking(move || {
+            let mut hasher = blake3::Hasher::new();
+            hasher.update_reader(open_regular(&path).ok()?).ok()?;
+            Some(Digest(hasher.finalize().into()))
+        });
+        hashed.await.ok()?
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairn_client::agent::cut::{Dropped, Fingerprint, Handles, Limit, Mirror, Source, Survey};
+use cairn_client::agent::machine::Capture;
 use cairn_client::connection::backoff::Backoff;
 use cairn_client::files::replaced::sync_folder_of;
 use cairn_client::protocol::fault::{Cause, Fault, FileFault};
@@ -15,9 +17,9 @@ use rustix::fs::statvfs;
 use rustix::io::Errno;
 
 use super::copy::Staged;
-use crate::agent::driver::Agent;
 use crate::agent::process::messages::PauseEnd;
-use crate::agent::process::pauser::Pauser;
+use crate::agent::process::pauser::{PausedTime, Pauser};
+use crate::agent::state::StatePath;
 
 /// Reading ahead is repeated while it copies more than this many bytes, for at most this many rounds.
 const AHEAD_BYTES_MAX: u64 = 64 << 20;
@@ -28,6 +30,21 @@ const NO_ROOM_GAIN_BYTES: u64 = 1 << 20;
 /// Attempts to find a database without a journal between two writes, and the delays between them.
 const UNJOURNALED_TRIES: u32 = 32;
 const UNJOURNALED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(1), Duration::from_millis(20));
+
+/// The settings for reading one agent's state.
+#[derive(Debug)]
+pub(crate) struct CaptureSetup {
+    pub(crate) state: StatePath,
+    pub(crate) spool: Spool,
+    pub(crate) capture: Capture,
+    /// Longest pause of the command.
+    pub(crate) pause_max: Duration,
+    pub(crate) paused: Arc<PausedTime>,
+    /// Whether the agent runs the application itself.
+    pub(crate) has_command: bool,
+    /// Whether a command writes the snapshots.
+    pub(crate) has_snapshot: bool,
+}
 
 /// The cuts of one ownership.
 #[derive(Debug, Default)]
@@ -51,7 +68,7 @@ pub(crate) enum Uncut {
 
 /// The circumstances of one cut.
 pub(crate) struct CutRequest<'a> {
-    pub(crate) agent: &'a Agent,
+    pub(crate) setup: &'a CaptureSetup,
     /// `None` if no command is running.
     pub(crate) pauser: Option<&'a Pauser>,
     pub(crate) pause: bool,
@@ -61,9 +78,9 @@ pub(crate) struct CutRequest<'a> {
 impl Cutter {
     /// Takes a cut, and returns its files. Adds the time for which the command was paused to `paused`.
     pub(crate) fn cut(&mut self, request: &CutRequest<'_>, paused: &mut Duration) -> Result<Survey, Uncut> {
-        let CutRequest { agent, is_cancelled, .. } = *request;
-        let source = agent.state.source().ok_or_else(|| Uncut::Dropped("the state is gone".into()))?;
-        let spool = &agent.home.spool;
+        let CutRequest { setup, is_cancelled, .. } = *request;
+        let source = setup.state.source().ok_or_else(|| Uncut::Dropped("the state is gone".into()))?;
+        let spool = &setup.spool;
         if self
             .no_room
             .is_some_and(|(at, free)| at.elapsed() < NO_ROOM_WAIT && free_bytes(spool) < free + NO_ROOM_GAIN_BYTES)
@@ -144,7 +161,7 @@ impl CutRequest<'_> {
         loop {
             match self.cut_once(mirror, paused) {
                 Err(CutFailure::Scan(Dropped::Unjournaled(_)))
-                    if tries < UNJOURNALED_TRIES && *paused < self.agent.job.pause_max => {}
+                    if tries < UNJOURNALED_TRIES && *paused < self.setup.pause_max => {}
                 result => return result,
             }
             tries += 1;
@@ -156,11 +173,11 @@ impl CutRequest<'_> {
         let Some(pauser) = self.pauser.filter(|_| self.pause) else {
             return mirror.cut(&self.handles(), false, self.is_cancelled).map_err(CutFailure::Scan);
         };
-        let limit = self.agent.job.pause_max;
+        let limit = self.setup.pause_max;
         let ends_at = Instant::now() + limit;
         let must_stop = || (self.is_cancelled)() || Instant::now() >= ends_at;
         let scan = |processes: &[_]| mirror.cut(&Handles::of(processes), true, &must_stop);
-        let (result, length) = self.agent.paused.count(|| pauser.pause(limit, scan));
+        let (result, length) = self.setup.paused.count(|| pauser.pause(limit, scan));
         *paused += length;
         result.map_err(CutFailure::Pause)?.map_err(CutFailure::Scan)
     }
@@ -181,11 +198,11 @@ impl CutRequest<'_> {
             }
             Dropped::Stopped => format!(
                 "the pause reached --pause-max ({}) before the state was read; raise that limit",
-                humantime::format_duration(self.agent.job.pause_max)
+                humantime::format_duration(self.setup.pause_max)
             ),
             Dropped::Store(error) => format!(
                 "the spool {} cannot take two copies of the state: {}; free some disk space",
-                self.agent.home.spool.dir().display(),
+                self.setup.spool.dir().display(),
                 Cause(&error)
             ),
             Dropped::Unread(fault) => fault.to_string(),

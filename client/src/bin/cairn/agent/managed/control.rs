@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::agent::driver::Orders;
 use cairn_client::agent::machine::{Machine, Order, Role};
 use cairn_client::connection::Client;
 use cairn_client::connection::backoff::Backoff;
@@ -29,7 +30,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::epoch::EpochFile;
 use super::message::{self, ControlReply, ControlRequest, EXCHANGE_MAX, receive, send, short};
-use crate::agent::driver::Orders;
 use crate::agent::managed::args::OrderArg;
 use crate::agent::signals::Signals;
 

@@ -6,11 +6,12 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream as StdStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
+use cairn_client::agent::host::{GuardMessage, GuardedCommand};
 use cairn_client::agent::machine::Ended;
 use cairn_client::protocol::lease::{Alarm, Term};
 use rustix::process::Pid;
@@ -18,38 +19,48 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedReadHalf;
 use tokio::process::{Child, Command};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use super::descendants;
-use super::messages::{AgentMessage, GuardMessage, Line, Orders, PauseReport};
-use super::pauser::Pauser;
-use crate::agent::driver::AgentConfig;
+use super::messages::{AgentMessage, Line, Orders, PauseReport};
+use super::pauser::{CurrentPauser, Pauser};
 
 /// Maximum number of unread reports from the guard, about the command and about pauses.
 const REPORTS_MAX: usize = 16;
 
+/// The application's command line.
+#[derive(Debug, Default)]
+pub(crate) struct Program {
+    pub(crate) command: Vec<OsString>,
+    /// The working directory. It is kept as a path, because loading a version may replace the directory.
+    pub(crate) folder: PathBuf,
+    /// The signal with which the guard stops the command when the lease runs out.
+    pub(crate) stop_signal: i32,
+}
+
 /// A running command. Dropping this kills it and all its descendants.
 pub(crate) struct GuardedChild {
     reports: mpsc::Receiver<GuardMessage>,
-    sorter: AbortHandle,
+    tasks: [AbortHandle; 2],
     orders: Orders,
-    pauser: Arc<Pauser>,
+    pauser: CurrentPauser,
     guard: Child,
     /// Fires when the guard should already have killed the command.
-    late: Alarm,
+    late: Arc<Alarm>,
     /// The reason why this process had to kill the command in place of the guard.
     guard_failure: Option<&'static str>,
 }
 
 impl GuardedChild {
-    /// Starts the guard, which starts the command in the job's folder or its nearest existing ancestor. Must be called on a
-    /// thread that runs until this process exits.
+    /// Starts the guard, which starts the command in its folder or the nearest existing ancestor. `pauser` can pause the
+    /// command for as long as it exists. Must be called on a thread that runs until this process exits.
     pub(crate) async fn start(
-        job: &AgentConfig,
+        program: &Program,
         variables: &[(&str, OsString)],
         lock: &Path,
-        term: Term,
+        mut terms: watch::Receiver<Term>,
+        pauser: CurrentPauser,
     ) -> io::Result<Self> {
         let (own, theirs) = StdStream::pair()?;
         own.set_nonblocking(true)?;
@@ -58,64 +69,42 @@ impl GuardedChild {
             .arg0("cairn")
             .args(["guard", "--lock"])
             .arg(lock)
-            .args(["--stop-signal", &job.stop_signal.to_string(), "--"])
-            .args(&job.command)
+            .args(["--stop-signal", &program.stop_signal.to_string(), "--"])
+            .args(&program.command)
             .envs(variables.iter().map(|(key, value)| (key, value)))
             // The service manager watches this process, not the command.
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC")
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .process_group(0);
-        if let Some(folder) = replacement_dir(&job.folder) {
+        if let Some(folder) = replacement_dir(&program.folder) {
             guard.current_dir(folder);
         }
         let guard = guard.spawn()?;
         let (lines, orders) = UnixStream::from_std(own)?.into_split();
         let orders = Orders::new(orders);
-        orders.extend(term).await;
+        let (late, term) = (Arc::new(Alarm::new()?), *terms.borrow_and_update());
+        extend(&orders, &late, term).await;
+        let extender = tokio::spawn(keep_extending(orders.clone(), Arc::clone(&late), terms)).abort_handle();
         let (about_command, reports) = mpsc::channel(REPORTS_MAX);
         let (about_pauses, pause_reports) = sync_channel(REPORTS_MAX);
         let sorter = tokio::spawn(sort(lines, about_command, about_pauses)).abort_handle();
         let pid = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        let pauser = Arc::new(Pauser::new(pid, orders.clone(), pause_reports));
-        let ward = Self { reports, sorter, orders, pauser, guard, late: Alarm::new()?, guard_failure: None };
-        ward.set_term(term);
-        Ok(ward)
+        pauser.set(Some(Pauser::new(pid, orders.clone(), pause_reports)));
+        Ok(Self { reports, tasks: [sorter, extender], orders, pauser, guard, late, guard_failure: None })
     }
 
-    /// Sets the fallback timer for a new term, which the keeper has already sent to the guard. If the guard hangs or
-    /// is suspended, this process kills the command halfway between the guard's deadline and the end of the lease.
-    pub(crate) fn set_term(&self, term: Term) {
-        // The kernel accepts any time value, so this cannot fail.
-        let _ = self.late.set(term.kill_at().after(term.span() / 20));
+    /// Kills the guard, the command and all descendants. Used when the guard has failed to do so.
+    async fn destroy(&mut self) -> Ended {
+        let _ = self.guard.start_kill();
+        let _ = self.guard.wait().await;
+        descendants::end(|_, _| {}).await;
+        Ended { code: None, signal: Some(rustix::process::Signal::KILL.as_raw()), left: 0 }
     }
+}
 
-    /// Forwards a signal to the command.
-    pub(crate) async fn signal(&self, number: i32) {
-        self.orders.send(AgentMessage::Signal(number)).await;
-    }
-
-    /// Kills the command with all its descendants.
-    pub(crate) async fn kill(&self) {
-        self.orders.send(AgentMessage::Kill).await;
-    }
-
-    /// Returns the channel to the guard.
-    pub(crate) fn orders(&self) -> &Orders {
-        &self.orders
-    }
-
-    pub(crate) fn pauser(&self) -> Arc<Pauser> {
-        Arc::clone(&self.pauser)
-    }
-
-    /// Returns how the guard failed, if the command was killed for that reason.
-    pub(crate) fn guard_failure(&self) -> Option<&'static str> {
-        self.guard_failure
-    }
-
-    /// Waits for the guard's next message. [`GuardMessage::Ended`] and [`GuardMessage::Failed`] are final. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> GuardMessage {
+impl GuardedCommand for GuardedChild {
+    async fn next(&mut self) -> GuardMessage {
         let (message, failure) = tokio::select! {
             message = self.reports.recv() => (message, "the guard process ended unexpectedly"),
             _ = self.late.ring() => (None, "the guard process missed the deadline of the lease"),
@@ -128,18 +117,39 @@ impl GuardedChild {
         GuardMessage::Ended(self.destroy().await)
     }
 
-    /// Kills the guard, the command and all descendants. Used when the guard has failed to do so.
-    async fn destroy(&mut self) -> Ended {
-        let _ = self.guard.start_kill();
-        let _ = self.guard.wait().await;
-        descendants::end(|_, _| {}).await;
-        Ended { code: None, signal: Some(rustix::process::Signal::KILL.as_raw()), left: 0 }
+    async fn signal(&self, number: i32) {
+        self.orders.send(AgentMessage::Signal(number)).await;
+    }
+
+    async fn kill(&self) {
+        self.orders.send(AgentMessage::Kill).await;
+    }
+
+    fn guard_failure(&self) -> Option<&'static str> {
+        self.guard_failure
     }
 }
 
 impl Drop for GuardedChild {
     fn drop(&mut self) {
-        self.sorter.abort();
+        self.tasks.iter().for_each(AbortHandle::abort);
+        self.pauser.set(None);
+    }
+}
+
+/// Sends a term to the guard. If the guard hangs or is suspended, `late` makes this process kill the command halfway
+/// between the guard's deadline and the end of the lease.
+async fn extend(orders: &Orders, late: &Alarm, term: Term) {
+    // The kernel accepts any time value, so this cannot fail.
+    let _ = late.set(term.kill_at().after(term.span() / 20));
+    orders.extend(term).await;
+}
+
+/// Sends each new term to the guard, until the lease is lost.
+async fn keep_extending(orders: Orders, late: Arc<Alarm>, mut terms: watch::Receiver<Term>) {
+    while terms.changed().await.is_ok() {
+        let term = *terms.borrow_and_update();
+        extend(&orders, &late, term).await;
     }
 }
 

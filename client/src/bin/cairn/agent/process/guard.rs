@@ -20,6 +20,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
+use cairn_client::agent::host::GuardMessage;
 use cairn_client::agent::machine::Ended;
 use cairn_client::hangup::Hangup;
 use cairn_client::protocol::fault::Cause;
@@ -36,7 +37,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use super::descendants::{self, Reaped};
-use super::messages::{AgentMessage, GuardMessage, Line, PauseEnd, PauseReport};
+use super::messages::{AgentMessage, Line, PauseEnd, PauseReport};
 use crate::agent::args::{GuardArgs, WardArgs};
 use crate::agent::lock::Lock;
 use pause::{Pause, PauseEvent};

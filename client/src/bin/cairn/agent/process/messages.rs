@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::machine::Ended;
+use cairn_client::agent::host::GuardMessage;
 use cairn_client::protocol::lease::{Moment, Term};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -29,20 +29,6 @@ pub(crate) enum AgentMessage {
     Pause { number: u64, limit: Duration },
     /// Ends that pause.
     Resume { number: u64 },
-}
-
-/// A message from the guard to the agent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum GuardMessage {
-    /// The command has started.
-    Started { pid: i32 },
-    /// The lease was not renewed in time, so the command is being sent its stop signal.
-    Stopping,
-    /// The command and all its descendants have exited.
-    Ended(Ended),
-    /// The command could not be started.
-    Failed(String),
 }
 
 /// A line from the guard.
@@ -78,8 +64,7 @@ pub(crate) enum PauseEnd {
     Failed(String),
 }
 
-/// The channel to the guard. The lease keeper has a clone, so that renewals reach the guard even while the agent is
-/// busy.
+/// The channel to the guard. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Orders(Arc<Mutex<OwnedWriteHalf>>);
 

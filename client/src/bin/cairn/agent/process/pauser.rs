@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,6 +13,20 @@ use super::messages::{AgentMessage, Orders, PauseEnd, PauseReport};
 
 /// Time after the limit of a pause within which the guard must have replied.
 const REPLY_MARGIN: Duration = Duration::from_secs(2);
+
+/// The [`Pauser`] of the running command, if there is one. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CurrentPauser(Arc<Mutex<Option<Arc<Pauser>>>>);
+
+impl CurrentPauser {
+    pub(crate) fn get(&self) -> Option<Arc<Pauser>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set(&self, pauser: Option<Pauser>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = pauser.map(Arc::new);
+    }
+}
 
 /// The means to pause one run of the command.
 #[derive(Debug)]

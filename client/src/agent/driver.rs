@@ -1,0 +1,309 @@
+//! The agent's driver: executes the actions of the [machine](super::machine), and feeds events back to it.
+//!
+//! Most actions start an operation, whose result is a later event. At most one request about the name, one save and one
+//! health check are pending, so a signal or the loss of the lease never waits for the cluster.
+//!
+//! - `agent`: the configuration, and the values that operations share; `slot`: a pending operation;
+//! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease;
+//! - `saver`: saves the state; `task`: moves and rollbacks that operators order.
+
+mod agent;
+mod name;
+mod renewal;
+mod saver;
+mod slot;
+mod task;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use cairn_store::id::RequestId;
+use cairn_store::segment::{Epoch, Version};
+use tokio::time::timeout;
+
+use super::host::{Clock, GuardMessage, GuardedCommand, Hook, Host, MachineStep};
+use super::machine::{Action, Ended, Event, Exit, Look, Machine, Order, Task, Topic};
+use crate::protocol::fault::Fault;
+use crate::protocol::lease::Moment;
+use agent::Agent;
+use name::{Claim, Follower};
+use renewal::Keeper;
+use saver::{SaveOrder, Saver};
+use slot::{Slot, or_pending};
+
+pub use agent::{AgentConfig, REQUEST_MAX, SaveTerms};
+
+/// Longest time for which a glance at the state may delay a signal.
+const GLANCE_MAX: Duration = Duration::from_secs(1);
+
+/// A source of orders for the agent: signals, or a cluster manager.
+pub trait Orders {
+    /// Waits for the next order. Must be cancel-safe.
+    fn next(&mut self) -> impl Future<Output = Order>;
+
+    /// Receives the machine after each event.
+    fn observe(&mut self, _machine: &Machine) {}
+}
+
+/// Runs an agent until it ends.
+pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut impl Orders) -> Exit {
+    let agent = Agent::new(host, config);
+    let (follower, saver) = (Follower::new(&agent), Saver::new(&agent));
+    let (settings, name) = (agent.config.settings.clone(), agent.name().clone());
+    let (machine, actions) = Machine::start(host.clock().now().since_boot(), settings, name, agent.mark());
+    let mut driver = Driver {
+        agent: &agent,
+        follower: &follower,
+        saver: &saver,
+        machine,
+        asking: Slot::default(),
+        saving: Slot::default(),
+        checking: Slot::default(),
+        tasks: Slot::default(),
+        order: None,
+        // A killed agent could not run its hook.
+        hooked: host.unreleased(),
+        replies: VecDeque::new(),
+        look: None,
+        live: false,
+        keeper: None,
+        command: None,
+    };
+    driver.unhook().await;
+    let exit = driver.drive(actions, orders).await.unwrap_or_else(Exit::Fault);
+    driver.unhook().await;
+    exit
+}
+
+/// A running agent.
+struct Driver<'a, H: Host> {
+    agent: &'a Agent<'a, H>,
+    follower: &'a Follower<'a, H>,
+    saver: &'a Saver<'a, H>,
+    machine: Machine,
+    asking: Slot<'a, Claim>,
+    saving: Slot<'a, Event>,
+    checking: Slot<'a, Event>,
+    /// The wait for an operator's order, and the id of the last one.
+    tasks: Slot<'a, (RequestId, Task)>,
+    order: Option<RequestId>,
+    /// The epoch for which `--on-claim` has run, until `--on-release` has.
+    hooked: Option<Epoch>,
+    /// The replies to the last actions that were awaited. They are the next events.
+    replies: VecDeque<Event>,
+    /// Result of the last inspection of the state path.
+    look: Option<Look>,
+    /// Whether the application was running at that inspection.
+    live: bool,
+    keeper: Option<Keeper>,
+    command: Option<H::Command>,
+}
+
+impl<'a, H: Host> Driver<'a, H> {
+    async fn drive(&mut self, mut actions: Vec<Action>, orders: &mut impl Orders) -> Result<Exit, Fault> {
+        let (host, mut event) = (self.agent.host, Event::Tick);
+        loop {
+            orders.observe(&self.machine);
+            host.observe(&MachineStep { event: &event, machine: &self.machine, actions: &actions });
+            for action in actions {
+                if let Action::Exit(exit) = action {
+                    return Ok(exit);
+                }
+                self.act(action).await?;
+            }
+            self.listen_for_tasks();
+            event = self.next(orders).await;
+            let was_owner = self.epoch().is_some();
+            actions = self.machine.handle(host.clock().now().since_boot(), event.clone());
+            if self.epoch().is_none() {
+                // The lease is still renewed meanwhile, so the next owner's hook runs after this one.
+                self.unhook().await;
+                if was_owner {
+                    host.end_ownership();
+                }
+                self.keeper = None;
+            }
+        }
+    }
+
+    /// Returns the epoch in which the agent owns the name.
+    fn epoch(&self) -> Option<Epoch> {
+        self.machine.owned().map(|(epoch, _)| epoch)
+    }
+
+    /// Abandons any save, and runs the hooks that are due: `--after-save`, and `--on-release` if an ownership has begun
+    /// since it last ran.
+    async fn unhook(&mut self) {
+        self.saving.cancel();
+        self.saver.after_save(None).await;
+        if let Some(epoch) = self.hooked.take() {
+            self.agent.run_hook_or_warn(Hook::OnRelease(epoch)).await;
+        }
+    }
+
+    /// Waits for an operator's task in the background, for as long as the machine would take one.
+    fn listen_for_tasks(&mut self) {
+        match self.epoch().filter(|_| self.machine.takes_tasks()) {
+            Some(epoch) if self.tasks.is_empty() => self.tasks.begin(task::next(self.agent, epoch)),
+            Some(_) => {}
+            None => self.tasks.cancel(),
+        }
+    }
+
+    /// Starts an action. Only starting the command, glancing at its files, signalling it, writing the mark and
+    /// declining a task are awaited here.
+    async fn act(&mut self, action: Action) -> Result<(), Fault> {
+        let Self { agent, follower, saver, order, .. } = *self;
+        let (host, epoch) = (agent.host, self.epoch().unwrap_or_default());
+        match action {
+            Action::Look { wait, path } => self.ask(follower.look(wait, path)),
+            Action::Receive { to_path } => self.ask(follower.receive(to_path)),
+            Action::GoBack(below) => self.ask(name::go_back(agent, below)),
+            Action::Claim { if_epoch } => self.asking.begin(name::claim(agent, if_epoch)),
+            Action::Release(epoch) => self.ask(name::release(agent, epoch)),
+
+            Action::RollBack(version) => self.ask(task::roll_back(agent, version, order)),
+            Action::Confirm => self.ask(task::confirm(agent, order, epoch)),
+            Action::Decline(why) => {
+                if let Err(error) = task::decline(agent, order, why).await {
+                    tracing::warn!("cannot report to the operator: {error}");
+                }
+            }
+            Action::Withdraw(why) => self.ask(async move {
+                match task::decline(agent, order, why).await {
+                    Ok(()) => follower.look(false, true).await,
+                    Err(error) => Event::Failed(error.into()),
+                }
+            }),
+
+            Action::Glance => {
+                let look = timeout(GLANCE_MAX, host.look(false)).await;
+                self.replies.extend(look.ok().flatten().map(Event::Glanced));
+            }
+            Action::Inspect { live } => {
+                (self.look, self.live) = (None, live);
+                self.saving.begin(saver.inspect(live));
+            }
+            Action::Cut { pause } => self.saving.begin(async move {
+                let (cut, paused) = host.cut(pause).await;
+                Event::Cut(cut, paused)
+            }),
+            Action::Save { ack, cut, origin } => {
+                if let Some(look) = self.look {
+                    self.saving.begin(saver.save(SaveOrder { epoch, ack, cut, origin, look, live: self.live }));
+                }
+            }
+            Action::AfterSave(version) => self.saving.begin(async move {
+                saver.after_save(version).await;
+                Event::AfterSaved
+            }),
+            Action::Pin(version) => self.saving.begin(name::pin(agent, version)),
+            Action::Unpin(version) => self.saving.begin(name::unpin(agent, version)),
+
+            Action::Start(version) => self.start(epoch, version).await?,
+            Action::CheckHealth => self.checking.begin(async move { Event::Checked(host.check_health().await) }),
+            Action::Signal(number) => {
+                if let Some(command) = &self.command {
+                    command.signal(number).await;
+                }
+            }
+            Action::Kill => match &self.command {
+                Some(command) => command.kill().await,
+                // The command was never started, because the lease was lost just before.
+                None => self.checking.begin(async { Event::Ended(Ended::default(), None) }),
+            },
+
+            Action::Write(mark) => agent.write_mark(mark).await,
+            Action::Say(note) => host.say(note),
+            Action::Exit(_) => {}
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self, work: impl Future<Output = Event> + 'a) {
+        self.asking.begin(async move { Claim { event: work.await, keeper: None } });
+    }
+
+    async fn start(&mut self, epoch: Epoch, version: Option<Version>) -> Result<(), Fault> {
+        let host = self.agent.host;
+        if self.hooked.replace(epoch).is_none()
+            && let Err(why) = host.run_hook(Hook::OnClaim(epoch)).await
+        {
+            self.replies.push_back(Event::NotStarted(why));
+            return Ok(());
+        }
+        self.follower.set_used().await;
+        self.saver.begin_run(version).await;
+        // If the lease is already lost, the keeper reports that as the next event.
+        if let Some(terms) = self.keeper.as_ref().and_then(Keeper::terms) {
+            self.command = Some(host.start(epoch, version, terms).await?);
+        }
+        Ok(())
+    }
+
+    /// Waits for the next event.
+    async fn next(&mut self, orders: &mut impl Orders) -> Event {
+        if let Some(reply) = self.replies.pop_front() {
+            return reply;
+        }
+        let clock = self.agent.host.clock();
+        let wake = self.machine.wake_at().map(|at| clock.sleep_until(Moment::at(at)));
+        tokio::select! {
+            order = orders.next() => Event::Order(order),
+            message = or_pending(self.command.as_mut().map(GuardedCommand::next)) => {
+                self.on_guard_message(message).await
+            }
+            event = or_pending(self.keeper.as_mut().map(Keeper::next)) => event,
+            claim = self.asking.next() => self.on_reply(claim).await,
+            event = self.saving.next() => {
+                if let Event::Inspected(look) = event {
+                    self.look = look;
+                }
+                event
+            }
+            event = self.checking.next() => event,
+            (order, task) = self.tasks.next() => {
+                self.order = Some(order);
+                Event::Order(Order::Execute(task))
+            }
+            () = or_pending(wake) => Event::Tick,
+        }
+    }
+
+    /// Records the lease and the newest version from the reply to a request about the name.
+    async fn on_reply(&mut self, Claim { event, keeper }: Claim) -> Event {
+        if keeper.is_some() {
+            self.keeper = keeper;
+        }
+        let (version, digest) = match event {
+            Event::Claimed { head, .. } => (head, self.follower.digest_of(head).await),
+            Event::Received { version, digest, .. } => (version, digest),
+            _ => return event,
+        };
+        self.saver.begin(version, digest, self.follower.labels().await).await;
+        event
+    }
+
+    async fn on_guard_message(&mut self, message: GuardMessage) -> Event {
+        match message {
+            GuardMessage::Started { pid } => Event::Started(pid),
+            GuardMessage::Stopping => Event::Late,
+            GuardMessage::Failed(why) => {
+                self.drop_command();
+                Event::NotStarted(why)
+            }
+            GuardMessage::Ended(ended) => {
+                if let Some(failure) = self.command.as_ref().and_then(GuardedCommand::guard_failure) {
+                    self.agent.say(Topic::Stopping, self.epoch(), None, format!("{failure}: killed the command"));
+                }
+                self.drop_command();
+                Event::Ended(ended, self.agent.host.print().await)
+            }
+        }
+    }
+
+    fn drop_command(&mut self) {
+        self.command = None;
+        self.checking.cancel();
+    }
+}

@@ -1,0 +1,105 @@
+//! An agent's configuration, and the values that its pending operations share.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use cairn_store::archive::Policy;
+use cairn_store::digest::Digest;
+use cairn_store::name::Name;
+use cairn_store::segment::{Epoch, Version};
+
+use crate::agent::host::{Hook, Host};
+use crate::agent::machine::{Mark, Note, Print, Settings, Topic};
+use crate::connection::Client;
+
+/// Longest time-out of one request. When it expires, the user is informed that the cluster does not reply.
+pub const REQUEST_MAX: Duration = Duration::from_secs(10);
+
+/// The configuration of one agent.
+#[derive(Clone, Debug)]
+pub struct AgentConfig {
+    /// The name that it runs under.
+    pub name: Name,
+    /// The settings of its machine.
+    pub settings: Settings,
+    /// Lease duration, or `None` to claim the name without a lease.
+    pub lease: Option<Duration>,
+    /// The copies and versions of its saves.
+    pub terms: SaveTerms,
+}
+
+/// The options that all saves of an agent have.
+#[derive(Clone, Debug)]
+pub struct SaveTerms {
+    /// Number of other nodes that must hold a durable copy.
+    pub replicas: u8,
+    /// Whether fewer copies are enough while a node is down.
+    pub may_degrade: bool,
+    /// Number of versions to keep.
+    pub keep: u32,
+    /// Whether `keep` applies only to a new name.
+    pub keep_as_before: bool,
+    /// Policy for uploads to global storage.
+    pub archive: Option<Policy>,
+}
+
+/// The values that an agent's operations share.
+pub(super) struct Agent<'a, H> {
+    pub(super) host: &'a H,
+    pub(super) config: AgentConfig,
+    /// Client of the local node.
+    pub(super) client: Client,
+    /// The current mark. Its file is older if the last write has failed.
+    mark: RefCell<Option<Mark>>,
+    /// The digest of the state that was last hashed or loaded, with its fingerprint.
+    hashed: Cell<Option<(Print, Digest)>>,
+}
+
+impl<'a, H: Host> Agent<'a, H> {
+    pub(super) fn new(host: &'a H, config: AgentConfig) -> Self {
+        let client = host.local_client(config.settings.timeout.unwrap_or(REQUEST_MAX).min(REQUEST_MAX));
+        Self { host, config, client, mark: RefCell::new(host.read_mark()), hashed: Cell::default() }
+    }
+
+    pub(super) fn name(&self) -> &Name {
+        &self.config.name
+    }
+
+    pub(super) fn mark(&self) -> Option<Mark> {
+        self.mark.borrow().clone()
+    }
+
+    pub(super) async fn write_mark(&self, mark: Mark) {
+        self.mark.replace(Some(mark.clone()));
+        if let Err(fault) = self.host.write_mark(&mark).await {
+            // Without the mark, the next agent moves the state aside, so nothing is lost.
+            tracing::warn!("{fault}");
+        }
+    }
+
+    /// Returns the digest of the state with this fingerprint. Reads the state unless the digest is known.
+    pub(super) async fn digest(&self, print: Print) -> Option<Digest> {
+        let known = self.hashed.get().filter(|(known, _)| known.content == print.content && print.content != 0);
+        if let Some((_, digest)) = known {
+            return Some(digest);
+        }
+        let digest = self.host.digest().await?;
+        self.set_digest(Some(print), Some(digest));
+        Some(digest)
+    }
+
+    pub(super) fn set_digest(&self, print: Option<Print>, digest: Option<Digest>) {
+        self.hashed.set(print.zip(digest));
+    }
+
+    /// Runs a hook whose failure changes nothing.
+    pub(super) async fn run_hook_or_warn(&self, hook: Hook) {
+        if let Err(why) = self.host.run_hook(hook).await {
+            tracing::warn!("{why}");
+        }
+    }
+
+    pub(super) fn say(&self, topic: Topic, epoch: Option<Epoch>, version: Option<Version>, text: String) {
+        self.host.say(Note { topic, epoch, version, text, once: false });
+    }
+}

@@ -1,0 +1,282 @@
+//! The agent's requests for its name: look it up, load its versions, claim it and release it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_store::digest::Digest;
+use cairn_store::segment::{Epoch, Kind, Version};
+use cairn_store::steering::Labels;
+use tokio::sync::Mutex;
+
+use super::agent::Agent;
+use super::renewal::Keeper;
+use crate::agent::host::{Clock, Host};
+use crate::agent::machine::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
+use crate::protocol::api::Code;
+use crate::protocol::fault::Fault;
+use crate::protocol::lease::Term;
+use crate::requests::claim::ClaimOptions;
+use crate::requests::deliver::Output;
+use crate::requests::load::LoadOptions;
+use crate::requests::standby::{Standby, Standing};
+
+/// Time-out for releasing the name.
+const RELEASE_MAX: Duration = Duration::from_secs(30);
+
+/// Follows the agent's name in the cluster.
+pub(super) struct Follower<'a, H> {
+    agent: &'a Agent<'a, H>,
+    standby: Mutex<Standby>,
+}
+
+/// The result of a request, with the lease keeper if it was a successful claim with a lease.
+pub(super) struct Claim {
+    pub(super) event: Event,
+    pub(super) keeper: Option<Keeper>,
+}
+
+impl<'a, H: Host> Follower<'a, H> {
+    pub(super) fn new(agent: &'a Agent<'a, H>) -> Self {
+        Self { agent, standby: Mutex::new(Standby::new(agent.client.clone(), agent.name().clone(), None)) }
+    }
+
+    /// Looks up the name. With `wait`, first waits for it to change. With `path`, also classifies the local state.
+    pub(super) async fn look(&self, wait: bool, path: bool) -> Event {
+        let mut standby = self.standby.lock().await;
+        let looked = async {
+            if wait {
+                standby.changed().await?;
+            }
+            standby.look().await?;
+            Ok::<_, Fault>(())
+        };
+        if let Err(fault) = looked.await {
+            return Event::Failed(fault);
+        }
+        let seen = standby.known().map(|known| seen(self.agent, known, standby.pins().clone()));
+        let here = if path { classify(self.agent, standby.known(), seen.as_ref()).await.0 } else { Here::Nothing };
+        Event::Seen(seen, here)
+    }
+
+    /// Loads the newest version onto this node and, with `to_path`, writes it to the state path.
+    pub(super) async fn receive(&self, to_path: bool) -> Event {
+        let mut standby = self.standby.lock().await;
+        receive(self.agent, &mut standby, to_path).await.unwrap_or_else(Event::Failed)
+    }
+
+    /// Returns the digest of `version`, if that is the newest version.
+    pub(super) async fn digest_of(&self, version: Option<Version>) -> Option<Digest> {
+        self.standby.lock().await.known().filter(|known| known.head == version)?.digest
+    }
+
+    /// Returns the segment's labels.
+    pub(super) async fn labels(&self) -> Labels {
+        self.standby.lock().await.labels().clone()
+    }
+
+    /// Forgets which version is at the state path, because the command may now modify it.
+    pub(super) async fn set_used(&self) {
+        self.standby.lock().await.set_applied(None);
+    }
+}
+
+fn output<H>(agent: &Agent<'_, H>) -> Output {
+    Output::File { path: agent.config.settings.state.clone(), force: true, link: false }
+}
+
+async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: bool) -> Result<Event, Fault> {
+    standby.set_output(to_path.then(|| output(agent)));
+    let Some(known) = standby.known().cloned() else {
+        return Ok(Event::Received { version: None, digest: None, print: None });
+    };
+    if !to_path {
+        standby.bring().await?;
+        let version = standby.known().and_then(|known| known.received);
+        return Ok(Event::Received { version, digest: None, print: None });
+    }
+    let seen = seen(agent, &known, BTreeSet::new());
+    let mut applied = known.applied;
+    if known.head.is_some() {
+        let (here, print) = classify(agent, Some(&known), Some(&seen)).await;
+        // A new version of a file may differ only in its attributes, which the digest does not cover.
+        let is_older_file = known.kind == Kind::File && applied.is_some() && applied != known.head;
+        let here = if here == Here::Newest && is_older_file { Here::Copy } else { here };
+        applied = if here == Here::Newest { known.head } else { None };
+        if applied != known.applied {
+            standby.set_applied(applied);
+        }
+        if here != Here::Newest {
+            if here == Here::Copy && print.zip(agent.mark()).is_some_and(|(print, mark)| mark.is_saved(print, &seen))
+            {
+                agent.host.give_up_saved()?;
+            }
+            make_way(agent, here, &known)?;
+        } else if known.received.is_some() {
+            return Ok(Event::Received { version: known.head, digest: known.digest, print });
+        }
+    }
+    let load = |options: LoadOptions| async move {
+        match options.output {
+            Some(_) => agent.host.load(&agent.client, options).await,
+            None => agent.client.load(options).await,
+        }
+    };
+    standby.bring_with(load).await?;
+    let Some(now) = standby.known().cloned() else {
+        return Ok(Event::Received { version: None, digest: None, print: None });
+    };
+    let print = agent.host.print().await;
+    if let Some(version) = now.applied {
+        agent.set_digest(print, now.digest);
+        if now.applied != applied {
+            let message = format!("version {version} is at {}", agent.config.settings.state.display());
+            agent.say(Topic::Applied, Some(now.epoch), now.applied, message);
+        }
+    }
+    Ok(Event::Received { version: now.applied, digest: now.digest.filter(|_| now.applied.is_some()), print })
+}
+
+/// Prepares the path for the newest version: moves the local state aside, unless it is a copy of a version.
+fn make_way<H: Host>(agent: &Agent<'_, H>, here: Here, known: &Standing) -> Result<(), Fault> {
+    let moved = match here {
+        Here::Nothing | Here::Newest | Here::Copy => None,
+        Here::Foreign | Here::Ours { .. } | Here::Outdated => agent.host.put_aside(here == Here::Foreign)?,
+    };
+    if let Some(aside) = moved {
+        let (path, aside) = (agent.config.settings.state.display(), aside.display());
+        let message =
+            format!("the state at {path} has been superseded, and may have unsaved changes: moved it to {aside}");
+        agent.say(Topic::Replaced, None, known.head, message);
+    }
+    for (log, aside) in agent.host.make_way(known.kind, known.size.unwrap_or_default())? {
+        let message = format!("{} belongs to an older state: moved it to {}", log.display(), aside.display());
+        agent.say(Topic::Replaced, None, known.head, message);
+    }
+    Ok(())
+}
+
+/// Classifies the local state by comparing it with its mark and the newest version.
+async fn classify<H: Host>(
+    agent: &Agent<'_, H>,
+    known: Option<&Standing>,
+    seen: Option<&Seen>,
+) -> (Here, Option<Print>) {
+    let host = agent.host;
+    let print = if host.is_blank() { None } else { host.print().await };
+    let Some(print) = print else { return (Here::Nothing, None) };
+    let (mark, newest) = (agent.mark(), known.and_then(|known| known.digest));
+    let has_copy = mark.as_ref().is_some_and(|mark| mark.held == Held::Copy);
+    // Hashing a large state is slow, so do it only if the state could match a version.
+    let size = known.and_then(|known| known.size);
+    let can_be = has_copy || host.size().is_none_or(|here| Some(here) == size);
+    let digest = if newest.is_some() && can_be && !host.has_log() { agent.digest(print).await } else { None };
+    let here = Mark::judge(mark.as_ref(), Found::State { digest, print }, seen, newest);
+    // A loaded directory does not pack to the digest of its version if its owners differ from the saved ones.
+    let is_copy = here == Here::Outdated && has_copy && host.is_as_loaded().await;
+    (if is_copy { Here::Copy } else { here }, Some(print))
+}
+
+fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Version>) -> Seen {
+    Seen {
+        segment: known.segment,
+        epoch: known.epoch,
+        ours: known.owner.as_ref() == Some(agent.host.node()),
+        owner: known.owner.clone(),
+        lease: known.lease,
+        head: known.head,
+        received: known.received,
+        pinned,
+    }
+}
+
+/// Claims the name and starts renewing the lease.
+pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>) -> Claim {
+    let (host, name, lease) = (agent.host, agent.name(), agent.config.lease);
+    let options = ClaimOptions {
+        lease,
+        if_epoch,
+        create: if_epoch.is_none().then(|| host.kind().unwrap_or(Kind::File)),
+        request: agent.client.new_request(),
+        name: name.clone(),
+    };
+    // Count the term from before the request is sent (R5).
+    let asked = host.clock().now();
+    let event = match host.local_client(agent.client.timeout()).claim(options).await {
+        Ok(claimed) => {
+            let keeper = lease.map(|span| Keeper::start(host, name.clone(), claimed.epoch, Term::new(asked, span)));
+            let shown = if if_epoch.is_none() { agent.client.show(name).await.ok() } else { None };
+            let registered = shown.filter(|shown| shown.summary.epoch == claimed.epoch).map(|shown| shown.segment);
+            return Claim { event: Event::Claimed { registered, epoch: claimed.epoch, head: claimed.head }, keeper };
+        }
+        Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => Event::Refused(error.into()),
+        Err(error) => Event::Failed(error.into()),
+    };
+    Claim { event, keeper: None }
+}
+
+/// Moves the failing command's state aside, and loads an older version to the state path.
+pub(super) async fn go_back<H: Host>(agent: &Agent<'_, H>, below: Option<Version>) -> Event {
+    bring_older(agent, below).await.map_or_else(Event::Failed, Event::WentBack)
+}
+
+async fn bring_older<H: Host>(
+    agent: &Agent<'_, H>,
+    below: Option<Version>,
+) -> Result<Option<(Version, Print)>, Fault> {
+    let shown = agent.client.show(agent.name()).await?;
+    let labels = agent.client.steering(agent.name()).await?.labels;
+    let origin = |version| labels.get(&version).map(Origin::of).unwrap_or_default();
+    let versions: Vec<_> = shown.versions.iter().map(|detail| (detail.version, origin(detail.version))).collect();
+    let Some(version) = Origin::fallback(&versions, below) else { return Ok(None) };
+    // Move the state aside instead of deleting it, in case the load fails.
+    let aside = agent.host.put_aside(false)?;
+    let options = LoadOptions {
+        version: Some(version),
+        output: Some(output(agent)),
+        request: agent.client.new_request(),
+        ..LoadOptions::new(agent.name().clone())
+    };
+    let loaded = agent.host.load(&agent.client, options).await?;
+    let print = agent.host.print().await;
+    agent.set_digest(print, Some(loaded.digest));
+    let put = aside.map(|aside| format!("; its last state was moved to {}", aside.display())).unwrap_or_default();
+    let pinned = if below.is_some() { "; the newer version stays pinned: see `cairn history`" } else { "" };
+    let message = format!("the command keeps failing: rolling back to version {version}{put}{pinned}");
+    agent.say(Topic::Replaced, Some(shown.summary.epoch), Some(version), message);
+    Ok(print.map(|print| (version, print)))
+}
+
+/// Releases the name, so that other nodes need not wait for the lease to expire.
+pub(super) async fn release<H: Host>(agent: &Agent<'_, H>, epoch: Epoch) -> Event {
+    let client = agent.host.any_client(RELEASE_MAX);
+    let released = client.release(client.new_request(), agent.name(), epoch).await;
+    Event::Released(released.map_err(Fault::from))
+}
+
+/// Pins a version unless it is already pinned. The state machine knows whether an existing pin is its own, from a
+/// request whose reply was lost.
+pub(super) async fn pin<H: Host>(agent: &Agent<'_, H>, version: Version) -> Event {
+    let (client, name) = (&agent.client, agent.name());
+    let pinned = async {
+        let shown = client.show(name).await?;
+        match shown.versions.iter().find(|detail| detail.version == version) {
+            Some(detail) if !detail.pinned => client.pin(client.new_request(), name, version).await.map(|()| true),
+            // Retention has deleted the version, or it is already pinned.
+            _ => Ok(false),
+        }
+    };
+    match pinned.await {
+        Ok(own) => Event::Pinned(version, own),
+        Err(error) => Event::NotPinned(error.into()),
+    }
+}
+
+/// Removes a pin.
+pub(super) async fn unpin<H: Host>(agent: &Agent<'_, H>, version: Version) -> Event {
+    match agent.client.unpin(agent.client.new_request(), agent.name(), Some(version)).await {
+        Ok(()) => Event::Unpinned(version),
+        // The version was deleted, and its pin with it.
+        Err(error) if error.code == Code::NotFound => Event::Unpinned(version),
+        Err(error) => Event::NotPinned(error.into()),
+    }
+}

@@ -1,0 +1,243 @@
+//! The machine on which an agent runs, as the [driver](super::driver) sees it.
+//!
+//! A host makes no decisions and keeps no knowledge about the name. `cairn` has one for Linux, and the simulation has
+//! another.
+
+#![expect(async_fn_in_trait, reason = "the driver runs on one thread, so its futures need not be `Send`")]
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cairn_store::attributes::Attributes;
+use cairn_store::digest::Digest;
+use cairn_store::node::NodeName;
+use cairn_store::segment::{Epoch, Kind, Version};
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use super::cut::Fingerprint;
+use super::machine::{Action, Cut, Ended, Event, Look, Machine, Mark, Note, Print};
+use crate::connection::Client;
+use crate::protocol::api::Loaded;
+use crate::protocol::fault::Fault;
+use crate::protocol::lease::{Moment, Term};
+use crate::requests::load::LoadOptions;
+use crate::requests::save::{SaveOptions, SaveOutcome};
+
+/// Everything that an agent needs apart from the cluster.
+pub trait Host: Processes + StateFiles + StateCapture {
+    /// The machine's clock.
+    type Clock: Clock;
+
+    /// Returns the clock.
+    fn clock(&self) -> Self::Clock;
+
+    /// Runs a task that continues while the driver's thread is blocked.
+    fn spawn(&self, task: BoxFuture<'static, ()>) -> AbortHandle;
+
+    /// Returns the name of the local node.
+    fn node(&self) -> &NodeName;
+
+    /// Returns a client of the local node.
+    fn local_client(&self, timeout: Duration) -> Client;
+
+    /// Returns a client of any node, which tries the local one first.
+    fn any_client(&self, timeout: Duration) -> Client;
+
+    /// Shows the user a message.
+    fn say(&self, note: Note);
+
+    /// Receives each step of the machine, before its actions are executed.
+    fn observe(&self, step: &MachineStep<'_>);
+}
+
+/// An event, and the machine's reaction to it. The first step has [`Event::Tick`].
+#[derive(Clone, Copy, Debug)]
+pub struct MachineStep<'a> {
+    /// The event.
+    pub event: &'a Event,
+    /// The machine after the event.
+    pub machine: &'a Machine,
+    /// The actions that it has returned.
+    pub actions: &'a [Action],
+}
+
+/// A clock that keeps running while the machine is suspended (R5).
+pub trait Clock: Clone + Send + Sync + 'static {
+    /// Returns the current time.
+    fn now(&self) -> Moment;
+
+    /// Waits until `at`.
+    fn sleep_until(&self, at: Moment) -> impl Future<Output = ()> + Send;
+}
+
+/// The application's command, and the user's hooks.
+pub trait Processes {
+    /// A running command. Dropping it kills the command.
+    type Command: GuardedCommand;
+
+    /// Starts the command under a guard, which stops it by itself unless `terms` brings a new term in time (R5).
+    async fn start(
+        &self,
+        epoch: Epoch,
+        version: Option<Version>,
+        terms: watch::Receiver<Term>,
+    ) -> Result<Self::Command, Fault>;
+
+    /// Runs a hook, if the user has set it. The error is a message for the user.
+    async fn run_hook(&self, hook: Hook) -> Result<(), String>;
+
+    /// Returns the epoch of an ownership whose agent was killed before it had run [`Hook::OnRelease`].
+    fn unreleased(&self) -> Option<Epoch>;
+
+    /// Runs the health check. The error is the reason why it failed.
+    async fn check_health(&self) -> Result<(), String>;
+}
+
+/// A command of the user that runs around an ownership or a save.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hook {
+    /// `--on-claim`.
+    OnClaim(Epoch),
+    /// `--on-release`.
+    OnRelease(Epoch),
+    /// `--before-save`.
+    BeforeSave,
+    /// `--after-save`, with the version that matches the state.
+    AfterSave(Option<Version>),
+}
+
+/// The application's command under its guard.
+pub trait GuardedCommand {
+    /// Waits for the guard's next message. [`GuardMessage::Ended`] and [`GuardMessage::Failed`] are final. Cancel-safe.
+    async fn next(&mut self) -> GuardMessage;
+
+    /// Sends a signal to the command.
+    async fn signal(&self, number: i32);
+
+    /// Kills the command with all its descendants.
+    async fn kill(&self);
+
+    /// Returns how the guard failed, if the command was killed for that reason.
+    fn guard_failure(&self) -> Option<&'static str>;
+}
+
+/// A message from the guard to the agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GuardMessage {
+    /// The command has started.
+    Started {
+        /// Its process id.
+        pid: i32,
+    },
+    /// The lease was not renewed in time, so the command is being sent its stop signal.
+    Stopping,
+    /// The command and all its descendants have exited.
+    Ended(Ended),
+    /// The command could not be started.
+    Failed(String),
+}
+
+/// The state path, and the mark beside it.
+pub trait StateFiles {
+    /// Returns the kind of the state, or `None` if the path does not exist.
+    fn kind(&self) -> Option<Kind>;
+
+    /// Returns whether there is no state yet. An empty directory may count as none.
+    fn is_blank(&self) -> bool;
+
+    /// Returns the size in bytes, if it is known without reading the state.
+    fn size(&self) -> Option<u64>;
+
+    /// Returns whether the state has changes beside its path, which its digest does not cover.
+    fn has_log(&self) -> bool;
+
+    /// Returns the state's fingerprint, or `None` if the path does not exist.
+    async fn print(&self) -> Option<Print>;
+
+    /// Reads the whole state, and returns the digest that a version of it would have.
+    async fn digest(&self) -> Option<Digest>;
+
+    /// Returns whether the state is a loaded directory that has not changed since.
+    async fn is_as_loaded(&self) -> bool;
+
+    /// Reads the mark. Returns `None` if it is missing or damaged.
+    fn read_mark(&self) -> Option<Mark>;
+
+    /// Writes the mark durably.
+    async fn write_mark(&self, mark: &Mark) -> Result<(), Fault>;
+
+    /// Moves the state aside, and returns its new path. Unless it `is_foreign`, it is deleted once it is old.
+    fn put_aside(&self, is_foreign: bool) -> Result<Option<PathBuf>, Fault>;
+
+    /// Lets the next load replace the state without leaving a copy, because a version has its content.
+    fn give_up_saved(&self) -> Result<(), Fault>;
+
+    /// Prepares the load of `size` bytes. Returns the old and the new path of each log that it has moved aside, so
+    /// that the command does not replay it onto another version.
+    fn make_way(&self, kind: Kind, size: u64) -> Result<Vec<(PathBuf, PathBuf)>, Fault>;
+
+    /// Loads a version, and replaces the state with it durably.
+    async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault>;
+}
+
+/// The reading of a state for its saves.
+pub trait StateCapture {
+    /// A state that is ready to be saved. Dropping it frees its space.
+    type Staged: StagedState;
+
+    /// Records that a command starts. With `has_closed_version`, its files are those of a version that is not a cut.
+    async fn begin_run(&self, has_closed_version: bool);
+
+    /// Frees the resources of the ownership's cuts.
+    fn end_ownership(&self);
+
+    /// Checks that the path is of a type that can be saved.
+    fn check(&self) -> Result<(), Fault>;
+
+    /// Looks at the state. With `is_for_save`, a save may follow. Returns `None` if there is no state.
+    async fn look(&self, is_for_save: bool) -> Option<Look>;
+
+    /// Takes a cut, during a pause of the command if `pause` is set. Also returns the duration of the pause.
+    async fn cut(&self, pause: bool) -> (Cut, Duration);
+
+    /// Returns the fingerprint of the cut that was just taken.
+    fn last_cut(&self) -> Option<Fingerprint>;
+
+    /// Stages the cut that was just taken, and makes the state at the path at least as durable.
+    async fn stage_cut(&self) -> Result<Self::Staged, Fault>;
+
+    /// Stages a copy of the state. Fails if the state changes meanwhile or, unless it `may_be_open`, has a writer.
+    async fn stage_copy(&self, may_be_open: bool) -> Result<Self::Staged, Fault>;
+
+    /// Runs the snapshot command, and stages its output. Also returns whether that output is empty.
+    async fn stage_snapshot(&self) -> Result<(Self::Staged, bool), Fault>;
+
+    /// Makes the state durable at its path.
+    async fn sync(&self) -> Result<(), Fault>;
+
+    /// Saves a staged state through the local node.
+    async fn save(&self, client: &Client, options: SaveOptions<Self::Staged>) -> Result<SaveOutcome, Fault>;
+
+    /// Records that the files of the last look or cut are those of the newest version. Open files count only if they
+    /// `are_in_use`: a version with half a checkpoint must not end the wait for later ones.
+    fn set_saved(&self, are_in_use: bool);
+}
+
+/// The bytes of the next version.
+pub trait StagedState {
+    /// Returns whether they are a file or a tar stream.
+    fn kind(&self) -> Kind;
+
+    /// Returns their number.
+    fn size(&self) -> u64;
+
+    /// Returns the attributes of a single file.
+    fn attributes(&self) -> Option<&Attributes>;
+
+    /// Returns their digest, or `None` if they cannot be read.
+    async fn digest(&self) -> Option<Digest>;
+}

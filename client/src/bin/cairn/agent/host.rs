@@ -1,0 +1,331 @@
+//! The [`Host`] of `cairn run` and `cairn attend`: this machine's processes, files and clock.
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::agent::cut::Fingerprint;
+use cairn_client::agent::driver::{self, AgentConfig, Orders};
+use cairn_client::agent::host::{Clock, Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
+use cairn_client::agent::machine::{Cut, Exit, Look, Machine, Mark, Note, Print, Topic};
+use cairn_client::connection::Client;
+use cairn_client::files::replaced::{self, Replaced};
+use cairn_client::files::tree::Owner;
+use cairn_client::protocol::api::{Code, Error, Loaded};
+use cairn_client::protocol::fault::{Cause, Fault};
+use cairn_client::protocol::lease::{Alarm, Moment, Term};
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
+use cairn_store::digest::Digest;
+use cairn_store::node::NodeName;
+use cairn_store::segment::{Epoch, Kind, Version};
+use futures::future::BoxFuture;
+use sd_notify::NotifyState;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use super::capture::StateReader;
+use super::capture::copy::Staged;
+use super::capture::cutter::CaptureSetup;
+use super::capture::side_file;
+use super::hook::{HookCommands, Hooks};
+use super::local_node::Home;
+use super::note::Notes;
+use super::process::child::{GuardedChild, Program};
+use super::process::pauser::PausedTime;
+use super::state::StatePath;
+use super::status::StatusReporter;
+use crate::terminal::report::Report;
+
+/// The application that an agent runs. Under a cluster manager, it is the default: there is none.
+#[derive(Default)]
+pub(super) struct Application {
+    pub(super) program: Program,
+    pub(super) hooks: HookCommands,
+    /// Longest pause of the command.
+    pub(super) pause_max: Duration,
+    /// The user and group that own a loaded state.
+    pub(super) owner: Owner,
+}
+
+/// Runs an agent until it ends. Must be called on the main thread: the guard dies with the thread that started it.
+pub(super) async fn run_agent(
+    config: AgentConfig,
+    application: Application,
+    (home, state, notes): (&Home, StatePath, Notes),
+    orders: &mut impl Orders,
+) -> Result<u8, Report> {
+    let Application { program, hooks, pause_max, owner } = application;
+    let paused = Arc::<PausedTime>::default();
+    let setup = CaptureSetup {
+        state: state.clone(),
+        spool: home.spool.clone(),
+        capture: config.settings.capture,
+        pause_max,
+        paused: Arc::clone(&paused),
+        has_command: !program.command.is_empty(),
+        has_snapshot: config.settings.live_snapshot,
+    };
+    let host = LinuxHost {
+        hooks: Hooks::new(hooks, &config.name, &state, &home.endpoints, paused),
+        reader: Arc::new(StateReader::new(setup)),
+        status: RefCell::new(StatusReporter::new(home.spool.dir(), &config.name, config.settings.every)),
+        guard_lock: home.guard_lock(&config.name),
+        is_standby: config.settings.standby,
+        phase: Cell::default(),
+        replaced: Replaced::default(),
+        home,
+        state,
+        notes,
+        program,
+        owner,
+    };
+    match driver::run(&host, config, orders).await {
+        Exit::Done => Ok(0),
+        Exit::Fault(fault) => Err(fault.into()),
+        Exit::Failed { code, message, hint } => {
+            Err(Report { exit: code, hint: Some(hint), ..Report::internal(message) })
+        }
+    }
+}
+
+struct LinuxHost<'a> {
+    home: &'a Home,
+    state: StatePath,
+    /// The content that the last load wrote to the path.
+    replaced: Replaced,
+    owner: Owner,
+    reader: Arc<StateReader>,
+    program: Program,
+    guard_lock: PathBuf,
+    hooks: Hooks,
+    notes: Notes,
+    status: RefCell<StatusReporter>,
+    is_standby: bool,
+    /// The phase last reported to systemd.
+    phase: Cell<&'static str>,
+}
+
+impl LinuxHost<'_> {
+    /// Reports a new phase to systemd. A standby is ready at once, and other agents once they own the name.
+    fn notify(&self, machine: &Machine) {
+        let phase = if machine.is_exiting() { "exiting" } else { machine.phase() };
+        match phase {
+            _ if self.phase.replace(phase) == phase => {}
+            "running" => self.notes.notify(NotifyState::Ready),
+            "standby" if self.is_standby => self.notes.notify(NotifyState::Ready),
+            "exiting" => self.notes.notify(NotifyState::Stopping),
+            _ => {}
+        }
+    }
+}
+
+impl Host for LinuxHost<'_> {
+    type Clock = BootClock;
+
+    fn clock(&self) -> BootClock {
+        BootClock
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) -> AbortHandle {
+        tokio::spawn(task).abort_handle()
+    }
+
+    fn node(&self) -> &NodeName {
+        &self.home.node
+    }
+
+    fn local_client(&self, timeout: Duration) -> Client {
+        Client::new(self.home.endpoints.iter().take(1).cloned().collect(), timeout)
+    }
+
+    fn any_client(&self, timeout: Duration) -> Client {
+        Client::new(self.home.endpoints.clone(), timeout)
+    }
+
+    fn say(&self, note: Note) {
+        self.notes.print(note);
+    }
+
+    fn observe(&self, step: &MachineStep<'_>) {
+        self.status.borrow_mut().update(step.machine);
+        self.notify(step.machine);
+    }
+}
+
+/// `CLOCK_BOOTTIME`.
+#[derive(Clone, Copy)]
+struct BootClock;
+
+impl Clock for BootClock {
+    fn now(&self) -> Moment {
+        Moment::now()
+    }
+
+    async fn sleep_until(&self, at: Moment) {
+        let rung = async {
+            let alarm = Alarm::new()?;
+            alarm.set(at)?;
+            alarm.ring().await
+        };
+        if rung.await.is_err() {
+            // This timer needs no file descriptor, but stops while the machine is suspended.
+            sleep(at.left()).await;
+        }
+    }
+}
+
+impl Processes for LinuxHost<'_> {
+    type Command = GuardedChild;
+
+    async fn start(
+        &self,
+        epoch: Epoch,
+        version: Option<Version>,
+        terms: watch::Receiver<Term>,
+    ) -> Result<GuardedChild, Fault> {
+        let mut variables = self.hooks.variables().to_vec();
+        variables.push(("CAIRN_EPOCH", epoch.to_string().into()));
+        variables.push(("CAIRN_VERSION", version.unwrap_or_default().to_string().into()));
+        let started = GuardedChild::start(&self.program, &variables, &self.guard_lock, terms, self.reader.pauser());
+        let failed = |error| Error::new(Code::Internal, format!("cannot start the guard: {}", Cause(&error)));
+        Ok(started.await.map_err(failed)?)
+    }
+
+    async fn run_hook(&self, hook: Hook) -> Result<(), String> {
+        self.hooks.run_hook(hook).await
+    }
+
+    fn unreleased(&self) -> Option<Epoch> {
+        self.hooks.unreleased()
+    }
+
+    async fn check_health(&self) -> Result<(), String> {
+        match self.hooks.check_health().await {
+            // The shell could not run the check, so the result is no evidence about the application.
+            Err(why) if ["exit status: 126", "exit status: 127"].iter().any(|code| why.starts_with(code)) => {
+                self.notes.say_once(Topic::Waiting, None, None, &format!("cannot run the --health command: {why}"));
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+}
+
+impl StateFiles for LinuxHost<'_> {
+    fn kind(&self) -> Option<Kind> {
+        self.state.kind()
+    }
+
+    fn is_blank(&self) -> bool {
+        self.state.is_blank()
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.state.size()
+    }
+
+    fn has_log(&self) -> bool {
+        self.state.has_log()
+    }
+
+    async fn print(&self) -> Option<Print> {
+        self.state.look().await
+    }
+
+    async fn digest(&self) -> Option<Digest> {
+        self.state.digest().await
+    }
+
+    async fn is_as_loaded(&self) -> bool {
+        self.state.is_as_loaded().await
+    }
+
+    fn read_mark(&self) -> Option<Mark> {
+        self.state.read_mark()
+    }
+
+    async fn write_mark(&self, mark: &Mark) -> Result<(), Fault> {
+        let (state, mark) = (self.state.clone(), mark.clone());
+        Ok(tokio::task::spawn_blocking(move || state.write_mark(&mark)).await.unwrap_or(Ok(()))?)
+    }
+
+    fn put_aside(&self, is_foreign: bool) -> Result<Option<PathBuf>, Fault> {
+        let path = self.state.path();
+        Ok(if is_foreign { replaced::keep_aside(path) } else { replaced::put_aside(path) }?)
+    }
+
+    fn give_up_saved(&self) -> Result<(), Fault> {
+        Ok(self.state.give_up_saved(&self.replaced)?)
+    }
+
+    fn make_way(&self, kind: Kind, size: u64) -> Result<Vec<(PathBuf, PathBuf)>, Fault> {
+        let mut moved = Vec::new();
+        if kind == Kind::File {
+            for log in side_file::logs_of(self.state.path()) {
+                moved.extend(replaced::put_aside(&log)?.map(|aside| (log, aside)));
+            }
+        }
+        replaced::make_room(self.state.path(), size)?;
+        Ok(moved)
+    }
+
+    async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
+        client.clone().loading_as(self.owner).load_over(options, &self.replaced).await
+    }
+}
+
+impl StateCapture for LinuxHost<'_> {
+    type Staged = Staged;
+
+    async fn begin_run(&self, has_closed_version: bool) {
+        self.reader.begin_run(has_closed_version).await;
+    }
+
+    fn end_ownership(&self) {
+        self.reader.end_ownership();
+    }
+
+    fn check(&self) -> Result<(), Fault> {
+        Ok(self.state.check()?)
+    }
+
+    async fn look(&self, is_for_save: bool) -> Option<Look> {
+        self.reader.look(is_for_save).await
+    }
+
+    async fn cut(&self, pause: bool) -> (Cut, Duration) {
+        self.reader.cut(pause).await
+    }
+
+    fn last_cut(&self) -> Option<Fingerprint> {
+        self.reader.last_cut()
+    }
+
+    async fn stage_cut(&self) -> Result<Staged, Fault> {
+        self.reader.stage_cut().await
+    }
+
+    async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
+        self.reader.stage_copy(may_be_open).await
+    }
+
+    async fn stage_snapshot(&self) -> Result<(Staged, bool), Fault> {
+        let snapshot = self.hooks.snapshot().await?;
+        self.reader.stage_snapshot(snapshot.path()).await
+    }
+
+    async fn sync(&self) -> Result<(), Fault> {
+        Ok(self.state.sync().await?)
+    }
+
+    async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
+        client.save_version(options.map_source(|staged| Source::Spooled(staged.spooled))).await
+    }
+
+    fn set_saved(&self, are_in_use: bool) {
+        self.reader.set_saved(are_in_use);
+    }
+}

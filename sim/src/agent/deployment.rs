@@ -1,0 +1,200 @@
+//! One application with its agents, whose settings are drawn from the seed.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use cairn_client::agent::driver::{AgentConfig, SaveTerms};
+use cairn_client::agent::machine::{Capture, Settings};
+use cairn_store::name::Name;
+use tokio::time::{Instant, sleep};
+
+use super::application::{Behaviour, WriteMode};
+use super::ledger::Ledger;
+use super::operator::Operator;
+use super::site::Site;
+use super::supervisor;
+use crate::cluster::Cluster;
+use crate::invariants::alone;
+use crate::rng::SplitMix;
+
+/// Most machines with an agent.
+const SITES_MAX: usize = 3;
+/// Time limit for a first save, and for the recovery after all faults have ended.
+const RECOVERY_MAX: Duration = Duration::from_secs(120);
+/// How long a command must run to count as recovered.
+const STEADY: Duration = Duration::from_secs(10);
+/// Time limit for all agents to exit.
+const END_MAX: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// An application that runs under a name, on one of several machines.
+pub struct Deployment {
+    /// The agent of each of these machines.
+    pub sites: Vec<Rc<Site>>,
+    cluster: Cluster,
+    ledger: Rc<Ledger>,
+    behaviour: Rc<Behaviour>,
+    lease: Duration,
+    rng: SplitMix,
+}
+
+impl Deployment {
+    /// Starts agents on the first executors.
+    ///
+    /// # Errors
+    /// A machine cannot take the first state.
+    pub fn start(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
+        use WriteMode::{InPlace, Journal, KeepsOpen, Renames};
+        let name: Name = "app/state".parse()?;
+        let ledger = Rc::new(Ledger::new(cluster, name.clone()));
+        let mode = rng.one_of([None, Some(Renames), Some(InPlace), Some(KeepsOpen), Some(Journal), Some(Journal)]);
+        let behaviour = Rc::new(Behaviour { mode, synced: rng.below(4) > 0, calm: Cell::new(false) });
+        let config = config(name, mode, &rng);
+        let mut sites = Vec::new();
+        for machine in cluster.executors_without(&[]).iter().take(SITES_MAX) {
+            let mut config = config.clone();
+            // At least two agents are standbys. The third may refuse to run while another node holds the lease.
+            config.settings.standby = sites.len() < 2 || rng.below(3) > 0;
+            sites.push(Site::new(cluster, machine, config, &behaviour, &ledger, rng.below(u64::MAX))?);
+        }
+        // The state that an agent finds at its path becomes the first version.
+        if let Some(site) = sites.get(rng.index(sites.len())) {
+            site.put_first_state()?;
+        }
+        sites.iter().for_each(supervisor::install);
+        let lease = config.lease.unwrap_or_default();
+        Ok(Self { sites, cluster: cluster.clone(), ledger, behaviour, lease, rng })
+    }
+
+    /// Returns the application's name.
+    pub fn name(&self) -> &Name {
+        self.ledger.name()
+    }
+
+    /// Runs `script`, and checks the invariants of the agents meanwhile.
+    ///
+    /// # Errors
+    /// The script fails, or an invariant is violated.
+    pub async fn watch<T>(&self, script: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        tokio::select! {
+            biased;
+            wrong = self.check_continuously() => wrong,
+            result = script => result,
+        }
+    }
+
+    async fn check_continuously<T>(&self) -> anyhow::Result<T> {
+        let (mut jumped, mut trusted_from) = (Duration::ZERO, Instant::now());
+        loop {
+            self.ledger.check()?;
+            // Log time follows a jump of the leader's clock, and then ends a lease early (R5).
+            let now_jumped = self.cluster.oracle.borrow().leaders_jumped();
+            if std::mem::replace(&mut jumped, now_jumped) < now_jumped {
+                trusted_from = Instant::now() + self.lease * 2;
+            }
+            let commands: Vec<_> = self.sites.iter().filter_map(|site| site.command()).collect();
+            let wrong = alone::violations(self.name(), &commands);
+            if let Some(wrong) = wrong.first().filter(|_| Instant::now() >= trusted_from) {
+                bail!("{wrong}");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn operator(&self) -> Operator<'_> {
+        let machines = self.sites.iter().map(|site| site.machine.name.as_str()).collect();
+        let rng = SplitMix::new(self.rng.below(u64::MAX));
+        Operator { cluster: &self.cluster, ledger: &self.ledger, machines, rng }
+    }
+
+    /// Lets an operator run one random command. Returns its name if it has succeeded.
+    ///
+    /// # Errors
+    /// The command has reported a wrong result.
+    pub async fn steer(&self) -> anyhow::Result<Option<&'static str>> {
+        self.operator().steer().await
+    }
+
+    /// Returns whether an agent has saved a cut.
+    pub fn has_saved_cut(&self) -> bool {
+        self.ledger.had_cut()
+    }
+
+    /// Waits until a complete state has been saved.
+    ///
+    /// # Errors
+    /// That takes too long.
+    pub async fn until_saved(&self) -> anyhow::Result<()> {
+        until("saved its first state", RECOVERY_MAX, || self.ledger.had_whole()).await
+    }
+
+    /// Ends the application's own failures and the operator's rules, and waits until it runs steadily.
+    ///
+    /// # Errors
+    /// That takes too long.
+    pub async fn until_recovered(&self) -> anyhow::Result<()> {
+        self.behaviour.calm.set(true);
+        let deadline = Instant::now() + RECOVERY_MAX;
+        // The order of a killed operator has to expire first.
+        while let Err(error) = self.operator().clear_rules().await {
+            ensure!(Instant::now() < deadline, "R20: the rules cannot be removed: {error}");
+            sleep(STEADY / 10).await;
+        }
+        let is_steady = || self.sites.iter().any(|site| site.steady() >= STEADY);
+        until("ran steadily after all faults", RECOVERY_MAX, is_steady).await
+    }
+
+    /// Asks the agents to exit, and waits until they have.
+    ///
+    /// # Errors
+    /// That takes too long.
+    pub async fn end(&self) -> anyhow::Result<()> {
+        self.sites.iter().for_each(|site| site.end());
+        until("exited", END_MAX, || self.sites.iter().all(|site| site.has_ended())).await
+    }
+
+    /// Checks that the agents, which have exited, have saved the last state and know their pins.
+    ///
+    /// # Errors
+    /// They have not.
+    pub fn check_end(&self) -> anyhow::Result<()> {
+        self.ledger.check_end(self.sites.iter().filter_map(|site| site.home.read_mark()))
+    }
+}
+
+fn config(name: Name, mode: Option<WriteMode>, rng: &SplitMix) -> AgentConfig {
+    let seconds = |most: u64| Duration::from_millis(1_000 + rng.below(most * 1_000));
+    let capture = match mode {
+        Some(WriteMode::Journal | WriteMode::Renames) => rng.one_of([Capture::Auto, Capture::Auto, Capture::Pause]),
+        // These applications do not survive a kill in the middle of a write.
+        Some(WriteMode::InPlace | WriteMode::KeepsOpen) | None => Capture::Closed,
+    };
+    let has_hooks = rng.below(4) == 0;
+    let settings = Settings {
+        state: "/srv/state".into(),
+        every: Some(seconds(4)),
+        capture,
+        before_save: has_hooks,
+        after_save: has_hooks,
+        grace: seconds(3),
+        restarts: rng.one_of([4, 5, 5]),
+        last_save: Duration::from_secs(10),
+        health_every: (rng.below(2) == 0).then_some(Duration::from_secs(2)),
+        ..Settings::default()
+    };
+    // Keep at least two versions. Otherwise a save whose reply was lost could displace the last complete version.
+    let (keep, replicas) = (rng.one_of([2, 2, 3]), rng.one_of([1, 2]));
+    let terms = SaveTerms { replicas, may_degrade: true, keep, keep_as_before: true, archive: None };
+    AgentConfig { name, settings, lease: Some(seconds(5)), terms }
+}
+
+async fn until(what: &str, limit: Duration, condition: impl Fn() -> bool) -> anyhow::Result<()> {
+    let deadline = Instant::now() + limit;
+    while !condition() {
+        ensure!(Instant::now() < deadline, "J: no command {what} within {limit:?}");
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}

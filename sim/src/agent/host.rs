@@ -1,0 +1,269 @@
+//! The simulated [`Host`] of one agent.
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use cairn_client::agent::cut::Fingerprint;
+use cairn_client::agent::host::{Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
+use cairn_client::agent::machine::{Action, Cut, Event, Look, Mark, Note, Order, Print, Topic};
+use cairn_client::connection::Client;
+use cairn_client::protocol::api::{Error, Loaded};
+use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::protocol::lease::Term;
+use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{InMemory, SaveOptions, SaveOutcome};
+use cairn_store::digest::Digest;
+use cairn_store::node::NodeName;
+use cairn_store::segment::{Epoch, Kind, Version};
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use super::capture::{self, Spooled};
+use super::guard::Guard;
+use super::home::STATE;
+use super::site::{BootClock, Site};
+
+/// Longest duration of a health check or a hook, in milliseconds.
+const COMMAND_MS_MAX: u64 = 50;
+/// Most consecutive wake-ups of the state machine that may produce no action.
+const IDLE_TICKS_MAX: u32 = 20;
+
+/// The host of one agent, from its start to its exit.
+pub(super) struct SimHost {
+    site: Rc<Site>,
+    node: NodeName,
+    /// The bytes of the cut that was just taken.
+    cut: RefCell<Option<Vec<u8>>>,
+    /// Whether the agent is going back to an older version.
+    is_going_back: Cell<bool>,
+    idle_ticks: Cell<u32>,
+}
+
+impl SimHost {
+    pub(super) fn new(site: &Rc<Site>) -> anyhow::Result<Self> {
+        Ok(Self {
+            site: site.clone(),
+            node: site.machine.node_name()?,
+            cut: RefCell::default(),
+            is_going_back: Cell::default(),
+            idle_ticks: Cell::default(),
+        })
+    }
+
+    async fn run_command(&self) {
+        sleep(Duration::from_millis(self.site.rng.below(COMMAND_MS_MAX))).await;
+    }
+}
+
+impl Host for SimHost {
+    type Clock = BootClock;
+
+    fn clock(&self) -> BootClock {
+        self.site.clock()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) -> AbortHandle {
+        let pause = self.site.agent_pause.clone();
+        self.site.spawn(async move { pause.hold(task).await }).abort_handle()
+    }
+
+    fn node(&self) -> &NodeName {
+        &self.node
+    }
+
+    fn local_client(&self, timeout: Duration) -> Client {
+        self.site.client(1, timeout)
+    }
+
+    fn any_client(&self, timeout: Duration) -> Client {
+        self.site.client(usize::MAX, timeout)
+    }
+
+    fn say(&self, note: Note) {
+        tracing::info!(topic = ?note.topic, epoch = ?note.epoch, version = ?note.version, "{}", note.text);
+        if note.topic == Topic::Saved {
+            self.site.ledger.reported(note.version);
+        }
+    }
+
+    fn observe(&self, &MachineStep { event, machine, actions }: &MachineStep<'_>) {
+        tracing::debug!(?event, ?actions, "agent step");
+        let (ledger, name) = (&self.site.ledger, &self.site.machine.name);
+        match event {
+            Event::Order(Order::Execute(task)) => ledger.executes(name, *task, machine.owned()),
+            Event::Confirmed(true) => ledger.hands_over(name, self.site.home.digest()),
+            Event::Failed(_) if self.is_going_back.take() => ledger.stayed(),
+            Event::WentBack(_) => self.is_going_back.set(false),
+            _ => {}
+        }
+        if actions.iter().any(|action| matches!(action, Action::GoBack(_))) {
+            self.is_going_back.set(true);
+        }
+        let is_idle = *event == Event::Tick && actions.is_empty();
+        self.idle_ticks.set(if is_idle { self.idle_ticks.get() + 1 } else { 0 });
+        if self.idle_ticks.get() > IDLE_TICKS_MAX {
+            ledger.add_violation(format!("the agent on {name} keeps waking up without acting"));
+            self.site.kill();
+        }
+    }
+}
+
+impl Processes for SimHost {
+    type Command = Guard;
+
+    async fn start(&self, epoch: Epoch, _: Option<Version>, terms: watch::Receiver<Term>) -> Result<Guard, Fault> {
+        Ok(Guard::start(&self.site, epoch, terms))
+    }
+
+    async fn run_hook(&self, hook: Hook) -> Result<(), String> {
+        let settings = &self.site.config.settings;
+        let is_set = match hook {
+            Hook::BeforeSave => settings.before_save,
+            Hook::AfterSave(_) => settings.after_save,
+            Hook::OnClaim(_) | Hook::OnRelease(_) => false,
+        };
+        if is_set {
+            self.run_command().await;
+        }
+        Ok(())
+    }
+
+    fn unreleased(&self) -> Option<Epoch> {
+        None
+    }
+
+    async fn check_health(&self) -> Result<(), String> {
+        self.run_command().await;
+        if self.site.is_hung.get() { Err("no reply".into()) } else { Ok(()) }
+    }
+}
+
+impl StateFiles for SimHost {
+    fn kind(&self) -> Option<Kind> {
+        self.site.home.stat(self.site.now()).map(|_| Kind::File)
+    }
+
+    fn is_blank(&self) -> bool {
+        self.kind().is_none()
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.site.home.read().map(|bytes| bytes.len() as u64)
+    }
+
+    fn has_log(&self) -> bool {
+        false
+    }
+
+    async fn print(&self) -> Option<Print> {
+        self.site.home.stat(self.site.now())
+    }
+
+    async fn digest(&self) -> Option<Digest> {
+        self.site.home.digest()
+    }
+
+    async fn is_as_loaded(&self) -> bool {
+        false
+    }
+
+    fn read_mark(&self) -> Option<Mark> {
+        self.site.home.read_mark()
+    }
+
+    async fn write_mark(&self, mark: &Mark) -> Result<(), Fault> {
+        self.site.home.write_mark(mark).inspect_err(|_| self.site.ledger.unmarked(&self.site.machine.name))
+    }
+
+    fn put_aside(&self, _is_foreign: bool) -> Result<Option<PathBuf>, Fault> {
+        Ok(self.site.home.put_aside(self.site.now()))
+    }
+
+    fn give_up_saved(&self) -> Result<(), Fault> {
+        // A single file is replaced without a copy anyway.
+        Ok(())
+    }
+
+    fn make_way(&self, _: Kind, _: u64) -> Result<Vec<(PathBuf, PathBuf)>, Fault> {
+        Ok(Vec::new())
+    }
+
+    async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
+        let site = &self.site;
+        let loaded = client.load(LoadOptions { output: None, ..options }).await?;
+        // The copy may have been deleted or damaged since the node verified it.
+        let bytes = site.machine.disk.read(&loaded.path).ok().filter(|bytes| Digest::of(bytes) == loaded.digest);
+        site.home.deliver(site.now(), &bytes.ok_or_else(|| Error::unavailable("the loaded copy is gone"))?)?;
+        if self.is_going_back.get() {
+            site.ledger.went_back(&site.machine.name, loaded.version);
+        }
+        Ok(loaded)
+    }
+}
+
+impl StateCapture for SimHost {
+    type Staged = Spooled;
+
+    async fn begin_run(&self, _has_closed_version: bool) {}
+
+    fn end_ownership(&self) {
+        self.cut.take();
+    }
+
+    fn check(&self) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    async fn look(&self, _is_for_save: bool) -> Option<Look> {
+        capture::look(&self.site)
+    }
+
+    async fn cut(&self, pause: bool) -> (Cut, Duration) {
+        self.cut.take();
+        let (cut, paused) = capture::cut(&self.site, pause).await;
+        let cut = cut.map(|(bytes, open)| {
+            self.cut.replace(Some(bytes));
+            Cut::Taken(open)
+        });
+        (cut.unwrap_or_else(|uncut| uncut), paused)
+    }
+
+    fn last_cut(&self) -> Option<Fingerprint> {
+        let digest = Digest::of(self.cut.borrow().as_ref()?);
+        digest.0.first_chunk().map(|bytes| Fingerprint(u128::from_le_bytes(*bytes)))
+    }
+
+    async fn stage_cut(&self) -> Result<Spooled, Fault> {
+        let bytes = self.cut.borrow().clone().ok_or_else(|| FileFault::other("there is no cut to save"))?;
+        self.site.home.sync();
+        Spooled::write(&self.site, bytes)
+    }
+
+    async fn stage_copy(&self, may_be_open: bool) -> Result<Spooled, Fault> {
+        Spooled::write(&self.site, capture::copy(&self.site, may_be_open).await?)
+    }
+
+    async fn stage_snapshot(&self) -> Result<(Spooled, bool), Fault> {
+        Err(FileFault::other(format!("{STATE} has no snapshot command")).into())
+    }
+
+    async fn sync(&self) -> Result<(), Fault> {
+        self.site.home.sync();
+        Ok(())
+    }
+
+    async fn save(&self, client: &Client, options: SaveOptions<Spooled>) -> Result<SaveOutcome, Fault> {
+        let mut spooled = None;
+        let options = options.map_source(|staged| {
+            let staged = spooled.insert(staged);
+            InMemory { bytes: staged.bytes.clone(), spool_file: Some(staged.file.clone()) }
+        });
+        client.save_from_memory(options).await
+    }
+
+    fn set_saved(&self, _are_in_use: bool) {}
+}

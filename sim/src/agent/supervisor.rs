@@ -1,0 +1,65 @@
+//! The service manager of a machine: starts its agent at each boot, and restarts it whenever it exits.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use cairn_client::agent::driver::{self, Orders};
+use cairn_client::agent::machine::Order;
+use futures::FutureExt as _;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::host::SimHost;
+use super::site::Site;
+
+/// Shortest delay before an agent that has exited is restarted.
+const RESTART_MIN: Duration = Duration::from_secs(1);
+/// Longest random addition to that delay, in milliseconds.
+const RESTART_MS_MAX: u64 = 5_000;
+
+/// The signals to one agent.
+struct Signals(mpsc::UnboundedReceiver<Order>);
+
+impl Orders for Signals {
+    async fn next(&mut self) -> Order {
+        match self.0.recv().await {
+            Some(order) => order,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// Starts the agent, now and at each boot of its machine.
+pub(super) fn install(site: &Rc<Site>) {
+    let here = site.clone();
+    site.machine.install(Rc::new(move || supervise(here.clone()).boxed_local()));
+}
+
+async fn supervise(site: Rc<Site>) {
+    site.boot();
+    let supervised = async {
+        while !site.is_ending() {
+            let signals = Signals(site.new_orders());
+            tokio::select! {
+                biased;
+                () = site.killed.notified() => tracing::info!("agent killed"),
+                () = site.agent_pause.hold(run_agent(&site, signals)) => {}
+            }
+            site.agent_pause.resume();
+            sleep(RESTART_MIN + Duration::from_millis(site.rng.below(RESTART_MS_MAX))).await;
+        }
+    };
+    site.machine_pause.hold(supervised).await;
+}
+
+async fn run_agent(site: &Rc<Site>, mut signals: Signals) {
+    // As in `cairn run`, the state must not be touched while the command of an earlier agent exists.
+    drop(site.guard.lock().await);
+    let host = match SimHost::new(site) {
+        Ok(host) => host,
+        Err(error) => return site.ledger.add_violation(error.to_string()),
+    };
+    let exit = driver::run(&host, site.config.clone(), &mut signals).await;
+    tracing::info!(?exit, "agent exited");
+    site.ledger.exited(&site.machine.name, site.config.settings.restarts, &exit);
+}
