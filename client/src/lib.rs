@@ -36,7 +36,7 @@
 // - `files`: reading and writing local files and directories safely.
 // - `connection`: sending a request to whichever node replies.
 // - `requests`: saves, loads and the other operations.
-// - `agent`: the failover agent's decisions, and its cuts.
+// - `agent`: the failover agent's decisions, their driver, and its cuts.
 // - `views`: the JSON documents and tables of `cairn` and of the HTTP port.
 // - `facade`: the interface for applications, exported here.
 // - `v0_1`: the paths under which release 0.1.0 offered these modules.
