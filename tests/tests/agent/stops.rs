@@ -9,12 +9,15 @@ use cairn_tests::wait::until;
 use rustix::process::Signal;
 
 /// Appends to a log that stays open, unless the file `fail` exists beside the state. Prints the lines that it finds.
+/// It stops writing once the file `idle` exists.
 const LOGGER: &str = r#"
     echo "begins with $(cat "$CAIRN_STATE/log" | wc -l)"
     [ ! -e "$CAIRN_STATE.fail" ] || exit 1
     exec 3>> "$CAIRN_STATE/log"
     trap 'exit 0' TERM
-    while :; do echo line >&3; sleep 0.05; done
+    until [ -e "$CAIRN_STATE.idle" ]; do echo line >&3; sleep 0.05; done
+    echo idle
+    while :; do sleep 0.05; done
 "#;
 
 /// Returns a new state directory with an empty log.
@@ -42,11 +45,21 @@ fn beginnings(output: &str) -> Vec<usize> {
 
 #[test]
 fn failing_command_keeps_the_state_of_a_stop_and_never_returns_to_the_run_before_a_cut() {
-    for is_lost in [false, true] {
+    for (is_lost, is_idle) in [(false, false), (false, true), (true, false)] {
         let cluster = Cluster::start(1, 0);
         let first = directory(&cluster, "first");
         let mut agent = start(&cluster, "n1", &first, &["--lease", "1m"], LOGGER);
         until_cuts(&agent, 3);
+        if is_idle {
+            // The stop then finds the state of the last cut.
+            fs::write(first.with_extension("idle"), "").unwrap();
+            agent.until_output("idle");
+            let loaded = cluster.scratch().join("loaded");
+            until("the last line is saved", || {
+                cluster.cairn("n1", ["load", "app", "--force", "--out", loaded.to_str().unwrap()]).expect(0);
+                (fs::read(loaded.join("log")).unwrap() == fs::read(first.join("log")).unwrap()).then_some(())
+            });
+        }
         if is_lost {
             agent.kill();
         } else {
