@@ -31,8 +31,8 @@ pub struct Chronicle {
     drains: Vec<Drain>,
     /// The task of each order that was accepted, with the segment's name and epoch.
     accepted: Vec<(Name, Epoch, Task)>,
-    /// The name, revision and digest of each rollback.
-    rollbacks: Vec<(Name, u64, Digest)>,
+    /// The version, revision and digest of each rollback.
+    rollbacks: Vec<(Key, u64, Digest)>,
 }
 
 /// The range of revisions during which a node was draining.
@@ -81,7 +81,8 @@ impl Chronicle {
         for key in &new {
             let (name, epoch, version) = key;
             let record = state.by_name(name).and_then(|segment| segment.versions.get(version));
-            if let Some(record) = record.filter(|record| record.epoch == *epoch) {
+            // A rollback without an agent raises the epoch with its version.
+            if let Some(record) = record.filter(|record| record.epoch <= *epoch) {
                 self.versions.insert(key.clone(), record.clone());
             }
         }
@@ -124,7 +125,11 @@ impl Chronicle {
                 if let Some(segment) = after.segments.get(&rollback.segment).filter(|new| Some(new.head) != head)
                     && let Some(record) = segment.versions.get(&segment.head)
                 {
-                    self.rollbacks.push((segment.name.clone(), after.revision, record.digest));
+                    self.rollbacks.push((
+                        (segment.name.clone(), segment.epoch, segment.head),
+                        after.revision,
+                        record.digest,
+                    ));
                 }
             }
             _ => {}
@@ -136,9 +141,17 @@ impl Chronicle {
         self.accepted.iter().filter(move |one| one.0 == *name && one.1 == epoch).map(|(_, _, task)| task)
     }
 
+    /// Whether a rollback has committed this version.
+    pub fn is_rollback(&self, version: &Key) -> bool {
+        self.rollbacks.iter().any(|(key, ..)| key == version)
+    }
+
     /// Returns the revision and the digest of each rollback of `name`.
     pub fn rollbacks(&self, name: &Name) -> impl Iterator<Item = (u64, Digest)> {
-        self.rollbacks.iter().filter(move |one| one.0 == *name).map(|(_, revision, digest)| (*revision, *digest))
+        self.rollbacks
+            .iter()
+            .filter(move |((of, ..), ..)| of == name)
+            .map(|(_, revision, digest)| (*revision, *digest))
     }
 
     /// Whether `node` was draining at any revision in `from..=upto`.

@@ -154,10 +154,10 @@ impl<'a, H: Host> Driver<'a, H> {
     /// declining a task are awaited here.
     async fn act(&mut self, action: Action) -> Result<(), Fault> {
         let Self { agent, follower, saver, order, .. } = *self;
-        let (host, epoch) = (agent.host, self.epoch().unwrap_or_default());
+        let (host, (epoch, head)) = (agent.host, self.machine.owned().unwrap_or_default());
         match action {
             Action::Look { wait, path } => self.ask(follower.look(wait, path)),
-            Action::Receive { to_path } => self.ask(follower.receive(to_path)),
+            Action::Receive { to_path } => self.ask(follower.receive(to_path, head)),
             Action::GoBack(below) => self.ask(name::go_back(agent, below)),
             Action::Claim { if_epoch } => self.asking.begin(name::claim(agent, if_epoch)),
             Action::Release(epoch) => self.ask(name::release(agent, epoch)),

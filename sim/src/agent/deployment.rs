@@ -21,8 +21,9 @@ use crate::rng::SplitMix;
 
 /// Most machines with an agent.
 const SITES_MAX: usize = 3;
-/// Time limit for a first save, and for the recovery after all faults have ended.
-const RECOVERY_MAX: Duration = Duration::from_secs(120);
+/// Time limit for a first save, and for the recovery after all faults have ended. A save whose receipt a fault has
+/// dropped waits two minutes for it, as for a slow disk.
+const RECOVERY_MAX: Duration = Duration::from_secs(180);
 /// How long a command must run to count as recovered.
 const STEADY: Duration = Duration::from_secs(10);
 /// Time limit for all agents to exit.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_client::agent::cut::Fingerprint;
 use cairn_client::agent::host::{Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
-use cairn_client::agent::machine::{Action, Cut, Event, Look, Mark, Note, Order, Print, Topic};
+use cairn_client::agent::machine::{Action, Cut, Event, Look, Mark, Note, Order, Print, Topic, Writer};
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Error, Loaded};
 use cairn_client::protocol::fault::{Fault, FileFault};
@@ -40,6 +40,8 @@ pub(super) struct SimHost {
     cut: RefCell<Option<Vec<u8>>>,
     /// Whether the agent is going back to an older version.
     is_going_back: Cell<bool>,
+    /// Whether the state had a writer at its last inspection.
+    was_open: Cell<bool>,
     idle_ticks: Cell<u32>,
 }
 
@@ -50,6 +52,7 @@ impl SimHost {
             node: site.machine.node_name()?,
             cut: RefCell::default(),
             is_going_back: Cell::default(),
+            was_open: Cell::default(),
             idle_ticks: Cell::default(),
         })
     }
@@ -86,7 +89,7 @@ impl Host for SimHost {
     fn say(&self, note: Note) {
         tracing::info!(topic = ?note.topic, epoch = ?note.epoch, version = ?note.version, "{}", note.text);
         if note.topic == Topic::Saved {
-            self.site.ledger.reported(note.version);
+            self.site.ledger.reported(note.version, self.was_open.get());
         }
     }
 
@@ -97,11 +100,18 @@ impl Host for SimHost {
             Event::Order(Order::Execute(task)) => ledger.executes(name, *task, machine.owned()),
             Event::Confirmed(true) => ledger.hands_over(name, self.site.home.digest()),
             Event::Failed(_) if self.is_going_back.take() => ledger.stayed(),
+            Event::Inspected(look) => self.was_open.set(look.is_some_and(|look| look.writer == Writer::Open)),
+            Event::RolledBack(_) => self.was_open.set(false),
             Event::WentBack(_) => self.is_going_back.set(false),
             _ => {}
         }
-        if actions.iter().any(|action| matches!(action, Action::GoBack(_))) {
-            self.is_going_back.set(true);
+        for action in actions {
+            match action {
+                Action::GoBack(_) => self.is_going_back.set(true),
+                // The agent gives up its state before it knows whether the rollback will happen.
+                Action::RollBack(_) => ledger.excuse(name),
+                _ => {}
+            }
         }
         let is_idle = *event == Event::Tick && actions.is_empty();
         self.idle_ticks.set(if is_idle { self.idle_ticks.get() + 1 } else { 0 });

@@ -251,14 +251,15 @@ impl Ledger {
         self.contents.borrow_mut().insert(digest, content);
     }
 
-    /// Records that an agent reported `version` as saved.
-    pub(super) fn reported(&self, version: Option<Version>) {
+    /// Records that an agent reported `version` as saved. If the state `was_open`, the agent cannot know whether it is
+    /// complete.
+    pub(super) fn reported(&self, version: Option<Version>, was_open: bool) {
         self.reported.set(version);
         if self.segment().is_some_and(|segment| matches!(Origin::of(&segment.labels), Origin::Cut(_))) {
             self.had_cut.set(true);
         }
         let versions = self.kept();
-        if versions.iter().any(|(kept, whole)| Some(*kept) == version && *whole) {
+        if !was_open && versions.iter().any(|(kept, whole)| Some(*kept) == version && *whole) {
             self.whole.set(version);
         }
     }
@@ -310,7 +311,8 @@ impl Ledger {
         }
     }
 
-    fn excuse(&self, machine: &str) {
+    /// Records that no later command has to continue from the state on this machine.
+    pub(super) fn excuse(&self, machine: &str) {
         if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.machine == machine) {
             last.left = None;
         }

@@ -15,7 +15,7 @@ use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, SegmentId};
 use cairn_store::meta::invariant::{broken, violations};
 use cairn_store::meta::{Command, State};
 use cairn_store::name::Name;
-use cairn_store::segment::{Epoch, Version};
+use cairn_store::segment::{Copy, Epoch, Version};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use openraft::EntryPayload;
@@ -304,12 +304,16 @@ impl Oracle {
     fn check_new_versions(&mut self, machines: &[Rc<Machine>]) -> anyhow::Result<()> {
         for (name, epoch, version) in std::mem::take(&mut self.unchecked) {
             let Some(record) = self.chronicle.version(&name, epoch, version) else { continue };
-            let wrong =
-                durable::violations(&name, version, record, 0, |copy| match self.machine_of(machines, copy.node) {
-                    Some(machine) if !machine.is_damaged(copy.id) => machine.disk.durable_digest(copy.id),
-                    // A fault has destroyed the copy since.
-                    _ => Some(record.digest),
-                });
+            let on_disk = |copy: &Copy| match self.machine_of(machines, copy.node) {
+                Some(machine) if !machine.is_damaged(copy.id) => machine.disk.durable_digest(copy.id),
+                // A fault has destroyed the copy since.
+                _ => Some(record.digest),
+            };
+            // A rollback has its copies on the holders of the older version, among which the owner need not be.
+            let wrong = match self.chronicle.is_rollback(&(name.clone(), epoch, version)) {
+                true => durable::violations_since(&name, version, record, 0, on_disk),
+                false => durable::violations(&name, version, record, 0, on_disk),
+            };
             if let Some(wrong) = wrong.first() {
                 bail!("{wrong}");
             }

@@ -58,9 +58,16 @@ impl<'a, H: Host> Follower<'a, H> {
         Event::Seen(seen, here)
     }
 
-    /// Loads the newest version onto this node and, with `to_path`, writes it to the state path.
-    pub(super) async fn receive(&self, to_path: bool) -> Event {
+    /// Loads the newest version onto this node and, with `to_path`, writes it to the state path. The caller knows of
+    /// version `head`.
+    pub(super) async fn receive(&self, to_path: bool, head: Option<Version>) -> Event {
         let mut standby = self.standby.lock().await;
+        // The previous owner may have saved between the last look and the claim.
+        if standby.known().and_then(|known| known.head) < head
+            && let Err(fault) = standby.look().await
+        {
+            return Event::Failed(fault);
+        }
         receive(self.agent, &mut standby, to_path).await.unwrap_or_else(Event::Failed)
     }
 

@@ -87,6 +87,10 @@ fn named(name: &str) -> anyhow::Result<&'static Play> {
         .with_context(|| format!("unknown scenario {name}; choose one of {}", names()))
 }
 
+/// A run spends a tenth of its time in the C library's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> anyhow::Result<ExitCode> {
     match Args::parse().command {
         Task::Run { seeds, jobs, scenario } => {
