@@ -293,7 +293,9 @@ impl World {
         for machine in &self.machines {
             let stopped = machine.take_stop()?.is_some();
             let dead = machine.is_on() && machine.is_dead();
-            if stopped && !dead && self.applications_of(machine).is_some() {
+            // A disk that has failed works again only after a reboot.
+            let has_failed = machine.disk.failed().is_some() || machine.log.failed();
+            if stopped && !dead && !has_failed && self.applications_of(machine).is_some() {
                 Self::kill(sim, machine);
             } else if stopped || dead {
                 self.crash(sim, machine);

@@ -186,7 +186,9 @@ impl StateFiles for SimHost {
     }
 
     async fn write_mark(&self, mark: &Mark) -> Result<(), Fault> {
-        self.site.home.write_mark(mark).inspect_err(|_| self.site.ledger.unmarked(&self.site.machine.name))
+        let written = self.site.home.write_mark(mark);
+        self.site.ledger.marked(&self.site.machine.name, written.is_ok());
+        written
     }
 
     fn put_aside(&self, _is_foreign: bool) -> Result<Option<PathBuf>, Fault> {

@@ -20,8 +20,8 @@ use crate::invariants::bounded::{self, Bound};
 use crate::invariants::continued::{self, Beginning};
 use crate::invariants::{steered, whole};
 
-/// Most pins on a name: six by its owner, plus those that former owners have not removed yet.
-const PINS_MAX: u64 = 12;
+/// Most pins on a name: seven by each of three agents. A former owner keeps its pins until the next has run steadily.
+const PINS_MAX: u64 = 21;
 /// Restarts that an agent needs to try its own state, the newest version, the previous one and a pinned one.
 const RESTARTS_FOR_ALL: usize = 4;
 
@@ -42,6 +42,8 @@ pub(super) struct Ledger {
     seen: Cell<u64>,
     /// Whether an agent has failed to write its mark.
     unmarked: Cell<bool>,
+    /// The machines on which the last write of the mark has failed.
+    stale_marks: RefCell<BTreeSet<String>>,
     /// Whether a cut was reported as saved.
     had_cut: Cell<bool>,
     /// The revision at which each machine's last command started.
@@ -89,6 +91,7 @@ impl Ledger {
             ended_well: Cell::default(),
             seen: Cell::default(),
             unmarked: Cell::default(),
+            stale_marks: RefCell::default(),
             had_cut: Cell::default(),
             started: RefCell::default(),
             steps: RefCell::default(),
@@ -292,12 +295,17 @@ impl Ledger {
     /// Records the state on a machine after its command has ended, or after a boot.
     pub(super) fn left(&self, machine: &str, left: Content) {
         if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.machine == machine) {
-            last.left = left.whole.then_some(left.steps);
+            last.left = (left.whole && !self.stale_marks.borrow().contains(machine)).then_some(left.steps);
         }
     }
 
-    /// Records that an agent could not write its mark. The next agent cannot know where the state came from.
-    pub(super) fn unmarked(&self, machine: &str) {
+    /// Records a write of the mark. After a failed one, the next agent cannot know where the state came from.
+    pub(super) fn marked(&self, machine: &str, is_written: bool) {
+        if is_written {
+            self.stale_marks.borrow_mut().remove(machine);
+            return;
+        }
+        self.stale_marks.borrow_mut().insert(machine.into());
         self.unmarked.set(true);
         self.excuse(machine);
     }
