@@ -251,6 +251,10 @@ impl Desk {
                 let Saved { segment, version, epoch, digest, owner, .. } = saved;
                 Reply::Saved { segment, version, epoch, digest, owner }
             }
+            // A node without room refuses an upload before it sees the request id, so that refusal is not final.
+            Ok(Err(Fault::Request(error))) if is_upload && error.code == Code::Durability => {
+                Reply::error(&Error { code: Code::Unavailable, ..error })
+            }
             Ok(Err(Fault::Request(error))) => Reply::error(&error),
             Ok(Err(Fault::File(_))) | Err(_) => Reply::Unknown,
         }
