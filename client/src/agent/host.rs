@@ -176,9 +176,11 @@ pub trait StateFiles {
     /// Lets the next load replace the state without leaving a copy, because a version has its content.
     fn give_up_saved(&self) -> Result<(), Fault>;
 
-    /// Prepares the load of `size` bytes. Returns the old and the new path of each log that it has moved aside, so
-    /// that the command does not replay it onto another version.
-    fn make_way(&self, kind: Kind, size: u64) -> Result<Vec<(PathBuf, PathBuf)>, Fault>;
+    /// Moves the unsaved logs of a single file aside, and returns the old and the new path of each.
+    fn put_logs_aside(&self) -> Result<Vec<(PathBuf, PathBuf)>, Fault>;
+
+    /// Deletes states that were moved aside, if a load of `size` bytes needs their space.
+    fn make_room(&self, size: u64) -> Result<(), Fault>;
 
     /// Loads a version, and replaces the state with it durably.
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault>;

@@ -83,7 +83,7 @@ impl Client {
                 self.leave(&session);
                 continue;
             }
-            if has_others && failure.error.retryable {
+            if has_others && failure.error.retryable && !session.is_spent() {
                 self.leave(&session);
             }
             retry.again(failure).await?;

@@ -200,8 +200,12 @@ impl StateFiles for SimHost {
         Ok(())
     }
 
-    fn make_way(&self, _: Kind, _: u64) -> Result<Vec<(PathBuf, PathBuf)>, Fault> {
+    fn put_logs_aside(&self) -> Result<Vec<(PathBuf, PathBuf)>, Fault> {
         Ok(Vec::new())
+    }
+
+    fn make_room(&self, _size: u64) -> Result<(), Fault> {
+        Ok(())
     }
 
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {

@@ -155,11 +155,13 @@ fn make_way<H: Host>(agent: &Agent<'_, H>, here: Here, known: &Standing) -> Resu
             format!("the state at {path} has been superseded, and may have unsaved changes: moved it to {aside}");
         agent.say(Topic::Replaced, None, known.head, message);
     }
-    for (log, aside) in agent.host.make_way(known.kind, known.size.unwrap_or_default())? {
+    // The command must not replay a log onto another version.
+    let logs = if known.kind == Kind::File { agent.host.put_logs_aside()? } else { Vec::new() };
+    for (log, aside) in logs {
         let message = format!("{} belongs to an older state: moved it to {}", log.display(), aside.display());
         agent.say(Topic::Replaced, None, known.head, message);
     }
-    Ok(())
+    agent.host.make_room(known.size.unwrap_or_default())
 }
 
 /// Classifies the local state by comparing it with its mark and the newest version.

@@ -261,15 +261,16 @@ impl StateFiles for LinuxHost<'_> {
         Ok(self.state.give_up_saved(&self.replaced)?)
     }
 
-    fn make_way(&self, kind: Kind, size: u64) -> Result<Vec<(PathBuf, PathBuf)>, Fault> {
+    fn put_logs_aside(&self) -> Result<Vec<(PathBuf, PathBuf)>, Fault> {
         let mut moved = Vec::new();
-        if kind == Kind::File {
-            for log in side_file::logs_of(self.state.path()) {
-                moved.extend(replaced::put_aside(&log)?.map(|aside| (log, aside)));
-            }
+        for log in side_file::logs_of(self.state.path()) {
+            moved.extend(replaced::put_aside(&log)?.map(|aside| (log, aside)));
         }
-        replaced::make_room(self.state.path(), size)?;
         Ok(moved)
+    }
+
+    fn make_room(&self, size: u64) -> Result<(), Fault> {
+        Ok(replaced::make_room(self.state.path(), size).map(drop)?)
     }
 
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
