@@ -66,6 +66,7 @@ async fn deploy(desk: &Desk) -> anyhow::Result<()> {
         if deployment.has_saved_cut() {
             desk.tally.call("cut done".into());
         }
+        // Faults still replace disks and end agents, so the last state need not be saved.
         deployment.end().await
     };
     deployment.watch(script).await

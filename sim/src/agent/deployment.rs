@@ -21,13 +21,11 @@ use crate::rng::SplitMix;
 
 /// Most machines with an agent.
 const SITES_MAX: usize = 3;
-/// Time limit for a first save, and for the recovery after all faults have ended. A save whose receipt a fault has
+/// Time limit for a first save, for the recovery after all faults, and for an exit. A save whose receipt a fault has
 /// dropped waits two minutes for it, as for a slow disk.
 const RECOVERY_MAX: Duration = Duration::from_secs(180);
 /// How long a command must run to count as recovered.
 const STEADY: Duration = Duration::from_secs(10);
-/// Time limit for all agents to exit.
-const END_MAX: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An application that runs under a name, on one of several machines.
@@ -37,7 +35,6 @@ pub struct Deployment {
     cluster: Cluster,
     ledger: Rc<Ledger>,
     behaviour: Rc<Behaviour>,
-    lease: Duration,
     rng: SplitMix,
 }
 
@@ -65,8 +62,7 @@ impl Deployment {
             site.put_first_state()?;
         }
         sites.iter().for_each(supervisor::install);
-        let lease = config.lease.unwrap_or_default();
-        Ok(Self { sites, cluster: cluster.clone(), ledger, behaviour, lease, rng })
+        Ok(Self { sites, cluster: cluster.clone(), ledger, behaviour, rng })
     }
 
     /// Returns the application's name.
@@ -82,22 +78,18 @@ impl Deployment {
         tokio::select! {
             biased;
             wrong = self.check_continuously() => wrong,
-            result = script => result,
+            result = script => self.ledger.check().and(result),
         }
     }
 
     async fn check_continuously<T>(&self) -> anyhow::Result<T> {
-        let (mut jumped, mut trusted_from) = (Duration::ZERO, Instant::now());
         loop {
             self.ledger.check()?;
-            // Log time follows a jump of the leader's clock, and then ends a lease early (R5).
-            let now_jumped = self.cluster.oracle.borrow().leaders_jumped();
-            if std::mem::replace(&mut jumped, now_jumped) < now_jumped {
-                trusted_from = Instant::now() + self.lease * 2;
-            }
             let commands: Vec<_> = self.sites.iter().filter_map(|site| site.command()).collect();
-            let wrong = alone::violations(self.name(), &commands);
-            if let Some(wrong) = wrong.first().filter(|_| Instant::now() >= trusted_from) {
+            // Each command must obey its own lease in any case.
+            let together = if self.ledger.are_leases_exclusive() { SITES_MAX } else { 1 };
+            let mut wrong = commands.chunks(together).flat_map(|commands| alone::violations(self.name(), commands));
+            if let Some(wrong) = wrong.next() {
                 bail!("{wrong}");
             }
             sleep(POLL_INTERVAL).await;
@@ -153,7 +145,7 @@ impl Deployment {
     /// That takes too long.
     pub async fn end(&self) -> anyhow::Result<()> {
         self.sites.iter().for_each(|site| site.end());
-        until("exited", END_MAX, || self.sites.iter().all(|site| site.has_ended())).await
+        until("exited", RECOVERY_MAX, || self.sites.iter().all(|site| site.has_ended())).await
     }
 
     /// Checks that the agents, which have exited, have saved the last state and know their pins.

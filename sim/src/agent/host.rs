@@ -42,6 +42,8 @@ pub(super) struct SimHost {
     is_going_back: Cell<bool>,
     /// Whether the state had a writer at its last inspection.
     was_open: Cell<bool>,
+    /// The epoch of its last ownership.
+    epoch: Cell<Epoch>,
     idle_ticks: Cell<u32>,
 }
 
@@ -53,6 +55,7 @@ impl SimHost {
             cut: RefCell::default(),
             is_going_back: Cell::default(),
             was_open: Cell::default(),
+            epoch: Cell::default(),
             idle_ticks: Cell::default(),
         })
     }
@@ -96,14 +99,19 @@ impl Host for SimHost {
     fn observe(&self, &MachineStep { event, machine, actions }: &MachineStep<'_>) {
         tracing::debug!(?event, ?actions, "agent step");
         let (ledger, name) = (&self.site.ledger, &self.site.machine.name);
+        let epoch = machine.owned().map(|(epoch, _)| epoch);
         match event {
-            Event::Order(Order::Execute(task)) => ledger.executes(name, *task, machine.owned()),
-            Event::Confirmed(true) => ledger.hands_over(name, self.site.home.digest()),
+            Event::Order(Order::Execute(task)) => ledger.executes(name, *task, epoch.unwrap_or_default()),
+            Event::Confirmed(true) => ledger.hands_over(name, self.epoch.get(), self.site.home.digest()),
             Event::Failed(_) if self.is_going_back.take() => ledger.stayed(),
             Event::Inspected(look) => self.was_open.set(look.is_some_and(|look| look.writer == Writer::Open)),
             Event::RolledBack(_) => self.was_open.set(false),
             Event::WentBack(_) => self.is_going_back.set(false),
             _ => {}
+        }
+        match epoch {
+            Some(epoch) => self.epoch.set(epoch),
+            None => self.is_going_back.set(false),
         }
         for action in actions {
             match action {

@@ -22,6 +22,8 @@ use crate::invariants::{steered, whole};
 
 /// Most pins on a name: seven by each of three agents. A former owner keeps its pins until the next has run steadily.
 const PINS_MAX: u64 = 21;
+/// Longest time for which two commands may run after a jump of the leader's clock: twice the longest lease.
+const OVERLAP_MAX: Duration = Duration::from_secs(12);
 /// Restarts that an agent needs to try its own state, the newest version, the previous one and a pinned one.
 const RESTARTS_FOR_ALL: usize = 4;
 
@@ -44,6 +46,10 @@ pub(super) struct Ledger {
     unmarked: Cell<bool>,
     /// The machines on which the last write of the mark has failed.
     stale_marks: RefCell<BTreeSet<String>>,
+    /// The machines on which a write of the mark has failed since their last command started.
+    missed_marks: RefCell<BTreeSet<String>>,
+    /// The sum of the leaders' clock jumps, and the time at which it last grew.
+    leader_jump: Cell<(Duration, Option<Duration>)>,
     /// Whether a cut was reported as saved.
     had_cut: Cell<bool>,
     /// The revision at which each machine's last command started.
@@ -92,6 +98,8 @@ impl Ledger {
             seen: Cell::default(),
             unmarked: Cell::default(),
             stale_marks: RefCell::default(),
+            missed_marks: RefCell::default(),
+            leader_jump: Cell::default(),
             had_cut: Cell::default(),
             started: RefCell::default(),
             steps: RefCell::default(),
@@ -160,6 +168,15 @@ impl Ledger {
         Ok(())
     }
 
+    /// Returns false shortly after a jump of the leader's clock. Log time follows it, and ends a lease early (R5).
+    pub(super) fn are_leases_exclusive(&self) -> bool {
+        let (jumped, now) = (self.cluster.oracle.borrow().leaders_jumped(), self.cluster.moment().at);
+        if self.leader_jump.get().0 < jumped {
+            self.leader_jump.set((jumped, Some(now)));
+        }
+        self.leader_jump.get().1.is_none_or(|at| at + OVERLAP_MAX < now)
+    }
+
     /// Returns the segment from the newest state of any node.
     fn segment(&self) -> Option<Arc<Segment>> {
         let views = self.cluster.machines().iter().filter_map(|machine| machine.view());
@@ -226,14 +243,19 @@ impl Ledger {
     }
 
     /// Records that an agent begins an operator's task.
-    pub(super) fn executes(&self, machine: &str, task: Task, owned: Option<(Epoch, Option<Version>)>) {
-        let (at, epoch) = (self.cluster.moment().at, owned.map(|(epoch, _)| epoch).unwrap_or_default());
+    pub(super) fn executes(&self, machine: &str, task: Task, epoch: Epoch) {
+        let at = self.cluster.moment().at;
         self.executed.borrow_mut().push(Executed { at, machine: machine.into(), epoch, task });
     }
 
     /// R20: checks that an agent which is about to hand the name over has saved the state with this digest.
-    pub(super) fn hands_over(&self, machine: &str, state: Option<Digest>) {
-        let newest = self.segment().and_then(|segment| Some(segment.versions.get(&segment.head)?.digest));
+    pub(super) fn hands_over(&self, machine: &str, epoch: Epoch, state: Option<Digest>) {
+        // A suspended agent may read the confirmation after the next owner has saved.
+        let oracle = self.cluster.oracle.borrow();
+        let events = oracle.chronicle.events().filter(|event| event.name == self.name && event.epoch <= epoch);
+        let newest = events.filter(|event| event.change == Change::Version).last();
+        let newest = newest.and_then(|event| oracle.chronicle.version(&self.name, event.epoch, event.version?));
+        let newest = newest.map(|record| record.digest);
         if state.is_some() && state != newest {
             self.add_violation(format!("R20: {machine} hands {} over without its last state", self.name));
         }
@@ -278,13 +300,20 @@ impl Ledger {
         });
         let left = left.and_then(|last| last.left.as_deref());
         let beginning = Beginning { node: machine, found: &found.steps, saved: &saved, left };
-        self.wrong.borrow_mut().extend(continued::violations(&self.name, &beginning));
+        let mut wrong = continued::violations(&self.name, &beginning);
         // An agent that goes back, or lacks its mark, may return to a state from before the rollback.
-        let rollback = self.last_rollback().filter(|(at, _)| self.went_back.get() < *at && !self.unmarked.get());
-        self.wrong.borrow_mut().extend(rollback.and_then(|(revision, kept)| {
+        if self.missed_marks.borrow_mut().remove(machine) {
+            self.went_back.set(self.cluster.moment().revision);
+            self.missed_marks.borrow_mut().extend(self.stale_marks.borrow().get(machine).cloned());
+        }
+        let rollback = self.last_rollback().filter(|(at, _)| self.went_back.get() < *at);
+        wrong.extend(rollback.and_then(|(revision, kept)| {
             let is_older = |step| self.steps.borrow().get(&step).is_none_or(|started| *started < revision);
             steered::discarded(&self.name, machine, &found.steps, &kept, is_older)
         }));
+        if self.are_leases_exclusive() {
+            self.wrong.borrow_mut().extend(wrong);
+        }
         self.started.borrow_mut().insert(machine.into(), self.cluster.moment().revision);
         tracing::info!(%epoch, steps = found.steps.len(), whole = found.whole, "command starting");
         let mut began = last.take().filter(|last| last.epoch == epoch).map(|last| last.began).unwrap_or_default();
@@ -306,6 +335,7 @@ impl Ledger {
             return;
         }
         self.stale_marks.borrow_mut().insert(machine.into());
+        self.missed_marks.borrow_mut().insert(machine.into());
         self.unmarked.set(true);
         self.excuse(machine);
     }

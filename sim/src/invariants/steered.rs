@@ -1,6 +1,6 @@
 //! R20: claims obey a segment's rules, and a leased name is moved or rolled back only through a pending order.
 //!
-//! The rules are restated here from the manual, so that a bug in `apply` cannot hide behind a shared function.
+//! The rules are restated here. They must not call the functions of `apply`, or a bug in those would go unnoticed.
 
 use cairn_store::meta::{Command, State, SteerCommand};
 use cairn_store::name::Name;
@@ -13,10 +13,11 @@ pub fn violations(before: &State, command: &Command, after: &State) -> Vec<Strin
     let mut wrong = Vec::new();
     for item in before.segments.diff(&after.segments) {
         let DiffItem::Update { old: (_, old), new: (_, new) } = item else { continue };
-        wrong.extend(against_rules(before, old, new));
-        if let Command::Steer(SteerCommand::RollBack { rollback, .. }) = command
-            && new.head != old.head
-        {
+        let Command::Steer(SteerCommand::RollBack { rollback, .. }) = command else {
+            wrong.extend(against_rules(before, old, new));
+            continue;
+        };
+        if new.head != old.head {
             let is_ordered = order_of(before, old).is_some_and(|order| {
                 let is_meant = Some(order.id) == rollback.order && order.task == Task::RollBack(rollback.version);
                 is_meant && order.stage == Stage::Accepted && after.time < order.until
@@ -45,9 +46,9 @@ fn order_of<'a>(state: &'a State, segment: &Segment) -> Option<&'a Order> {
     state.steering.get(&segment.id)?.order.as_ref()
 }
 
-/// Returns a violation if the segment has a new owner that its placement or its maintenance excludes.
+/// Returns a violation if the segment was claimed by a node that its placement or its maintenance excludes.
 fn against_rules(before: &State, old: &Segment, new: &Segment) -> Option<String> {
-    let owner = new.owner.filter(|owner| old.owner != Some(*owner))?;
+    let owner = new.owner.filter(|_| new.epoch != old.epoch)?;
     let (steering, node) = (before.steering.get(&old.id)?, &before.members.get(&owner)?.profile.name);
     if steering.rules.placement.never.contains(node) {
         return Some(format!("R20: {node} has claimed {}, whose placement excludes it", old.name));

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use super::descendants;
-use super::messages::{AgentMessage, Line, Orders, PauseReport};
+use super::messages::{AgentMessage, GuardChannel, Line, PauseReport};
 use super::pauser::{CurrentPauser, Pauser};
 
 /// Maximum number of unread reports from the guard, about the command and about pauses.
@@ -43,7 +43,7 @@ pub(crate) struct Program {
 pub(crate) struct GuardedChild {
     reports: mpsc::Receiver<GuardMessage>,
     tasks: [AbortHandle; 2],
-    orders: Orders,
+    orders: GuardChannel,
     pauser: CurrentPauser,
     guard: Child,
     /// Fires when the guard should already have killed the command.
@@ -82,7 +82,7 @@ impl GuardedChild {
         }
         let guard = guard.spawn()?;
         let (lines, orders) = UnixStream::from_std(own)?.into_split();
-        let orders = Orders::new(orders);
+        let orders = GuardChannel::new(orders);
         let (late, term) = (Arc::new(Alarm::new()?), *terms.borrow_and_update());
         extend(&orders, &late, term).await;
         let extender = tokio::spawn(keep_extending(orders.clone(), Arc::clone(&late), terms)).abort_handle();
@@ -139,14 +139,14 @@ impl Drop for GuardedChild {
 
 /// Sends a term to the guard. If the guard hangs or is suspended, `late` makes this process kill the command halfway
 /// between the guard's deadline and the end of the lease.
-async fn extend(orders: &Orders, late: &Alarm, term: Term) {
+async fn extend(orders: &GuardChannel, late: &Alarm, term: Term) {
     // The kernel accepts any time value, so this cannot fail.
     let _ = late.set(term.kill_at().after(term.span() / 20));
     orders.extend(term).await;
 }
 
 /// Sends each new term to the guard, until the lease is lost.
-async fn keep_extending(orders: Orders, late: Arc<Alarm>, mut terms: watch::Receiver<Term>) {
+async fn keep_extending(orders: GuardChannel, late: Arc<Alarm>, mut terms: watch::Receiver<Term>) {
     while terms.changed().await.is_ok() {
         let term = *terms.borrow_and_update();
         extend(&orders, &late, term).await;

@@ -66,9 +66,9 @@ pub(crate) enum PauseEnd {
 
 /// The channel to the guard. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Orders(Arc<Mutex<OwnedWriteHalf>>);
+pub(crate) struct GuardChannel(Arc<Mutex<OwnedWriteHalf>>);
 
-impl Orders {
+impl GuardChannel {
     pub(crate) fn new(socket: OwnedWriteHalf) -> Self {
         Self(Arc::new(Mutex::new(socket)))
     }

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Handle;
 
 use super::descendants::descendants;
-use super::messages::{AgentMessage, Orders, PauseEnd, PauseReport};
+use super::messages::{AgentMessage, GuardChannel, PauseEnd, PauseReport};
 
 /// Time after the limit of a pause within which the guard must have replied.
 const REPLY_MARGIN: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ impl CurrentPauser {
 #[derive(Debug)]
 pub(crate) struct Pauser {
     guard: Option<Pid>,
-    orders: Orders,
+    orders: GuardChannel,
     reports: Mutex<Receiver<(u64, PauseReport)>>,
     runtime: Handle,
     pauses: AtomicU64,
@@ -40,7 +40,7 @@ pub(crate) struct Pauser {
 
 impl Pauser {
     /// Must be called within the runtime.
-    pub(crate) fn new(guard: Option<Pid>, orders: Orders, reports: Receiver<(u64, PauseReport)>) -> Self {
+    pub(crate) fn new(guard: Option<Pid>, orders: GuardChannel, reports: Receiver<(u64, PauseReport)>) -> Self {
         Self { guard, orders, reports: Mutex::new(reports), runtime: Handle::current(), pauses: AtomicU64::new(0) }
     }
 

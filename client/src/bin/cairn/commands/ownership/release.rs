@@ -1,7 +1,6 @@
 //! `cairn release`
 
 use cairn_client::connection::Client;
-use cairn_client::protocol::request_id;
 
 use crate::commands::ownership::args::ReleaseArgs;
 use crate::terminal::output::Output;
@@ -9,7 +8,7 @@ use crate::terminal::report::Report;
 use cairn_client::views;
 
 pub(crate) async fn run(client: &Client, args: ReleaseArgs, output: &Output) -> Result<u8, Report> {
-    client.release(request_id::new_id(), &args.name, args.epoch).await?;
+    client.release(client.new_request(), &args.name, args.epoch).await?;
     output.print(&views::Released { name: &args.name, owner: None, epoch: args.epoch })?;
     Ok(0)
 }

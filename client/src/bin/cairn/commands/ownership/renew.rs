@@ -1,7 +1,6 @@
 //! `cairn renew`
 
 use cairn_client::connection::Client;
-use cairn_client::protocol::request_id;
 
 use crate::commands::ownership::args::RenewArgs;
 use crate::terminal::output::Output;
@@ -9,7 +8,7 @@ use crate::terminal::report::Report;
 use cairn_client::views;
 
 pub(crate) async fn run(client: &Client, args: RenewArgs, output: &Output) -> Result<u8, Report> {
-    let span = client.renew(request_id::new_id(), &args.name, args.epoch).await?;
+    let span = client.renew(client.new_request(), &args.name, args.epoch).await?;
     output.print(&views::Renewed::new(&args.name, args.epoch, span))?;
     Ok(0)
 }

@@ -1,7 +1,6 @@
 //! `cairn pin`, `cairn unpin`
 
 use cairn_client::connection::Client;
-use cairn_client::protocol::request_id;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 
@@ -13,7 +12,7 @@ use cairn_client::views;
 
 pub(crate) async fn pin(client: &Client, args: PinArgs, output: &Output) -> Result<u8, Report> {
     let pin = async |(name, version): (Name, Option<Version>)| {
-        client.pin(request_id::new_id(), &name, version.unwrap_or_default()).await?;
+        client.pin(client.new_request(), &name, version.unwrap_or_default()).await?;
         output.print(&views::Pinned { name: &name, version, pinned: true })
     };
     for_each(args.names.resolve_versions(client, &args.which, output).await?, output, pin).await
@@ -21,7 +20,7 @@ pub(crate) async fn pin(client: &Client, args: PinArgs, output: &Output) -> Resu
 
 pub(crate) async fn unpin(client: &Client, args: UnpinArgs, output: &Output) -> Result<u8, Report> {
     let unpin = async |(name, version): (Name, Option<Version>)| {
-        client.unpin(request_id::new_id(), &name, version).await?;
+        client.unpin(client.new_request(), &name, version).await?;
         output.print(&views::Pinned { name: &name, version, pinned: false })
     };
     for_each(args.names.resolve_versions(client, &args.which, output).await?, output, unpin).await

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, SegmentDetail, VersionDetail};
-use cairn_client::protocol::request_id;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{CopyState, Version};
@@ -60,7 +59,7 @@ async fn remove(
         confirm(format!("{preface}{question}"), format!("{name} was not removed")).await?;
     }
     if !dry_run {
-        client.remove(request_id::new_id(), &name, version).await?;
+        client.remove(client.new_request(), &name, version).await?;
     }
     if let Some(warning) = warning {
         output.note(warning);
