@@ -66,6 +66,10 @@ impl MemDisk {
 
     /// Returns the disk for a node that is starting.
     pub fn boot(&self) -> Arc<Disk> {
+        let mut state = self.system.state();
+        let left = std::mem::take(&mut state.uploads);
+        state.abandoned.extend(left);
+        drop(state);
         Arc::new(Disk::over(Arc::new(self.system.clone()), self.system.root()))
     }
 
@@ -172,9 +176,11 @@ impl MemDisk {
         state.files.sync_folder("spool");
     }
 
-    /// Returns the number of files in the spool, whether an application or the node wrote them.
+    /// Returns the number of files in the spool, whether an application or the node wrote them. The uploads that a crash
+    /// or a failing disk has left there do not count.
     pub fn spooled(&self) -> usize {
-        self.system.state().files.under("spool/").count()
+        let state = self.system.state();
+        state.files.under("spool/").filter(|path| !state.abandoned.contains(*path)).count()
     }
 
     /// Gives processes other than the node access to the machine's files. The only fault that affects them is a full

@@ -1,6 +1,7 @@
 //! [`Files`] as the file system beneath the real [`Disk`](cairn_store::disk::Disk).
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -30,6 +31,10 @@ struct Inner {
 pub(super) struct State {
     pub(super) files: Files,
     pub(super) faults: Faults,
+    /// The spool files into which the running node has received uploads.
+    pub(super) uploads: BTreeSet<String>,
+    /// Those that a node could not remove. The scan of the spool removes them, which is not simulated.
+    pub(super) abandoned: BTreeSet<String>,
 }
 
 impl fmt::Debug for MemFileSystem {
@@ -40,7 +45,8 @@ impl fmt::Debug for MemFileSystem {
 
 impl MemFileSystem {
     pub(super) fn new(machine: &str, capacity: u64) -> Self {
-        let state = State { files: Files::new(capacity), faults: Faults::default() };
+        let (files, faults) = (Files::new(capacity), Faults::default());
+        let state = State { files, faults, uploads: BTreeSet::new(), abandoned: BTreeSet::new() };
         let root = Path::new("/sim").join(machine);
         Self(Arc::new(Inner { machine: machine.to_owned(), root, state: Mutex::new(state) }))
     }
@@ -71,7 +77,15 @@ impl MemFileSystem {
     /// Locks the state for one write or sync, which may be chosen to fail.
     fn step(&self, what: &str, path: &str) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
-        let stepped = state.faults.step(what.starts_with("sync"));
+        if what == "create" && path.starts_with("spool/") {
+            state.uploads.insert(path.into());
+        }
+        // An upload is no copy yet, so its failed fsync need not stop the node.
+        let is_upload = state.uploads.contains(path);
+        let stepped = state.faults.step(what.starts_with("sync") && !is_upload);
+        if is_upload && what == "remove" && stepped.is_err() {
+            state.abandoned.insert(path.into());
+        }
         // Successful appends are too frequent to be worth tracing.
         if what != "append" || stepped.is_err() {
             tracing::trace!(target: "cairn_sim::disk", machine = self.0.machine, what, path, failed = stepped.is_err());
