@@ -49,7 +49,7 @@ pub(crate) async fn status(client: &Client, output: &Output) -> Result<u8, Repor
 
 pub(crate) async fn peers(client: &Client, output: &Output) -> Result<u8, Report> {
     let peers = client.peers().await?;
-    // A node of 0.2.0 can refuse this request only by listing nobody. The next one needs the same right.
+    // A node of 0.2.0 refuses this request with an empty list. A health request needs the same right.
     if peers.is_empty()
         && let Err(error) = client.health().await
         && error.code == Code::Denied

@@ -54,7 +54,7 @@ pub(crate) struct GuardedChild {
 
 impl GuardedChild {
     /// Starts the guard, which starts the command in its folder or the nearest existing ancestor. `pauser` can pause the
-    /// command for as long as it exists. Must be called on a thread that runs until this process exits.
+    /// command until this handle is dropped. Must be called on a thread that runs until this process exits.
     pub(crate) async fn start(
         program: &Program,
         variables: &[(&str, OsString)],
