@@ -228,12 +228,14 @@ fn every_exit_code_has_its_meaning() {
 
 #[test]
 fn sigint_and_sigterm_have_their_exit_codes() {
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let call = format!("cairn -o json ls --endpoint {}", silent.local_addr().unwrap());
     for (signal, exit) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+        // Each client has its own listener, whose backlog holds no connection of an earlier client.
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let call = format!("cairn -o json ls --endpoint {}", silent.local_addr().unwrap());
         let child = program(&call).stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         // The client installs its signal handlers before it sends its first byte.
-        silent.accept().unwrap().0.read_exact(&mut [0]).unwrap();
+        let (mut connection, _) = silent.accept().unwrap();
+        connection.read_exact(&mut [0]).unwrap();
         kill_process(Pid::from_child(&child), signal).unwrap();
         Run::from(child.wait_with_output().unwrap()).expect(exit);
     }
