@@ -5,41 +5,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::send::ANSWER_MAX;
-use crate::connection::retry::{Failure, Retry};
+use crate::connection::retry::{AttemptEnd, Failure, Retry};
 use crate::connection::{Client, Session};
 use crate::protocol::api::call::Call;
 use crate::protocol::api::{Error, Progress};
-use crate::protocol::fault::Fault;
 
 /// Minimum interval between polls, in case a node replies immediately.
 pub(crate) const POLL_MIN: Duration = Duration::from_millis(20);
-
-/// The reason why an attempt ended.
-pub(crate) enum AttemptEnd {
-    /// A request failed. A retry may succeed.
-    Failure(Failure),
-    /// The error is final.
-    Fault(Fault),
-}
-
-impl AttemptEnd {
-    /// Returns whether the same request may succeed later or on another node.
-    pub(crate) fn is_retryable(&self) -> bool {
-        matches!(self, Self::Failure(failure) if failure.error.retryable)
-    }
-}
-
-impl From<Failure> for AttemptEnd {
-    fn from(failure: Failure) -> Self {
-        Self::Failure(failure)
-    }
-}
-
-impl<E: Into<Fault>> From<E> for AttemptEnd {
-    fn from(fault: E) -> Self {
-        Self::Fault(fault.into())
-    }
-}
 
 /// Polls on one connection until the work is done or the connection fails.
 pub(crate) async fn follow<T, C: Call<Reply = Progress<T>>>(

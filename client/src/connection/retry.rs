@@ -1,4 +1,4 @@
-//! Deadlines and back-off for retrying a request.
+//! The one loop that retries a request, with its deadline and back-off.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,6 +48,72 @@ impl Failure {
     }
 }
 
+/// The reason why an attempt that also works on local files ended.
+pub(crate) enum AttemptEnd {
+    /// A request failed. A retry may succeed.
+    Failure(Failure),
+    /// The error is final.
+    Fault(Fault),
+}
+
+impl AttemptEnd {
+    /// Returns whether the same request may succeed later or on another node.
+    pub(crate) fn is_retryable(&self) -> bool {
+        matches!(self, Self::Failure(failure) if failure.error.retryable)
+    }
+}
+
+impl From<Failure> for AttemptEnd {
+    fn from(failure: Failure) -> Self {
+        Self::Failure(failure)
+    }
+}
+
+impl<E: Into<Fault>> From<E> for AttemptEnd {
+    fn from(fault: E) -> Self {
+        Self::Fault(fault.into())
+    }
+}
+
+/// A request, as [`Retry::run`] repeats it.
+pub(crate) trait Attempt {
+    /// The result of the request.
+    type Done;
+    /// The error of one attempt.
+    type Error: AttemptError;
+
+    /// Makes one attempt.
+    async fn attempt(&mut self, retry: &mut Retry) -> Result<Self::Done, Self::Error>;
+}
+
+/// The error of one attempt.
+pub(crate) trait AttemptError {
+    /// The error of the whole request.
+    type Final: From<Error>;
+
+    /// Returns the failure that a retry may overcome, or else the final error.
+    fn into_failure(self, retry: &Retry) -> Result<Failure, Self::Final>;
+}
+
+impl AttemptError for Failure {
+    type Final = Error;
+
+    fn into_failure(self, _: &Retry) -> Result<Failure, Error> {
+        Ok(self)
+    }
+}
+
+impl AttemptError for AttemptEnd {
+    type Final = Fault;
+
+    fn into_failure(self, retry: &Retry) -> Result<Failure, Fault> {
+        match self {
+            Self::Failure(failure) => Ok(failure),
+            Self::Fault(fault) => Err(retry.fault(fault)),
+        }
+    }
+}
+
 /// The retry state of one request.
 #[derive(Debug)]
 pub(crate) struct Retry {
@@ -86,6 +152,20 @@ impl Retry {
             mark: 0,
             restarts: 0,
             last_reply: None,
+        }
+    }
+
+    /// Makes attempts until one has a final result or the deadline passes.
+    pub(crate) async fn run<A: Attempt>(
+        mut self,
+        request: &mut A,
+    ) -> Result<A::Done, <A::Error as AttemptError>::Final> {
+        loop {
+            let failure = match request.attempt(&mut self).await {
+                Ok(done) => return Ok(done),
+                Err(error) => error.into_failure(&self)?,
+            };
+            self.again(failure).await?;
         }
     }
 

@@ -1,10 +1,11 @@
 //! The one way to send a request. [`Client::send`] repeats it until it gets a final reply or the time-out expires.
 //! After a broken connection or a retryable error it moves on to the next endpoint.
 //!
-//! An operation whose request depends on the node, such as a save or a claim, makes the attempts itself, with
-//! `Client::greet` and `Client::ask`.
+//! An operation whose request depends on the node, such as a save or a claim, gives the same loop, `Retry::run`, an
+//! `Attempt` of its own, which calls `Client::greet` and `Client::ask`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_store::id::{CopyId, RequestId};
@@ -17,7 +18,7 @@ use uuid::Uuid;
 
 use super::client::{Client, Contact};
 use super::dial::{dial, format_millis};
-use super::retry::{Failure, Retry};
+use super::retry::{Attempt, Failure, Retry};
 use super::session::{Exchanged, Session};
 use crate::protocol::api::call::Call;
 use crate::protocol::api::short::Greet;
@@ -29,6 +30,42 @@ use crate::protocol::wire::{self, Pull, PullAnswer};
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Time-out of the check whether an endpoint is a data port.
 const PROBE_MAX: Duration = Duration::from_secs(1);
+
+/// A request that is the same for every node.
+struct Repeated<'a, X> {
+    client: &'a Client,
+    /// Time-out of each attempt.
+    limit: Duration,
+    exchange: X,
+    /// The endpoints whose nodes are too old for the request. Each is passed over once, without a back-off.
+    too_old: BTreeSet<Arc<str>>,
+}
+
+impl<T, F: Future<Output = Exchanged<T>>, X: Fn(&Session) -> F> Attempt for Repeated<'_, X> {
+    type Done = T;
+    type Error = Failure;
+
+    async fn attempt(&mut self, retry: &mut Retry) -> Result<T, Failure> {
+        let Self { client, limit, exchange, too_old } = self;
+        let has_others = client.endpoints().len() > 1;
+        loop {
+            let session = client.session(retry.left()).await?;
+            let failure = match client.attempt(&session, retry.left().min(*limit), exchange(&session)).await {
+                Ok(reply) => return Ok(reply),
+                Err(failure) => failure,
+            };
+            // Another node may run a newer release, or be able to reach the leader.
+            if has_others && session.is_too_old(&failure.error) && too_old.insert(session.endpoint.clone()) {
+                client.leave(&session);
+                continue;
+            }
+            if has_others && failure.error.retryable && !session.is_spent() {
+                client.leave(&session);
+            }
+            return Err(failure);
+        }
+    }
+}
 
 impl Client {
     /// Repeats a request until it gets a final reply or the time-out expires. The future can be dropped at any point.
@@ -63,31 +100,8 @@ impl Client {
         is_mutating: bool,
         exchange: impl Fn(&Session) -> F,
     ) -> Result<T, Error> {
-        let mut retry = Retry::new(self.timeout(), is_mutating);
-        let has_others = self.endpoints().len() > 1;
-        let mut too_old = BTreeSet::new();
-        loop {
-            let session = match self.session(retry.left()).await {
-                Ok(session) => session,
-                Err(failure) => {
-                    retry.again(failure).await?;
-                    continue;
-                }
-            };
-            let failure = match self.attempt(&session, limit.min(retry.left()), exchange(&session)).await {
-                Ok(reply) => return Ok(reply),
-                Err(failure) => failure,
-            };
-            // Another node may run a newer release, or be able to reach the leader.
-            if has_others && session.is_too_old(&failure.error) && too_old.insert(session.endpoint.clone()) {
-                self.leave(&session);
-                continue;
-            }
-            if has_others && failure.error.retryable && !session.is_spent() {
-                self.leave(&session);
-            }
-            retry.again(failure).await?;
-        }
+        let mut repeated = Repeated { client: self, limit, exchange, too_old: BTreeSet::new() };
+        Retry::new(self.timeout(), is_mutating).run(&mut repeated).await
     }
 
     /// Returns the identity of the node at the other end of this connection.

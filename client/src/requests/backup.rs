@@ -10,8 +10,7 @@ use tokio::time::timeout;
 
 use crate::connection::Client;
 use crate::connection::dial::{Stream, dial, unreached};
-use crate::connection::poll::AttemptEnd;
-use crate::connection::retry::{Failure, Retry};
+use crate::connection::retry::{Attempt, AttemptEnd, Failure, Retry};
 use crate::files::atomic_file::AtomicFile;
 use crate::files::blocking::blocking;
 use crate::files::taken;
@@ -23,6 +22,23 @@ use crate::protocol::wire::{self, AskBackup, AskWholeBackup, BackupAnswer, Backu
 
 /// Time that a node is given to scan global storage. It reads a few hundred manifests per second.
 const SALVAGE_MAX: Duration = Duration::from_secs(1800);
+
+/// The download of a backup into a file that will replace `path`.
+struct Download<'a> {
+    client: &'a Client,
+    of: BackupOf,
+    path: &'a Path,
+}
+
+impl Attempt for Download<'_> {
+    type Done = AtomicFile;
+    type Error = AttemptEnd;
+
+    async fn attempt(&mut self, retry: &mut Retry) -> Result<AtomicFile, AttemptEnd> {
+        let part = AtomicFile::private(self.path)?;
+        self.client.receive_backup(retry, self.of, &part).await.map(|()| part)
+    }
+}
 
 impl Client {
     /// Writes a backup of the cluster's metadata to `path`, atomically and durably. An existing file is replaced only
@@ -43,25 +59,11 @@ impl Client {
         if !force && path.symlink_metadata().is_ok() {
             return Err(taken(path));
         }
-        let mut retry = Retry::new(self.timeout(), false);
-        loop {
-            let part = AtomicFile::private(path)?;
-            match self.receive_backup(&mut retry, of, &part).await {
-                Ok(()) => {
-                    let (read, part) = blocking(move || {
-                        part.sync()?;
-                        let read = read_backup(part.path());
-                        Ok::<_, Fault>((read, part))
-                    })
-                    .await??;
-                    let backup = read?;
-                    blocking(move || part.publish(force)).await??;
-                    return Ok(backup);
-                }
-                Err(AttemptEnd::Failure(failure)) => retry.again(failure).await?,
-                Err(AttemptEnd::Fault(fault)) => return Err(fault),
-            }
-        }
+        let part = Retry::new(self.timeout(), false).run(&mut Download { client: self, of, path }).await?;
+        let (read, part) = blocking(move || part.sync().map(|()| (read_backup(part.path()), part))).await??;
+        let backup = read?;
+        blocking(move || part.publish(force)).await??;
+        Ok(backup)
     }
 
     /// Makes one attempt to download the backup into `part`.

@@ -7,7 +7,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Kind};
 
 use crate::connection::Client;
-use crate::connection::retry::{Failure, Retry};
+use crate::connection::retry::{Attempt, Failure, Retry};
 use crate::protocol::api::{ClaimRequest, Claimed, Error};
 use crate::protocol::request_id;
 
@@ -52,23 +52,28 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn claim(&self, options: ClaimOptions) -> Result<Claimed, Error> {
-        let mut retry = Retry::new(self.timeout(), true);
-        loop {
-            match self.claim_once(&mut retry, options.clone()).await {
-                Ok(claimed) => return Ok(claimed),
-                Err(failure) => retry.again(failure).await?,
-            }
-        }
+        Retry::new(self.timeout(), true).run(&mut Claiming { client: self, options }).await
     }
+}
 
-    async fn claim_once(&self, retry: &mut Retry, options: ClaimOptions) -> Result<Claimed, Failure> {
-        let session = self.session(retry.left()).await?;
-        let hello = self.greet(&session, retry).await?;
+/// A claim. Each node gets a request id of its own.
+struct Claiming<'a> {
+    client: &'a Client,
+    options: ClaimOptions,
+}
+
+impl Attempt for Claiming<'_> {
+    type Done = Claimed;
+    type Error = Failure;
+
+    async fn attempt(&mut self, retry: &mut Retry) -> Result<Claimed, Failure> {
+        let client = self.client;
+        let session = client.session(retry.left()).await?;
+        let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
-        let ClaimOptions { name, lease, if_epoch, create, request } = options;
+        let ClaimOptions { name, lease, if_epoch, create, request } = self.options.clone();
         let request = request.step(&hello.incarnation.to_string());
-        let request = ClaimRequest { request, wait: self.wait_in_all(), name, lease, if_epoch, create };
-        let limit = self.share().min(retry.left());
-        self.ask(&session, limit, &request).await
+        let request = ClaimRequest { request, wait: client.wait_in_all(), name, lease, if_epoch, create };
+        client.ask(&session, client.share().min(retry.left()), &request).await
     }
 }

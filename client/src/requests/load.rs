@@ -14,8 +14,8 @@ use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::{Kind, Version};
 
-use crate::connection::poll::{AttemptEnd, follow};
-use crate::connection::retry::{Failure, Retry};
+use crate::connection::poll::follow;
+use crate::connection::retry::{Attempt, AttemptEnd, Failure, Retry};
 use crate::connection::{Client, shortened};
 use crate::files::blocking::blocking;
 use crate::files::replaced::Replaced;
@@ -175,34 +175,37 @@ impl Client {
         anywhere: bool,
         observer: Option<&Observer>,
     ) -> Result<Loaded, Fault> {
-        let mut retry = Retry::new(self.timeout(), request.claim);
-        loop {
-            match self.bring_once(request, anywhere, observer, &mut retry).await {
-                Ok(loaded) => return Ok(loaded),
-                Err(AttemptEnd::Fault(fault)) => return Err(retry.fault(fault)),
-                Err(AttemptEnd::Failure(failure)) => retry.again(failure).await?,
-            }
-        }
+        Retry::new(self.timeout(), request.claim)
+            .run(&mut Loading { client: self, request, anywhere, observer })
+            .await
     }
+}
 
-    async fn bring_once(
-        &self,
-        request: &LoadRequest,
-        anywhere: bool,
-        observer: Option<&Observer>,
-        retry: &mut Retry,
-    ) -> Result<Loaded, AttemptEnd> {
-        let session = self.session(retry.left()).await?;
+/// The part of a load that a node performs.
+struct Loading<'a> {
+    client: &'a Client,
+    request: &'a LoadRequest,
+    anywhere: bool,
+    observer: Option<&'a Observer>,
+}
+
+impl Attempt for Loading<'_> {
+    type Done = Loaded;
+    type Error = AttemptEnd;
+
+    async fn attempt(&mut self, retry: &mut Retry) -> Result<Loaded, AttemptEnd> {
+        let Self { client, request, anywhere, observer } = *self;
+        let session = client.session(retry.left()).await?;
         let mut request = request.clone();
         if request.claim {
             // A claim that the client has abandoned must not take ownership from another node later.
             request.wait = request.wait.min(shortened(retry.left()));
         }
         if request.on.is_none() {
-            let hello = self.greet(&session, retry).await?;
+            let hello = client.greet(&session, retry).await?;
             if anywhere && hello.role == Role::Storage && retry.has_reply() {
                 // Storage-only nodes cannot load. Keep retrying, because another node's error may be transient.
-                self.leave(&session);
+                client.leave(&session);
                 let message = format!("{} is a storage-only node and cannot load segments", hello.node);
                 return Err(Failure::unreached(Error::unavailable(message)).into());
             }
@@ -214,10 +217,10 @@ impl Client {
                 observer(Step { phase: Phase::Sending, done, total });
             }
         };
-        let brought = follow(self, &session, retry, observe, &request).await;
-        if anywhere && self.endpoints().len() > 1 && brought.as_ref().is_err_and(AttemptEnd::is_retryable) {
+        let brought = follow(client, &session, retry, observe, &request).await;
+        if anywhere && client.endpoints().len() > 1 && brought.as_ref().is_err_and(AttemptEnd::is_retryable) {
             // Another node may be able to reach the leader.
-            self.leave(&session);
+            client.leave(&session);
         }
         brought
     }

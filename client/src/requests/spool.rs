@@ -20,7 +20,7 @@ use rustix::fs::OFlags;
 use uuid::Uuid;
 
 use crate::connection::Client;
-use crate::connection::retry::Retry;
+use crate::connection::retry::{Attempt, AttemptEnd, Retry};
 use crate::files::source::{Report, SourceFile};
 use crate::protocol::api::{Code, Error, Hello, Outcome};
 use crate::protocol::fault::{Fault, FileFault};
@@ -176,19 +176,21 @@ impl Client {
     /// # Errors
     /// No node replied, the node is on another machine, or this user has no access to the spool.
     pub async fn spool(&self) -> Result<Spool, Fault> {
-        let mut retry = Retry::new(self.timeout(), false);
-        loop {
-            let greeted = match self.session(retry.left()).await {
-                Ok(session) => self.greet(&session, &retry).await.map(|hello| (hello, session.endpoint)),
-                Err(failure) => Err(failure),
-            };
-            match greeted {
-                Ok((hello, endpoint)) => {
-                    return Spool::of(&hello, &endpoint)?.ok_or_else(|| elsewhere(&hello).into());
-                }
-                Err(failure) => retry.again(failure).await?,
-            }
-        }
+        Retry::new(self.timeout(), false).run(&mut SpoolSearch(self)).await
+    }
+}
+
+/// The search for the spool of the node that replies.
+struct SpoolSearch<'a>(&'a Client);
+
+impl Attempt for SpoolSearch<'_> {
+    type Done = Spool;
+    type Error = AttemptEnd;
+
+    async fn attempt(&mut self, retry: &mut Retry) -> Result<Spool, AttemptEnd> {
+        let session = self.0.session(retry.left()).await?;
+        let hello = self.0.greet(&session, retry).await?;
+        Ok(Spool::of(&hello, &session.endpoint)?.ok_or_else(|| elsewhere(&hello))?)
     }
 }
 

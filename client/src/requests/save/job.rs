@@ -17,8 +17,8 @@ use super::route::{Route, Uploads, Way};
 use super::stream::StreamSource;
 use super::upload::{UploadSource, Uploaded, Uploading, explain};
 use super::{InMemory, SaveOptions, Source};
-use crate::connection::poll::{AttemptEnd, follow};
-use crate::connection::retry::{Failure, Retry};
+use crate::connection::poll::follow;
+use crate::connection::retry::{Attempt, AttemptEnd, Failure, Retry};
 use crate::connection::{Client, Session, too_old};
 use crate::files::blocking::{StopOnDrop, blocking};
 use crate::files::source::SourceFile;
@@ -57,6 +57,21 @@ pub(super) struct SaveJob {
     observer: Option<Observer>,
     /// Warnings about the content.
     warnings: Vec<String>,
+}
+
+/// A save, and the client that sends it.
+struct Saving<'a> {
+    job: &'a mut SaveJob,
+    client: &'a Client,
+}
+
+impl Attempt for Saving<'_> {
+    type Done = Saved;
+    type Error = AttemptEnd;
+
+    async fn attempt(&mut self, retry: &mut Retry) -> Result<Saved, AttemptEnd> {
+        self.job.attempt(self.client, retry).await
+    }
 }
 
 impl SaveJob {
@@ -142,14 +157,7 @@ impl SaveJob {
 
     /// Makes attempts until one has a final result or the client's time-out expires.
     pub(super) async fn run(&mut self, client: &Client) -> Result<Saved, Fault> {
-        let mut retry = Retry::new(client.timeout(), true);
-        loop {
-            match self.attempt(client, &mut retry).await {
-                Ok(saved) => return Ok(saved),
-                Err(AttemptEnd::Fault(fault)) => return Err(retry.fault(fault)),
-                Err(AttemptEnd::Failure(failure)) => retry.again(failure).await?,
-            }
-        }
+        Retry::new(client.timeout(), true).run(&mut Saving { job: self, client }).await
     }
 
     /// Removes the spooled files and returns the result.

@@ -14,8 +14,7 @@ use futures::future::join_all;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use tokio::time::timeout;
 
-use crate::connection::poll::AttemptEnd;
-use crate::connection::retry::{Failure, Retry};
+use crate::connection::retry::{AttemptEnd, Failure, Retry};
 use crate::connection::{Client, Session, too_old};
 use crate::files::blocking::blocking;
 use crate::protocol::api::{Code, Error, Hello};

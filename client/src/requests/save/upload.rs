@@ -14,8 +14,7 @@ use uuid::Uuid;
 
 use crate::connection::Client;
 use crate::connection::dial::{CONNECT_MAX, Stream, dial_as, unreached};
-use crate::connection::poll::AttemptEnd;
-use crate::connection::retry::{Failure, Retry};
+use crate::connection::retry::{AttemptEnd, Failure, Retry};
 use crate::files::BUFFER_BYTES;
 use crate::files::blocking::blocking;
 use crate::files::source::SourceFile;

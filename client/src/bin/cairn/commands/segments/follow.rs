@@ -81,7 +81,7 @@ impl Follower<'_> {
         let mut standby = self.standby_on(&host);
         let mut last = None;
         let mut is_started = false;
-        let mut retry = Retry::new();
+        let mut retry = ErrorSeries::new();
         loop {
             let progress = ProgressLine::new();
             standby.observe(progress.observer());
@@ -100,7 +100,7 @@ impl Follower<'_> {
                         let (from, to) = (&host.node, &other.node);
                         self.output.note(format_args!("node {from} is unreachable; following on node {to}"));
                         (standby, host, last) = (self.standby_on(&other), other, None);
-                        retry = Retry::new();
+                        retry = ErrorSeries::new();
                         continue;
                     } else {
                         // The probe of `outage` may still succeed through a storage-only node.
@@ -120,7 +120,7 @@ impl Follower<'_> {
                 Err(fault) => return Err(fault.into()),
             };
             is_started = true;
-            retry = Retry::new();
+            retry = ErrorSeries::new();
             let Some(known) = known else {
                 last = None;
                 continue;
@@ -137,7 +137,7 @@ impl Follower<'_> {
     }
 
     /// Waits before the next attempt to reach a node.
-    async fn wait_for_reply(&self, retry: &mut Retry, why: &dyn Display) {
+    async fn wait_for_reply(&self, retry: &mut ErrorSeries, why: &dyn Display) {
         // With JSON output, the error of a time-out must be the only text on stderr.
         retry.is_reported |= self.globals.output != Format::Table && self.globals.timeout.is_some();
         retry.wait("waiting for a reply", why).await;
@@ -153,7 +153,7 @@ impl Follower<'_> {
     /// Waits for the first node that replies.
     async fn first_host(&self) -> Result<Host, Report> {
         let timeout = self.globals.timeout().min(REQUEST_TIMEOUT);
-        let mut retry = Retry::new();
+        let mut retry = ErrorSeries::new();
         loop {
             let mut last = None;
             for endpoint in self.globals.endpoints() {
@@ -191,14 +191,14 @@ async fn serving(endpoint: &str) -> Option<Hello> {
 }
 
 /// The state of a series of consecutive errors. Only the first error is reported.
-struct Retry {
+struct ErrorSeries {
     backoff: Backoff,
     is_reported: bool,
     /// Start of the time in which no node could keep the copy.
     unusable_since: Option<Instant>,
 }
 
-impl Retry {
+impl ErrorSeries {
     fn new() -> Self {
         Self { backoff: RETRY, is_reported: false, unusable_since: None }
     }
