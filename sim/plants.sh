@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Applies each planted bug in sim/plants to a copy of the tree and counts the seeds in which the simulation catches
-# it.
+# Applies each planted bug in sim/plants to a copy of the tree, and prints the first seed that catches it.
 #
 #   sim/plants.sh              # all of them
 #   sim/plants.sh a-watch-with-a-gap refusals-are-not-remembered
@@ -11,71 +10,91 @@
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 seeds=${SEEDS:-2000}
-# The first batches are small because most bugs are caught within a few seeds.
-batches=(10 40 150 300)
+# Time-out of one run, which shares the processors with all other searches.
+run_max=30m
 
 . "$root/tests/need.sh"
 need cc gcc
 need patch patch
 
+patch_of() { echo "$root/sim/plants/$1.patch"; }
+
+if (($# == 0)); then
+    # Sorted by the patched file, so that consecutive builds change the same crate.
+    mapfile -t names < <(for patch in "$root"/sim/plants/*.patch; do
+        echo "$(grep -m1 '^+++' "$patch") $(basename "$patch" .patch)"
+    done | sort | sed 's/.* //')
+    set -- "${names[@]}"
+fi
+for name; do
+    [[ -f $(patch_of "$name") ]] || { echo "unknown planted bug: $name" >&2; exit 2; }
+done
+
 place=$root/target/plants
 tree=$place/tree
+programs=$place/programs
 # Consecutive builds differ by only a few lines, so build incrementally.
-export CARGO_TARGET_DIR=$place/build CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=1
-rm -rf "$tree"
-mkdir -p "$tree"
+export CARGO_TARGET_DIR=$place/build CARGO_INCREMENTAL=1
+rm -rf "$tree" "$programs"
+mkdir -p "$tree" "$programs"
 (cd "$root" && tar -c --exclude=tests/corpus .cargo Cargo.toml Cargo.lock ./*.toml store node client sim tests deploy) |
     tar -x -m -C "$tree"
 
+# Builds the simulator of the tree as the program NAME.
 build() {
-    (cd "$tree" && cargo build -q --locked --profile test -p cairn-sim) 2>"$place/build.log" || { cat "$place/build.log" >&2; exit 2; }
+    (cd "$tree" && cargo build -q --locked --profile test -p cairn-sim) 2> "$place/build.log" ||
+        { cat "$place/build.log" >&2; exit 2; }
+    cp "$CARGO_TARGET_DIR/debug/cairn-sim" "$programs/$1"
 }
 
-# Prints the failure line of each seed in a batch that fails with the bug and passes without it.
-caught_in() {
-    "$CARGO_TARGET_DIR/debug/cairn-sim" run --seeds "$1" "${story[@]}" 2>&1 | grep '^FAIL' | grep -v 'timed out after' |
-        while read -r line; do
-            seed=$(grep -oE 'seed [0-9]+' <<<"$line" | head -n1 | cut -d' ' -f2)
-            if "$place/sound" replay "$seed" "${story[@]}" >/dev/null 2>&1; then echo "$line"; fi
-        done || true
+# Runs the program NAME with a seed and a scenario, which may be empty. The builds have priority.
+replay() { nice -n 10 timeout --foreground "$run_max" "$programs/$1" replay "$2" ${3:+--scenario "$3"} 2>&1; }
+
+# Succeeds if a seed and a scenario pass without a bug. Most bugs ask about the same few seeds.
+passes_unchanged() {
+    local passed=$programs/passed-$1-$2
+    [[ -e $passed ]] || { replay unchanged "$1" "$2" > /dev/null && touch "$passed"; }
 }
 
-# Prints the number of seeds that caught the bug, the number of seeds run, and the first failure.
-play() {
-    local from=1 batch=0 caught=
-    while [[ -z $caught ]] && ((from <= seeds)); do
-        local to=$((from + ${batches[batch]:-500}))
-        ((to <= seeds + 1)) || to=$((seeds + 1))
-        caught=$(caught_in "$from..$to")
-        from=$to
-        batch=$((batch + 1))
+# Runs seeds until one catches the bug NAME, and prints the result.
+search() {
+    local rule scenario seed output code
+    rule=$(head -n1 "$(patch_of "$1")" | cut -d: -f1)
+    scenario=$(sed -n 's/^Scenario: //p' "$(patch_of "$1")")
+    for ((seed = 1; seed <= seeds; seed++)); do
+        output=$(replay "$1" "$seed" "$scenario") && continue || code=$?
+        # 1 is a violation and 101 a panic. A run that hangs or is killed proves nothing.
+        if ((code != 1 && code != 101)); then
+            printf '%-45s %-6s seed %-4s not caught: the run ended with code %s\n' "$1" "$rule" "$seed" "$code"
+            return 1
+        elif passes_unchanged "$seed" "$scenario"; then
+            output=$(grep -m1 -A1 -E '^FAIL|panicked' <<< "$output" | sed 's/^FAIL[^:]*: //' | tr '\n' ' ' || true)
+            printf '%-45s %-6s seed %-4s %.170s\n' "$1" "$rule" "$seed" "$output"
+            return
+        fi
     done
-    printf '%s of %s  %.150s\n' "$(grep -c . <<<"$caught" || true)" "$((from - 1))" "$(head -n1 <<<"$caught")"
-    [[ -n $caught ]]
+    printf '%-45s %-6s not caught\n' "$1" "$rule"
+    return 1
 }
 
-build
-cp "$CARGO_TARGET_DIR/debug/cairn-sim" "$place/sound"
-if (($# == 0)); then
-    names=("$root"/sim/plants/*.patch)
-    names=("${names[@]##*/}")
-    set -- "${names[@]%.patch}"
-fi
-missed=0
+# A build uses about one processor, so the searches run beside the following builds. Each has its own process group.
+set -m
+trap 'for search in $(jobs -pr); do kill -- "-$search" 2> /dev/null || true; done' EXIT
+searches=()
+build unchanged
 for name; do
-    patch=$root/sim/plants/$name.patch
-    [[ -f $patch ]] || { echo "unknown planted bug: $name" >&2; exit 2; }
-    story=()
-    scenario=$(sed -n 's/^Scenario: //p' "$patch")
-    [[ -z $scenario ]] || story=(--scenario "$scenario")
-    patch -s -p1 -d "$tree" <"$patch" || exit 2
-    build
-    printf '%-45s %-6s ' "$name" "$(head -n1 "$patch" | cut -d: -f1)"
-    play || missed=$((missed + 1))
-    # Revert the patch, so that the next build contains only the next bug.
-    patch -s -R -p1 -d "$tree" <"$patch"
+    patch -s -p1 -d "$tree" < "$(patch_of "$name")" || exit 2
+    build "$name"
+    patch -s -R -p1 -d "$tree" < "$(patch_of "$name")"
+    search "$name" &
+    searches+=($!)
+done
+
+missed=0
+for search in "${searches[@]}"; do
+    wait "$search" || missed=$((missed + 1))
 done
 if ((missed > 0)); then
-    echo "$missed planted bugs were not caught in $seeds seeds" >&2
+    echo "$missed planted bugs were not caught" >&2
     exit 1
 fi
