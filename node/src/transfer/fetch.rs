@@ -1,8 +1,8 @@
 //! Obtains a verified copy in local storage for a load or a repair: an existing local copy, or one pulled from the
 //! best source that delivers.
 //!
-//! - `shares`: takes the parts of a large version from several holders concurrently;
-//! - `recall`: falls back to global storage if no holder has a good copy;
+//! - `parallel`: takes the parts of a large version from several holders concurrently;
+//! - `download`: falls back to global storage if no holder has a good copy;
 //! - [`register`]: fetches for a repair or an upload, and registers the copy.
 
 mod download;

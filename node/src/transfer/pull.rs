@@ -2,7 +2,7 @@
 //!
 //! A large copy consists of several *parts*, so that several holders can send concurrently.
 //!
-//! - `recall`: takes the blocks from global storage instead.
+//! - `download`: takes the blocks from global storage instead.
 
 mod download;
 
