@@ -26,4 +26,4 @@ mod site;
 mod supervisor;
 
 pub use deployment::Deployment;
-pub use site::Site;
+pub use site::{Site, SpoolSpace};

@@ -15,7 +15,7 @@ use cairn_store::segment::Kind;
 use tokio::time::sleep;
 
 use super::home::{STATE, full};
-use super::site::Site;
+use super::site::{Site, SpoolSpace};
 
 /// Longest time to read the state, in milliseconds.
 const READ_MS_MAX: u64 = 30;
@@ -75,7 +75,7 @@ pub(super) struct Spooled {
 impl Spooled {
     pub(super) fn write(site: &Rc<Site>, bytes: Vec<u8>) -> Result<Self, Fault> {
         let (disk, file) = (&site.machine.disk, Ticket(site.rng.request().0).to_text());
-        if disk.with_files(|files| files.free()) < bytes.len() as u64 {
+        if site.spool.get() == SpoolSpace::Full || disk.with_files(|files| files.free()) < bytes.len() as u64 {
             return Err(full("write to", "the spool"));
         }
         site.ledger.staged(Digest::of(&bytes), site.behaviour.read(&bytes));

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use tokio::sync::{mpsc, watch};
 
 use super::application::{Application, signalled};
-use super::site::{Running, Site};
+use super::site::{Running, Site, SpoolSpace};
 
 /// Makes a command visible to the checkers until it is dropped, which also happens when the machine crashes.
 struct Visible(Rc<Site>);
@@ -90,6 +90,9 @@ async fn guard(
     };
     let found = site.content();
     site.ledger.began(&site.machine.name, epoch, &found);
+    if site.spool.get() == SpoolSpace::Full {
+        site.spool.set(SpoolSpace::Free);
+    }
     let running = Running { epoch, lease_end: term.end().since_boot(), began: site.now(), whole: found.whole };
     let _visible = Visible::new(site, running);
     let _ = reports.send(GuardMessage::Started { pid: 1 });

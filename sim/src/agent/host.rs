@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_client::agent::cut::Fingerprint;
 use cairn_client::agent::host::{Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
-use cairn_client::agent::machine::{Action, Cut, Event, Look, Mark, Note, Order, Print, Topic, Writer};
+use cairn_client::agent::machine::{Action, Cut, Event, Look, Mark, Note, Order, Print, Task, Topic, Writer};
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Error, Loaded};
 use cairn_client::protocol::fault::{Fault, FileFault};
@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use super::capture::{self, Spooled};
 use super::guard::Guard;
 use super::home::STATE;
-use super::site::{BootClock, Site};
+use super::site::{BootClock, Site, SpoolSpace};
 
 /// Longest duration of a health check or a hook, in milliseconds.
 const COMMAND_MS_MAX: u64 = 50;
@@ -101,7 +101,12 @@ impl Host for SimHost {
         let (ledger, name) = (&self.site.ledger, &self.site.machine.name);
         let epoch = machine.owned().map(|(epoch, _)| epoch);
         match event {
-            Event::Order(Order::Execute(task)) => ledger.executes(name, *task, epoch.unwrap_or_default()),
+            Event::Order(Order::Execute(task)) => {
+                ledger.executes(name, *task, epoch.unwrap_or_default());
+                if *task == Task::HandOver && self.site.spool.get() == SpoolSpace::FullAtHandOver {
+                    self.site.spool.set(SpoolSpace::Full);
+                }
+            }
             Event::Confirmed(true) => ledger.hands_over(name, self.epoch.get(), self.site.home.digest()),
             Event::Failed(_) if self.is_going_back.take() => ledger.stayed(),
             Event::Inspected(look) => self.was_open.set(look.is_some_and(|look| look.writer == Writer::Open)),

@@ -67,10 +67,23 @@ pub(super) struct Running {
     pub(super) whole: bool,
 }
 
+/// The space that an agent finds in the spool, beside that on the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpoolSpace {
+    /// The disk decides.
+    Free,
+    /// The spool becomes full when the agent begins a hand-over.
+    FullAtHandOver,
+    /// The spool is full until the next command starts.
+    Full,
+}
+
 /// The agent of a name on one machine. It starts at each boot and restarts whenever it exits.
 pub struct Site {
     /// The machine that runs the agent.
     pub machine: Rc<Machine>,
+    /// A fault of the spool.
+    pub spool: Cell<SpoolSpace>,
     pub(super) config: AgentConfig,
     pub(super) behaviour: Rc<Behaviour>,
     pub(super) home: Home,
@@ -111,6 +124,7 @@ impl Site {
         let machine = cluster.machine(machine)?.clone();
         let others = cluster.machines().iter().filter(|other| other.name != machine.name);
         Ok(Rc::new(Self {
+            spool: Cell::new(SpoolSpace::Free),
             config,
             behaviour: behaviour.clone(),
             home: Home::new(machine.disk.clone()),

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::agent::{Deployment, Site};
+use crate::agent::{Deployment, Site, SpoolSpace};
 use crate::cluster::Cluster;
 use crate::rng::SplitMix;
 use crate::world::Action;
@@ -45,6 +45,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
             anyhow::Ok(())
         };
         futures::join!(join_all(sequences), operator).1?;
+        deployment.sites.iter().for_each(|site| site.spool.set(SpoolSpace::Free));
         calm(&cluster).await;
         deployment.until_recovered().await?;
         deployment.end().await?;
@@ -81,6 +82,8 @@ enum Fault {
     SetClock,
     /// The disk is full.
     FullDisk,
+    /// The last save before the next hand-over finds the spool full.
+    FullSpool,
     /// The agent is killed.
     KillAgent,
     /// The agent is suspended for the duration of the fault.
@@ -104,6 +107,7 @@ async fn inject_faults(cluster: &Cluster, sites: &[Rc<Site>], rng: SplitMix) {
             Fault::ClockJump,
             Fault::SetClock,
             Fault::FullDisk,
+            Fault::FullSpool,
             Fault::KillAgent,
             Fault::KillAgent,
             Fault::StopAgent,
@@ -151,6 +155,7 @@ async fn inject(cluster: &Cluster, site: &Site, fault: Fault, span: Duration, rn
             machine.disk.set_capacity(cluster.spec.disk_bytes);
             cluster.act(Action::Start(names)).await;
         }
+        Fault::FullSpool => site.spool.set(SpoolSpace::FullAtHandOver),
         Fault::KillAgent => site.kill(),
         Fault::StopAgent => site.stop_for(span).await,
         Fault::EndAgent => site.order(Order::End(Signal::TERM.as_raw())),
