@@ -84,6 +84,7 @@ impl Deployment {
 
     async fn check_continuously<T>(&self) -> anyhow::Result<T> {
         loop {
+            self.sites.iter().for_each(|site| site.report_status());
             self.ledger.check()?;
             let commands: Vec<_> = self.sites.iter().filter_map(|site| site.command()).collect();
             // Each command must obey its own lease in any case.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use cairn_client::agent::driver::AgentConfig;
 use cairn_client::agent::host::Clock;
 use cairn_client::agent::machine::Order;
+use cairn_client::agent::status_file::AgentStatus;
 use cairn_client::connection::Client;
 use cairn_client::protocol::lease::Moment;
 use cairn_store::segment::Epoch;
@@ -16,6 +17,7 @@ use rustix::process::Signal;
 use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::sleep;
+use uuid::Uuid;
 
 use super::application::Behaviour;
 use super::content::Content;
@@ -197,6 +199,12 @@ impl Site {
 
     fn has_agent(&self) -> bool {
         self.orders.borrow().as_ref().is_some_and(|orders| !orders.is_closed())
+    }
+
+    /// Reports to the node whether the agent runs. A name is moved only to a node with an agent.
+    pub(super) fn report_status(&self) {
+        let status = self.has_agent().then(|| (Uuid::nil(), AgentStatus::new(self.config.name.clone(), None)));
+        self.machine.report_agents(status.into_iter().collect());
     }
 
     pub(super) fn is_ending(&self) -> bool {

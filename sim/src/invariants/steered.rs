@@ -5,7 +5,8 @@
 use cairn_store::meta::{Command, State, SteerCommand};
 use cairn_store::name::Name;
 use cairn_store::segment::Segment;
-use cairn_store::steering::{Order, Stage, Task};
+use cairn_store::steering::{Order, RESERVED_FOR, Stage, Task};
+use cairn_store::time::LogTime;
 use imbl::ordmap::DiffItem;
 
 /// Returns the violations by one log entry.
@@ -15,6 +16,7 @@ pub fn violations(before: &State, command: &Command, after: &State) -> Vec<Strin
         let DiffItem::Update { old: (_, old), new: (_, new) } = item else { continue };
         let Command::Steer(SteerCommand::RollBack { rollback, .. }) = command else {
             wrong.extend(against_rules(before, old, new));
+            wrong.extend(against_move(before, after.time, old, new));
             continue;
         };
         if new.head != old.head {
@@ -59,6 +61,19 @@ fn against_rules(before: &State, old: &Segment, new: &Segment) -> Option<String>
         .then(|| format!("R20: {node} has taken over {} during its maintenance", old.name))
 }
 
+/// Returns a violation if another node has claimed the segment at time `now`, while it was reserved for the target of
+/// a move.
+fn against_move(before: &State, now: LogTime, old: &Segment, new: &Segment) -> Option<String> {
+    let owner = new.owner.filter(|_| new.epoch != old.epoch && new.owner != old.owner)?;
+    let order = order_of(before, old).filter(|order| order.stage == Stage::Accepted && now < order.until)?;
+    let Task::Move(target) = &order.task else { return None };
+    let target = before.node_named(target).filter(|target| before.stays(target.id) && target.id != owner)?;
+    let (_, released) = before.steering.get(&old.id)?.left?;
+    (now < released.after(RESERVED_FOR)).then(|| {
+        format!("R20: node {owner} has claimed {}, which was reserved for {}", old.name, target.profile.name)
+    })
+}
+
 /// Returns a violation if a command starts with a step that a rollback has discarded. A state is a list of steps.
 /// `kept` is the state of the rollback, and `is_older` states whether a step is from a command that started before it.
 pub fn discarded(
@@ -78,7 +93,6 @@ mod tests {
 
     use cairn_store::id::{RequestId, SegmentId};
     use cairn_store::steering::Steering;
-    use cairn_store::time::LogTime;
     use uuid::Uuid;
 
     use super::*;

@@ -12,6 +12,7 @@ use cairn_client::protocol::key::{Key, Secret};
 use cairn_client::protocol::tls::KeyPair;
 use cairn_node::cluster::keyring::{Keyring, Keys};
 use cairn_node::core::Core;
+use cairn_node::core::agent_status::Statuses;
 use cairn_node::raft::View;
 use cairn_node::raft::types::Vote;
 use cairn_node::support::stop::Fault;
@@ -280,6 +281,13 @@ impl Machine {
     /// Returns the node's applied state, or `None` if no node is running.
     pub fn view(&self) -> Option<View> {
         self.node.borrow().as_ref().map(|node| node.core.now())
+    }
+
+    /// Gives a running node the status of the machine's agents, which `cairnd` reads from the spool.
+    pub fn report_agents(&self, statuses: Statuses) {
+        if let Some(node) = &*self.node.borrow() {
+            node.core.agents.replace(statuses);
+        }
     }
 
     /// Returns the node's applied revision, or `None` if no node is running.

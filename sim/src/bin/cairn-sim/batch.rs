@@ -15,8 +15,10 @@ use crate::watchdog::{SEED_MAX, watched};
 
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of random runs from which full coverage of faults, rejections and calls is required.
-const COVERED_FROM: usize = 1_000;
+/// Number of random runs from which every kind of call must have succeeded.
+const CALLS_COVERED_FROM: usize = 200;
+/// Number of random runs from which every kind of fault and rejection must have occurred.
+const FAULTS_COVERED_FROM: usize = 1_000;
 
 /// Runs every seed with each scenario in `plays`. `None` stands for a random run.
 pub(crate) fn run(scenarios: &[Option<&str>], seeds: Range<u64>, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
@@ -38,7 +40,7 @@ pub(crate) fn run(scenarios: &[Option<&str>], seeds: Range<u64>, jobs: Option<us
         workers.into_iter().try_for_each(|worker| worker.join().unwrap_or_else(|_| bail!("a worker panicked")))
     })?;
     let sum = sum.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let uncovered = if random_runs >= COVERED_FROM { sum.uncovered() } else { Vec::new() };
+    let uncovered = sum.uncovered(random_runs);
     sum.print(begun.elapsed(), jobs)?;
     let mut out = std::io::stdout();
     for what in &uncovered {
@@ -120,8 +122,9 @@ impl Totals {
         self.ended as f64 * 3600.0 / span.as_secs_f64().max(0.001)
     }
 
-    /// Returns the kinds of faults and rejections that occurred in no run, and the calls that never succeeded.
-    fn uncovered(&self) -> Vec<String> {
+    /// Returns the kinds of faults and rejections that occurred in no run, and the calls that never succeeded, as
+    /// far as this number of random runs must cover them.
+    fn uncovered(&self, runs: usize) -> Vec<String> {
         let faults = Fault::ALL.iter().map(|fault| format!("{fault:?}")).chain(LOSSES.map(str::to_owned));
         let faults = faults.filter(|fault| !self.counts.faults.contains_key(fault));
         let left_out: BTreeSet<&str> = UNMET.iter().map(|(rejection, _)| *rejection).collect();
@@ -129,7 +132,8 @@ impl Totals {
         let rejections = rejections.filter(|name| !self.counts.rejections.contains_key(**name));
         let done = ASKED.iter().map(|asked| format!("{asked} done"));
         let done = done.filter(|done| !self.counts.calls.contains_key(done));
-        faults.chain(rejections.map(|name| (*name).to_owned())).chain(done).collect()
+        let rare = faults.chain(rejections.map(|name| (*name).to_owned())).filter(|_| runs >= FAULTS_COVERED_FROM);
+        rare.chain(done.filter(|_| runs >= CALLS_COVERED_FROM)).collect()
     }
 
     fn print(&self, span: Duration, jobs: usize) -> anyhow::Result<()> {
