@@ -121,8 +121,7 @@ impl Host for SimHost {
         for action in actions {
             match action {
                 Action::GoBack(_) => self.is_going_back.set(true),
-                // The agent gives up its state before it knows whether the rollback will happen.
-                Action::RollBack(_) => ledger.excuse(name),
+                Action::RollBack(_) => ledger.outdated(name),
                 _ => {}
             }
         }

@@ -80,6 +80,8 @@ struct Last {
     /// The complete state that the command left. `None` if it is still running, or if no later command has to
     /// continue from its state.
     left: Option<Vec<u64>>,
+    /// Whether the agent has marked the command's state as outdated. The mark outlives a reboot.
+    is_outdated: bool,
     /// For each command of this ownership, whether it started with a complete state.
     began: Vec<bool>,
 }
@@ -318,13 +320,14 @@ impl Ledger {
         tracing::info!(%epoch, steps = found.steps.len(), whole = found.whole, "command starting");
         let mut began = last.take().filter(|last| last.epoch == epoch).map(|last| last.began).unwrap_or_default();
         began.push(found.whole);
-        *last = Some(Last { machine: machine.into(), epoch, left: None, began });
+        *last = Some(Last { machine: machine.into(), epoch, left: None, is_outdated: false, began });
     }
 
     /// Records the state on a machine after its command has ended, or after a boot.
     pub(super) fn left(&self, machine: &str, left: Content) {
         if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.machine == machine) {
-            last.left = (left.whole && !self.stale_marks.borrow().contains(machine)).then_some(left.steps);
+            let is_excused = last.is_outdated || self.stale_marks.borrow().contains(machine);
+            last.left = (left.whole && !is_excused).then_some(left.steps);
         }
     }
 
@@ -349,8 +352,16 @@ impl Ledger {
         }
     }
 
+    /// Records that an agent gives up its command's state, before it knows whether the rollback will happen.
+    pub(super) fn outdated(&self, machine: &str) {
+        self.excuse(machine);
+        if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.machine == machine) {
+            last.is_outdated = true;
+        }
+    }
+
     /// Records that no later command has to continue from the state on this machine.
-    pub(super) fn excuse(&self, machine: &str) {
+    fn excuse(&self, machine: &str) {
         if let Some(last) = self.last.borrow_mut().as_mut().filter(|last| last.machine == machine) {
             last.left = None;
         }
