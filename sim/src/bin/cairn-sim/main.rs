@@ -34,8 +34,8 @@ struct Args {
 enum Task {
     /// Run a range of seeds, and report failures and coverage.
     ///
-    /// With 200 or more random runs, every kind of call must succeed at least once. With 1000 or more, every kind of fault
-    /// and rejection must occur.
+    /// With 200 or more random runs, every kind of call must succeed at least once. With 1000 or more, every kind of
+    /// fault and rejection must occur.
     Run {
         /// Range of seeds, as FROM..TO. TO is excluded.
         #[arg(long, value_parser = seeds)]
