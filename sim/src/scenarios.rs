@@ -8,6 +8,7 @@ mod clock_jump;
 mod copies;
 mod corrupt;
 mod damaged_holder;
+mod expired_receipts;
 mod full;
 mod global;
 mod keys;
@@ -18,6 +19,7 @@ mod members;
 mod partition;
 mod power;
 mod recovery;
+mod refused_save;
 mod remove_voter;
 mod repair;
 mod restore_from_global;
@@ -72,6 +74,8 @@ pub static ALL: &[Play] = &[
     play!(slow_first_save, Spec { executors: 3, storage: 1, ..Spec::slow() }),
     play!(local_acks, Spec { executors: 4, zones: 2, ..Spec::default() }),
     play!(clock_jump, Spec { executors: 4, ..Spec::default() }),
+    play!(expired_receipts, Spec::default()),
+    play!(refused_save, Spec::default()),
     play!(retried_claim, Spec { executors: 4, ..Spec::default() }),
     play!(members, Spec { executors: 4, storage: 1, ..Spec::repairing() }),
     play!(recovery, Spec { executors: 5, storage: 1, ..Spec::repairing() }),

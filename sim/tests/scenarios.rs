@@ -53,6 +53,16 @@ fn loaded_copy_survives_a_clock_jump_on_all_nodes() {
 }
 
 #[test]
+fn commit_does_not_count_receipts_that_a_clock_jump_has_expired() {
+    play("expired_receipts");
+}
+
+#[test]
+fn refused_save_stays_refused_after_its_cause_is_gone() {
+    play("refused_save");
+}
+
+#[test]
 fn lost_copies_are_re_replicated_and_surplus_copies_deleted() {
     play("repair");
 }
