@@ -1,5 +1,5 @@
 //! A save is refused because a node is missing. It is retried after that node has returned and the owner has
-//! restarted, and stays refused: the client has been told that it had no effect (R6).
+//! restarted, and stays refused: the refusal reported that it had no effect (R6).
 
 use anyhow::{Context as _, bail, ensure};
 use cairn_client::protocol::api::{Code, Outcome};
