@@ -5,11 +5,20 @@
 //! bytes therefore yields both. Each block can be verified against the table on its own, and the table against the
 //! digest.
 
+mod tracker;
+mod tree;
+mod units;
+
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use blake3::hazmat::{self, HasherExt, Mode};
 use serde::{Deserialize, Serialize};
+
+pub use tracker::TableTracker;
+use tree::Tree;
+pub(crate) use units::{UNIT_BYTES, UNITS, Units};
 
 /// Size of a block, in bytes. Data is verified, and transfers resume, in whole blocks.
 pub const BLOCK_BYTES: usize = 1 << 20;
@@ -65,11 +74,12 @@ impl FromStr for Digest {
     }
 }
 
-/// The chaining values of a version's blocks, in order. For a version with a single block, the root hash.
+/// The chaining values of a version's blocks, in order. For a version with a single block, the root hash. Clones
+/// share them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockTable {
     size: u64,
-    blocks: Vec<[u8; 32]>,
+    tree: Arc<Tree>,
 }
 
 /// A failed verification of a block or a block table.
@@ -84,13 +94,17 @@ pub enum Mismatch {
 }
 
 impl BlockTable {
+    fn new(size: u64, blocks: Vec<Checksum>) -> Self {
+        Self { size, tree: Arc::new(blocks.into()) }
+    }
+
     /// Parses an untrusted table and verifies it against the digest that the cluster agreed on.
     pub fn checked(size: u64, bytes: &[u8], digest: Digest) -> Result<Self, Mismatch> {
         let (blocks, rest) = bytes.as_chunks::<32>();
         if !rest.is_empty() || blocks.len() as u64 != block_count(size) {
             return Err(Mismatch::Table);
         }
-        let table = Self { size, blocks: blocks.to_vec() };
+        let table = Self::new(size, blocks.to_vec());
         if table.digest() == digest { Ok(table) } else { Err(Mismatch::Table) }
     }
 
@@ -101,12 +115,17 @@ impl BlockTable {
         if bytes.is_empty() {
             builder.push(bytes);
         }
-        Self { size: builder.size, blocks: builder.blocks }
+        Self::new(builder.size, builder.blocks)
     }
 
     /// Returns the checksum of each block.
     pub fn checksums(&self) -> &[Checksum] {
-        &self.blocks
+        self.tree.blocks()
+    }
+
+    /// Returns whether the block with this index has this checksum.
+    pub fn has(&self, index: u64, checksum: &Checksum) -> bool {
+        usize::try_from(index).is_ok_and(|index| self.checksums().get(index) == Some(checksum))
     }
 
     /// Returns the size of the version, in bytes.
@@ -116,38 +135,45 @@ impl BlockTable {
 
     /// Computes the version's digest from the table.
     pub fn digest(&self) -> Digest {
-        match self.blocks.as_slice() {
-            [root] => Digest(*root),
-            blocks => {
-                // BLAKE3 splits at the largest power of two below the length. With equal blocks, that is a block
-                // boundary.
-                let (left, right) = blocks.split_at(left_blocks(blocks.len()));
-                Digest(hazmat::merge_subtrees_root(&subtree(left), &subtree(right), Mode::Hash).into())
-            }
-        }
+        self.tree.digest()
     }
 
     /// Verifies `bytes` against the entry for block `index`.
     pub fn verify(&self, index: u64, bytes: &[u8]) -> Result<(), Mismatch> {
-        let known = usize::try_from(index).ok().and_then(|i| self.blocks.get(i));
+        let known = usize::try_from(index).ok().and_then(|i| self.checksums().get(i));
         let good = bytes.len() == block_len(self.size, index)
-            && known == Some(&hash_block(index, bytes, self.blocks.len() == 1));
+            && known == Some(&hash_block(index, bytes, self.checksums().len() == 1));
         if good { Ok(()) } else { Err(Mismatch::Block(index)) }
     }
 
     /// Returns the table as plain bytes, 32 per block.
     pub fn as_bytes(&self) -> &[u8] {
-        self.blocks.as_flattened()
+        self.checksums().as_flattened()
+    }
+
+    /// Turns the table into that of a version of `size` bytes, in which the blocks with these indices have changed.
+    pub(crate) fn amend(&mut self, size: u64, changed: &[(u32, Checksum)]) -> Result<(), Mismatch> {
+        self.size = size;
+        let tree = Arc::make_mut(&mut self.tree);
+        tree.resize(usize::try_from(block_count(size)).map_err(|_| Mismatch::Table)?);
+        for (index, checksum) in changed {
+            tree.set(*index as usize, *checksum).ok_or(Mismatch::Table)?;
+        }
+        Ok(())
     }
 }
 
-fn hash_block(index: u64, bytes: &[u8], alone: bool) -> [u8; 32] {
+/// Returns the entry of a block in the table. `alone` says that it is the version's only block.
+pub(crate) fn hash_block(index: u64, bytes: &[u8], alone: bool) -> Checksum {
     if alone {
         return blake3::hash(bytes).into();
     }
-    let mut hasher = blake3::Hasher::new();
-    hasher.set_input_offset(index.saturating_mul(BLOCK_BYTES as u64));
-    hasher.update(bytes).finalize_non_root()
+    subtree_value(index.saturating_mul(BLOCK_BYTES as u64), bytes)
+}
+
+/// Returns the chaining value of the subtree that starts at `offset`.
+fn subtree_value(offset: u64, bytes: &[u8]) -> Checksum {
+    blake3::Hasher::new().set_input_offset(offset).update(bytes).finalize_non_root()
 }
 
 /// Returns the largest power of two below `blocks`, at least 1.
@@ -200,8 +226,7 @@ impl TableBuilder {
         if self.size == 0 && self.blocks.is_empty() {
             self.push(&[]);
         }
-        (self.blocks.len() as u64 == block_count(self.size))
-            .then_some(BlockTable { size: self.size, blocks: self.blocks })
+        (self.blocks.len() as u64 == block_count(self.size)).then(|| BlockTable::new(self.size, self.blocks))
     }
 }
 
