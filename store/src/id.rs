@@ -46,6 +46,10 @@ uuid_id! {
     CopyId
 }
 uuid_id! {
+    /// The id of a base and its patches on one node.
+    StackId
+}
+uuid_id! {
     /// The id of a global storage. It comes from the marker stored there and is independent of the address.
     TierId
 }

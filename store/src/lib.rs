@@ -1,6 +1,6 @@
 //! Cairn's data model, state machine, planners and on-disk storage. No network, no async, no clock.
 //!
-//! - basic types, one per file: [`name`], [`id`], [`time`], [`digest`], [`segment`], [`attributes`], [`lease`],
+//! - basic types, one per file: [`name`], [`id`], [`time`], [`digest`], [`patch`], [`segment`], [`attributes`], [`lease`],
 //!   [`archive`] (global storage), [`node`], [`access`] (keys and rights), [`steering`] (rules and orders);
 //! - [`level`]: the commands, rules and formats that a cluster may use during an upgrade;
 //! - [`meta`]: the replicated state machine. Only its commands change the state;
@@ -10,7 +10,7 @@
 //! - [`crash`]: crash points, where tests can end the process in builds that enable them;
 //! - [`disk`]: a node's data directory, on a replaceable file system.
 //!
-//! The rules R1 to R20 are defined in `ARCHITECTURE.md`.
+//! The rules R1 to R21 are defined in `ARCHITECTURE.md`.
 //!
 //! `meta` and `plan` import only the basic types, iterate only over ordered maps, and take time, liveness and
 //! randomness as arguments. As a result, every node that applies the same log reaches the same state, and any
@@ -28,6 +28,7 @@ pub mod level;
 pub mod meta;
 pub mod name;
 pub mod node;
+pub mod patch;
 pub mod plan;
 pub mod record;
 pub mod segment;

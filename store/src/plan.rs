@@ -4,6 +4,7 @@
 //! - [`route`]: which of those nodes pass the bytes on to the next;
 //! - [`enough`]: whether a save has enough receipts, or can still get them;
 //! - [`source`]: the order in which to try the holders of a version, and which of them share a load;
+//! - [`patch`]: whether a version is stored as a patch, and when patches are compacted;
 //! - [`collect`]: whether a copy on disk may be deleted;
 //! - [`adopt`]: whether a copy from a former cluster belongs to a restored version;
 //! - [`archive`]: which versions await upload to global storage, and which member uploads each;
@@ -12,6 +13,7 @@
 //! - [`lag`]: whether saves outpace replication;
 //! - [`liveness`]: which members the leader marks up or down;
 //! - [`repair`]: which copies to re-replicate, and which to release;
+//! - [`usage`]: when a node reports the bytes that its copies take;
 //! - [`voters`]: which members vote.
 
 pub mod adopt;
@@ -22,8 +24,10 @@ pub mod enough;
 pub mod handover;
 pub mod lag;
 pub mod liveness;
+pub mod patch;
 pub mod place;
 pub mod repair;
 pub mod route;
 pub mod source;
+pub mod usage;
 pub mod voters;
