@@ -10,7 +10,9 @@
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file
 //! <dir>/segments/00…ff/<copy-id>.toc    its description and block table; a copy exists only if this file does
+//! <dir>/segments/<stack>.base, .patches the bytes of patched copies, which have a `.toc` but no `.seg`
 //! <dir>/segments/<id>.journal           recent small copies whose files are not durable yet
+//! <dir>/segments/<id>.tar               the tar stream of an image, for a load; it is no copy
 //! <dir>/quarantine/                     copies that failed verification
 //! <dir>/former/<cluster>/               state that was set aside from this directory's former cluster
 //! ```
@@ -18,7 +20,8 @@
 //! A large copy is created in this order: write the `.seg` ([`Disk::create_copy`] or [`Disk::adopt`]); fsync it
 //! ([`SegmentWriter::sync`]); write, fsync and rename the `.toc`, then fsync the directory ([`Disk::publish`]). The
 //! next start removes any copy that was not published. A small copy is made durable in the journal instead
-//! ([`JournalPart::append`]), and its files are synced later.
+//! ([`JournalPart::append`]), and its files are synced later. A version that differs little from an earlier one is
+//! appended to that one's *stack* ([`Disk::patch`], [`Disk::publish_patched`]).
 //!
 //! [`Disk`] defines the order and a [`FileSystem`] performs the single steps. The simulation therefore runs the same
 //! order, on a file system that loses everything that was not fsynced.
@@ -35,13 +38,16 @@ mod journal;
 mod keyring;
 mod layout;
 mod markers;
+mod patch_file;
 mod plain;
 mod read;
 mod real;
 mod scan;
 mod small;
 mod spool;
+mod stack;
 mod system;
+mod tar_file;
 #[cfg(test)]
 mod tests;
 mod toc;
@@ -52,18 +58,23 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 
+use rustix::fs::{Advice, fadvise};
+
 pub use aligned::AlignedBuffer;
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN};
 pub use journal::JournalPart;
 pub use layout::{Disk, FORMER, SPOOL_MARK};
+pub use patch_file::{PATCH_FILE_KIND, patch_file_header, read_patch_file};
 pub use plain::{open_regular, read_text};
-pub use read::{forget_cached, is_unreadable};
+pub use read::{OpenCopy, is_unreadable};
 pub use scan::Found;
 pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
 pub use spool::Ticket;
+pub use stack::{Damage, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Unpublished};
 pub use system::{Appender, FileSystem, Names, NewFile};
-pub use toc::{TOC_KIND, Toc};
+pub use tar_file::open_object;
+pub use toc::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};
 pub use write::SegmentWriter;
 
 /// Random read access to a spool file or a copy.
@@ -90,6 +101,15 @@ pub trait ReadAt: Any + Send + Sync {
     /// Returns the holes.
     fn holes(&self) -> Holes {
         self.file().map_or_else(Holes::default, |file| Holes::of(file, self.size()))
+    }
+
+    /// Evicts the bytes from the page cache, so that the next reads come from the disk. Cached bytes would hide
+    /// corruption on the disk.
+    fn forget_cached(&self) {
+        if let Some(file) = self.file() {
+            // A file system without a cache, or one that lives in memory, may refuse.
+            let _ = fadvise(file, 0, None, Advice::DontNeed);
+        }
     }
 }
 

@@ -67,6 +67,18 @@ impl Holes {
         Self::checked(size, largest(search(file, size))).unwrap_or_default()
     }
 
+    /// Joins ascending ranges that may be adjacent, and keeps the largest.
+    pub(super) fn joined(ranges: impl Iterator<Item = Range<u64>>) -> Self {
+        let mut holes: Vec<Range<u64>> = Vec::new();
+        for range in ranges {
+            match holes.last_mut() {
+                Some(last) if last.end == range.start => last.end = range.end,
+                _ => holes.push(range),
+            }
+        }
+        Self(largest(holes).into())
+    }
+
     /// Returns whether there are no holes.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -208,7 +220,7 @@ fn guess_run(at: u64, bytes: &[u8]) -> Run {
 }
 
 /// Returns whether all bytes are zero. Stops at the first one that is not.
-fn is_zero(bytes: &[u8]) -> bool {
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|piece| ZEROS.starts_with(piece))
 }
 

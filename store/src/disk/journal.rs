@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use super::layout::{Disk, at};
 use super::small::{Place, SMALL_BYTES_MAX, SmallCopy};
 use super::system::Appender;
-use super::{TOC_KIND, Toc, forget_cached, is_unreadable};
+use super::{CopyInfo, Toc, is_unreadable};
+use crate::crash_point;
 use crate::id::CopyId;
-use crate::{crash_point, record};
 
 /// Extension of a part.
 const PART: &str = "journal";
@@ -71,14 +71,20 @@ impl Disk {
     }
 
     /// Returns the file of a copy for an application, and makes its bytes durable first. The application may link the
-    /// file, and a replay of the journal would repair only the copy's own name.
-    pub fn hand_out(&self, copy: CopyId) -> io::Result<PathBuf> {
+    /// file, and a replay of the journal would repair only the copy's own name. Returns `None` for a patched copy,
+    /// which has no file of its own.
+    pub fn hand_out(&self, copy: CopyId) -> io::Result<Option<PathBuf>> {
+        let _lock = self.lock_copy(copy);
+        if self.read_info(copy).is_ok_and(|info| info.position.is_some()) {
+            return Ok(None);
+        }
+        self.registry.set_private(copy, false);
         self.write_deferred(copy)?;
         let seg = self.seg(copy);
         if self.unsynced.lock().contains(&copy) {
             self.sync_if_present(&seg)?;
         }
-        Ok(seg)
+        Ok(Some(seg))
     }
 
     fn sync_if_present(&self, path: &Path) -> io::Result<()> {
@@ -90,7 +96,7 @@ impl Disk {
     }
 
     fn write_toc_unsynced(&self, path: &Path, toc: &Toc) -> io::Result<()> {
-        let bytes = record::encode(TOC_KIND, toc).map_err(io::Error::other)?;
+        let bytes = toc.encode()?;
         let mut file = self.files.draft(path).map_err(at(path))?;
         file.append(&bytes).map_err(at(path)).inspect_err(|_| drop(self.remove(path)))
     }
@@ -101,7 +107,7 @@ impl Disk {
         let remaining: Vec<_> = copies.iter().filter(|copy| self.exists(&self.seg(**copy)).unwrap_or(true)).collect();
         let paths = || remaining.iter().flat_map(|copy| [self.seg(**copy), self.toc(**copy)]);
         // Start the write-back of all files, so that the first fsync commits them together.
-        paths().filter_map(|path| self.files.open(&path).ok()).for_each(|file| forget_cached(file.as_ref()));
+        paths().filter_map(|path| self.files.open(&path).ok()).for_each(|file| file.forget_cached());
         paths().try_for_each(|path| self.sync_if_present(&path))?;
         for copy in copies {
             self.unsynced.lock().remove(copy);
@@ -115,19 +121,25 @@ impl Disk {
     /// Returns the copies that the next start will write from the journal.
     pub fn journalled(&self) -> io::Result<BTreeSet<CopyId>> {
         let mut copies = BTreeSet::new();
+        self.read_journal(|copy| _ = copies.insert(copy.toc.copy))?;
+        Ok(copies)
+    }
+
+    /// Passes each copy in the journal to `take`, verified. After a crash, its files may be torn or missing.
+    pub fn read_journal(&self, mut take: impl FnMut(SmallCopy)) -> io::Result<()> {
         for part in self.parts()? {
             self.read_part(&part, |copy, _| {
-                copies.insert(copy.toc.copy);
+                take(copy);
                 Ok(())
             })?;
         }
-        Ok(copies)
+        Ok(())
     }
 
     /// Writes the files of all copies in the journal again, and retires its parts. This also brings back deleted
     /// copies, which the collector deletes again. A part that does not fit on the disk is kept for the next start, and
     /// its copies that lack their files are deferred and passed to `report`.
-    pub(super) fn replay_journal(&self, report: &mut dyn FnMut(Toc)) -> io::Result<()> {
+    pub(super) fn replay_journal(&self, report: &mut dyn FnMut(CopyInfo)) -> io::Result<()> {
         for part in self.parts()? {
             let (mut copies, mut fits) = (Vec::new(), true);
             self.read_part(&part, |copy, place| {
@@ -139,7 +151,7 @@ impl Disk {
                         if !self.has_files(&copy) {
                             self.unlink(copy.toc.copy)?;
                             self.defer(&copy, place);
-                            report(copy.toc);
+                            report(copy.toc.info());
                         }
                     }
                     written => written?,

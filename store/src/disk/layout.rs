@@ -9,14 +9,15 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
 
 use super::real::RealFileSystem;
 use super::small::{Deferred, Unsynced};
+use super::stack::Registry;
 use super::system::{FileSystem, NewFile};
 use super::{is_unreadable, plain};
 #[cfg(all(feature = "crash-points", debug_assertions))]
@@ -51,6 +52,9 @@ pub struct Disk {
     drafts: AtomicU64,
     pub(super) deferred: Deferred,
     pub(super) unsynced: Unsynced,
+    pub(super) registry: Registry,
+    /// The locks of [`Disk::lock_copy`]. Copies share one if a random byte of their ids is equal.
+    copy_locks: [Mutex<()>; 256],
 }
 
 impl Disk {
@@ -102,7 +106,14 @@ impl Disk {
     /// Opens a data directory on another file system, where all directories must already exist.
     pub fn over(files: Arc<dyn FileSystem>, dir: &Path) -> Self {
         let (deferred, unsynced) = (Deferred::default(), Unsynced::default());
-        Self { dir: dir.to_path_buf(), files, drafts: AtomicU64::new(0), deferred, unsynced }
+        let (registry, copy_locks) = (Registry::default(), [const { Mutex::new(()) }; 256]);
+        Self { dir: dir.to_path_buf(), files, drafts: AtomicU64::new(0), deferred, unsynced, registry, copy_locks }
+    }
+
+    /// Keeps other threads from replacing or removing a copy's `.toc`, and so from changing the copy's form.
+    pub(super) fn lock_copy(&self, copy: CopyId) -> Option<MutexGuard<'_, ()>> {
+        let [.., random, _] = *copy.0.as_bytes();
+        self.copy_locks.get(usize::from(random)).map(|lock| lock.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the path of the data directory.
@@ -298,7 +309,7 @@ impl Disk {
         shards.iter().try_for_each(|shard| self.sync_folder(shard))
     }
 
-    /// Returns the path of a copy's bytes.
+    /// Returns the path of a plain copy's bytes.
     pub fn seg(&self, copy: CopyId) -> PathBuf {
         self.shard(copy).join(format!("{copy}.{SEG}"))
     }

@@ -1,13 +1,14 @@
 //! Reading spool files, copies, block tables, the snapshot and the free space.
 
 use std::io::{self, ErrorKind, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustix::fs::{Advice, fadvise};
 use rustix::io::Errno;
 
 use super::layout::{Disk, SPOOL_MARK, at};
-use super::{ReadAt, Space, Toc};
+use super::{CopyInfo, PatchedCopy, Position, ReadAt, Space, Toc};
+use crate::digest::BlockTable;
 use crate::id::CopyId;
 use crate::record;
 
@@ -15,6 +16,17 @@ use crate::record;
 const SPOOL_NAME_BYTES_MAX: usize = 255;
 /// Maximum size of a `.toc`, in bytes.
 const TOC_BYTES_MAX: u64 = (record::HEADER_BYTES + record::BODY_BYTES_MAX) as u64;
+
+/// A published copy. Its bytes stay readable even if it is deleted (R13).
+#[derive(Clone)]
+pub struct OpenCopy {
+    /// Its description and block table.
+    pub toc: Toc,
+    /// Its bytes.
+    pub content: Arc<dyn ReadAt>,
+    /// Its place in a stack, and the same bytes with their history. `None` for a plain copy.
+    pub patched: Option<(Position, PatchedCopy)>,
+}
 
 impl Disk {
     /// Opens a regular file in the spool by its plain name. A path, a link or a FIFO is `InvalidInput`: applications
@@ -31,20 +43,77 @@ impl Disk {
         Ok(opened)
     }
 
-    /// Opens the bytes of a copy.
-    pub fn open_copy(&self, copy: CopyId) -> io::Result<Box<dyn ReadAt>> {
+    /// Opens the file of a plain copy, which need not be published.
+    pub fn open_plain(&self, copy: CopyId) -> io::Result<Box<dyn ReadAt>> {
         self.open_deferred(copy)?.map_or_else(|| self.open_regular(&self.seg(copy)), Ok)
     }
 
-    /// Reads a copy's `.toc`. Fails with `NotFound` if it does not exist, `InvalidData` if it is damaged, and
-    /// `Unsupported` if it is intact but has another format version.
-    pub fn read_toc(&self, copy: CopyId) -> io::Result<Toc> {
-        if let Some(toc) = self.deferred.toc(copy) {
-            return Ok(toc);
+    /// Opens a published copy. Fails like [`Disk::read_info`], also for its other files.
+    pub fn open_copy(&self, copy: CopyId) -> io::Result<OpenCopy> {
+        self.open_published(copy, true)
+    }
+
+    /// Works like [`Disk::open_copy`], but takes nothing from this process's memory.
+    pub fn open_to_verify(&self, copy: CopyId) -> io::Result<OpenCopy> {
+        self.open_published(copy, false)
+    }
+
+    fn open_published(&self, copy: CopyId, may_be_cached: bool) -> io::Result<OpenCopy> {
+        let _lock = self.lock_copy(copy);
+        let (info, table) = self.read_stored(copy)?;
+        let Some(position) = info.position else {
+            let toc = info.with_table(table.ok_or(ErrorKind::InvalidData)?);
+            return Ok(OpenCopy { toc, content: self.open_plain(copy)?.into(), patched: None });
+        };
+        let patched = self.open_patched(&info, position, may_be_cached)?;
+        let toc = info.with_table(patched.table().clone());
+        Ok(OpenCopy { toc, content: Arc::new(patched.clone()), patched: Some((position, patched)) })
+    }
+
+    /// Returns the file that stands for a copy in a message: its `.seg`, or the `.toc` of a patched copy.
+    pub fn path_of(&self, copy: CopyId) -> PathBuf {
+        let is_patched = self.read_info(copy).is_ok_and(|info| info.position.is_some());
+        if is_patched { self.toc(copy) } else { self.seg(copy) }
+    }
+
+    /// Returns whether the files with a copy's bytes exist.
+    pub fn has_bytes(&self, copy: CopyId) -> io::Result<bool> {
+        let _lock = self.lock_copy(copy);
+        if self.deferred.toc(copy).is_some() || self.exists(&self.seg(copy))? {
+            return Ok(true);
         }
-        let path = self.toc(copy);
-        let read = self.files.read(&path, TOC_BYTES_MAX + 1).map_err(lost);
-        read.and_then(|bytes| Toc::decode(&bytes, copy)).map_err(at(&path))
+        match self.read_info(copy) {
+            Ok(info) => info.position.map_or(Ok(false), |position| self.has_stack(position.stack)),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads a copy's `.toc`. Fails with `NotFound` if it does not exist, `InvalidData` if it is damaged, and
+    /// `Unsupported` if it is intact but has an unknown format version.
+    pub fn read_info(&self, copy: CopyId) -> io::Result<CopyInfo> {
+        Ok(self.read_stored(copy)?.0)
+    }
+
+    /// Works like [`Disk::read_info`], and adds the block table. That of a patched copy follows from its records.
+    pub fn read_toc(&self, copy: CopyId) -> io::Result<Toc> {
+        match self.read_stored(copy)? {
+            (info, Some(table)) => Ok(info.with_table(table)),
+            (_, None) => Ok(self.open_copy(copy)?.toc),
+        }
+    }
+
+    /// Returns the description of a copy, and its block table if it is plain.
+    pub(super) fn read_stored(&self, copy: CopyId) -> io::Result<(CopyInfo, Option<BlockTable>)> {
+        match self.deferred.toc(copy) {
+            Some(toc) => Ok((toc.info(), Some(toc.table))),
+            None => self.read_toc_at(&self.toc(copy), copy),
+        }
+    }
+
+    pub(super) fn read_toc_at(&self, path: &Path, copy: CopyId) -> io::Result<(CopyInfo, Option<BlockTable>)> {
+        let read = self.files.read(path, TOC_BYTES_MAX + 1).map_err(lost);
+        read.and_then(|bytes| CopyInfo::decode(&bytes, copy)).map_err(at(path))
     }
 
     /// Opens the newest durable snapshot, if there is one.
@@ -71,12 +140,12 @@ impl Disk {
     }
 
     /// Opens a regular file. Fails with `InvalidData` if the disk cannot read the file's metadata.
-    fn open_regular(&self, path: &Path) -> io::Result<Box<dyn ReadAt>> {
+    pub(super) fn open_regular(&self, path: &Path) -> io::Result<Box<dyn ReadAt>> {
         self.files.open(path).map_err(lost).map_err(at(path))
     }
 
     /// Returns a file's size, or 0 if it does not exist.
-    fn size_of(&self, path: &Path) -> io::Result<u64> {
+    pub(super) fn size_of(&self, path: &Path) -> io::Result<u64> {
         match self.files.size(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
             size => size.map_err(at(path)),
@@ -104,15 +173,6 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 }
 
 /// Maps an unreadable file to `InvalidData`, so that it is handled like a corrupt one.
-fn lost(error: io::Error) -> io::Error {
+pub(super) fn lost(error: io::Error) -> io::Error {
     if is_unreadable(&error) { io::Error::new(ErrorKind::InvalidData, error) } else { error }
-}
-
-/// Evicts an open file from the page cache, so that the next reads come from the disk. Cached bytes would hide
-/// corruption on the disk.
-pub fn forget_cached(source: &dyn ReadAt) {
-    if let Some(file) = source.file() {
-        // A file system without a cache, or one that lives in memory, may refuse.
-        let _ = fadvise(file, 0, None, Advice::DontNeed);
-    }
 }

@@ -76,6 +76,10 @@ impl FileSystem for RealFileSystem {
         Ok(Box::new(create_new(path, WRITABLE)?))
     }
 
+    fn extend(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
+        Ok(Box::new(plain::try_open(path, OFlags::WRONLY | OFlags::APPEND)?))
+    }
+
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(SequentialFile::new(File::create_new(path)?, 0)))
     }

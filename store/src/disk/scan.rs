@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::Toc;
 use super::layout::{DRAFT, Disk, SEG, TOC, at};
+use super::{CopyInfo, Position};
 use crate::id::CopyId;
 
 /// Up to this many damaged block tables are quarantined, regardless of the number of intact ones.
@@ -17,8 +17,8 @@ const DAMAGED_MAX: usize = 16;
 /// A finding in the directories of copies. [`Disk::scan`] acts on it, and an offline check only reports it.
 #[derive(Debug)]
 pub enum Found {
-    /// A copy with both files and a valid `.toc`. Its bytes were not verified.
-    Copy(Toc),
+    /// A copy with all its files and a valid `.toc`. Its bytes were not verified.
+    Copy(CopyInfo),
     /// A copy with a damaged `.toc`. A start quarantines it, unless most copies are damaged.
     Damaged(CopyId, io::Error),
     /// A copy whose `.toc` is unreadable or has an unknown format version. The start fails.
@@ -27,9 +27,9 @@ pub enum Found {
     Unlisted(PathBuf, io::Error),
     /// A `.seg` whose `.toc` is already in quarantine. A start completes the move.
     HalfQuarantined(CopyId),
-    /// An unfinished copy: a `.seg` without a `.toc`, or the draft of a `.toc`. A start removes it.
+    /// An unfinished copy: a `.seg` without the `.toc` of a plain copy, or the draft of a `.toc`. A start removes it.
     Half(PathBuf),
-    /// A `.toc` without a `.seg`, which the node itself never leaves behind. A start removes it.
+    /// A `.toc` without its `.seg` or its stack, which the node itself never leaves behind. A start removes it.
     Hollow(PathBuf),
     /// A file that the node did not create. It is left alone.
     Stranger(PathBuf),
@@ -58,7 +58,7 @@ impl Disk {
     /// Replays the journal and reports every copy. Then removes unfinished files and quarantines copies with a damaged `.toc`. If most are
     /// damaged, it fails and moves nothing. The reported copies are durable once it returns. Call it only at
     /// start-up, before any writes, because a copy that is being written counts as unfinished.
-    pub fn scan(&self, report: &mut dyn FnMut(Toc)) -> io::Result<()> {
+    pub fn scan(&self, report: &mut dyn FnMut(CopyInfo)) -> io::Result<()> {
         self.replay_journal(report)?;
         let mut damaged = Vec::new();
         let mut half_moved = Vec::new();
@@ -68,9 +68,10 @@ impl Disk {
         for shard in self.shards() {
             let used = self.survey_shard(&shard, &mut |found| {
                 match found {
-                    Found::Copy(toc) => {
+                    Found::Copy(info) => {
                         whole += 1;
-                        report(toc);
+                        info.position.inspect(|position| self.registry.keep(info.copy, *position));
+                        report(info);
                     }
                     Found::Damaged(copy, _) => damaged.push(copy),
                     Found::HalfQuarantined(copy) => half_moved.push(copy),
@@ -91,8 +92,13 @@ impl Disk {
             );
             return Err(io::Error::other(text));
         }
+        self.register_stacks(&damaged)?;
         for copy in damaged.into_iter().chain(half_moved) {
             self.quarantine(copy)?;
+        }
+        if !unfinished.is_empty() {
+            // The `.toc` of a copy's new form must be durable before the file of its old form is removed.
+            folders.iter().try_for_each(|folder| self.sync_folder(folder))?;
         }
         for path in unfinished {
             self.remove(&path)?;
@@ -100,16 +106,57 @@ impl Disk {
         // A killed daemon may have renamed a `.toc` or the snapshot without syncing the directory. Both must be
         // durable before copies are reported to other nodes and before the log is purged.
         folders.push(self.snapshots());
-        folders.iter().try_for_each(|folder| self.sync_folder(folder))
+        folders.iter().try_for_each(|folder| self.sync_folder(folder))?;
+        self.sweep_stacks()
+    }
+
+    /// Records all stacks, after those of the intact copies. A quarantined or `damaged` copy keeps its stack for
+    /// inspection. If its `.toc` is unreadable, it keeps every stack that no other copy uses.
+    ///
+    /// The previous process may have ended before it checked the other copies in the stack of a quarantined one.
+    fn register_stacks(&self, damaged: &[CopyId]) -> io::Result<()> {
+        let stacks = self.stacks()?;
+        if stacks.is_empty() {
+            return Ok(());
+        }
+        stacks.iter().for_each(|stack| self.registry.add(*stack));
+        let mut unknown = damaged.to_vec();
+        for copy in self.quarantined()? {
+            match self.read_toc_at(&self.in_quarantine(copy, TOC), copy) {
+                Ok((CopyInfo { position: Some(position), .. }, _)) => {
+                    self.registry.keep(copy, position);
+                    self.registry.report_damage(position.stack, |damage| damage.is_anywhere = true);
+                }
+                Ok(_) => {}
+                Err(_) => unknown.push(copy),
+            }
+        }
+        let unused: Vec<_> = stacks.into_iter().filter(|stack| !self.registry.is_kept(*stack)).collect();
+        for copy in unknown {
+            if !self.exists(&self.seg(copy))? && !self.exists(&self.in_quarantine(copy, SEG))? {
+                unused.iter().for_each(|stack| self.registry.keep(copy, Position { stack: *stack, record: 0 }));
+            }
+        }
+        Ok(())
     }
 
     /// Moves a copy into quarantine for inspection. The `.toc` moves first, and the next scan completes an
-    /// interrupted move. A `.toc` without a `.seg` is removed instead, as there is nothing to inspect.
+    /// interrupted move. A patched copy's stack stays in its place, and takes no more patches. A `.toc` without bytes is
+    /// removed instead, as there is nothing to inspect.
     pub fn quarantine(&self, copy: CopyId) -> io::Result<()> {
+        let _lock = self.lock_copy(copy);
+        self.registry.set_private(copy, false);
         self.write_deferred(copy)?;
-        let seg = self.seg(copy);
-        if !self.exists(&seg)? {
-            return if self.remove(&self.toc(copy))? { self.sync_folder(&self.shard(copy)) } else { Ok(()) };
+        let mut has_bytes = self.exists(&self.seg(copy))?;
+        for stack in self.registry.kept_by(copy) {
+            self.registry.close(stack);
+            has_bytes |= self.has_stack(stack)?;
+        }
+        if !has_bytes {
+            if self.remove(&self.toc(copy))? {
+                self.sync_folder(&self.shard(copy))?;
+            }
+            return self.release_stacks(copy);
         }
         for (part, from) in [(TOC, self.toc(copy)), (SEG, self.seg(copy))] {
             match self.files.rename(&from, &self.in_quarantine(copy, part)) {
@@ -123,7 +170,7 @@ impl Disk {
                 Err(error) => return Err(at(&from)(error)),
             }
         }
-        Ok(())
+        self.release_stacks(copy)
     }
 
     /// Returns the copies that have at least one file in quarantine.
@@ -142,9 +189,15 @@ impl Disk {
         Ok(self.exists(&self.in_quarantine(copy, TOC))? || self.exists(&self.in_quarantine(copy, SEG))?)
     }
 
-    /// Removes a copy from quarantine.
+    /// Removes a copy from quarantine. It stays while the other copies of its stack await a check, so that a restart
+    /// repeats that check.
     pub fn forget(&self, copy: CopyId) -> io::Result<()> {
-        [SEG, TOC].iter().try_for_each(|part| self.remove(&self.in_quarantine(copy, part)).map(drop))
+        if self.registry.has_unchecked_damage(copy) {
+            return Ok(());
+        }
+        [SEG, TOC].iter().try_for_each(|part| self.remove(&self.in_quarantine(copy, part)).map(drop))?;
+        self.release_stacks(copy)?;
+        self.sweep_stacks()
     }
 
     /// Reports the contents of one directory of copies. Returns whether it has any entries.
@@ -174,15 +227,21 @@ impl Disk {
             }
         }
         for (copy, parts) in parts {
-            report(self.classify(copy, parts))?;
+            let found = self.classify(copy, parts);
+            // A crash has interrupted a change of the copy's form.
+            if parts.seg && matches!(found, Found::Copy(CopyInfo { position: Some(_), .. })) {
+                report(Found::Half(self.seg(copy)))?;
+            }
+            report(found)?;
         }
         Ok(used)
     }
 
     fn classify(&self, copy: CopyId, parts: Parts) -> Found {
         if parts.toc {
-            return match self.read_toc(copy) {
-                Ok(toc) if parts.seg => Found::Copy(toc),
+            let has_bytes = |info: &CopyInfo| info.position.map_or(Ok(parts.seg), |at| self.has_stack(at.stack));
+            return match self.read_info(copy).and_then(|info| Ok((has_bytes(&info)?, info))) {
+                Ok((true, info)) => Found::Copy(info),
                 Ok(_) => Found::Hollow(self.toc(copy)),
                 Err(error) if error.kind() == ErrorKind::InvalidData => Found::Damaged(copy, error),
                 Err(error) => Found::Unreadable(copy, error),

@@ -43,6 +43,9 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
     /// Exclusively creates a file that grows in synced steps.
     fn appender(&self, path: &Path) -> io::Result<Box<dyn Appender>>;
 
+    /// Opens an existing file, to append to it in synced steps.
+    fn extend(&self, path: &Path) -> io::Result<Box<dyn Appender>>;
+
     /// Exclusively creates a small file of unknown size, which will be renamed.
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
 

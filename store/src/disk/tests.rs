@@ -22,23 +22,23 @@ use crate::time::LogTime;
 
 const MARK: Incarnation = Incarnation(Uuid::from_u128(0xca12));
 
-fn disk() -> (TempDir, Disk) {
+pub(super) fn disk() -> (TempDir, Disk) {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::create(dir.path(), MARK).unwrap();
     (dir, disk)
 }
 
-fn scanned(disk: &Disk) -> io::Result<Vec<Toc>> {
+pub(super) fn scanned(disk: &Disk) -> io::Result<Vec<Toc>> {
     let mut found = Vec::new();
-    disk.scan(&mut |toc| found.push(toc))?;
-    Ok(found)
+    disk.scan(&mut |info| found.push(info.copy))?;
+    found.into_iter().map(|copy| disk.read_toc(copy)).collect()
 }
 
-fn copy(number: u128) -> CopyId {
+pub(super) fn copy(number: u128) -> CopyId {
     CopyId(Uuid::from_u128(0x0192_0000_0000_7000_8000_0000_0000_0000 + number))
 }
 
-fn toc(id: CopyId, bytes: &[u8]) -> Toc {
+pub(super) fn toc(id: CopyId, bytes: &[u8]) -> Toc {
     let mut builder = TableBuilder::new(bytes.len() as u64);
     bytes.chunks(BLOCK_BYTES).for_each(|block| builder.push(block));
     let table = builder.finish().unwrap();
@@ -56,7 +56,7 @@ fn toc(id: CopyId, bytes: &[u8]) -> Toc {
     }
 }
 
-fn put(disk: &Disk, id: CopyId, bytes: &[u8]) -> Toc {
+pub(super) fn put(disk: &Disk, id: CopyId, bytes: &[u8]) -> Toc {
     let mut writer = disk.create_copy(id, bytes.len() as u64, Allocation::full()).unwrap();
     bytes.chunks(1000).for_each(|part| writer.append(part).unwrap());
     writer.sync().unwrap();
@@ -65,7 +65,7 @@ fn put(disk: &Disk, id: CopyId, bytes: &[u8]) -> Toc {
     toc
 }
 
-fn bytes_of(source: &dyn ReadAt) -> Vec<u8> {
+pub(super) fn bytes_of(source: &dyn ReadAt) -> Vec<u8> {
     let mut bytes = vec![0; source.size() as usize];
     source.read_exact_at(&mut bytes, 0).unwrap();
     bytes
@@ -90,7 +90,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     found
 }
 
-fn kind_of<T>(result: io::Result<T>) -> ErrorKind {
+pub(super) fn kind_of<T>(result: io::Result<T>) -> ErrorKind {
     result.err().expect("the operation fails").kind()
 }
 
@@ -116,7 +116,7 @@ fn copy_is_written_read_republished_and_unlinked() {
 
     let disk = Disk::open(dir.path()).unwrap();
     assert_eq!(disk.read_toc(copy(0xab)).unwrap(), whole);
-    let opened = disk.open_copy(copy(0xab)).unwrap();
+    let opened = disk.open_plain(copy(0xab)).unwrap();
     assert_eq!(bytes_of(&*opened), bytes);
     assert_eq!(kind_of(opened.read_exact_at(&mut [0; 2], opened.size() - 1)), ErrorKind::UnexpectedEof);
     assert_eq!(scanned(&disk).unwrap(), [whole.clone(), empty]);
@@ -128,7 +128,7 @@ fn copy_is_written_read_republished_and_unlinked() {
     disk.unlink(copy(0xab)).unwrap();
     disk.unlink(copy(0xab)).unwrap();
     assert_eq!(kind_of(disk.read_toc(copy(0xab))), ErrorKind::NotFound);
-    assert_eq!(kind_of(disk.open_copy(copy(0xab))), ErrorKind::NotFound);
+    assert_eq!(kind_of(disk.open_plain(copy(0xab))), ErrorKind::NotFound);
     assert_eq!(scanned(&disk).unwrap().len(), 1);
 }
 
@@ -154,6 +154,10 @@ impl FileSystem for Damaged {
 
     fn appender(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
         self.files.appender(self.check(path)?)
+    }
+
+    fn extend(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
+        self.files.extend(self.check(path)?)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -219,7 +223,7 @@ fn unreadable_file_counts_as_corrupt_and_blocks_nothing() {
         let (dir, healthy) = disk();
         put(&healthy, copy(1), b"one");
         let disk = Disk::over(Arc::new(Damaged { files: real::RealFileSystem, lost }), dir.path());
-        let read = disk.read_toc(copy(1)).map(drop).and_then(|()| disk.open_copy(copy(1)).map(drop));
+        let read = disk.read_toc(copy(1)).map(drop).and_then(|()| disk.open_plain(copy(1)).map(drop));
         assert_eq!(kind_of(read), ErrorKind::InvalidData, "{lost}");
         disk.quarantine(copy(1)).unwrap();
         assert!(disk.quarantined().unwrap().contains(&copy(1)));
@@ -240,7 +244,7 @@ fn forget_cached_evicts_a_copy_from_the_page_cache() {
     let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
     let disk = Disk::create(folder.path(), MARK).unwrap();
     put(&disk, copy(1), &[7; 4096]);
-    let opened = disk.open_copy(copy(1)).unwrap();
+    let opened = disk.open_plain(copy(1)).unwrap();
     bytes_of(&*opened);
     let is_cached = || {
         let mut byte = [0];
@@ -251,7 +255,7 @@ fn forget_cached_evicts_a_copy_from_the_page_cache() {
         Ok(1) => {}
         result => return eprintln!("skipped: this file system does not report cached pages: {result:?}"),
     }
-    forget_cached(&*opened);
+    opened.forget_cached();
     assert_eq!(is_cached(), Err(Errno::AGAIN));
 }
 
@@ -299,7 +303,7 @@ fn large_copy_is_read_back_intact() {
     let mut writer = disk.create_copy(copy(1), 70 * BLOCK_BYTES as u64, Allocation::full()).unwrap();
     (0..70).for_each(|_| writer.append(&block).unwrap());
     writer.sync().unwrap();
-    let opened = disk.open_copy(copy(1)).unwrap();
+    let opened = disk.open_plain(copy(1)).unwrap();
     let mut read = vec![0; BLOCK_BYTES];
     for index in 0..70 {
         opened.read_exact_at(&mut read, index * BLOCK_BYTES as u64).unwrap();
@@ -411,7 +415,7 @@ fn a_toc_of_an_unknown_version_stops_the_scan_before_anything_is_touched() {
     put(&disk, copy(0x03), b"damaged");
     fs::write(toc_path(&disk, copy(0x03)), "damaged").unwrap();
     put(&disk, copy(0xff), b"newer");
-    let newer = record::Kind { version: TOC_KIND.version + 1, ..TOC_KIND };
+    let newer = record::Kind { version: PATCHED_TOC_KIND.version + 1, ..TOC_KIND };
     fs::write(toc_path(&disk, copy(0xff)), record::encode(newer, &("new", 7)).unwrap()).unwrap();
 
     let before = files(dir.path());

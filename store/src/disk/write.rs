@@ -3,15 +3,16 @@
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use rustix::io::Errno;
 
 use super::layout::{Disk, SEG, TOC, at};
 use super::read::check_plain;
 use super::system::NewFile;
-use super::{Allocation, ReadAt, TOC_KIND, Toc};
+use super::{Allocation, ReadAt, Toc};
+use crate::crash_point;
 use crate::id::CopyId;
-use crate::{crash_point, record};
 
 /// Size of the write buffer for a snapshot, in bytes.
 const SNAPSHOT_BUFFER_BYTES: usize = 1 << 20;
@@ -36,6 +37,7 @@ impl Disk {
         let path = self.seg(copy);
         let file = self.files.create(&path, size, allocation).map_err(at(&path))?;
         crash_point!("seg.create");
+        self.registry.set_private(copy, true);
         Ok(SegmentWriter { path, file, rest: 0..size })
     }
 
@@ -70,9 +72,20 @@ impl Disk {
         self.share_as(source, copy, spare)
     }
 
+    /// Records that no other process can write to the file of an adopted copy, so that it may become a base.
+    pub fn set_private(&self, copy: CopyId) {
+        self.registry.set_private(copy, true);
+    }
+
+    /// Opens a copy whose file is about to get another name, and therefore must not become a base.
+    fn open_to_share(&self, copy: CopyId) -> io::Result<Arc<dyn ReadAt>> {
+        self.registry.set_private(copy, false);
+        Ok(self.open_copy(copy)?.content)
+    }
+
     /// Durably gives the bytes of the copy `of` to the new copy `twin`, as [`Disk::adopt`] does for a spool file.
     pub fn twin(&self, of: CopyId, twin: CopyId, spare: u64) -> io::Result<()> {
-        self.share_as(self.open_copy(of)?.as_ref(), twin, spare)
+        self.share_as(self.open_to_share(of)?.as_ref(), twin, spare)
     }
 
     fn share_as(&self, source: &dyn ReadAt, copy: CopyId, spare: u64) -> io::Result<()> {
@@ -99,21 +112,33 @@ impl Disk {
     pub fn expose(&self, copy: CopyId, file: &str, spare: u64) -> io::Result<PathBuf> {
         check_plain(file)?;
         let path = self.spool().join(file);
-        let source = self.open_copy(copy)?;
+        let source = self.open_to_share(copy)?;
         self.files.share(source.as_ref(), &path, spare).map_err(at(&path))?;
         Ok(path)
     }
 
-    /// Durably writes the `.toc`, which makes the copy exist. Concurrent calls for one copy are safe, but either may
-    /// win, so callers that raise `until` must serialise their calls.
+    /// Durably writes the `.toc`, which makes the copy exist. A published copy keeps its form. Concurrent calls for one
+    /// copy are safe, but either may win, so callers that raise `until` must serialise their calls.
     pub fn publish(&self, toc: &Toc) -> io::Result<()> {
+        let _lock = self.lock_copy(toc.copy);
         self.write_deferred(toc.copy)?;
         let seg = self.seg(toc.copy);
-        if !self.exists(&seg)? || self.is_lost(&seg) {
-            return Err(at(&seg)(Errno::NOENT.into()));
+        let has_seg = self.exists(&seg)? && !self.is_lost(&seg);
+        // A copy whose way into a stack has failed may have a `.seg` that is also the base.
+        if has_seg && self.registry.kept_by(toc.copy).is_empty() {
+            return self.write_toc(toc.copy, &toc.encode()?);
         }
-        let bytes = record::encode(TOC_KIND, toc).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))?;
-        self.replace(&self.toc(toc.copy), &self.draft(toc.copy), |file| file.append(&bytes))
+        match self.read_info(toc.copy).map(|info| info.position) {
+            Ok(Some(position)) => self.write_position(toc.info(), position),
+            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => Err(error),
+            _ if has_seg => self.write_toc(toc.copy, &toc.encode()?),
+            _ => Err(at(&seg)(Errno::NOENT.into())),
+        }
+    }
+
+    /// Durably replaces a `.toc`. The caller holds the copy's lock.
+    pub(super) fn write_toc(&self, copy: CopyId, bytes: &[u8]) -> io::Result<()> {
+        self.replace(&self.toc(copy), &self.draft(copy), |file| file.append(bytes))
     }
 
     /// Removes a copy. The `.toc` is removed first, durably, so that a leftover is never mistaken for a copy.
@@ -126,12 +151,20 @@ impl Disk {
         let copies: Vec<CopyId> = copies.iter().copied().filter(|copy| !self.deferred.remove(*copy)).collect();
         let mut published = Vec::new();
         for copy in &copies {
-            published.extend(self.remove(&self.toc(*copy))?.then_some(*copy));
+            let _lock = self.lock_copy(*copy);
+            self.registry.set_private(*copy, false);
+            // An earlier attempt may have removed the `.toc` of a patched copy, but not durably.
+            let is_patched = !self.registry.kept_by(*copy).is_empty();
+            published.extend((self.remove(&self.toc(*copy))? || is_patched).then_some(*copy));
             crash_point!("retire.toc-removed");
         }
         self.sync_shards(&published)?;
         crash_point!("retire.toc-durable");
-        copies.iter().try_for_each(|copy| self.remove(&self.seg(*copy)).map(drop))
+        for copy in copies {
+            self.remove(&self.seg(copy))?;
+            self.release_stacks(copy)?;
+        }
+        self.sweep_stacks()
     }
 
     /// Removes an unpublished copy that [`Disk::create_copy`] or [`Disk::adopt`] started.
@@ -141,6 +174,7 @@ impl Disk {
             let text = format!("{}: cannot discard a published copy", toc.display());
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
+        self.registry.set_private(copy, false);
         self.remove(&self.seg(copy)).map(drop)
     }
 

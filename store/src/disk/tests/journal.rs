@@ -93,7 +93,7 @@ fn deferred_copy_gets_its_files_when_it_is_opened_or_its_part_is_retired() {
     assert_eq!(disk.check_unused(copy(4)).unwrap_err().kind(), ErrorKind::AlreadyExists);
     assert_eq!(have_files(), [false; 4]);
 
-    assert_eq!(disk.open_copy(copy(1)).unwrap().size(), 6);
+    assert_eq!(disk.open_plain(copy(1)).unwrap().size(), 6);
     disk.unlink(copy(2)).unwrap();
     disk.publish(&copies[2].toc).unwrap();
     assert_eq!(have_files(), [true, false, true, false]);

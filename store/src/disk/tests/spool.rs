@@ -92,7 +92,7 @@ fn adopting_by_copy_keeps_the_holes() {
     let source = disk.open_spool("f").unwrap();
     fs::remove_file(path).unwrap();
     disk.adopt("f", &*source, copy(1), 0).unwrap();
-    let adopted = disk.open_copy(copy(1)).unwrap();
+    let adopted = disk.open_plain(copy(1)).unwrap();
     assert!(!source.holes().is_empty() && adopted.holes() == source.holes());
     assert!(bytes_of(&*adopted) == bytes_of(&*source));
 }
@@ -109,7 +109,7 @@ fn a_copy_is_exposed_read_only_and_exclusively() {
     assert_eq!(kind_of(disk.expose(copy(1), "out", 0)), ErrorKind::AlreadyExists);
     assert_eq!(kind_of(disk.expose(copy(2), "none", 0)), ErrorKind::NotFound);
     fs::remove_file(disk.spool().join("out")).unwrap();
-    assert_eq!(bytes_of(&*disk.open_copy(copy(1)).unwrap()), b"state");
+    assert_eq!(bytes_of(&*disk.open_plain(copy(1)).unwrap()), b"state");
 }
 
 #[test]

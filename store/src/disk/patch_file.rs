@@ -1,0 +1,33 @@
+//! The spool file in which a client hands over a patch: one record with the [`Patch`], followed by its data.
+
+use std::io::{self, ErrorKind};
+
+use super::ReadAt;
+use crate::patch::Patch;
+use crate::record;
+
+/// The kind of the record that starts the file.
+pub const PATCH_FILE_KIND: record::Kind = record::Kind { tag: *b"CPAT", version: 1 };
+
+/// Returns the bytes that precede the data.
+pub fn patch_file_header(patch: &Patch) -> io::Result<Vec<u8>> {
+    record::encode(PATCH_FILE_KIND, patch).map_err(io::Error::other)
+}
+
+/// Returns the patch in an untrusted file, and the offset of its data. Fails with `InvalidData` or `UnexpectedEof` if the
+/// file is not a patch with exactly its data.
+pub fn read_patch_file(file: &dyn ReadAt) -> io::Result<(Patch, u64)> {
+    let invalid = |error| io::Error::new(ErrorKind::InvalidData, error);
+    let mut header = [0; record::HEADER_BYTES];
+    file.read_exact_at(&mut header, 0)?;
+    let length = record::HEADER_BYTES + record::body_len(PATCH_FILE_KIND, &header).map_err(invalid)?;
+    let data = file.size().checked_sub(length as u64).ok_or(ErrorKind::UnexpectedEof)?;
+    let mut bytes = vec![0; length];
+    file.read_exact_at(&mut bytes, 0)?;
+    let (patch, _) = record::decode::<Patch>(PATCH_FILE_KIND, &bytes).map_err(invalid)?;
+    if patch.data_bytes() != data {
+        let text = format!("its ranges have {} bytes, but its data has {data}", patch.data_bytes());
+        return Err(io::Error::new(ErrorKind::InvalidData, text));
+    }
+    Ok((patch, length as u64))
+}

@@ -1,0 +1,58 @@
+//! Stacks: copies that share one immutable *base* and one append-only file of patches.
+//!
+//! ```text
+//! <stack>.base      the plain bytes of an earlier version
+//! <stack>.patches   record 0: the base's block table │ pages, record │ pages, record │ …
+//! <copy>.toc        names the stack and one record
+//! ```
+//!
+//! Each record follows the pages that its patch has changed, and names its parent. A reader starts at the record that a
+//! `.toc` names and never scans the file. A torn or abandoned patch is therefore only unused space, and the next one
+//! follows it. A patched copy is created in the order of R10: its pages and record are synced before its `.toc` is
+//! published.
+//!
+//! A stack is removed when no `.toc` names it any more. No `.seg` shares its file with a base, so an application that
+//! writes to a loaded file cannot damage later versions.
+//!
+//! - `record`: the format. `layout`: the place of each page of one version. `content`: reads a patched copy.
+//! - `writer`: appends a patch. `registry`: the copies and the writer of each stack. `cache`: its memory.
+//! - `forms`: turns a plain copy into a patched one, and back. `upkeep`: finds and removes stacks.
+//! - `usage`: measures the stacks.
+
+mod cache;
+mod content;
+mod forms;
+mod layout;
+mod record;
+mod registry;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+mod usage;
+mod writer;
+
+use std::io::{self, ErrorKind};
+
+use serde::{Deserialize, Serialize};
+
+pub use content::PatchedCopy;
+pub use record::STACK_KIND;
+pub use registry::Damage;
+pub(super) use registry::Registry;
+pub use usage::StackUsage;
+pub use writer::{PatchWriter, Unpublished};
+
+use crate::id::StackId;
+
+/// The place of a patched copy's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The stack.
+    pub stack: StackId,
+    /// The record's offset in the file of patches, in pages.
+    pub record: u32,
+}
+
+fn damaged(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, why)
+}

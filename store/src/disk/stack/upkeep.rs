@@ -1,0 +1,95 @@
+//! The files of the stacks, and the background work that they need: compaction, checks for damage, and removal.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::Damage;
+use crate::crash_point;
+use crate::disk::layout::{Disk, at};
+use crate::id::{CopyId, StackId};
+
+/// Extension of a stack's base.
+const BASE: &str = "base";
+/// Extension of a stack's patches.
+const PATCHES: &str = "patches";
+
+impl Disk {
+    /// Returns the path of a stack's base.
+    pub fn base(&self, stack: StackId) -> PathBuf {
+        self.segments().join(format!("{stack}.{BASE}"))
+    }
+
+    /// Returns the path of a stack's patches.
+    pub fn patches(&self, stack: StackId) -> PathBuf {
+        self.segments().join(format!("{stack}.{PATCHES}"))
+    }
+
+    /// Returns the stacks that have a file, in ascending order.
+    pub fn stacks(&self) -> io::Result<Vec<StackId>> {
+        let folder = self.segments();
+        let mut stacks = Vec::new();
+        for name in self.files.list(&folder).map_err(at(&folder))? {
+            let name = name.map_err(at(&folder))?;
+            let Some((id, BASE | PATCHES)) = name.to_str().and_then(|name| name.split_once('.')) else { continue };
+            stacks.extend(id.parse::<StackId>().ok().filter(|stack| stack.to_string() == id));
+        }
+        stacks.sort_unstable();
+        stacks.dedup();
+        Ok(stacks)
+    }
+
+    /// Returns whether [`Disk::sweep_stacks`] may find anything. This call does not block.
+    pub fn has_released_stacks(&self) -> bool {
+        self.registry.has_released()
+    }
+
+    /// Removes the stacks that no copy uses any more.
+    pub fn sweep_stacks(&self) -> io::Result<()> {
+        while let Some(stack) = self.registry.next_unused() {
+            self.remove(&self.patches(stack))?;
+            crash_point!("stack.half-removed");
+            self.remove(&self.base(stack))?;
+            self.registry.remove(stack);
+        }
+        Ok(())
+    }
+
+    /// Takes a stack whose patches are due for compaction. A stack becomes due only by a new patch, which may
+    /// have failed.
+    pub fn next_to_compact(&self) -> Option<StackId> {
+        self.registry.take_due()
+    }
+
+    /// Returns the copies of a stack, the newest first, or none if it is damaged.
+    pub fn copies_in(&self, stack: StackId) -> Vec<CopyId> {
+        self.registry.copies(stack)
+    }
+
+    /// Closes a stack for patches, because a block or the records of one of its copies are damaged.
+    pub fn report_damage(&self, stack: StackId, block: Option<u64>) {
+        self.registry.report_damage(stack, |damage| damage.blocks.extend(block));
+    }
+
+    /// Takes the damage that was found in one stack. Its other copies probably share it. Call [`Disk::end_check`]
+    /// when they have been checked.
+    pub fn next_damage(&self) -> Option<Damage> {
+        self.registry.take_damage()
+    }
+
+    /// Records that the copies of a stack have been checked for the damage that was taken.
+    pub fn end_check(&self, stack: StackId) {
+        self.registry.end_check(stack);
+    }
+
+    /// Releases the stacks of a copy whose `.toc` was removed, unless the copy is in quarantine.
+    pub(in crate::disk) fn release_stacks(&self, copy: CopyId) -> io::Result<()> {
+        if !self.registry.kept_by(copy).is_empty() && !self.is_quarantined(copy)? {
+            self.registry.release(copy, None);
+        }
+        Ok(())
+    }
+
+    pub(in crate::disk) fn has_stack(&self, stack: StackId) -> io::Result<bool> {
+        Ok(self.exists(&self.base(stack))? && self.exists(&self.patches(stack))?)
+    }
+}

@@ -1,0 +1,311 @@
+//! Appending a patch to a stack.
+//!
+//! The writer works block by block. It reads the parent's bytes around each edit and verifies them, because a flipped
+//! bit would otherwise become part of a valid version. It then applies the edits, computes the block's new checksum
+//! and appends the changed pages.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::content::{PREHISTORY_PATCHES, PatchedCopy, unreadable};
+use super::layout::BLOCK_PAGES;
+use super::record::{PageRun, PatchRecord, Record, pages_in};
+use super::registry::WritePermit;
+use super::{Position, damaged};
+use crate::crash_point;
+use crate::digest::{BLOCK_BYTES, Checksum, Mismatch, UNIT_BYTES, UNITS, Units, block_count, block_len, hash_block};
+use crate::disk::holes::is_zero;
+use crate::disk::layout::{Disk, at};
+use crate::disk::{Appender, ReadAt};
+use crate::patch::{Edit, PAGE_BYTES, Patch};
+use crate::plan::patch::needs_compaction;
+
+/// A patch that is being appended. Dropping it leaves only unused space.
+pub struct PatchWriter {
+    permit: WritePermit,
+    parent: PatchedCopy,
+    patch: Patch,
+    file: PatchFile,
+    /// The next block that the patch changes.
+    next: Option<u64>,
+    /// Data that has arrived for that block.
+    data: Vec<u8>,
+    block: Vec<u8>,
+    runs: Vec<PageRun>,
+    checksums: Vec<(u32, Checksum)>,
+}
+
+/// A patched version that can be read, but is not yet durable and has no `.toc`.
+pub struct Unpublished {
+    pub(super) permit: WritePermit,
+    pub(super) file: PatchFile,
+    pub(super) content: PatchedCopy,
+}
+
+/// The end of a file of patches.
+pub(super) struct PatchFile {
+    path: PathBuf,
+    file: Box<dyn Appender>,
+    /// The file's length with the `buffered` bytes, which is a whole number of pages.
+    pub(super) length: u64,
+    buffered: Vec<u8>,
+}
+
+impl Disk {
+    /// Starts to append `patch` to the stack of `parent`.
+    pub(super) fn writer(&self, permit: WritePermit, parent: PatchedCopy, patch: Patch) -> io::Result<PatchWriter> {
+        let path = self.patches(permit.stack);
+        let file = self.files.extend(&path).map_err(at(&path))?;
+        let found = self.files.size(&path).map_err(at(&path))?;
+        // An interrupted append may have left a part of a page.
+        let length = found.next_multiple_of(PAGE_BYTES as u64);
+        let buffered = vec![0; usize::try_from(length - found).unwrap_or(0)];
+        Ok(Unpublished { permit, file: PatchFile { path, file, length, buffered }, content: parent }.patch(patch))
+    }
+}
+
+impl PatchWriter {
+    /// Returns the patch.
+    pub fn patch(&self) -> &Patch {
+        &self.patch
+    }
+
+    /// Adds the next bytes of the patch's data.
+    ///
+    /// # Errors
+    /// `InvalidData` if the parent is damaged, `InvalidInput` if the data is too long, or a failed write.
+    pub fn append(&mut self, mut data: &[u8]) -> io::Result<()> {
+        while let Some(index) = self.next {
+            let edits = self.patch.within(self.bytes_of(index)).filter(|edit| !edit.is_hole);
+            let needed = usize::try_from(edits.map(|edit| edit.length()).sum::<u64>()).unwrap_or(usize::MAX);
+            let taken = (needed - self.data.len()).min(data.len());
+            self.data.extend_from_slice(data.split_off(..taken).unwrap_or_default());
+            if self.data.len() < needed {
+                return Ok(());
+            }
+            let rewritten = self.rewrite(index);
+            // The pages of a patch that is abandoned take space too.
+            self.permit.is_due = is_due(&self.file, &self.parent);
+            rewritten?;
+            self.data.clear();
+            self.next = self.changed_from(index + 1);
+        }
+        if data.is_empty() {
+            Ok(())
+        } else {
+            Err(io::Error::new(ErrorKind::InvalidInput, "the patch's data is too long"))
+        }
+    }
+
+    /// Appends the record. Fails like [`PatchWriter::append`], and with `InvalidInput` if the data is too short.
+    pub fn finish(mut self) -> io::Result<Unpublished> {
+        self.append(&[])?;
+        if self.next.is_some() {
+            return Err(io::Error::new(ErrorKind::InvalidInput, "the patch's data is too short"));
+        }
+        let Self { mut permit, parent, patch, mut file, runs, checksums, .. } = self;
+        let applies_to = parent.table().digest();
+        let record = PatchRecord { parent: parent.layout.record, applies_to, size: patch.size(), runs, checksums };
+        let mut layout = parent.layout.child(pages_in(file.length)?, &record)?;
+        if layout.depth > 2 * PREHISTORY_PATCHES {
+            layout.prehistory = None;
+        }
+        let content = PatchedCopy { layout: Arc::new(layout), ..parent };
+        file.push(&Record::Patch(record).encode()?)?;
+        permit.is_due = is_due(&file, &content);
+        file.flush()?;
+        crash_point!("patch.written");
+        Ok(Unpublished { permit, file, content })
+    }
+
+    /// Returns the bytes of a block of the new version.
+    fn bytes_of(&self, index: u64) -> Range<u64> {
+        let start = index * BLOCK_BYTES as u64;
+        start..start + block_len(self.patch.size(), index) as u64
+    }
+
+    /// Returns the first block from `from` on that gets a new checksum.
+    fn changed_from(&self, from: u64) -> Option<u64> {
+        let (old, new, block) = (self.parent.size(), self.patch.size(), BLOCK_BYTES as u64);
+        let edited = self.patch.within(from * block..new).next().map(|edit| edit.bytes.start / block);
+        // The only block of a version is hashed differently from the first of several.
+        let first_resized = if block_count(old.min(new)) == 1 { 0 } else { old.min(new) / block };
+        let resized = Some(first_resized.max(from)).filter(|index| old != new && *index < block_count(new));
+        edited.into_iter().chain(resized).min()
+    }
+
+    /// Applies the edits of one block, records its checksum and appends its changed pages.
+    fn rewrite(&mut self, index: u64) -> io::Result<()> {
+        let bytes = self.bytes_of(index);
+        let pages = self.changed_pages(&bytes);
+        self.block.resize(BLOCK_BYTES, 0);
+        let is_inner = |size| block_len(size, index) == BLOCK_BYTES && block_count(size) > 1;
+        let checksum = match is_inner(self.parent.size()) && is_inner(self.patch.size()) {
+            true => self.rewrite_units(index, &pages),
+            false => self.rewrite_whole(index),
+        };
+        let checksum = checksum.map_err(unreadable).inspect_err(|error| {
+            if error.kind() == ErrorKind::InvalidData {
+                self.permit.report_damage(index);
+            }
+        })?;
+        let index = u32::try_from(index).map_err(io::Error::other)?;
+        self.checksums.push((index, checksum));
+        for ((page, bytes), change) in (index * BLOCK_PAGES..).zip(self.block.chunks(PAGE_BYTES)).zip(pages) {
+            let is_hole = match change {
+                PageChange::None => continue,
+                PageChange::Zeroed => is_zero(bytes),
+                PageChange::Written => false,
+            };
+            match self.runs.last_mut() {
+                Some(last) if last.pages.end == page && last.is_hole == is_hole => last.pages.end += 1,
+                _ => self.runs.push(PageRun { pages: page..page + 1, is_hole }),
+            }
+            if !is_hole {
+                self.file.push(bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the change of each page in the block with these bytes.
+    fn changed_pages(&self, block: &Range<u64>) -> Vec<PageChange> {
+        let page = |offset: u64| usize::try_from((offset - block.start) / PAGE_BYTES as u64).unwrap_or(usize::MAX);
+        let grown = Some(Edit::hole(self.parent.size().max(block.start)..block.end));
+        let mut pages = vec![PageChange::None; BLOCK_PAGES as usize];
+        for Edit { bytes, is_hole } in
+            self.patch.within(block.clone()).chain(grown.filter(|edit| !edit.bytes.is_empty()))
+        {
+            for change in pages.get_mut(page(bytes.start)..=page(bytes.end - 1)).unwrap_or_default() {
+                *change = (*change).max(if is_hole { PageChange::Zeroed } else { PageChange::Written });
+            }
+        }
+        pages
+    }
+
+    /// Returns whether the edits replace all of `bytes`, so that the parent's are not needed.
+    fn replaces(&self, bytes: Range<u64>) -> bool {
+        self.patch.within(bytes.clone()).map(|edit| edit.length()).sum::<u64>() == bytes.end - bytes.start
+    }
+
+    /// Rewrites the last block of the parent or of the new version, or one that the parent lacks.
+    fn rewrite_whole(&mut self, index: u64) -> io::Result<Checksum> {
+        let (bytes, size) = (self.bytes_of(index), self.patch.size());
+        let old = if self.replaces(bytes.clone()) { 0 } else { block_len(self.parent.size(), index) };
+        if let Some(old) = self.block.get_mut(..old).filter(|old| !old.is_empty()) {
+            self.parent.read_exact_at(old, bytes.start)?;
+            self.parent.table().verify(index, old).map_err(damaged)?;
+        }
+        let new = block_len(size, index);
+        self.block.get_mut(old.min(new)..).unwrap_or_default().fill(0);
+        self.apply_edits(bytes.start, new)?;
+        Ok(hash_block(index, self.block.get(..new).unwrap_or_default(), block_count(size) == 1))
+    }
+
+    /// Rewrites a block that is full before and after the patch. If the checksums of its units are cached, reads and
+    /// hashes only the units that change.
+    fn rewrite_units(&mut self, index: u64, pages: &[PageChange]) -> io::Result<Checksum> {
+        let bytes = self.bytes_of(index);
+        let is_changed = |(_, pages): &(usize, &[PageChange])| pages.iter().any(|change| *change != PageChange::None);
+        let changed = pages.chunks(pages.len() / UNITS).enumerate().filter(is_changed);
+        let changed: Vec<usize> = changed.map(|(unit, _)| unit).collect();
+        let old = if self.replaces(bytes.clone()) { None } else { Some(self.read_units(index, &changed)?) };
+        self.apply_edits(bytes.start, BLOCK_BYTES)?;
+        let units = match old {
+            Some(mut units) => {
+                let new = self.block.chunks(UNIT_BYTES).enumerate().filter(|(unit, _)| changed.contains(unit));
+                new.for_each(|(unit, bytes)| units.update(unit, bytes));
+                units
+            }
+            None => Box::new(Units::of(index, &self.block)),
+        };
+        let checksum = units.checksum();
+        self.permit.units.insert(index, units);
+        Ok(checksum)
+    }
+
+    /// Reads and verifies at least the `wanted` units of a block of the parent. Returns the checksums of all its units.
+    fn read_units(&mut self, index: u64, wanted: &[usize]) -> io::Result<Box<Units>> {
+        let start = index * BLOCK_BYTES as u64;
+        let expected = usize::try_from(index).ok().and_then(|index| self.parent.table().checksums().get(index));
+        let is_current = |units: &Units| Some(&units.checksum()) == expected;
+        let Some(units) = self.permit.units.remove(&index).filter(|units| is_current(units)) else {
+            self.parent.read_exact_at(&mut self.block, start)?;
+            return Some(Units::of(index, &self.block))
+                .filter(is_current)
+                .map(Box::new)
+                .ok_or_else(|| damaged(Mismatch::Block(index)));
+        };
+        for (unit, bytes) in self.block.chunks_mut(UNIT_BYTES).enumerate().filter(|(unit, _)| wanted.contains(unit)) {
+            self.parent.read_exact_at(bytes, start + (unit * UNIT_BYTES) as u64)?;
+            if !units.matches(unit, bytes) {
+                return Err(damaged(Mismatch::Block(index)));
+            }
+        }
+        Ok(units)
+    }
+
+    /// Applies the edits to the first `length` bytes of the block at `offset`.
+    fn apply_edits(&mut self, offset: u64, length: usize) -> io::Result<()> {
+        let block = self.block.get_mut(..length).unwrap_or_default();
+        self.patch.apply(offset, block, &mut self.data.as_slice()).ok_or_else(|| ErrorKind::InvalidInput.into())
+    }
+}
+
+/// Returns whether the stack with this file of patches and this newest version needs a new base.
+fn is_due(file: &PatchFile, newest: &PatchedCopy) -> bool {
+    needs_compaction(file.length, newest.layout.depth, newest.base.size(), newest.size())
+}
+
+/// The effect of a patch on one page. A later variant outweighs an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum PageChange {
+    None,
+    /// At least a part of the page is in a hole.
+    Zeroed,
+    Written,
+}
+
+impl PatchFile {
+    /// Appends whole pages.
+    fn push(&mut self, pages: &[u8]) -> io::Result<()> {
+        self.buffered.extend_from_slice(pages);
+        self.length += pages.len() as u64;
+        if self.buffered.len() >= BLOCK_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.append(&[&self.buffered]).map_err(at(&self.path))?;
+        crash_point!("patch.append");
+        self.buffered.clear();
+        Ok(())
+    }
+
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        self.file.sync().map_err(at(&self.path))?;
+        crash_point!("patch.synced");
+        Ok(())
+    }
+}
+
+impl Unpublished {
+    /// Starts the next version as a patch of this one.
+    pub fn patch(self, patch: Patch) -> PatchWriter {
+        let Self { permit, file, content: parent } = self;
+        let (data, block, runs, checksums) = Default::default();
+        let mut writer = PatchWriter { permit, parent, patch, file, next: None, data, block, runs, checksums };
+        writer.next = writer.changed_from(0);
+        writer
+    }
+
+    /// Returns the version's content.
+    pub fn content(&self) -> &PatchedCopy {
+        &self.content
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { stack: self.permit.stack, record: self.content.layout.record }
+    }
+}
