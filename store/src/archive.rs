@@ -12,12 +12,13 @@ pub mod manifest;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::archive::key::Stem;
 use crate::digest::Digest;
-use crate::id::{ClusterId, CopyId, SegmentId, TierId};
+use crate::id::{ClusterId, CopyId, NodeId, SegmentId, TierId};
 use crate::segment::{CopyState, Version};
 use crate::time::LogTime;
 
@@ -189,6 +190,30 @@ impl Archive {
     pub fn without_ended(&self) -> Self {
         Self { ended: BTreeMap::new(), ..self.clone() }
     }
+}
+
+/// Time for which a recorded upload lasts unless it is renewed, in log time.
+pub const UPLOAD_TTL: Duration = Duration::from_secs(300);
+
+/// The state of a segment's background uploads, if they are long enough to be recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Upload {
+    /// A member is uploading a version.
+    Running {
+        /// The version.
+        version: Version,
+        /// The member.
+        node: NodeId,
+        /// Log time at which the upload began.
+        since: LogTime,
+        /// Log time at which this record expires.
+        until: LogTime,
+    },
+    /// An upload has ended. Under [`Policy::Background`], the next one has to wait.
+    Resting {
+        /// Log time at which the next upload may begin.
+        until: LogTime,
+    },
 }
 
 #[cfg(test)]

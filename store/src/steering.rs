@@ -1,5 +1,6 @@
 //! An operator's wishes for a segment: where it runs, which versions it keeps, and the order that its agent executes.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -73,10 +74,25 @@ impl Retention {
         last_of_each(DAY_MS, self.daily)
             .chain(last_of_each(HOUR_MS, self.hourly))
             .chain(newest_first().filter(|(version, _)| version.0.is_multiple_of(self.every)))
-            .chain(newest_first().filter(is_recent))
             .map(|(version, _)| version)
+            .chain(spread(newest_first().filter(is_recent)))
             .collect()
     }
+}
+
+/// Orders versions, given newest first, so that the first N of them are spread evenly over their time, for any N.
+///
+/// A version ranks by the longest period of 2^k milliseconds of which it is the first. Neither new versions nor the
+/// removal of those with a lower rank change that, so the spread stays even while retention thins it out.
+fn spread(newest_first: impl Iterator<Item = (Version, WallTime)>) -> impl Iterator<Item = Version> {
+    let mut versions = newest_first.peekable();
+    let mut ranked = Vec::new();
+    while let Some((version, created)) = versions.next() {
+        let differing = versions.peek().map_or(u64::MAX, |(_, before)| before.0 ^ created.0);
+        ranked.push((Reverse(differing.checked_ilog2()), version));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, version)| version)
 }
 
 /// The lasting wishes for a segment. A backup restores them.
@@ -183,4 +199,25 @@ pub struct Steering {
     pub order: Option<Order>,
     /// The node whose lease or ownership ended last, and when. `None` after the next claim.
     pub left: Option<(NodeId, LogTime)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thinned_versions_cover_their_whole_time_evenly() {
+        const ROOM: usize = 64;
+        let mut kept: BTreeMap<Version, WallTime> = BTreeMap::new();
+        for second in 1..=3_600 {
+            kept.insert(Version(second), WallTime(1_800_000_000_000 + second * 1_000));
+            let newest_first = kept.iter().rev().map(|(version, created)| (*version, *created));
+            let chosen: BTreeSet<Version> = spread(newest_first).take(ROOM).chain([Version(second)]).collect();
+            kept.retain(|version, _| chosen.contains(version));
+        }
+        let seconds: Vec<u64> = kept.keys().map(|version| version.0).collect();
+        let longest_gap = seconds.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
+        assert_eq!(seconds.first(), Some(&1));
+        assert!(longest_gap <= 2 * 3_600 / ROOM as u64, "{seconds:?}");
+    }
 }

@@ -11,6 +11,7 @@ mod request;
 mod restore;
 mod rollback;
 mod steer;
+mod upload;
 mod version;
 
 pub use self::pin::check_room_for_pin;
@@ -142,6 +143,8 @@ impl State {
             }
             Command::Access(command) => self.change_access(command),
             Command::Steer(command) => self.steer(command, now),
+            Command::Measured { node, bytes } => self.record_measured(*node, *bytes),
+            Command::Uploading { segment, version, node } => self.uploading(*segment, *version, *node),
         }
     }
 }

@@ -134,14 +134,19 @@ impl Backup {
     }
 
     /// Returns the backup at the lowest level that keeps everything that a restore uses, so that older releases can
-    /// read it. Level 4 has no records of its own.
+    /// read it.
     #[must_use]
     pub fn at_lowest_level(&self) -> Self {
         if self.fits_first_level() {
             return self.at_first_level();
         }
-        let state = State { level: self.state.level.min(Level::SECOND), ..self.state.clone() };
-        Self { taken: self.taken, state }
+        Self { taken: self.taken, state: self.lowered_to(Level::SECOND) }
+    }
+
+    /// Returns the state with at most this level, and without the records of level 4, which no restore uses.
+    fn lowered_to(&self, level: Level) -> State {
+        let (uploads, measured) = Default::default();
+        State { level: self.state.level.min(level), uploads, measured, ..self.state.clone() }
     }
 
     /// Returns whether [`Backup::at_first_level`] keeps everything that a restore uses.
@@ -154,7 +159,7 @@ impl Backup {
     /// versions.
     #[must_use]
     pub fn at_first_level(&self) -> Self {
-        let mut state = State { level: Level::FIRST, access: Access::default(), ..self.state.clone() };
+        let mut state = State { access: Access::default(), ..self.lowered_to(Level::FIRST) };
         state.attributes.clear();
         state.labels.clear();
         state.steering.clear();

@@ -387,6 +387,22 @@ pub enum Command {
     WhileOpen(#[serde(deserialize_with = "access::decode_while_open")] Box<Command>),
     /// Changes a segment's rules or its order, or rolls it back. Since level 3.
     Steer(SteerCommand),
+    /// Records the space that a member's referenced copies take. Since level 4.
+    Measured {
+        /// The member.
+        node: NodeId,
+        /// The space in bytes. `None` if no copy is patched, so that each takes its size.
+        bytes: Option<u64>,
+    },
+    /// Records or renews a background upload, during which retention keeps the version (R7). Since level 4.
+    Uploading {
+        /// The segment.
+        segment: SegmentId,
+        /// The version.
+        version: Version,
+        /// The member that uploads it.
+        node: NodeId,
+    },
 }
 
 /// Identifies the state from which a cluster is restored.

@@ -1,15 +1,18 @@
 //! Recent events, from which a watcher can resume.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, Vector};
 
-use crate::meta::event::{self, Event, Watched};
+use crate::meta::event::{self, Change, Event, Watched};
 use crate::meta::state::State;
 use crate::time::WallTime;
 
 /// Maximum number of events kept: about 10 MiB with names of 40 bytes. A save causes two or three events.
 pub const HISTORY_EVENTS_MAX: usize = 1 << 16;
+/// Maximum number of rare events that are kept beyond those.
+const RARE_EVENTS_MAX: usize = 1024;
 
 /// The most recent events, without gaps. Cheap to clone.
 ///
@@ -20,6 +23,8 @@ pub struct History {
     /// The first revision from which the history is complete.
     first: u64,
     entries: OrdMap<u64, Arc<[Event]>>,
+    /// The latest events other than those that every save causes, the newest first.
+    rare: Vector<Event>,
     events: usize,
     bound: usize,
 }
@@ -38,7 +43,7 @@ impl History {
 
     /// Creates an empty history that starts after `revision` and keeps at most `bound` events.
     pub(super) fn bounded(revision: u64, bound: usize) -> Self {
-        Self { first: revision.saturating_add(1), entries: OrdMap::new(), events: 0, bound }
+        Self { first: revision.saturating_add(1), entries: OrdMap::new(), rare: Vector::new(), events: 0, bound }
     }
 
     /// Records the events of one entry, and drops the oldest entries if the limit is exceeded.
@@ -46,6 +51,12 @@ impl History {
         let events = event::between(before, after, at);
         if events.is_empty() {
             return;
+        }
+        for event in events.iter().filter(|event| !is_routine(event)) {
+            self.rare.push_front(event.clone());
+            if self.rare.len() > RARE_EVENTS_MAX {
+                self.rare.pop_back();
+            }
         }
         self.events += events.len();
         self.entries.insert(after.revision, events.into());
@@ -57,6 +68,16 @@ impl History {
         }
     }
 
+    /// Returns `count` events, the newest first, among which frequent saves cannot crowd out the others. At most half
+    /// are saves, each of another name.
+    pub fn summary(&self, count: usize) -> Vec<&Event> {
+        let mut names = BTreeSet::new();
+        let saves = self.newest_first().filter(|event| event.change == Change::Version && names.insert(&event.name));
+        let mut events: Vec<&Event> = saves.take(count.div_ceil(2)).chain(&self.rare).take(count).collect();
+        events.sort_by_key(|event| std::cmp::Reverse(event.revision));
+        events
+    }
+
     /// Returns all events, the newest first.
     pub fn newest_first(&self) -> impl Iterator<Item = &Event> {
         self.entries.values().rev().flat_map(|events| events.iter().rev())
@@ -66,4 +87,9 @@ impl History {
     pub fn since(&self, revision: u64) -> Option<impl Iterator<Item = &Arc<[Event]>>> {
         (revision >= self.first).then(|| self.entries.range(revision..).map(|(_, events)| events))
     }
+}
+
+/// Returns whether every save may cause an event: a new version, a late copy, or the removal of an old version.
+fn is_routine(event: &Event) -> bool {
+    matches!((event.change, event.version), (Change::Version | Change::Copies | Change::Removed, Some(_)))
 }

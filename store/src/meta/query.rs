@@ -60,6 +60,12 @@ impl State {
         self.usage.get(&node).copied().unwrap_or_default()
     }
 
+    /// Returns the bytes of a member's capacity that its referenced copies take. Patched copies share theirs.
+    pub fn used_bytes(&self, node: NodeId) -> u64 {
+        let Usage { copies, bytes } = self.usage_of(node);
+        self.measured.get(&node).copied().filter(|_| copies > 0).unwrap_or(bytes)
+    }
+
     /// Returns the segments that a node owns. Scans all segments.
     pub fn owned_by(&self, node: NodeId) -> impl Iterator<Item = &Segment> {
         self.segments.values().map(Arc::as_ref).filter(move |segment| segment.owner == Some(node))

@@ -169,6 +169,8 @@ fn need(command: &Command) -> Need<'_> {
         | Command::Disown { .. }
         | Command::Lapse { .. }
         | Command::Reach { .. }
+        | Command::Measured { .. }
+        | Command::Uploading { .. }
         | Command::Deposited { .. }
         | Command::LoseObject { .. }
         | Command::Raise { .. }

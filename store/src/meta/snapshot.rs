@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{Grant, NodeKeys, PublicKey};
-use crate::archive::{Archive, Reach};
+use crate::archive::{Archive, Reach, Upload};
 use crate::attributes::Attributes;
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
@@ -83,6 +83,10 @@ enum Item {
     Labels(SegmentId, Version, Arc<Labels>),
     /// Since version 8.
     Steering(SegmentId, Arc<Steering>),
+    /// Since level 4.
+    Measured(NodeId, u64),
+    /// Since level 4.
+    Upload(SegmentId, Upload),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -111,11 +115,11 @@ impl State {
         let Self { cluster, time, revision, next_node, floor, level, .. } = *self;
         let Self { members, down, removed, origin, segments, leases, archives, tiers, epochs, gone, answers, .. } =
             self.clone();
-        let Self { attributes, labels, steering, .. } = self.clone();
+        let Self { attributes, labels, steering, measured, uploads, .. } = self.clone();
         let head = Item::Head { cluster, time, revision, next_node };
-        let nodes = members.len() + down.len() + removed.len() + tiers.len();
+        let nodes = members.len() + down.len() + removed.len() + tiers.len() + measured.len();
         let names = segments.len() + epochs.len() + gone.len();
-        let beside = leases.len() + archives.len() + attributes.len() + labels.len() + steering.len();
+        let beside = leases.len() + archives.len() + attributes.len() + labels.len() + steering.len() + uploads.len();
         let floor = (floor != Epoch::default()).then_some(floor);
         let (kind, level) = if level > Level::FIRST { (SNAPSHOT_KIND, Some(level)) } else { (FIRST_KIND, None) };
         let Access { is_closed, cluster_key, is_key_exposed, nodes: node_keys, grants } = self.access.clone();
@@ -141,6 +145,8 @@ impl State {
             .chain(labels.into_iter().map(|((id, version), labels)| Item::Labels(id, version, labels)))
             .chain(steering.into_iter().map(|(id, steering)| Item::Steering(id, steering)))
             .chain(tiers.into_iter().map(|(id, reach)| Item::Tier(id, reach)))
+            .chain(measured.into_iter().map(|(id, bytes)| Item::Measured(id, bytes)))
+            .chain(uploads.into_iter().map(|(id, upload)| Item::Upload(id, upload)))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
             .chain(answers.into_iter().map(|(id, answer)| Item::Answer(id, Answer::clone(&answer))))
@@ -223,6 +229,8 @@ impl Loader {
             Item::Member(member) => drop(self.state.members.insert(member.id, Arc::new(member))),
             Item::Down(id, since) => drop(self.state.down.insert(id, since)),
             Item::Removed(id, incarnation) => drop(self.state.removed.insert(id, incarnation)),
+            Item::Measured(id, bytes) => drop(self.state.measured.insert(id, bytes)),
+            Item::Upload(id, upload) => drop(self.state.uploads.insert(id, upload)),
             Item::Origin(origin) => self.state.origin = Some(Arc::new(origin)),
             Item::Floor(floor) => self.state.floor = floor,
             Item::Level(level) if level > Level::NEWEST => return Err(SnapshotError::Level(level)),
@@ -277,6 +285,8 @@ impl Loader {
             Item::Attributes(id, version, _) => self.state.attributes_of(*id, *version).is_some(),
             Item::Labels(id, version, _) => self.state.labels_of(*id, *version).is_some(),
             Item::Steering(id, _) => self.state.steering.contains_key(id),
+            Item::Measured(id, _) => self.state.measured.contains_key(id),
+            Item::Upload(id, _) => self.state.uploads.contains_key(id),
             Item::Tier(id, _) => tiers.contains_key(id),
             Item::Answer(id, _) => self.state.answers.contains_key(id),
             Item::Head { .. } | Item::End { .. } => false,

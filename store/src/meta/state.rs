@@ -8,7 +8,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::access::{Grant, NodeKeys, PublicKey};
-use crate::archive::{Archive, Reach};
+use crate::archive::{Archive, Reach, Upload};
 use crate::attributes::Attributes;
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
@@ -89,6 +89,10 @@ pub struct State {
     pub steering: OrdMap<SegmentId, Arc<Steering>>,
     /// The reported access of each member that has global storage configured.
     pub tiers: OrdMap<NodeId, Reach>,
+    /// The last recorded background upload of each segment. It may have expired.
+    pub uploads: OrdMap<SegmentId, Upload>,
+    /// The bytes that the referenced copies take on each member with patched copies, as it last reported them.
+    pub measured: OrdMap<NodeId, u64>,
     /// The registered segments by name. Derived from `segments`.
     pub names: OrdMap<Name, SegmentId>,
     /// The last epochs of names that are free again.
@@ -221,6 +225,7 @@ impl State {
         self.leases.remove(&id);
         self.archives.remove(&id);
         self.steering.remove(&id);
+        self.uploads.remove(&id);
         self.forget_details(id, |_| false);
     }
 

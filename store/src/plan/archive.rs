@@ -39,6 +39,8 @@ pub struct Rule {
     pub most: usize,
     /// Versions that this node is already uploading, or whose upload failed recently.
     pub busy: BTreeSet<(SegmentId, Version)>,
+    /// Segments whose next upload has to wait.
+    pub paused: BTreeSet<SegmentId>,
 }
 
 /// A version to upload. Steps sort oldest first.
@@ -89,7 +91,7 @@ pub fn plan<'a>(
             let put =
                 archive.and_then(|archive| archive.objects.get(version)).is_some_and(|object| is_put(object, rule));
             let mine = rule.me.is_some() && uploader(&sites, segment.id, record, put) == rule.me;
-            if mine && !rule.busy.contains(&(segment.id, *version)) {
+            if mine && !rule.paused.contains(&segment.id) && !rule.busy.contains(&(segment.id, *version)) {
                 let (created, size) = (record.created, record.size);
                 steps.push(Step { created, segment: segment.id, version: *version, size });
                 if steps.len() > rule.most {
@@ -152,7 +154,7 @@ mod tests {
 
     fn rule() -> Rule {
         let (policy, busy) = (Policy::Background, BTreeSet::new());
-        Rule { cluster: CLUSTER, tier: Some(TIER), policy, me: None, most: 10, busy }
+        Rule { cluster: CLUSTER, tier: Some(TIER), policy, me: None, most: 10, busy, paused: BTreeSet::new() }
     }
 
     /// Returns a segment with versions 1 to `head`, ten bytes each, on `holders`. Higher versions were committed
@@ -247,6 +249,7 @@ mod tests {
         let both = [numbers(&of(1, rule())), numbers(&of(2, rule()))].concat();
         assert_eq!(both, [(2, 1)], "one of the two");
         assert_eq!(numbers(&of(4, Rule { most: 2, ..rule() })), [(1, 1), (1, 2)]);
+        assert_eq!(numbers(&of(4, Rule { paused: [first.id].into(), ..rule() })), []);
         assert_eq!(numbers(&of(4, Rule { busy: [(first.id, Version(1))].into(), ..rule() })), [(1, 2), (1, 3)]);
         let totals = plan(&sites, segments(), &rule());
         assert_eq!(totals, Plan { steps: Vec::new(), waiting: 4, bytes: 40, oldest: Some(WallTime(100)) });

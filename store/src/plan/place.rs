@@ -23,7 +23,7 @@ pub struct Candidate {
 }
 
 /// A placement request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wish {
     /// The saving node, which has its own copy. `None` for a copy that is made later.
     pub owner: Option<NodeId>,
@@ -35,22 +35,20 @@ pub struct Wish {
     pub without: BTreeSet<NodeId>,
     /// Nodes that were chosen earlier. They count towards their zones.
     pub beside: BTreeSet<NodeId>,
+    /// Nodes that have an earlier version, and need only the changes.
+    pub holders: BTreeSet<NodeId>,
+    /// Whether the `holders` may store the copy as a patch. Each then checks for itself whether it has room.
+    pub is_patch: bool,
     /// Seed for drawing the nodes to compare, so that concurrent saves do not all choose the same node.
     pub tie: u64,
 }
 
 /// Returns the nodes to use, best first. There are fewer than requested if no more are eligible.
 ///
-/// Each choice considers the zones with the fewest copies so far, including the owner's. It draws two of their nodes
-/// with `tie` and takes the one that would be less full. Always taking the least full node would send all concurrent
-/// saves to it, and a new node would get every copy until it had caught up.
+/// Each choice considers the zones with the fewest copies so far, including the owner's. It prefers the holders among
+/// their nodes. Otherwise it draws two with `tie` and takes the one that would be less full. Always taking the least
+/// full node would send all concurrent saves to it, and a new node would get every copy until it had caught up.
 pub fn place(candidates: &[Candidate], wish: &Wish) -> Vec<NodeId> {
-    place_again(candidates, wish, &BTreeSet::new())
-}
-
-/// Works like [`place`], but prefers the `holders` of the previous version within those zones. They need only the
-/// blocks that have changed.
-pub fn place_again(candidates: &[Candidate], wish: &Wish, holders: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let zone_of = |node: &NodeId| candidates.iter().find(|c| c.node == *node).map(|c| c.zone.as_str());
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in wish.owner.iter().chain(&wish.beside).filter_map(zone_of) {
@@ -64,7 +62,7 @@ pub fn place_again(candidates: &[Candidate], wish: &Wish, holders: &BTreeSet<Nod
         let fewest = left.iter().map(|c| in_zone(c)).min();
         let eligible = || left.iter().copied().filter(|c| Some(in_zone(c)) == fewest);
         let emptier = || eligible().take(2).min_by(|a, b| fuller(a, b, wish.size));
-        let Some(best) = eligible().find(|c| holders.contains(&c.node)).or_else(emptier) else { break };
+        let Some(best) = eligible().find(|c| wish.holders.contains(&c.node)).or_else(emptier) else { break };
         left.retain(|c| c.node != best.node);
         *zones.entry(&best.zone).or_default() += 1;
         chosen.push(best.node);
@@ -113,7 +111,8 @@ fn usable(candidate: &Candidate, wish: &Wish) -> bool {
 }
 
 fn has_room(candidate: &Candidate, wish: &Wish) -> bool {
-    candidate.bytes.saturating_add(wish.size) <= candidate.capacity
+    (wish.is_patch && wish.holders.contains(&candidate.node))
+        || candidate.bytes.saturating_add(wish.size) <= candidate.capacity
 }
 
 /// Compares the fractions of their capacity that both nodes would use, without rounding.
@@ -144,7 +143,7 @@ mod tests {
     }
 
     fn wish(count: usize) -> Wish {
-        Wish { owner: Some(NodeId(1)), count, size: 10, without: BTreeSet::new(), beside: BTreeSet::new(), tie: 7 }
+        Wish { owner: Some(NodeId(1)), count, size: 10, tie: 7, ..Wish::default() }
     }
 
     fn nodes(ids: &[u64]) -> Vec<NodeId> {
@@ -163,10 +162,17 @@ mod tests {
         };
         let nodes = [(1, "a"), (2, "b"), (3, "b"), (4, "b"), (5, "c"), (6, "a")].map(candidate);
         for tie in 0..20 {
-            let (without, beside) = Default::default();
-            let wish = Wish { owner: Some(NodeId(1)), count: 2, size: 1, without, beside, tie };
-            assert_eq!(place_again(&nodes, &wish, &[1, 4, 6].map(NodeId).into()), [4, 5].map(NodeId));
+            let wish = Wish { holders: [1, 4, 6].map(NodeId).into(), tie, ..wish(2) };
+            assert_eq!(place(&nodes, &wish), [4, 5].map(NodeId));
         }
+    }
+
+    #[test]
+    fn only_a_holder_takes_a_patch_without_room_for_the_whole_version() {
+        let all = [2, 3].map(|node| Candidate { bytes: 995, ..candidate(node, "a") });
+        let whole = Wish { holders: [NodeId(3)].into(), ..wish(2) };
+        assert_eq!(place(&all, &whole), []);
+        assert_eq!(place(&all, &Wish { is_patch: true, ..whole }), nodes(&[3]));
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! under-replicated version gets one copy at a time, from a holder or else from global storage. Versions with the
 //! fewest copies come first. A fully replicated version releases the copies that it does not need: lost ones, those
 //! on draining nodes, and surplus ones (R8).
+//!
+//! The versions of a large state go to the same nodes, which then need only the changes between them.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::archive::Archive;
+use crate::digest::BLOCK_BYTES;
 use crate::id::{CopyId, NodeId, SegmentId, TierId};
 use crate::plan::place::{Candidate, Wish, place};
 use crate::segment::{Copy, CopyState, Segment, Version, VersionRecord};
@@ -39,6 +42,8 @@ pub struct Rule {
     pub failed: BTreeSet<(SegmentId, Version, NodeId)>,
     /// The archive of each segment.
     pub archives: OrdMap<SegmentId, Arc<Archive>>,
+    /// Whether nodes store patches.
+    pub has_patches: bool,
 }
 
 /// The repair work to do.
@@ -140,7 +145,9 @@ struct Planner<'a> {
     /// Limited separately from `makes`, because releasing copies may free the space that those need.
     retires: BinaryHeap<Step>,
     /// The records of the versions in `makes`.
-    records: BTreeMap<(SegmentId, Version), &'a VersionRecord>,
+    records: BTreeMap<(SegmentId, Version), (&'a Segment, &'a VersionRecord)>,
+    /// The nodes to which the final pass has assigned a version of each segment.
+    assigned: BTreeMap<SegmentId, BTreeSet<NodeId>>,
     stuck: BinaryHeap<Stuck>,
     lacking: u64,
     bytes: u64,
@@ -161,13 +168,14 @@ impl<'a> Planner<'a> {
             makes: BinaryHeap::new(),
             retires: BinaryHeap::new(),
             records: BTreeMap::new(),
+            assigned: BTreeMap::new(),
             stuck: BinaryHeap::new(),
             lacking: 0,
             bytes: 0,
         }
     }
 
-    fn consider(&mut self, segment: &Segment, version: Version, record: &'a VersionRecord) {
+    fn consider(&mut self, segment: &'a Segment, version: Version, record: &'a VersionRecord) {
         let wanted = record.copies_wanted();
         let live = record.durable().filter(|copy| self.counts(copy.node)).count();
         let of = Case { live, wanted, segment: segment.id, version, size: record.size };
@@ -180,7 +188,7 @@ impl<'a> Planner<'a> {
             return;
         }
         if live < wanted {
-            self.make(of, record);
+            self.make(of, segment, record);
         } else if let Some(step) = self.retire(of, segment, record) {
             self.retires.push(step);
             if self.retires.len() > self.rule.most {
@@ -202,15 +210,15 @@ impl<'a> Planner<'a> {
         self.sites.get(&node).is_some_and(|site| site.candidate.up && !site.candidate.draining)
     }
 
-    fn make(&mut self, of: Case, record: &'a VersionRecord) {
+    fn make(&mut self, of: Case, segment: &'a Segment, record: &'a VersionRecord) {
         // If the plan is full, skip a version that is less urgent than all chosen ones.
         let full = self.makes.len() >= self.rule.most;
         if full && self.makes.peek().is_some_and(|last| *last.case() <= of) {
             return;
         }
-        match self.target(of, record) {
+        match self.target(of, segment, record) {
             Ok(to) => {
-                self.records.insert((of.segment, of.version), record);
+                self.records.insert((of.segment, of.version), (segment, record));
                 self.makes.push(Step::Make { of, to });
                 if self.makes.len() > self.rule.most
                     && let Some(out) = self.makes.pop()
@@ -226,11 +234,32 @@ impl<'a> Planner<'a> {
     /// none.
     fn assign(&mut self, step: Step) -> Option<Step> {
         let of = *step.case();
-        let record = *self.records.get(&(of.segment, of.version))?;
-        let to = self.target(of, record).map_err(|why| self.give_up(Stuck { of, why })).ok()?;
+        let (segment, record) = *self.records.get(&(of.segment, of.version))?;
+        let to = self.target(of, segment, record).map_err(|why| self.give_up(Stuck { of, why })).ok()?;
+        if self.may_patch(of) && !self.assigned.entry(of.segment).or_default().insert(to) {
+            return Some(Step::Make { of, to });
+        }
         let taken = self.candidates.iter_mut().find(|candidate| candidate.node == to);
         taken.into_iter().for_each(|candidate| candidate.bytes = candidate.bytes.saturating_add(of.size));
         Some(Step::Make { of, to })
+    }
+
+    fn may_patch(&self, of: Case) -> bool {
+        self.rule.has_patches && of.size > BLOCK_BYTES as u64
+    }
+
+    /// Returns the nodes that can probably store a version as a patch: they are not full, and have or will get the
+    /// version before it or the newest one.
+    fn neighbours(&self, of: Case, segment: &Segment) -> BTreeSet<NodeId> {
+        if !self.may_patch(of) {
+            return BTreeSet::new();
+        }
+        let near =
+            segment.versions.range(..of.version).next_back().into_iter().chain(segment.versions.last_key_value());
+        let holders = near.flat_map(|(_, record)| record.durable()).map(|copy| copy.node);
+        let assigned = self.assigned.get(&of.segment).into_iter().flatten().copied();
+        let has_room = |node: &NodeId| self.sites.get(node).is_some_and(|s| s.candidate.bytes < s.candidate.capacity);
+        holders.chain(assigned).filter(has_room).collect()
     }
 
     /// Returns the storage with a durable object of the version, if a node that is up can reach it.
@@ -243,7 +272,7 @@ impl<'a> Planner<'a> {
     /// Chooses the target for a new copy. A node whose copy is missing comes first. Otherwise placement decides as
     /// for a save, but avoids a node whose copy was corrupt. If the source is global storage, the target must reach
     /// it.
-    fn target(&self, of: Case, record: &VersionRecord) -> Result<NodeId, Why> {
+    fn target(&self, of: Case, segment: &Segment, record: &VersionRecord) -> Result<NodeId, Why> {
         let held = record.durable().any(|copy| self.is_up(copy.node));
         let tier = self.tier_of(&of).filter(|_| !held);
         if !held && tier.is_none() {
@@ -255,12 +284,14 @@ impl<'a> Planner<'a> {
         let beside: BTreeSet<NodeId> = holders.iter().copied().filter(|node| self.counts(*node)).collect();
         let all = || self.candidates.iter().map(|candidate| candidate.node);
         let lost = |node: &NodeId, state| record.copies.iter().any(|copy| copy.node == *node && copy.state == state);
-        let tie = u64::from_le_bytes(last_bytes(of.segment)) ^ of.version.0;
+        let tie = u64::from_le_bytes(last_bytes(of.segment)) ^ if self.may_patch(of) { 0 } else { of.version.0 };
+        let neighbours = self.neighbours(of, segment);
+        let wish =
+            Wish { count: 1, size: of.size, beside, holders: neighbours, is_patch: true, tie, ..Wish::default() };
         let best_of = |fits: &dyn Fn(&NodeId) -> bool| {
             let can = |node: &NodeId| !holders.contains(node) && !failed(node) && reaches(node) && fits(node);
             let without = all().filter(|node| !can(node)).collect();
-            let wish = Wish { owner: None, count: 1, size: of.size, without, beside: beside.clone(), tie };
-            place(&self.candidates, &wish).first().copied()
+            place(&self.candidates, &Wish { without, ..wish.clone() }).first().copied()
         };
         if let Some(again) = best_of(&|node| lost(node, CopyState::Missing)) {
             return Ok(again);
@@ -270,7 +301,7 @@ impl<'a> Planner<'a> {
         let is_damaged = record.copies.iter().any(|copy| copy.state == CopyState::Corrupt);
         let fresh = if is_damaged { best_of(&|node| !lost(node, CopyState::Corrupt)) } else { best };
         let zone = |node: NodeId| self.sites.get(&node).map(|site| site.candidate.zone.as_str());
-        let crowd = |node: NodeId| beside.iter().filter(|other| zone(**other) == zone(node)).count();
+        let crowd = |node: NodeId| wish.beside.iter().filter(|other| zone(**other) == zone(node)).count();
         match (fresh, best) {
             (Some(fresh), Some(best)) if crowd(fresh) <= crowd(best) => Ok(fresh),
             (_, best) => best.ok_or(Why::NoTarget),

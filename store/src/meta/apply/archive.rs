@@ -79,6 +79,7 @@ impl State {
                 self.change_archive(id, |archive| {
                     archive.objects.entry(version).and_modify(|object| object.published = true);
                 });
+                self.end_upload(id, version);
                 return self.retain_better(id);
             }
             return Ok(Outcome::Done);
@@ -102,6 +103,7 @@ impl State {
                 archive.ended.entry(version).or_default().push(old.id);
             }
         });
+        self.end_upload(id, version);
         self.retain_better(id)
     }
 

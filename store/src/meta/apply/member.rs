@@ -66,6 +66,15 @@ impl State {
         self.change_member(node, |member| member.profile = profile.clone())
     }
 
+    pub(super) fn record_measured(&mut self, node: NodeId, bytes: Option<u64>) -> Reply {
+        self.member(node)?;
+        match bytes {
+            Some(bytes) => drop(self.measured.insert(node, bytes)),
+            None => drop(self.measured.remove(&node)),
+        }
+        Ok(Outcome::Done)
+    }
+
     pub(super) fn mark(&mut self, node: NodeId, up: bool) -> Reply {
         self.change_member(node, |member| member.up = up)?;
         if up {
@@ -130,6 +139,7 @@ impl State {
         self.members.remove(&node);
         self.down.remove(&node);
         self.tiers.remove(&node);
+        self.measured.remove(&node);
         self.removed.insert(node, incarnation);
         self.access.is_key_exposed |= self.access.cluster_key.is_some() && self.access.nodes.contains_key(&node);
         if self.removed.len() > REMOVED_MAX

@@ -49,6 +49,8 @@ pub(super) fn of(command: &Command) -> Option<Request> {
         | Command::Resume
         | Command::Lapse { .. }
         | Command::Reach { .. }
+        | Command::Measured { .. }
+        | Command::Uploading { .. }
         | Command::Deposited { .. }
         | Command::LoseObject { .. }
         | Command::Refile { .. }

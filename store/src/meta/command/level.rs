@@ -11,6 +11,7 @@ impl Command {
             Self::Access(_) => Level::KEYS,
             Self::SaveWith { .. } | Self::Reattach { .. } => Level::ATTRIBUTES,
             Self::Steer(_) => Level::STEERING,
+            Self::Measured { .. } | Self::Uploading { .. } => Level::PATCHES,
             Self::Admit { .. } => Level(3),
             // The proposer of `Raise` has confirmed that all members support it.
             Self::Raise { .. }

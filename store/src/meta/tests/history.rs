@@ -55,6 +55,12 @@ fn oldest_events_are_dropped_and_the_gap_is_reported() {
 }
 
 #[test]
+fn summary_has_rare_events_that_the_history_has_dropped() {
+    let history = registered(5, 3);
+    assert_eq!(history.summary(4).iter().map(|event| event.revision).collect::<Vec<_>>(), [7, 6, 5, 4]);
+}
+
+#[test]
 fn entry_that_changes_no_segment_causes_no_event_and_no_gap() {
     assert_eq!(revisions(&registered(1, 3), 1), Some(vec![3]));
     assert_eq!(revisions(&History::after(9), 10), Some(vec![]));

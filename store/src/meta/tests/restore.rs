@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::draft::logs;
 use super::{fixture, ids, script};
-use crate::archive::{Archive, Policy};
+use crate::archive::{Archive, Policy, Upload};
 use crate::id::SegmentId;
 use crate::level::Level;
 use crate::meta::apply::Position;
@@ -82,6 +82,20 @@ fn backup_of_an_open_cluster_without_keys_of_clients_is_written_as_version_7() {
     assert_eq!(backup.at_first_level().state, fixture::state());
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1-of-7.bin");
     assert!(bytes(&backup) == std::fs::read(path).unwrap(), "release 0.1.0 cannot read the backup");
+}
+
+#[test]
+fn backup_omits_the_records_of_level_4() {
+    for state in [fixture::state(), fixture::with_keys()] {
+        let released = Backup { taken: WallTime(1_700_000_000_000), state };
+        let mut backup = released.clone();
+        let (node, segment) =
+            (*backup.state.members.keys().next().unwrap(), *backup.state.segments.keys().next().unwrap());
+        backup.state.level = Level::PATCHES;
+        backup.state.measured.insert(node, 1);
+        backup.state.uploads.insert(segment, Upload::Resting { until: LogTime(60_000) });
+        assert!(bytes(&backup) == bytes(&released), "earlier releases cannot read the backup");
+    }
 }
 
 #[test]

@@ -77,6 +77,24 @@ fn retired_from(plan: &Plan) -> Vec<u64> {
 }
 
 #[test]
+fn versions_of_a_large_state_go_to_one_node_that_has_room_for_only_one_whole() {
+    const SIZE: u64 = 1 << 30;
+    let mut sites = sites();
+    sites.iter_mut().for_each(|site| site.candidate.capacity = SIZE * 3 / 2);
+    let mut state = segment(1, 2, vec![copy(1), copy(2)]);
+    let record = Arc::new(VersionRecord { size: SIZE, ..VersionRecord::clone(&state.versions[&Version(1)]) });
+    state.versions = (1..=8).map(|version| (Version(version), record.clone())).collect();
+    let rule = Rule { has_patches: true, ..rule() };
+    let targets = made_on(&plan(&sites, [&state], &rule));
+    assert_eq!(targets, [targets[0]; 8]);
+    for newest in 3..=5 {
+        let copies = vec![copy(1), copy(2), copy(newest)];
+        state.versions.insert(Version(9), Arc::new(VersionRecord { copies, ..VersionRecord::clone(&record) }));
+        assert_eq!(made_on(&plan(&sites, [&state], &rule)), [newest; 8]);
+    }
+}
+
+#[test]
 fn version_without_holders_is_repaired_on_a_node_that_reaches_global_storage() {
     let tier = TierId(Uuid::from_u128(1));
     let object = |state| {

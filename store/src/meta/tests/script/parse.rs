@@ -158,6 +158,11 @@ pub(super) fn command(
             let incarnation = ids::incarnation(incarnation.map_or(node, |incarnation| ids::number('i', incarnation)));
             Command::Reach { node: ids::node(node), incarnation, reach }
         }
+        "uploading" => Command::Uploading {
+            segment: ids::segment(words.id("segment", 'S')),
+            version: version(words.get("version")),
+            node: ids::node(words.id("node", 'n')),
+        },
         "deposited" => Command::Deposited {
             segment: ids::segment(words.id("segment", 'S')),
             version: version(words.get("version")),

@@ -1,0 +1,48 @@
+//! The background upload of a large version, which may take longer than retention would keep the version.
+
+use crate::archive::{UPLOAD_TTL, Upload};
+use crate::id::{NodeId, SegmentId};
+use crate::meta::command::{Outcome, Rejection, Reply};
+use crate::meta::state::State;
+use crate::segment::Version;
+
+/// A segment rests this many times as long as its upload took, so that uploads take a tenth of the time.
+const REST_FACTOR: u32 = 9;
+
+impl State {
+    /// Records or renews the upload of a version. It replaces any other upload of the segment.
+    pub(super) fn uploading(&mut self, id: SegmentId, version: Version, node: NodeId) -> Reply {
+        self.segment(id)?.versions.get(&version).ok_or(Rejection::NoSuchVersion(version))?;
+        self.member(node)?;
+        let since = match self.upload_of(id) {
+            Some(Upload::Running { version: same, node: by, since, .. }) if (same, by) == (version, node) => since,
+            _ => self.time,
+        };
+        self.uploads.insert(id, Upload::Running { version, node, since, until: self.time.after(UPLOAD_TTL) });
+        Ok(Outcome::Done)
+    }
+
+    /// Starts the segment's rest, if the upload of this version was recorded.
+    pub(super) fn end_upload(&mut self, id: SegmentId, uploaded: Version) {
+        if let Some(Upload::Running { version, since, .. }) = self.upload_of(id)
+            && version == uploaded
+        {
+            let took = std::time::Duration::from_millis(self.time.0.saturating_sub(since.0));
+            self.uploads.insert(id, Upload::Resting { until: self.time.after(took.saturating_mul(REST_FACTOR)) });
+        }
+    }
+
+    /// Returns a segment's running upload or its rest, unless that has expired.
+    pub fn upload_of(&self, id: SegmentId) -> Option<Upload> {
+        let is_current = |(Upload::Running { until, .. } | Upload::Resting { until }): &Upload| *until > self.time;
+        self.uploads.get(&id).copied().filter(is_current)
+    }
+
+    /// Returns the version that retention keeps for its upload.
+    pub(super) fn version_in_upload(&self, id: SegmentId) -> Option<Version> {
+        match self.upload_of(id)? {
+            Upload::Running { version, .. } => Some(version),
+            Upload::Resting { .. } => None,
+        }
+    }
+}
