@@ -1,7 +1,8 @@
 //! Local files and directories. This file has the basic operations that the modules share.
 //!
 //! **Reading**
-//! - [`source`]: a file that is checked for changes while it is read; [`tree`]: a directory as a tar stream;
+//! - [`source`]: a file that is checked for changes while it is read; [`tree`]: a directory as a tar stream or
+//!   an image;
 //! - [`writers`]: whether a file is open for writing; [`fcntl`]: the system calls for that;
 //! - [`sqlite`]: recognises databases and their side files, and folds them into one.
 //!
@@ -25,6 +26,7 @@ pub mod writers;
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, fstatvfs, renameat_with};
@@ -37,6 +39,11 @@ pub const BUFFER_BYTES: usize = 1 << 20;
 
 /// A progress callback that receives the total number of bytes copied. Returning an error aborts the copy.
 pub type Report<'a> = dyn FnMut(u64) -> io::Result<()> + 'a;
+
+/// Divides `bytes` into parts of at most [`BUFFER_BYTES`].
+pub(crate) fn parts(bytes: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    bytes.clone().step_by(BUFFER_BYTES).map(move |start| start..bytes.end.min(start + BUFFER_BYTES as u64))
+}
 
 /// Syncs the directory that contains `target`.
 ///

@@ -16,6 +16,8 @@ use crate::files::tree::walk::walk;
 
 /// Maximum number of entries in a tree that is synced without `syncfs`.
 const SMALL_ENTRIES_MAX: usize = 1024;
+/// Maximum number of changed entries that are made durable one by one, instead of with their whole tree.
+pub(crate) const SYNCED_ALONE_MAX: usize = 256;
 /// Number of files that are synced concurrently, so that they share a commit of the file system's journal.
 const BATCH_FILES: usize = 32;
 /// The first Linux release whose `syncfs` reports write errors.

@@ -12,6 +12,7 @@
 //! - `extent`: the data extents of a sparse file.
 //! - `mounts`: detects mount points in a directory. `remove`: removes a tree.
 //! - `fingerprint`: detects whether a loaded directory was modified.
+//! - [`image`]: the other form of a directory, in which no file moves.
 //! - `time`: nanosecond timestamps in pax format.
 //!
 //! The stream is GNU tar, which standard tools can read. Names are raw bytes, and long names use `L` and `K` entries.
@@ -33,6 +34,7 @@ mod extended;
 pub(crate) mod extent;
 mod fingerprint;
 mod header;
+pub mod image;
 mod mounts;
 mod owner;
 mod pack;
@@ -51,7 +53,7 @@ pub(crate) use entry::shown;
 pub use extended::Extended;
 pub(crate) use fingerprint::Fingerprint;
 pub use fingerprint::is_as_loaded;
-pub(crate) use header::Head;
+pub(crate) use header::modified;
 pub use mounts::check_unmounted;
 pub use owner::Owner;
 pub use pack::pack;

@@ -48,10 +48,7 @@ impl AtomicFolder {
     /// With `force`, a directory that is unmodified since it was loaded there is removed. Any other content is moved
     /// to a backup name. `replaced` records either.
     pub(crate) fn publish(self, filled: &OwnedFd, force: bool, replaced: &Replaced) -> Result<(), Fault> {
-        let content = Fingerprint::of(self.path()).ok();
-        if let Some(Err(error)) = content.map(|content| content.store(filled)) {
-            tracing::debug!(%error, "cannot store the fingerprint in an extended attribute");
-        }
+        let content = Fingerprint::record(self.path(), filled);
         sync_tree(self.path(), self.folder.opened()).map_err(|error| self.failed(&error))?;
         match fs::rename(self.path(), &self.target) {
             Ok(()) => {}

@@ -44,9 +44,14 @@ impl Fingerprint {
         Ok(Self(hasher.finalize().into()))
     }
 
-    /// Stores the fingerprint on the directory. Fails if the file system has no extended attributes.
-    pub(crate) fn store(&self, folder: &OwnedFd) -> io::Result<()> {
-        Ok(fsetxattr(folder, ATTRIBUTE, &self.0, XattrFlags::empty())?)
+    /// Computes the fingerprint of a directory that was just loaded, and stores it there if the file system has extended
+    /// attributes. `opened` is that directory.
+    pub(crate) fn record(folder: &Path, opened: &OwnedFd) -> Option<Self> {
+        let fingerprint = Self::of(folder).ok()?;
+        if let Err(error) = fsetxattr(opened, ATTRIBUTE, &fingerprint.0, XattrFlags::empty()) {
+            tracing::debug!(%error, "cannot store the fingerprint in an extended attribute");
+        }
+        Some(fingerprint)
     }
 
     /// Reads the fingerprint stored on a directory.

@@ -12,7 +12,7 @@ use super::{PAX_MTIME, PAX_SPARSE_MAJOR, PAX_SPARSE_MINOR, PAX_SPARSE_SIZE, time
 const FIELD_BYTES: usize = 100;
 
 /// The metadata of an entry that is being packed.
-pub(crate) struct Head<'a> {
+pub(super) struct Head<'a> {
     pub(super) kind: EntryType,
     pub(super) path: &'a [u8],
     pub(super) attributes: &'a Attributes,
@@ -27,10 +27,7 @@ pub(crate) struct Head<'a> {
 
 impl<'a> Head<'a> {
     /// Creates the header of an entry without data.
-    #[allow(clippy::useless_conversion, reason = "the field types differ between architectures")]
-    pub(crate) fn new(kind: EntryType, path: &'a [u8], stat: &Stat, attributes: &'a Attributes) -> Self {
-        let modified =
-            Timespec { tv_sec: stat.st_mtime.into(), tv_nsec: i64::try_from(stat.st_mtime_nsec).unwrap_or(0) };
+    pub(super) fn new(kind: EntryType, path: &'a [u8], modified: Timespec, attributes: &'a Attributes) -> Self {
         Self { kind, path, attributes, modified, length: 0, target: b"", sparse: None }
     }
 
@@ -79,6 +76,12 @@ impl<'a> Head<'a> {
         }
         records.concat()
     }
+}
+
+/// Returns the time of the last modification.
+#[allow(clippy::useless_conversion, reason = "the field types differ between architectures")]
+pub(crate) fn modified(stat: &Stat) -> Timespec {
+    Timespec { tv_sec: stat.st_mtime.into(), tv_nsec: i64::try_from(stat.st_mtime_nsec).unwrap_or(0) }
 }
 
 /// Formats a pax record. It starts with its own length, which has two digits for every key and value used here.

@@ -15,7 +15,7 @@ use super::attributes::Attributes;
 use super::changes::{Comparison, Content, EntryStamp, PackedState, Records};
 use super::entry::shown;
 use super::extent::{self, Data};
-use super::header::Head;
+use super::header::{Head, modified};
 use super::selection::Selection;
 use super::stream::TarStream;
 use super::walk::{Found, Unread, open_root, walk_selected};
@@ -132,7 +132,7 @@ impl Packer<'_, '_, '_> {
         let folder = opened.map_err(&failed)?;
         let stat = fstat(&folder).map_err(|error| failed(error.into()))?;
         let attributes = Attributes::read(&folder, &mut self.accounts).map_err(&failed)?;
-        self.write(path, |stream| stream.folder(path, &stat, &attributes))?;
+        self.write(path, |stream| stream.folder(path, modified(&stat), &attributes))?;
         Ok(PackedState::Inode(stat.st_ino))
     }
 
@@ -169,7 +169,7 @@ impl Packer<'_, '_, '_> {
 
     fn link(&mut self, kind: EntryType, found: &Found<'_>, target: &[u8]) -> Result<(), Fault> {
         let attributes = Attributes::of(&found.stat, &mut self.accounts);
-        self.write(found.path, |stream| stream.link(kind, found.path, &found.stat, &attributes, target))
+        self.write(found.path, |stream| stream.link(kind, found.path, modified(&found.stat), &attributes, target))
     }
 
     fn file(&mut self, found: &Found<'_>) -> Result<PackedState, Fault> {
@@ -180,7 +180,7 @@ impl Packer<'_, '_, '_> {
             return Err(self.root.changed(path));
         }
         let attributes = Attributes::read(&file, &mut self.accounts).map_err(&failed)?;
-        let head = Head::new(EntryType::Regular, path, &stat, &attributes);
+        let head = Head::new(EntryType::Regular, path, modified(&stat), &attributes);
         if let Some(snapshot) = (self.snapshot)(&self.root.join(path), &file)? {
             self.databases.insert(path);
             self.bytes(&snapshot, snapshot.metadata().map_err(&failed)?.len(), head)?;

@@ -1,53 +1,79 @@
 //! Writing the entries of a tar stream, wherever their bytes come from.
 
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
-use rustix::fs::Stat;
+use rustix::fs::Timespec;
 use tar::{Builder, EntryType};
 
 use super::appendix::Appendix;
 use super::attributes::Attributes;
 use super::extent::{self, Extent};
 use super::header::Head;
+use super::image::{Body, Entry};
 use super::padding;
-use crate::files::BUFFER_BYTES;
+use crate::files::{BUFFER_BYTES, parts};
 
 /// A tar stream that is being written.
 pub(crate) struct TarStream<'a> {
-    builder: Builder<BufWriter<&'a File>>,
+    builder: Builder<BufWriter<Box<dyn Write + 'a>>>,
     appendix: Appendix,
     /// The number of bytes after the header of the current file.
     length: u64,
 }
 
 impl<'a> TarStream<'a> {
-    pub(crate) fn new(target: &'a File) -> Self {
+    pub(crate) fn new(target: impl Write + 'a) -> Self {
+        let target: Box<dyn Write> = Box::new(target);
         let builder = Builder::new(BufWriter::with_capacity(BUFFER_BYTES, target));
         Self { builder, appendix: Appendix::default(), length: 0 }
     }
 
+    /// Writes an entry. A file has the data in `extents`, and `read` fills a buffer from an offset of that file.
+    pub(crate) fn add(
+        &mut self,
+        Entry { path, modified, attributes, body }: &Entry,
+        extents: &[Extent],
+        read: impl Fn(&mut [u8], u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let size = match body {
+            Body::Folder => return self.folder(path, *modified, attributes),
+            Body::Symlink(target) => return self.link(EntryType::Symlink, path, *modified, attributes, target),
+            Body::Link(target) => return self.link(EntryType::Link, path, *modified, attributes, target),
+            Body::File { size, .. } => *size,
+        };
+        self.begin_file(Head::new(EntryType::Regular, path, *modified, attributes), size, extents)?;
+        let mut buffer = Vec::new();
+        for Extent { offset, length } in extents {
+            for part in parts(*offset..offset + length) {
+                buffer.resize((part.end - part.start) as usize, 0);
+                read(&mut buffer, part.start)?;
+                self.write(&buffer)?;
+            }
+        }
+        self.end_file()
+    }
+
     /// Writes a directory. The path of the root is empty.
-    pub(crate) fn folder(&mut self, path: &[u8], stat: &Stat, attributes: &Attributes) -> io::Result<()> {
+    pub(super) fn folder(&mut self, path: &[u8], modified: Timespec, attributes: &Attributes) -> io::Result<()> {
         self.appendix.add(path, &attributes.extended)?;
         let name = if path.is_empty() { b"./".to_vec() } else { [path, b"/"].concat() };
-        Head::new(EntryType::Directory, &name, stat, attributes).write_to(&mut self.builder)
+        Head::new(EntryType::Directory, &name, modified, attributes).write_to(&mut self.builder)
     }
 
     /// Writes a hard or symbolic link.
-    pub(crate) fn link(
+    pub(super) fn link(
         &mut self,
         kind: EntryType,
         path: &[u8],
-        stat: &Stat,
+        modified: Timespec,
         attributes: &Attributes,
         target: &[u8],
     ) -> io::Result<()> {
-        Head { target, ..Head::new(kind, path, stat, attributes) }.write_to(&mut self.builder)
+        Head { target, ..Head::new(kind, path, modified, attributes) }.write_to(&mut self.builder)
     }
 
     /// Writes the header of a file of `size` bytes. The bytes of its extents must follow.
-    pub(crate) fn begin_file(&mut self, head: Head<'_>, size: u64, extents: &[Extent]) -> io::Result<()> {
+    pub(super) fn begin_file(&mut self, head: Head<'_>, size: u64, extents: &[Extent]) -> io::Result<()> {
         self.appendix.add(head.path, &head.attributes.extended)?;
         let sparse = extent::has_holes(extents, size).then_some(size);
         let map = if sparse.is_some() { extent::write(extents) } else { Vec::new() };
@@ -56,11 +82,11 @@ impl<'a> TarStream<'a> {
         self.write(&map)
     }
 
-    pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.builder.get_mut().write_all(bytes)
     }
 
-    pub(crate) fn end_file(&mut self) -> io::Result<()> {
+    pub(super) fn end_file(&mut self) -> io::Result<()> {
         self.write(&vec![0; usize::try_from(padding(self.length)).unwrap_or(0)])
     }
 

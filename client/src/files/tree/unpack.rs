@@ -260,28 +260,28 @@ impl Read for Ended<'_> {
     }
 }
 
-fn open_folder(at: BorrowedFd<'_>, name: &CString) -> io::Result<OwnedFd> {
+pub(super) fn open_folder(at: BorrowedFd<'_>, name: &CString) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(openat(at, name, flags, Mode::empty())?)
 }
 
 /// Splits a path into its parent and its last component.
-fn split(path: &[u8]) -> (&[u8], &[u8]) {
+pub(super) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(slash) => (path.get(..slash).unwrap_or_default(), path.get(slash + 1..).unwrap_or_default()),
         None => (&[], path),
     }
 }
 
-fn c_string(name: &[u8]) -> io::Result<CString> {
+pub(super) fn c_string(name: &[u8]) -> io::Result<CString> {
     Ok(CString::new(name)?)
 }
 
-fn times(modified: Timespec) -> Timestamps {
+pub(super) fn times(modified: Timespec) -> Timestamps {
     Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification: modified }
 }
 
-fn broken(error: io::Error) -> FileFault {
+pub(super) fn broken(error: io::Error) -> FileFault {
     let why = match error.kind() {
         io::ErrorKind::UnexpectedEof => "it is truncated".into(),
         _ => Cause(&error).to_string(),

@@ -9,11 +9,10 @@
 //!
 //! SQLite completes a record before it overwrites the page. The first invalid record therefore ends the rollback.
 
-use std::fs::File;
 use std::io;
 use std::ops::RangeInclusive;
 
-use super::{Pages, is_page_size, numbers, read};
+use super::{DatabaseFile, Folded, Pages, Sidecar, is_page_size, numbers, read};
 use crate::files::sqlite::{JOURNAL_MAGIC, PENDING_BYTE};
 
 const HEADER_BYTES: usize = 28;
@@ -35,7 +34,7 @@ struct Header {
 }
 
 impl Header {
-    fn read(journal: &File, offset: u64) -> io::Result<Option<Self>> {
+    fn read(journal: &dyn Sidecar, offset: u64) -> io::Result<Option<Self>> {
         let mut bytes = [0; HEADER_BYTES];
         let is_complete = read(journal, &mut bytes, offset)?;
         let fields = bytes.strip_prefix(&JOURNAL_MAGIC).filter(|_| is_complete).map(numbers);
@@ -56,11 +55,11 @@ impl Header {
 }
 
 /// Restores the original size and pages of `database`. Does nothing unless the journal is hot.
-pub(super) fn roll_back(database: &File, journal: &File) -> io::Result<()> {
-    let journal_bytes = journal.metadata()?.len();
+pub(super) fn roll_back(database: &mut Folded, journal: &dyn Sidecar) -> io::Result<()> {
+    let journal_bytes = journal.size();
     let is_hot = |first: &Header| first.has_valid_sizes() && journal_bytes >= first.sector_bytes.into();
     let Some(first) = Header::read(journal, 0)?.filter(is_hot) else { return Ok(()) };
-    let pages = Pages::resize(database, first.page_bytes, first.original_pages, journal_bytes)?;
+    let mut pages = Pages::resize(database, first.page_bytes, first.original_pages, journal_bytes)?;
     let sector_bytes = u64::from(first.sector_bytes);
     let mut record = vec![0; NUMBER_BYTES + first.page_bytes as usize + NUMBER_BYTES];
     let mut offset = 0;
@@ -68,7 +67,7 @@ pub(super) fn roll_back(database: &File, journal: &File) -> io::Result<()> {
         let Some(header) = Header::read(journal, offset)? else { break };
         offset += sector_bytes;
         for _ in 0..header.records {
-            if !read(journal, &mut record, offset)? || !restore(&pages, &record, header.nonce)? {
+            if !read(journal, &mut record, offset)? || !restore(&mut pages, &record, offset, header.nonce) {
                 return Ok(());
             }
             offset += record.len() as u64;
@@ -78,19 +77,20 @@ pub(super) fn roll_back(database: &File, journal: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the page of one record. Returns false if the record ends the journal.
-fn restore(pages: &Pages<'_>, record: &[u8], nonce: u32) -> io::Result<bool> {
-    let Some((number, rest)) = record.split_first_chunk() else { return Ok(false) };
-    let Some((page, sum)) = rest.split_last_chunk() else { return Ok(false) };
+/// Restores the page of the record at `offset`. Returns false if the record ends the journal.
+fn restore(pages: &mut Pages<'_>, record: &[u8], offset: u64, nonce: u32) -> bool {
+    let Some((number, rest)) = record.split_first_chunk() else { return false };
+    let Some((page, sum)) = rest.split_last_chunk() else { return false };
     let number = u32::from_be_bytes(*number);
     // The number of the page with the lock bytes introduces the name of a super-journal.
     if number == 0 || number == PENDING_BYTE / pages.page_bytes + 1 {
-        return Ok(false);
+        return false;
     }
     if pages.contains(number) && checksum(page, nonce) != u32::from_be_bytes(*sum) {
-        return Ok(false);
+        return false;
     }
-    pages.write(number, page).map(|()| true)
+    pages.replace(number, DatabaseFile::Journal, offset + NUMBER_BYTES as u64);
+    true
 }
 
 fn checksum(page: &[u8], nonce: u32) -> u32 {

@@ -8,11 +8,9 @@
 //! Each checksum continues the previous one. SQLite reuses the file from its start with a new salt, so the log ends
 //! at the first frame with another salt or a wrong checksum.
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
 
-use super::{Pages, is_page_size, numbers, read};
+use super::{DatabaseFile, Folded, Pages, Sidecar, is_page_size, numbers, read};
 use crate::files::sqlite::{LOG_MAGIC_BIG_ENDIAN, LOG_MAGIC_LITTLE_ENDIAN, LOG_VERSION};
 
 const HEADER_BYTES: usize = 32;
@@ -42,7 +40,7 @@ impl Checksum {
 
 /// A log with a valid header.
 struct Log<'a> {
-    file: &'a File,
+    file: &'a dyn Sidecar,
     page_bytes: u32,
     salt: [u32; 2],
     header_checksum: Checksum,
@@ -57,7 +55,7 @@ struct Commit {
 }
 
 impl<'a> Log<'a> {
-    fn open(file: &'a File) -> io::Result<Option<Self>> {
+    fn open(file: &'a dyn Sidecar) -> io::Result<Option<Self>> {
         let mut header = [0; HEADER_BYTES];
         if !read(file, &mut header, 0)? {
             return Ok(None);
@@ -89,12 +87,12 @@ impl<'a> Log<'a> {
         (HEADER_BYTES as u64..end).step_by(self.frame_bytes())
     }
 
-    /// Verifies the frames, and returns the last commit among the valid ones.
-    fn last_commit(&self) -> io::Result<Option<Commit>> {
+    /// Verifies the frames, and returns the last commit among the valid ones. Adds their page numbers to `found`.
+    fn last_commit(&self, found: &mut Vec<u32>) -> io::Result<Option<Commit>> {
         let mut frame = vec![0; self.frame_bytes()];
         let mut checksum = self.header_checksum;
         let mut last = None;
-        for offset in self.offsets(self.file.metadata()?.len()) {
+        for offset in self.offsets(self.file.size()) {
             if !read(self.file, &mut frame, offset)? {
                 break;
             }
@@ -104,6 +102,7 @@ impl<'a> Log<'a> {
             if number == 0 || salt != self.salt || checksum.sums != [first, second] {
                 break;
             }
+            found.push(number);
             if pages > 0 {
                 last = Some(Commit { end: offset + frame.len() as u64, pages });
             }
@@ -112,16 +111,14 @@ impl<'a> Log<'a> {
     }
 }
 
-/// Writes all committed frames to `database`, and gives it the size of the last commit.
-pub(super) fn apply(database: &File, log: &File) -> io::Result<()> {
+/// Applies all committed frames to `database`, and gives it the size of the last commit.
+pub(super) fn apply(database: &mut Folded, log: &dyn Sidecar) -> io::Result<()> {
     let Some(log) = Log::open(log)? else { return Ok(()) };
-    let Some(commit) = log.last_commit()? else { return Ok(()) };
-    let pages = Pages::resize(database, log.page_bytes, commit.pages, commit.end)?;
-    let mut frame = vec![0; log.frame_bytes()];
-    for offset in log.offsets(commit.end) {
-        log.file.read_exact_at(&mut frame, offset)?;
-        let [number] = numbers(&frame);
-        pages.write(number, content(&frame))?;
+    let mut numbers = Vec::new();
+    let Some(commit) = log.last_commit(&mut numbers)? else { return Ok(()) };
+    let mut pages = Pages::resize(database, log.page_bytes, commit.pages, commit.end)?;
+    for (offset, number) in log.offsets(commit.end).zip(numbers) {
+        pages.replace(number, DatabaseFile::Log, offset + FRAME_HEADER_BYTES as u64);
     }
     Ok(())
 }

@@ -256,7 +256,7 @@ fn fingerprint_covers_attributes_but_not_sockets() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
-    Fingerprint::of(dir.path()).unwrap().store(&File::open(dir.path()).unwrap().into()).unwrap();
+    Fingerprint::record(dir.path(), &File::open(dir.path()).unwrap().into()).unwrap();
     std::os::unix::net::UnixListener::bind(dir.path().join("socket")).unwrap();
     assert!(is_as_loaded(dir.path()));
     let assert_noticed = |change: &dyn Fn()| {
