@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::protocol::api::access::IsClosed;
 use crate::protocol::api::call::Call;
-use crate::protocol::api::file::{Recorded, Save, SaveDetails, ShowAttributes};
+use crate::protocol::api::file::{Load, Recorded, Save, SaveDetails, ShowAttributes};
 use crate::protocol::api::short::{
     CheckHealth, CheckRemoval, CheckStop, EndRecovery, Greet, ListNodes, ListPeers, ListRepairs, SetDrain, ShowDrain,
     ShowGlobal, ShowRecovery, ShowSegment, ShowStatus,
@@ -14,8 +14,8 @@ use crate::protocol::api::steer::{ShowSteering, Steered};
 use crate::protocol::api::upgrade::{Admitted, Join};
 use crate::protocol::api::{
     CairnRequest, CairnResponse, ClaimRequest, Code, Error, HEALTH_DENIED, Health, Hello, JoinRequest, ListRequest,
-    LoadRequest, PinRequest, ReleaseRequest, RemoveNodeRequest, RemoveRequest, RenewRequest, RestoreRequest,
-    UnpinRequest, WatchRequest,
+    PinRequest, ReleaseRequest, RemoveNodeRequest, RemoveRequest, RenewRequest, RestoreRequest, UnpinRequest,
+    WatchRequest,
 };
 
 /// Returns the old form of a request, or `None` if it has none.
@@ -28,6 +28,7 @@ pub(super) fn request(name: &str, body: Value, is_first_release: bool) -> Option
     let request = match name {
         Save::NAME => {
             let Save { save, details, .. } = parse(body).ok()?;
+            let details = SaveDetails { is_private: false, may_degrade: false, base: None, ..details };
             let fits = details == SaveDetails::default() || is_first_release && !details.pin;
             return fits.then_some(Old::Save { request: save });
         }
@@ -36,7 +37,7 @@ pub(super) fn request(name: &str, body: Value, is_first_release: bool) -> Option
         }),
         Greet::NAME => Ok(Old::Hello {}),
         CheckHealth::NAME => Ok(Old::Health {}),
-        LoadRequest::NAME => parse(body).map(|request| Old::Load { request }),
+        Load::NAME => parse(body).map(|Load { load, .. }| Old::Load { request: load }),
         ListRequest::NAME => parse(body).map(|request| Old::List { request }),
         WatchRequest::NAME => parse(body).map(|request| Old::Watch { request }),
         RemoveRequest::NAME => parse(body).map(|request| Old::Remove { request }),

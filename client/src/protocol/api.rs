@@ -119,4 +119,9 @@ impl Hello {
     pub(crate) fn has_json_service(&self) -> bool {
         Level::of_program(&self.version) > Level::FIRST
     }
+
+    /// Returns whether the node knows patches. An older one would save a patch as if it were the content.
+    pub(crate) fn knows_patches(&self) -> bool {
+        Level::of_program(&self.version) >= Level::PATCHES
+    }
 }

@@ -10,6 +10,7 @@
 //! size-limited bincode.
 //!
 //! - [`ranges`]: the frames of transfers in which the receiver requests only the bytes that it lacks;
+//! - [`patches`]: those of transfers in which the receiver gets only the changes since its version;
 //! - [`upload`]: those with which a client without a spool sends its file.
 
 /// Implements [`Frame`] for each `Type = number`.
@@ -17,6 +18,7 @@ macro_rules! frames {
     ($($frame:ident = $number:literal),*) => { $(impl super::Frame for $frame { const NUMBER: u16 = $number; })* };
 }
 
+pub mod patches;
 pub mod ranges;
 pub mod upload;
 
@@ -96,7 +98,7 @@ impl<B: Body> Frame for B {
 pub struct AskWholeBackup(pub AskBackup);
 
 impl Frame for AskWholeBackup {
-    // The other numbers from 16 on are in `ranges` and `upload`.
+    // The other numbers from 16 on are in `ranges`, `upload` and `patches`.
     const NUMBER: u16 = 21;
 }
 

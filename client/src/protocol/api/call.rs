@@ -43,7 +43,7 @@ macro_rules! with_calls {
 
             // Segments
             file::Save => "save" -> Progress<api::Saved>, changes;
-            LoadRequest => "load" -> Progress<api::Loaded>, |load| load.claim;
+            file::Load => "load" -> Progress<api::Loaded>, |request| request.load.claim;
             file::ShowAttributes => "show_attributes" -> api::file::Recorded, reads;
             ListRequest => "list" -> Vec<api::SegmentSummary>, reads;
             short::ShowSegment => "show" -> api::SegmentDetail, reads;
@@ -77,6 +77,7 @@ macro_rules! with_calls {
             RemoveNodeRequest => "remove_node" -> Progress<()>, changes;
             upgrade::Join => "join" -> api::upgrade::Admitted, changes;
             upgrade::ShowUpgrade => "show_upgrade" -> api::upgrade::Upgrade, reads;
+            upgrade::ShowLevel => "show_level" -> cairn_store::level::Level, reads;
             upgrade::FinishUpgrade => "finish_upgrade" -> api::upgrade::Upgrade, changes;
 
             // Recovery

@@ -1,4 +1,4 @@
-//! The request that saves a version, and those for the attributes of a file.
+//! The requests that save and load a version, and those for the attributes of a file.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use cairn_store::segment::Version;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::SaveRequest;
+use super::{LoadRequest, SaveRequest};
 
 /// A save. The client polls it with the same request id until it is done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +47,63 @@ pub struct SaveDetails {
     pub pin: bool,
     /// Whether the file was uploaded. If it is gone, the client can upload it again.
     pub is_uploaded: bool,
+    /// Whether the client made the file for this save alone, so that no application can write to it later.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_private: bool,
+    /// Acknowledge with one copy on another node, rather than wait for a node that is catching up with a large state.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_degrade: bool,
+    /// The digest of the base or else of the newest version, if the file is a [patch](cairn_store::disk::read_patch_file)
+    /// of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent: Option<Digest>,
+    /// The version that the content resembles. `None` stands for the newest version of the same name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub base: Option<Base>,
+}
+
+/// A version that a save resembles, so that only the changes travel. The caller needs the right to load it. A base that
+/// does not exist is ignored, and so is any base until the cluster's upgrade to 0.3.0 is finished.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    /// The segment's name.
+    pub name: Name,
+    /// The version. `None` stands for the newest.
+    pub version: Option<Version>,
+}
+
+/// A load. The client polls it with the same request id until it is done.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Load {
+    /// The fields of release 0.1.0.
+    pub load: LoadRequest,
+    /// The fields that were added since.
+    #[serde(flatten)]
+    pub details: LoadDetails,
+}
+
+impl From<LoadRequest> for Load {
+    fn from(load: LoadRequest) -> Self {
+        Self { load, details: LoadDetails::default() }
+    }
+}
+
+/// The work that a client spares the node in a load. Releases 0.1.0 and 0.2.0 spare it none.
+///
+/// Members forward these fields in bincode, so a field that is added after a release needs a new request between them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LoadDetails {
+    /// Whether the client keeps no file of the node's. The node then writes none for a patched copy. For such a copy and
+    /// for an image, [`Loaded::path`](super::Loaded::path) is the `.toc`.
+    pub is_copied: bool,
+    /// Whether the client takes a directory as it is stored. Otherwise it gets an image as a tar stream.
+    pub takes_images: bool,
+    /// Whether the node may trust the bytes that it has verified earlier. The client verifies those that it reads, and
+    /// repeats the load without this flag if they are damaged.
+    pub trusts_disk: bool,
 }
 
 /// A request for the attributes of a version that was just loaded.

@@ -139,6 +139,9 @@ pub struct Loaded {
     /// The file exists as long as the cluster references the copy, and otherwise for one hour: open, link or copy it
     /// within that time. After a stale load the file is in the spool and the caller should remove it. The node
     /// removes it after an hour unless a process holds a lock on it.
+    ///
+    /// The tar stream of an image is a file of its own, which `size`, `digest` and `copy` then describe. It stays for
+    /// an hour, unless its version is removed, the disk fills up, or four other versions of the name are loaded.
     pub path: PathBuf,
 }
 

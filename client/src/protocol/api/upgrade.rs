@@ -26,6 +26,10 @@ impl ShowUpgrade {
     }
 }
 
+/// A request for the cluster's level, as far as the node knows it. Needs no right and no quorum.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShowLevel {}
+
 /// A request to finish an upgrade now. Afterwards no node can be downgraded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
