@@ -1,10 +1,9 @@
 //! The parts of a running node, assembled for the request handlers and the background loops.
 //!
-//! - [`name_locks`]: lets saves of one name run in order; [`repair_jobs`]: the leader's running repairs;
+//! - [`repair_jobs`]: the leader's running repairs;
 //! - [`agent_status`]: the failover agents on this machine.
 
 pub mod agent_status;
-pub mod name_locks;
 pub mod repair_jobs;
 
 use std::sync::Arc;
@@ -12,13 +11,13 @@ use std::sync::Arc;
 use cairn_client::protocol::api::{Loaded, Saved};
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::level::Level;
+use cairn_store::name::Name;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use crate::access::gate::Gate;
 use crate::cluster::Cluster;
 use crate::core::agent_status::Agents;
-use crate::core::name_locks::Turns;
 use crate::core::repair_jobs::RepairJobs;
 use crate::env::Env;
 use crate::global::GlobalStorage;
@@ -28,6 +27,7 @@ use crate::support::jobs::Jobs;
 use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
 use crate::support::stop::Stop;
+use crate::support::turns::Turns;
 use crate::transfer::Transfers;
 use crate::transfer::remote_task::RemoteTasks;
 
@@ -77,7 +77,7 @@ pub struct Requests {
     /// Running and recently finished loads.
     pub loads: Arc<Jobs<Loaded>>,
     /// Per-name locks that allow one save at a time.
-    pub names: Turns,
+    pub names: Turns<Name>,
     /// Permits for requests that scan all segments.
     pub scanning: Arc<Semaphore>,
     /// Permits for the connections that `cluster peers` opens.

@@ -1,15 +1,23 @@
 //! This node's local storage: checks for free space, creates and publishes copies, and classifies disk errors.
 //!
+//! - `capacity`: measures the space that the copies take;
 //! - [`journal`]: makes many small copies durable with one fsync;
-//! - [`verify`]: verifies a copy that is suspect or about to be relied on;
+//! - [`patches`]: stores a version as a patch of an earlier copy; `rewrite`: writes a patched copy out whole;
+//! - [`verify`]: verifies a copy that is suspect or about to be relied on; [`reading`]: reads its blocks;
+//! - [`tars`]: derives the tar stream of an image, for a load;
 //! - `linked_copy`: makes a copy for a rollback from an existing one;
 //! - [`foreign`]: the copies of former clusters that are waiting for adoption;
 //! - [`in_use`]: the versions that operations are working on.
 
+mod capacity;
 pub mod foreign;
 pub mod in_use;
 pub mod journal;
 mod linked_copy;
+pub mod patches;
+pub mod reading;
+mod rewrite;
+pub mod tars;
 pub mod verify;
 
 use std::io;
@@ -34,6 +42,7 @@ use crate::storage::in_use::{Hold, Versions};
 use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
 use crate::support::space::Space;
+use crate::support::turns::Turns;
 use foreign::ForeignCopies;
 use verify::Verifications;
 
@@ -55,6 +64,8 @@ pub struct Storage {
     pub deleting: tokio::sync::Mutex<()>,
     /// Bytes of the copies that are being written.
     arriving: Arc<AtomicU64>,
+    /// The bytes that the referenced copies took at the last measurement. `None` if all were plain.
+    measured: std::sync::Mutex<Option<u64>>,
     /// Held from the check for free space until the space is reserved.
     creating: tokio::sync::Mutex<()>,
     /// Versions whose copies loads are protecting from the collector.
@@ -62,6 +73,10 @@ pub struct Storage {
     /// Copies that are being verified.
     verifications: Verifications,
     journal: journal::Journal,
+    /// The segments of which a patch is being written.
+    patching: Turns<SegmentId>,
+    /// The tar streams that were derived from images.
+    pub tars: tars::Tars,
 }
 
 impl Storage {
@@ -76,10 +91,13 @@ impl Storage {
             foreign_copies: ForeignCopies::new(foreign),
             deleting: tokio::sync::Mutex::default(),
             arriving: Arc::default(),
+            measured: std::sync::Mutex::default(),
             creating: tokio::sync::Mutex::default(),
             kept: Versions::default(),
             verifications: Verifications::default(),
             journal: journal::Journal::default(),
+            patching: Turns::default(),
+            tars: tars::Tars::default(),
         }
     }
 
@@ -109,24 +127,20 @@ impl Storage {
         create: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
     ) -> io::Result<(T, Room)> {
         let _guard = self.creating.lock().await;
-        let free = self.free_for_copies().await;
-        let room = self.has_room(size, new, free).then(|| self.reserve_capacity(size));
-        let room = room.flatten().ok_or_else(no_space)?;
+        let room = self.reserve(size, new).await?;
         Ok((self.env.on_disk(create).await?, room))
     }
 
-    /// Returns whether a copy of `size` bytes fits into this node's capacity and leaves the disk's reserve free
-    /// (R17). `new` is the disk space that it still needs, and `free` the result of [`free_for_copies`]. Holes need
-    /// none, but count towards the capacity.
-    pub fn has_room(&self, size: u64, new: u64, free: Option<u64>) -> bool {
-        let fits = self.fits(self.arriving.load(Ordering::Relaxed).saturating_add(size));
-        fits && free.is_some_and(|free| free >= new.saturating_add(self.space.reserve()))
+    /// Reserves `size` bytes of capacity, if the disk has room for `new` bytes. Holes need no room on the disk, but count
+    /// towards the capacity.
+    async fn reserve(&self, size: u64, new: u64) -> io::Result<Room> {
+        let has_room = self.leaves_reserve(new, self.free_for_copies().await) && self.has_capacity(size).await;
+        has_room.then(|| self.reserve_capacity(size)).flatten().ok_or_else(no_space)
     }
 
-    /// Returns whether this node's capacity has room for `bytes` beyond its referenced copies.
-    fn fits(&self, bytes: u64) -> bool {
-        let used = self.cluster.view.borrow().state.usage_of(self.cluster.me()).bytes;
-        used.saturating_add(bytes) <= self.cluster.profile.capacity
+    /// Returns whether `new` bytes leave the disk's reserve free (R17). `free` is the result of [`free_for_copies`].
+    pub fn leaves_reserve(&self, new: u64, free: Option<u64>) -> bool {
+        free.is_some_and(|free| free >= new.saturating_add(self.space.reserve()))
     }
 
     fn reserve_capacity(&self, bytes: u64) -> Option<Room> {
@@ -141,8 +155,12 @@ impl Storage {
 
     /// Publishes a new copy and returns its receipt. After a transient error or on a full disk, deletes the copy.
     pub async fn publish(&self, toc: Toc) -> io::Result<Receipt> {
+        self.publish_with(toc, Disk::publish).await
+    }
+
+    async fn publish_with(&self, toc: Toc, publish: impl Publish) -> io::Result<Receipt> {
         let copy = toc.copy;
-        let published = self.write_toc(toc).await;
+        let published = self.write_toc_with(toc, publish).await;
         if published.as_ref().is_err_and(|e| is_transient(e) || e.kind() == io::ErrorKind::StorageFull) {
             // The `.toc` may exist without a catalogue entry, and the collector would never find it.
             let _ = self.env.on_disk(move |disk| disk.unlink(copy)).await;
@@ -152,10 +170,14 @@ impl Storage {
 
     /// Writes the block table of a new or existing copy and returns a receipt. Keeps the bytes on failure.
     pub async fn write_toc(&self, toc: Toc) -> io::Result<Receipt> {
+        self.write_toc_with(toc, Disk::publish).await
+    }
+
+    async fn write_toc_with(&self, toc: Toc, publish: impl Publish) -> io::Result<Receipt> {
         let catalogue = self.env.catalogue.clone();
         let listed = move |disk: &Disk| {
             let receipt = Receipt { copy: toc.copy, node: toc.node, until: toc.until };
-            disk.publish(&toc)?;
+            publish(disk, &toc)?;
             catalogue.insert(Held::from(&toc))?;
             crash_point!("copy.listed");
             Ok(receipt)
@@ -253,6 +275,11 @@ impl Storage {
         Err(Error::unavailable(message).hint("run `cairn meta restore`; if there is nothing to restore, move former/ out of this node's data directory"))
     }
 }
+
+/// A step that durably writes the `.toc` of a copy.
+trait Publish: FnOnce(&Disk, &Toc) -> io::Result<()> + Send + 'static {}
+
+impl<F: FnOnce(&Disk, &Toc) -> io::Result<()> + Send + 'static> Publish for F {}
 
 /// Returns the bytes available for copies: zero if the remaining inodes are reserved for the log. `None` if the disk
 /// does not report its space. This call blocks.

@@ -1,10 +1,13 @@
 //! Small services that every part of a node uses.
 //!
 //! - [`limits`]: limits, time-outs and intervals; [`space`]: the latest measurement of free disk space;
-//! - [`jobs`]: work that outlives its request; [`stop`]: shutdown and faults; [`metrics`]: counters.
+//! - [`jobs`]: work that outlives its request; [`stop`]: shutdown and faults; [`metrics`]: counters;
+//! - [`turns`]: a lock for each name or segment; [`repeats`]: keeps frequent events out of the logs.
 
 pub mod jobs;
 pub mod limits;
 pub mod metrics;
+pub mod repeats;
 pub mod space;
 pub mod stop;
+pub mod turns;

@@ -38,6 +38,8 @@ struct RepairTable {
     /// Permits for each node, separately for making copies (`true`) and for retiring them (`false`). A retirement
     /// lasts as long as the verification of the remaining copies.
     permits: BTreeMap<(NodeId, bool), Arc<Semaphore>>,
+    /// The large states with a running step that makes a copy (`true`) or retires one (`false`).
+    in_sequence: BTreeSet<(SegmentId, bool)>,
     /// When this leader first saw that each version needs a step.
     seen: BTreeMap<Key, Duration>,
 }
@@ -71,17 +73,24 @@ impl RepairJobs {
     }
 
     /// Marks a step as running. `None` if its node has no free permit.
-    pub(crate) fn begin(&self, step: &Step, transfers: usize) -> Option<RunningStep> {
+    ///
+    /// The steps of a large state run one after another, so that each builds on the version before it.
+    pub(crate) fn begin(&self, step: &Step, transfers: usize, is_large: bool) -> Option<RunningStep> {
         let (node, bytes) = match step {
             Step::Make { of, to } => (*to, Some((*to, of.size))),
             Step::Retire { node, .. } => (*node, None),
         };
         let mut inner = self.lock();
+        let sequence = is_large.then_some((step.case().segment, bytes.is_some()));
+        if sequence.is_some_and(|sequence| inner.in_sequence.contains(&sequence)) {
+            return None;
+        }
         let permits =
             inner.permits.entry((node, bytes.is_some())).or_insert_with(|| Arc::new(Semaphore::new(transfers)));
         let permit = permits.clone().try_acquire_owned().ok()?;
         inner.steps.insert(key(step.case()), bytes);
-        Some(RunningStep { repair_jobs: self.clone(), key: key(step.case()), _permit: permit })
+        inner.in_sequence.extend(sequence);
+        Some(RunningStep { repair_jobs: self.clone(), key: key(step.case()), sequence, _permit: permit })
     }
 
     pub(crate) fn note_failure(&self, of: &Case, node: NodeId, now: Duration) {
@@ -114,12 +123,15 @@ fn key(of: &Case) -> Key {
 pub(crate) struct RunningStep {
     repair_jobs: RepairJobs,
     key: Key,
+    sequence: Option<(SegmentId, bool)>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Drop for RunningStep {
     fn drop(&mut self) {
-        self.repair_jobs.lock().steps.remove(&self.key);
+        let mut inner = self.repair_jobs.lock();
+        inner.steps.remove(&self.key);
+        inner.in_sequence.retain(|sequence| Some(*sequence) != self.sequence);
         self.repair_jobs.ended.notify_one();
     }
 }

@@ -8,7 +8,7 @@ mod sled_catalogue;
 use std::io;
 
 use cairn_store::digest::Digest;
-use cairn_store::disk::Toc;
+use cairn_store::disk::{CopyInfo, Toc};
 use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::LogTime;
@@ -42,17 +42,15 @@ impl Held {
     }
 }
 
+impl From<&CopyInfo> for Held {
+    fn from(&CopyInfo { copy, segment, version, epoch, size, digest, until, .. }: &CopyInfo) -> Self {
+        Self { copy, segment, version, epoch, size, digest, until }
+    }
+}
+
 impl From<&Toc> for Held {
     fn from(toc: &Toc) -> Self {
-        Self {
-            copy: toc.copy,
-            segment: toc.segment,
-            version: toc.version,
-            epoch: toc.epoch,
-            size: toc.table.size(),
-            digest: toc.digest,
-            until: toc.until,
-        }
+        Self::from(&toc.info())
     }
 }
 

@@ -1,4 +1,5 @@
-//! Twins: the copies of a rollback. Each is a second name for the file of an older version, with its own `.toc`.
+//! Twins: the copies of a rollback. Each is a second name for the file of an older version, with its own `.toc`, or an
+//! empty patch of a patched copy.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -6,11 +7,11 @@ use std::sync::Arc;
 use cairn_client::protocol::api::Error;
 use cairn_store::disk::Toc;
 use cairn_store::id::CopyId;
+use cairn_store::patch::PatchBuilder;
 use cairn_store::segment::{Epoch, Version};
 
 use super::Storage;
 use super::verify::verify;
-use crate::env::Disk;
 use crate::raft::rpc::{Report, Verdict};
 use crate::support::jobs::Meter;
 
@@ -33,10 +34,16 @@ impl Storage {
         }
         let (twin, spare) = (self.env.copy_id(), self.space.reserve());
         let made = async {
-            let link =
-                move |disk: &Disk| disk.read_toc(copy).and_then(|toc| disk.twin(copy, twin, spare).map(|()| toc));
-            let old = self.env.on_disk(link).await?;
-            self.publish(Toc { copy: twin, version, epoch, until: self.cluster.commit_window(), ..old }).await
+            let old = self.env.on_disk(move |disk| disk.open_copy(copy)).await?;
+            let toc = Toc { copy: twin, version, epoch, until: self.cluster.commit_window(), ..old.toc };
+            if old.patched.is_some() {
+                let unchanged = PatchBuilder::new(toc.table.size(), 1).finish();
+                let patching =
+                    self.force_patch(self.patching.wait(&toc.segment).await, copy, unchanged, meter).await?;
+                return self.publish_patched(self.env.blocking(move || patching.finish()).await??, toc).await;
+            }
+            self.env.on_disk(move |disk| disk.twin(copy, twin, spare)).await?;
+            self.publish(toc).await
         };
         match meter.while_ticking(&self.env, made).await {
             Ok(receipt) => Ok(Report::Twinned(receipt)),

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cairn_store::digest::{BLOCK_BYTES, block_count, block_len};
-use cairn_store::disk::{Toc, forget_cached, is_unreadable};
+use cairn_store::digest::{BLOCK_BYTES, block_count};
+use cairn_store::disk::{Damage, Position, is_unreadable};
 use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::meta::{Command, Finding};
 use cairn_store::segment::{Copy, CopyState, Segment};
 
 use super::Storage;
-use crate::env::{Disk, Pace, PayloadLimits, ReadAt, is_transient};
+use super::reading::{Reading, read_block};
+use crate::env::{Disk, Pace, PayloadLimits, is_transient};
 use crate::raft::rpc::Verdict;
 use crate::support::jobs::Meter;
 
@@ -50,50 +51,47 @@ impl Drop for Verification {
 pub async fn verify(storage: &Storage, copy: CopyId, meter: Arc<Meter>) -> Verdict {
     let check = move |disk: &Disk| {
         let read = Reading::open(disk, copy).and_then(|mut reading| {
-            loop {
-                match reading.read(BLOCKS_PER_STEP)? {
-                    Read::More(bytes) => meter.tick(bytes),
-                    Read::End(good) => return Ok(good),
-                }
+            while !reading.is_done() {
+                meter.tick(reading.read(disk, BLOCKS_PER_STEP, |_| Ok(()))?);
             }
+            Ok(())
         });
         Ok(verdict_of(disk, copy, read))
     };
     storage.count_verdict(storage.env.on_disk(check).await.unwrap_or(Verdict::Unknown))
 }
 
-/// Like [`verify`], but reads at most `limits.rate_max` bytes per second.
-pub async fn verify_slowly(storage: &Storage, copy: CopyId, limits: PayloadLimits, meter: &Meter) -> Verdict {
+/// Like [`verify`], but reads at most `limits.rate_max` bytes per second. `verified` is the position of a copy in the
+/// same stack that has just passed, whose blocks are not read again.
+pub async fn verify_slowly(
+    storage: &Storage,
+    copy: CopyId,
+    verified: Option<Position>,
+    limits: PayloadLimits,
+    meter: &Meter,
+) -> Verdict {
     let mut pace = Pace::new(limits, storage.env.clock.now());
     let open = move |disk: &Disk| {
-        let reading = Reading::open(disk, copy)?;
-        // Verify the data on the disk, not in the page cache.
-        forget_cached(reading.source.as_ref());
-        Ok(reading)
+        // Verify the data on the disk, not in the page cache. That includes the records of a patched copy.
+        let _ = disk.open_copy(copy).inspect(|opened| opened.content.forget_cached());
+        let mut reading = Reading::open(disk, copy)?;
+        verified.map_or(Ok(()), |verified| reading.skip_shared(verified)).map(|()| reading)
     };
     let opened = storage.env.on_disk(open).await;
     let read = async {
         let mut reading = opened?;
-        loop {
-            let step;
-            (reading, step) = storage
-                .env
-                .blocking(move || {
-                    let step = reading.read(BLOCKS_PER_STEP);
-                    (reading, step)
-                })
-                .await?;
-            match step? {
-                Read::More(bytes) => {
-                    meter.tick(bytes);
-                    let now = storage.env.clock.now();
-                    // Ignore the minimum rate: a slow disk does not make the copy bad.
-                    let _ = pace.moved(bytes, now);
-                    storage.env.clock.sleep(pace.early(now)).await;
-                }
-                Read::End(good) => return Ok(good),
-            }
+        while !reading.is_done() {
+            let step =
+                move |disk: &Disk| reading.read(disk, BLOCKS_PER_STEP, |_| Ok(())).map(|bytes| (reading, bytes));
+            let bytes;
+            (reading, bytes) = storage.env.on_disk(step).await?;
+            meter.tick(bytes);
+            let now = storage.env.clock.now();
+            // Ignore the minimum rate: a slow disk does not make the copy bad.
+            let _ = pace.moved(bytes, now);
+            storage.env.clock.sleep(pace.early(now)).await;
         }
+        Ok(())
     };
     let read = read.await;
     let verdict = storage.env.on_disk(move |disk| Ok(verdict_of(disk, copy, read))).await;
@@ -101,10 +99,9 @@ pub async fn verify_slowly(storage: &Storage, copy: CopyId, limits: PayloadLimit
 }
 
 /// Converts the result of reading a copy into a verdict.
-fn verdict_of(disk: &Disk, copy: CopyId, read: io::Result<bool>) -> Verdict {
+fn verdict_of(disk: &Disk, copy: CopyId, read: io::Result<()>) -> Verdict {
     match read {
-        Ok(true) => Verdict::Good,
-        Ok(false) => Verdict::Corrupt,
+        Ok(()) => Verdict::Good,
         // A concurrent verification may have quarantined the copy, so it is corrupt rather than missing.
         Err(e) if e.kind() == io::ErrorKind::NotFound => match disk.quarantined() {
             Ok(quarantined) if quarantined.contains(&copy) => Verdict::Corrupt,
@@ -121,54 +118,7 @@ fn verdict_of(disk: &Disk, copy: CopyId, read: io::Result<bool>) -> Verdict {
 }
 
 /// Number of blocks read in one step.
-const BLOCKS_PER_STEP: u64 = 4;
-
-/// A verification in progress.
-struct Reading {
-    toc: Toc,
-    source: Box<dyn ReadAt>,
-    next: u64,
-    buffer: Vec<u8>,
-}
-
-/// The result of one step of a verification.
-enum Read {
-    /// This number of bytes matched, and more may follow.
-    More(u64),
-    /// The verification has ended: `true` if the whole copy matched.
-    End(bool),
-}
-
-impl Reading {
-    fn open(disk: &Disk, copy: CopyId) -> io::Result<Self> {
-        let toc = disk.read_toc(copy)?;
-        let source = disk.open_copy(copy)?;
-        let length = BLOCK_BYTES.min(usize::try_from(toc.table.size()).unwrap_or(BLOCK_BYTES));
-        Ok(Self { toc, source, next: 0, buffer: vec![0; length] })
-    }
-
-    fn read(&mut self, blocks: u64) -> io::Result<Read> {
-        let size = self.toc.table.size();
-        if self.source.size() != size {
-            return Ok(Read::End(false));
-        }
-        let end = self.next.saturating_add(blocks).min(block_count(size));
-        if self.next == end {
-            return Ok(Read::End(true));
-        }
-        let mut bytes = 0;
-        for index in self.next..end {
-            let block = self.buffer.get_mut(..block_len(size, index)).unwrap_or_default();
-            self.source.read_exact_at(block, index * BLOCK_BYTES as u64)?;
-            if self.toc.table.verify(index, block).is_err() {
-                return Ok(Read::End(false));
-            }
-            bytes += block.len() as u64;
-        }
-        self.next = end;
-        Ok(Read::More(bytes))
-    }
-}
+const BLOCKS_PER_STEP: usize = 4;
 
 impl Storage {
     /// Counts a corrupt verdict in the metrics and returns the verdict.
@@ -188,6 +138,45 @@ impl Storage {
             let verdict = verify(&storage, copy, Arc::default()).await;
             storage.act_on(copy, None, verdict).await;
         });
+    }
+
+    /// Checks each copy of a stack for the damage that one of them has, and reports those that share it.
+    pub async fn check_shared(&self, Damage { stack, copies, blocks, is_anywhere }: Damage) {
+        if is_anywhere {
+            self.locate_damage(&copies).await;
+        }
+        for copy in copies {
+            let (blocks, cluster) = (blocks.clone(), self.cluster.id());
+            let check = move |disk: &Disk| {
+                // A recovery leaves the copies of a former cluster where they are.
+                let info = Some(disk.read_info(copy)?).filter(|info| info.cluster == cluster);
+                let (segment, mut buffer) = (info.ok_or(io::ErrorKind::NotFound)?.segment, vec![0; BLOCK_BYTES]);
+                let read = disk.open_to_verify(copy).and_then(|opened| {
+                    let mut within = blocks.range(..block_count(opened.toc.table.size()));
+                    within.try_for_each(|index| read_block(&opened, *index, &mut buffer).map(drop))
+                });
+                Ok((segment, verdict_of(disk, copy, read)))
+            };
+            // Without a `.toc`, the copy has already been deleted or quarantined.
+            if let Ok((segment, verdict)) = self.env.on_disk(check).await {
+                self.act_on(copy, Some(segment), verdict).await;
+            }
+        }
+        self.env.disk.end_check(stack);
+    }
+
+    /// Verifies the copies of a stack until one fails, which reports the place of its damage to the stack.
+    async fn locate_damage(&self, copies: &[CopyId]) {
+        let mut passed = None::<Position>;
+        for &copy in copies {
+            let Ok(info) = self.env.on_disk(move |disk| disk.read_info(copy)).await else { continue };
+            let verified = passed.filter(|passed| info.position.is_some_and(|at| at.stack == passed.stack));
+            match verify_slowly(self, copy, verified, self.limits.payload(), &Meter::default()).await {
+                Verdict::Good => passed = info.position,
+                Verdict::Corrupt => return,
+                Verdict::Missing | Verdict::Unknown => {}
+            }
+        }
     }
 
     /// Quarantines a corrupt or missing copy and reports it to the cluster. Does nothing for other verdicts. If the
@@ -229,7 +218,7 @@ impl Storage {
             // The `.toc` itself may be corrupt, in which case only the catalogue describes the copy.
             let held = match referenced {
                 Some((segment, version)) => catalogue.find(segment, version)?.into_iter().find(|h| h.copy == copy),
-                None => disk.read_toc(copy).ok().map(|toc| crate::env::catalogue::Held::from(&toc)),
+                None => disk.read_info(copy).ok().map(|info| crate::env::catalogue::Held::from(&info)),
             };
             match disk.quarantine(copy) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),

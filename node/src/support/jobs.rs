@@ -102,6 +102,11 @@ impl Meter {
         self.done().saturating_sub(skipped)
     }
 
+    /// Returns the number of steps that [`Meter::tick`] has recorded.
+    pub fn ticks(&self) -> u64 {
+        self.ticks.load(Ordering::Relaxed)
+    }
+
     /// Returns the number of bytes that are done.
     pub fn done(&self) -> u64 {
         self.done.load(Ordering::Relaxed)

@@ -32,6 +32,8 @@ pub struct Limits {
     /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
     /// Only the simulation changes it.
     pub large_bytes: u64,
+    /// Whether versions travel and are stored as patches. Only the simulation turns it off.
+    pub uses_patches: bool,
     /// Disk space that saves leave free, in bytes (R17).
     pub reserve: u64,
     /// Time without a heartbeat reply after which the leader marks a node down.
@@ -97,6 +99,7 @@ impl Default for Limits {
             small_bytes: SMALL_BYTES_MAX,
             busy_copies: 64,
             large_bytes: 8 << 20,
+            uses_patches: true,
             reserve: 64 << 20,
             down_after: Duration::from_secs(3),
             repair_after: Duration::from_secs(600),

@@ -25,6 +25,10 @@ pub struct Metrics {
     pub received: Counter,
     /// Bytes of new copies that were taken from an earlier version on this node.
     pub reused: Counter,
+    /// Number of copies that were stored as a patch.
+    pub patches: Counter,
+    /// Number of new bases that were written for patched copies.
+    pub compactions: Counter,
     /// Number of copies and transfers that failed verification.
     pub checksum_failures: Counter,
     /// Bytes read by scrubbing.
@@ -62,6 +66,8 @@ impl Default for Metrics {
             sent,
             received,
             reused: Counter::default(),
+            patches: Counter::default(),
+            compactions: Counter::default(),
             checksum_failures,
             scrubbed,
             archived,
@@ -106,6 +112,12 @@ impl Metrics {
         registry.register("cairn_global_failures", help, self.archive_failures.clone());
         let help = "Bytes of new copies that were taken from an earlier version instead of being transferred";
         registry.register("cairn_reused_bytes", help, self.reused.clone());
+        registry.register(
+            "cairn_patches",
+            "Copies that were stored as a patch of an earlier one",
+            self.patches.clone(),
+        );
+        registry.register("cairn_compactions", "New bases written for patched copies", self.compactions.clone());
         let help = "Bytes of copies read by scrubbing";
         registry.register("cairn_scrub_bytes", help, self.scrubbed.clone());
         let help = "Failed attempts to save through this node, by error code";

@@ -1,6 +1,8 @@
 //! The latest measurement of free disk space. `background::local::space` takes the measurements.
 
 use crate::env::Env;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -25,6 +27,21 @@ pub struct Measurement {
 pub struct Space {
     seen: watch::Sender<Measurement>,
     asked: Notify,
+    /// The sum of all promises, in bytes.
+    promised: AtomicU64,
+}
+
+/// Disk space for a write that cannot allocate it in advance. Released when dropped.
+#[derive(Debug)]
+pub struct Promise {
+    space: Arc<Space>,
+    bytes: u64,
+}
+
+impl Drop for Promise {
+    fn drop(&mut self) {
+        self.space.promised.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 impl Space {
@@ -33,6 +50,7 @@ impl Space {
         Self {
             seen: watch::Sender::new(Measurement { free: None, reserve, low: false, at: now }),
             asked: Notify::new(),
+            promised: AtomicU64::new(0),
         }
     }
 
@@ -41,9 +59,15 @@ impl Space {
         *self.seen.borrow()
     }
 
-    /// Returns the number of bytes that saves must leave free.
+    /// Returns the number of bytes that saves must leave free: the disk's reserve, and the space that is promised.
     pub fn reserve(&self) -> u64 {
-        self.seen().reserve
+        self.seen().reserve.saturating_add(self.promised.load(Ordering::Relaxed))
+    }
+
+    /// Makes all other writes leave `bytes` more bytes free (R17).
+    pub fn promise(self: &Arc<Self>, bytes: u64) -> Promise {
+        self.promised.fetch_add(bytes, Ordering::Relaxed);
+        Promise { space: self.clone(), bytes }
     }
 
     /// Returns whether the disk is below its reserve. A leader then accepts only commands that free space or keep the
