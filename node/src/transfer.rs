@@ -12,6 +12,8 @@
 //!
 //! **The two sides of a transfer**
 //! - [`push`] and [`receive`]; [`small`]: both sides for a small copy, in one message;
+//! - [`patch`]: both sides of either, if the receiver has a similar version;
+//! - [`catch_up`]: the long pushes to a node that lacks the parent of a patch;
 //! - [`pull`] and [`serve`], which can resume at any block;
 //! - `relay`: a link in a chain, on which a holder passes on what it has received;
 //! - `range_receiver`: collects a push from the cheapest sources; `range_sender`: answers its requests.
@@ -20,15 +22,18 @@
 //! - [`port`]: serves the requests of a connection in sequence; `request`: starts one, on a kept connection if possible;
 //! - `partial_copy`: a copy that is being written; `base`: the earlier version whose unchanged blocks it takes;
 //! - [`digest`]: computes the block table and digest of a source in one pass; `packed`: the payload of a range;
+//! - `verified`: verifies versions that share blocks;
 //! - [`stream`]: transfers payloads over any async stream, for connections without a faster method.
 
 pub mod archive;
 pub mod backup;
 mod base;
+pub mod catch_up;
 pub mod digest;
 pub mod fetch;
 mod packed;
 mod partial_copy;
+pub mod patch;
 pub mod port;
 pub mod pull;
 pub mod push;
@@ -42,6 +47,7 @@ pub mod serve;
 pub mod small;
 pub mod spool_upload;
 pub mod stream;
+mod verified;
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -49,8 +55,9 @@ use std::time::Duration;
 
 use cairn_client::protocol::wire::{self, Frame, Refusal, RefusalCode, WireError};
 use cairn_store::disk::small_copy_id;
-use cairn_store::id::CopyId;
+use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::level::Level;
+use cairn_store::segment::Version;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::access::gate::caller::{Caller, Share};
@@ -89,6 +96,10 @@ pub struct Transfers {
     pub fetched: Versions,
     /// Acknowledged versions whose remaining copies are still being pushed.
     pub pushed: Versions,
+    /// The pushes of large patched versions.
+    pub catch_ups: catch_up::CatchUps,
+    /// The stacks in which repairs have verified their new copies.
+    repaired: verified::VerifiedStacks,
     /// The copies that this node is receiving and passing on.
     relays: relay::Relays,
 }
@@ -104,6 +115,8 @@ impl Transfers {
         global: Arc<GlobalStorage>,
     ) -> Self {
         Self {
+            catch_ups: catch_up::CatchUps::new(env.clone(), limits),
+            repaired: verified::VerifiedStacks::default(),
             env,
             limits,
             metrics,
@@ -140,6 +153,30 @@ impl Transfers {
     /// Returns whether a copy of `size` bytes travels in one message and goes through the journal.
     pub fn is_small(&self, size: u64) -> bool {
         size <= self.limits.small_bytes && self.members_know_ranges()
+    }
+
+    /// Returns whether a version of `size` bytes may travel as a patch (R18).
+    pub fn may_patch(&self, size: u64) -> bool {
+        self.limits.uses_patches && !self.is_small(size) && self.cluster.links.level() >= Level::PATCHES
+    }
+
+    /// Returns whether a version of `size` bytes may travel as a patch, and would take long to transfer whole.
+    pub fn is_large(&self, size: u64) -> bool {
+        self.may_patch(size) && size >= self.limits.large_bytes
+    }
+
+    /// Returns whether saves through this node are still making copies of a version, or a holder for its segment. A
+    /// node may never catch up, so the latter delays only the repair of recent versions without a pin.
+    pub fn is_pushed(&self, segment: SegmentId, version: Version) -> bool {
+        let is_passing = || {
+            let state = self.cluster.now().state;
+            let head = state.segments.get(&segment).and_then(|segment| segment.versions.get(&segment.head));
+            state.version(segment, version).zip(head).is_some_and(|(record, head)| {
+                let age = Duration::from_millis(head.created.0.saturating_sub(record.created.0));
+                !record.pinned && age < catch_up::PARENT_TIME
+            })
+        };
+        self.pushed.is_held(segment, version) || self.catch_ups.is_active(segment) && is_passing()
     }
 
     /// Returns the id for a new copy of `size` bytes.

@@ -15,6 +15,7 @@ use crate::env::{ObjectError, Objects, PayloadLimits};
 use crate::global::upload::{deposit, same};
 use crate::global::{GlobalError, call, is_there};
 use crate::support::jobs::Meter;
+use crate::support::repeats::routine;
 use crate::transfer::Transfers;
 use crate::transfer::fetch::register::fetch_copy;
 
@@ -62,7 +63,8 @@ pub async fn archive(
     match transfers.cluster.propose_and_see(command, transfers.env.clock.now() + transfers.limits.idle).await {
         // If another node was faster or the version has been removed, this object is orphaned.
         Ok(Ok(_) | Err(Rejection::Archived | Rejection::NoSuchVersion(_) | Rejection::NoSuchSegment)) => {
-            tracing::info!(name = %segment.name, %version, object = %receipt.object, "archived a version in global storage");
+            routine!(transfers.cluster, segment.name, "archived a version in global storage",
+                name = %segment.name, %version, object = %receipt.object);
             // If the object is lost later, a new one replaces it.
             transfers.global.spent(receipt.object);
             Ok(())

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Checksum};
+use cairn_store::disk::OpenCopy;
 use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::segment::Version;
 
@@ -12,7 +13,7 @@ use crate::env::{Disk, Env, ReadAt};
 /// The copy. It is held open, so it stays readable even if it is deleted meanwhile (R13).
 pub(super) struct Base {
     pub(super) copy: CopyId,
-    pub(super) file: Box<dyn ReadAt>,
+    pub(super) file: Arc<dyn ReadAt>,
     table: BlockTable,
 }
 
@@ -25,7 +26,8 @@ impl Base {
         let catalogue = env.catalogue.clone();
         let open = move |disk: &Disk| {
             let copy = catalogue.newest(segment, version)?.ok_or(io::ErrorKind::NotFound)?.copy;
-            Ok(Arc::new(Self { copy, table: disk.read_toc(copy)?.table, file: disk.open_copy(copy)? }))
+            let OpenCopy { toc, content, .. } = disk.open_copy(copy)?;
+            Ok(Arc::new(Self { copy, table: toc.table, file: content }))
         };
         env.on_disk(open).await.ok()
     }

@@ -57,7 +57,7 @@ impl PendingTable {
 
     /// Waits for the checksum of block `from`, and returns it with the later ones that are known. Returns nothing if
     /// there will be no such checksum.
-    pub(super) async fn checksums(&self, from: u64) -> Vec<Checksum> {
+    pub async fn checksums(&self, from: u64) -> Vec<Checksum> {
         let (from, mut pass) = (usize::try_from(from).unwrap_or(usize::MAX), self.0.clone());
         let reached = pass.wait_for(|pass| !matches!(pass, Pass::Running(known) if known.len() <= from)).await;
         let known = match reached.as_deref() {

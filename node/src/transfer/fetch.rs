@@ -1,14 +1,17 @@
 //! Obtains a verified copy in local storage for a load or a repair: an existing local copy, or one pulled from the
 //! best source that delivers.
 //!
+//! - `patched`: takes only the changes, if this node has an earlier version;
 //! - `parallel`: takes the parts of a large version from several holders concurrently;
 //! - `download`: falls back to global storage if no holder has a good copy;
 //! - [`register`]: fetches for a repair or an upload, and registers the copy.
 
 mod download;
 mod parallel;
+mod patched;
 pub mod register;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +65,8 @@ pub struct Fetch<'a> {
     /// Require a copy that is or can become referenced. This excludes a local copy that is recorded as corrupt or
     /// missing.
     pub counted: bool,
+    /// Do not read again what this node has verified earlier: a local copy, or the parent of a patch.
+    pub trusts_disk: bool,
     /// The permitted sources.
     pub from: Sources,
 }
@@ -129,13 +134,17 @@ impl Fetch<'_> {
             let sources = vec![(Some(self.transfers.cluster.me()), record.size)];
             return Ok(Obtained { copy, receipt, sources, replaces });
         }
-        let (sharers, parts): (Vec<_>, Vec<_>) = self.shares().into_iter().unzip();
         let Self { request, version, limits, .. } = *self;
         let wanted =
             Wanted { request, segment: self.segment.id, version, size: record.size, digest: record.digest, limits };
+        let mut failed = BTreeMap::new();
+        if let Some(obtained) = Box::pin(self.take_patch(wanted, &mut failed, meter)).await? {
+            return Ok(Obtained { replaces, ..obtained });
+        }
+        let (sharers, parts): (Vec<_>, Vec<_>) = self.shares().into_iter().filter(|_| failed.is_empty()).unzip();
         let incoming =
             Incoming::new(self.transfers, wanted, &parts, self.from != Sources::Global, meter.clone()).await;
-        let obtained = match self.take_from_any(&incoming, &sharers, replaces, deadline).await {
+        let obtained = match self.take_from_any(&incoming, &sharers, failed, replaces, deadline).await {
             Ok(sources) => meter.while_ticking(&self.transfers.env, self.publish(&incoming, sources)).await,
             Err(e) => Err(e),
         };
@@ -211,7 +220,7 @@ impl Fetch<'_> {
         found.sort_by_key(|held| !record.refers_to(held.copy));
         let mut bad = false;
         for held in found {
-            match verify(&transfers.storage, held.copy, meter.clone()).await {
+            match self.verify(held.copy, meter).await {
                 Verdict::Good => return (Some(held), bad),
                 verdict => {
                     bad |= verdict != Verdict::Unknown;
@@ -222,12 +231,21 @@ impl Fetch<'_> {
         (None, bad)
     }
 
+    async fn verify(&self, copy: CopyId, meter: &Arc<Meter>) -> Verdict {
+        let has_bytes = || self.transfers.env.on_disk(move |disk| disk.has_bytes(copy));
+        match self.trusts_disk && has_bytes().await.unwrap_or(false) {
+            true => Verdict::Good,
+            false => verify(&self.transfers.storage, copy, meter.clone()).await,
+        }
+    }
+
     /// Lets the `sharers` send their parts. Then tries the sources in order of rank, each from the block where the
     /// previous one stopped. Repeats the round for as long as a retry may help.
     async fn take_from_any(
         &self,
         incoming: &Incoming<'_>,
         sharers: &[Holder],
+        mut failed: BTreeMap<NodeId, Taken>,
         bad_here: bool,
         deadline: Duration,
     ) -> Result<Vec<Delivered>, Error> {
@@ -235,7 +253,7 @@ impl Fetch<'_> {
         let mut delivered = Vec::new();
         let (mut fruitless, mut give_up) = (0, deadline);
         let mut backoff = ROUND_BACKOFF;
-        let mut failed = self.take_shares(incoming, sharers, &mut delivered).await?;
+        failed.extend(self.take_shares(incoming, sharers, &mut delivered).await?);
         if !sharers.is_empty() && failed.is_empty() {
             return Ok(delivered);
         }
@@ -358,13 +376,12 @@ impl Fetch<'_> {
         rank(&holders, self.transfers.env.rng.next())
     }
 
-    async fn publish(&self, incoming: &Incoming<'_>, mut sources: Vec<Delivered>) -> Result<Obtained, Error> {
+    fn toc_of(&self, copy: CopyId, table: BlockTable) -> Toc {
         let cluster = &self.transfers.cluster;
-        crash_point!("load.pulled");
-        let describe = |table: BlockTable| Toc {
+        Toc {
             cluster: cluster.id(),
             node: cluster.me(),
-            copy: incoming.copy,
+            copy,
             segment: self.segment.id,
             name: self.segment.name.clone(),
             version: self.version,
@@ -372,7 +389,13 @@ impl Fetch<'_> {
             digest: table.digest(),
             table,
             until: cluster.commit_window(),
-        };
+        }
+    }
+
+    async fn publish(&self, incoming: &Incoming<'_>, mut sources: Vec<Delivered>) -> Result<Obtained, Error> {
+        let cluster = &self.transfers.cluster;
+        crash_point!("load.pulled");
+        let describe = |table| self.toc_of(incoming.copy, table);
         let receipt = incoming.publish(describe).await.map_err(|e| disk_failed(self.transfers, &e))?;
         crash_point!("load.published");
         if incoming.reused() > 0 {

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 
+use cairn_client::protocol::wire::patches::{PatchPull, PatchPush, RangePushAfter};
 use cairn_client::protocol::wire::ranges::{
     Follow, PROBE, RangePull, RangePush, RangesSupported, SmallPull, SmallPush,
 };
@@ -10,7 +11,7 @@ use cairn_client::protocol::wire::{
 };
 use cairn_store::level::Level;
 
-use super::{Transfers, backup, receive, relay, serve, small};
+use super::{Transfers, backup, patch, receive, relay, serve, small};
 use crate::access::admit::Speaker;
 use crate::access::gate::caller::Caller;
 use crate::cluster::snapshot;
@@ -54,6 +55,7 @@ async fn serve_request(
             pull => serve::serve_whole(transfers, stream, pull, caller).await,
         },
         RangePull::NUMBER => serve::serve_ranges(transfers, stream, wire::decode(body)?, caller).await,
+        PatchPull::NUMBER => serve::serve_patch(transfers, stream, wire::decode(body)?, caller).await,
         SmallPull::NUMBER if is_member => serve::serve_small(transfers, stream, wire::decode(body)?, caller).await,
         AskBackup::NUMBER => backup::serve(transfers, stream, wire::decode(body)?, Level::FIRST, caller).await,
         AskWholeBackup::NUMBER => {
@@ -61,8 +63,13 @@ async fn serve_request(
             backup::serve(transfers, stream, ask, Level::SECOND, caller).await
         }
         Push::NUMBER if is_member => receive::receive_whole(transfers, stream, wire::decode(body)?).await,
-        RangePush::NUMBER if is_member => receive::receive_ranges(transfers, stream, wire::decode(body)?).await,
+        RangePush::NUMBER if is_member => receive::receive_ranges(transfers, stream, wire::decode(body)?, None).await,
+        RangePushAfter::NUMBER if is_member => {
+            let RangePushAfter(push, predecessor) = wire::decode(body)?;
+            receive::receive_ranges(transfers, stream, push, Some(predecessor)).await
+        }
         SmallPush::NUMBER if is_member => small::receive(transfers, stream, wire::decode(body)?).await,
+        PatchPush::NUMBER if is_member => patch::push::receive(transfers, stream, wire::decode(body)?).await,
         Follow::NUMBER if is_member => relay::serve(transfers, stream, wire::decode(body)?).await,
         _ if kind == Kind::Snapshot as u16 && is_member => {
             snapshot::receive(&transfers.cluster, stream, body, || caller.is_admitted()).await

@@ -7,14 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairn_client::protocol::wire::patches::{Predecessor, RangePushAfter};
 use cairn_client::protocol::wire::ranges::{Ask, Checksums, HoleList, RangePush, Shortcuts};
 use cairn_client::protocol::wire::{
     self, Frame, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError,
 };
 use cairn_store::crash_point;
+use cairn_store::disk::is_unreadable;
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::segment::Receipt;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::SemaphorePermit;
 
 use super::Transfers;
 use super::digest::PendingTable;
@@ -50,6 +53,9 @@ pub enum PushError {
     /// The source could not be read, or changed while it was read. No other target can succeed.
     #[error("the source could not be read or has changed")]
     Source,
+    /// The target was still receiving an earlier version when the save was committed.
+    #[error("the node is catching up")]
+    Skipped,
 }
 
 impl PushError {
@@ -58,6 +64,18 @@ impl PushError {
         match self {
             Self::Refused(refusal) => refusal.code == RefusalCode::Busy,
             Self::Link(LinkError::Io(_, error)) | Self::Io(error) => is_transient(error),
+            _ => false,
+        }
+    }
+
+    /// Returns whether the cause may be damage to the bytes that were pushed.
+    pub fn may_be_damage(&self) -> bool {
+        match self {
+            Self::Source => true,
+            Self::Refused(refusal) => refusal.code == RefusalCode::Corrupt,
+            Self::Io(error) | Self::Wire(WireError::Io(error)) => {
+                error.kind() == io::ErrorKind::InvalidData || is_unreadable(error)
+            }
             _ => false,
         }
     }
@@ -71,6 +89,8 @@ pub struct Pushing<'a> {
     pub target: NodeId,
     /// The copy to make.
     pub push: Push,
+    /// The version that it resembles. Below level 4, that is always the previous one.
+    pub predecessor: Predecessor,
     /// The bytes.
     pub source: Arc<dyn ReadAt>,
     /// Their block table.
@@ -85,16 +105,7 @@ impl Pushing<'_> {
     /// Sends the version and waits for the target's receipt.
     pub async fn run(&self, shortcuts: Shortcuts) -> Result<Receipt, PushError> {
         let Self { transfers, meter, .. } = self;
-        let _permit =
-            meter.while_queued(&transfers.env, transfers.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
-        let stopped = StopOnDrop::default();
-        let (sent, counted, stop) = (meter.clone(), transfers.count_sent(), stopped.0.clone());
-        let progress: Progress = Arc::new(move |bytes| {
-            sent.add(bytes);
-            counted(bytes)?;
-            // A separate thread sends the payload. Dropping this future does not stop that thread, but this error does.
-            if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
-        });
+        let (_permit, _stop, progress) = self.start().await?;
         let mut stream = if transfers.members_know_ranges() {
             self.send_ranges(shortcuts, progress).await?
         } else {
@@ -110,6 +121,22 @@ impl Pushing<'_> {
         accept_receipt(transfers, self.target, self.push.copy, stream, done.ok_or(PushError::Silent)??)
     }
 
+    /// Waits for a permit. Also returns the callback for sent bytes, which fails once the guard is dropped.
+    pub(super) async fn start(&self) -> Result<(SemaphorePermit<'_>, StopOnDrop, Progress), PushError> {
+        let Self { transfers, meter, .. } = self;
+        let permit =
+            meter.while_queued(&transfers.env, transfers.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
+        let stopped = StopOnDrop::default();
+        let (sent, counted, stop) = (meter.clone(), transfers.count_sent(), stopped.0.clone());
+        let progress: Progress = Arc::new(move |bytes| {
+            sent.add(bytes);
+            counted(bytes)?;
+            // A separate thread sends the payload. Dropping this future does not stop that thread, but this error does.
+            if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
+        });
+        Ok((permit, stopped, progress))
+    }
+
     async fn begin(&self, request: &impl Frame) -> Result<Box<dyn Stream>, PushError> {
         let answered =
             self.transfers.request::<_, PushError>(self.target, request, self.transfers.limits.idle).await?;
@@ -123,8 +150,11 @@ impl Pushing<'_> {
     async fn send_ranges(&self, shortcuts: Shortcuts, progress: Progress) -> Result<Box<dyn Stream>, PushError> {
         let Self { transfers, push, source, is_followed, meter, .. } = self;
         let holes = HoleList::of(&holes_of(&transfers.env, source).await?);
-        let mut stream =
-            self.begin(&RangePush { push: push.clone(), holes, shortcuts, is_followed: *is_followed }).await?;
+        let request = RangePush { push: push.clone(), holes, shortcuts, is_followed: *is_followed };
+        let mut stream = match self.predecessor == Predecessor::of(push) {
+            true => self.begin(&request).await?,
+            false => self.begin(&RangePushAfter(request, self.predecessor)).await?,
+        };
         let mut supply = RangeSender::new(transfers, source.clone(), push.size, progress);
         loop {
             let ask;
@@ -184,7 +214,7 @@ pub(super) fn accept_receipt(
 
 /// Sets a flag when dropped, to cancel work on a blocking thread.
 #[derive(Default)]
-struct StopOnDrop(Arc<AtomicBool>);
+pub(super) struct StopOnDrop(Arc<AtomicBool>);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use cairn_client::protocol::wire::patches::Predecessor;
 use cairn_client::protocol::wire::ranges::{RangePush, Shortcuts};
 use cairn_client::protocol::wire::{Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
 use cairn_store::crash_point;
@@ -20,6 +21,7 @@ use super::relay::{Growing, Offered};
 use super::{Transfers, too_busy};
 use crate::env::Stream;
 use crate::storage::{Room, refusal};
+use crate::support::repeats::routine;
 
 /// Lowest hashing rate expected of a sender, in bytes per second.
 pub(super) const HASH_RATE_MIN: u64 = 64 << 20;
@@ -38,9 +40,12 @@ pub async fn receive_ranges(
     transfers: &Transfers,
     stream: Box<dyn Stream>,
     RangePush { push, holes, shortcuts, is_followed }: RangePush,
+    predecessor: Option<Predecessor>,
 ) -> Result<Box<dyn Stream>, WireError> {
     let allocation = Allocation::Known(holes.checked(push.size)?);
-    Receiving::new(transfers, push, allocation, Some(shortcuts), is_followed).run(stream).await
+    Receiving { predecessor, ..Receiving::new(transfers, push, allocation, Some(shortcuts), is_followed) }
+        .run(stream)
+        .await
 }
 
 /// One push.
@@ -50,6 +55,8 @@ struct Receiving<'a> {
     allocation: Allocation,
     /// `None` if the owner sends the whole payload without a request.
     shortcuts: Option<Shortcuts>,
+    /// `None` stands for the previous version.
+    predecessor: Option<Predecessor>,
     is_followed: bool,
     partial: PartialCopy<Hashing>,
 }
@@ -63,7 +70,7 @@ impl<'a> Receiving<'a> {
         is_followed: bool,
     ) -> Self {
         let partial = PartialCopy::new(transfers, 0..push.size, Hashing::new(push.size));
-        Self { transfers, push, allocation, shortcuts, is_followed, partial }
+        Self { transfers, push, allocation, shortcuts, predecessor: None, is_followed, partial }
     }
 
     /// Receives the copy. An error closes the connection and discards the partial copy.
@@ -109,7 +116,7 @@ impl<'a> Receiving<'a> {
         let mut offered = None;
         // Without an offer, the follower turns to the owner.
         if self.is_followed
-            && let Ok(file) = transfers.env.on_disk(move |disk| disk.open_copy(copy)).await
+            && let Ok(file) = transfers.env.on_disk(move |disk| disk.open_plain(copy)).await
         {
             writer.allow_readers();
             offered = Some(
@@ -126,7 +133,9 @@ impl<'a> Receiving<'a> {
         transfers.send_reply(&mut stream, &PushAnswer(Ok(()))).await?;
         let base = match self.shortcuts {
             Some(Shortcuts { reuse: true, .. }) => {
-                Base::find(&transfers.env, push.segment, push.version, push.size).await
+                let (segment, version) =
+                    self.predecessor.map_or((push.segment, push.version), |it| (it.segment, it.version));
+                Base::find(&transfers.env, segment, version, push.size).await
             }
             _ => None,
         };
@@ -215,7 +224,9 @@ pub(super) async fn reply(
     done: Result<Receipt, Refusal>,
 ) -> Result<(), WireError> {
     match &done {
-        Ok(_) => tracing::info!(%name, %request, %copy, size, "received a copy and made it durable"),
+        Ok(_) => {
+            routine!(transfers.cluster, name, "received a copy and made it durable", %name, %request, %copy, size)
+        }
         Err(refused) => tracing::warn!(%name, %request, %copy, %refused, "received a copy but refused it"),
     }
     transfers.send_reply(stream, &PushDone(done)).await?;

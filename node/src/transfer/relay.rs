@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use super::push::PushError;
 use super::range_sender::{RangeSender, out_of_place};
 use super::{Transfers, too_busy};
-use crate::env::{Disk, ReadAt, Stream};
+use crate::env::{ReadAt, Stream};
 use crate::storage::refusal;
 
 /// Time for which a follower waits for a copy to appear, or to grow by one block.
@@ -93,9 +93,9 @@ async fn find(transfers: &Transfers, copy: CopyId) -> Result<Growing, Refusal> {
     if let Some(growing) = offered {
         return Ok(growing);
     }
-    let published = move |disk: &Disk| Ok((disk.read_toc(copy)?.table.size(), disk.open_copy(copy)?));
-    if let Ok((size, file)) = transfers.env.on_disk(published).await {
-        return Ok(Growing { file: file.into(), size, written: watch::channel(size).1 });
+    if let Ok(published) = transfers.env.on_disk(move |disk| disk.open_copy(copy)).await {
+        let size = published.toc.table.size();
+        return Ok(Growing { file: published.content, size, written: watch::channel(size).1 });
     }
     let offered = async { relays.wait_for(|all| all.contains_key(&copy)).await.ok()?.get(&copy).cloned() };
     let offered = transfers.env.timeout(STALL_MAX, offered).await.flatten();

@@ -12,13 +12,13 @@ use crate::env::Env;
 use crate::global::GlobalError;
 use crate::global::upload::deposit;
 use crate::raft::rpc::{RemoteTask, Report};
-use crate::storage::verify::verify_slowly;
 use crate::support::jobs::{Jobs, Meter};
 use crate::support::limits::Limits;
 use crate::transfer::Transfers;
 use crate::transfer::archive::archive;
 use crate::transfer::fetch::Sources;
 use crate::transfer::fetch::register::fetch;
+use crate::transfer::verified::VerifiedStacks;
 
 /// Maximum number of copies that are verified for rollbacks at the same time.
 const TWINS_MAX: usize = 16;
@@ -35,6 +35,8 @@ pub struct RemoteTasks {
     /// Permits for verifying a copy before a surplus copy is deleted. They are separate from `repairing`, so that
     /// verification never delays a repair.
     verifying: Semaphore,
+    /// The stacks in which those verifications have passed.
+    verified: VerifiedStacks,
     /// Permits for the twins of rollbacks. An application is stopped meanwhile, so they wait for no repair.
     twinning: Semaphore,
 }
@@ -49,6 +51,7 @@ impl RemoteTasks {
             jobs: Arc::default(),
             repairing: Semaphore::new(limits.repair_transfers),
             verifying: Semaphore::new(limits.repair_transfers),
+            verified: VerifiedStacks::default(),
             twinning: Semaphore::new(TWINS_MAX),
         }
     }
@@ -60,7 +63,7 @@ impl RemoteTasks {
     pub async fn run(self: &Arc<Self>, id: RequestId, task: RemoteTask) -> Result<Progress<Report>, Error> {
         let remote_tasks = self.clone();
         let begin = |meter: Arc<Meter>| async move {
-            let Self { env, limits, transfers, repairing, verifying, twinning, .. } = &*remote_tasks;
+            let Self { env, limits, transfers, repairing, verifying, verified, twinning, .. } = &*remote_tasks;
             let Transfers { storage, global, .. } = &**transfers;
             let permits = match task {
                 RemoteTask::Fetch { .. } => Some(repairing),
@@ -92,7 +95,7 @@ impl RemoteTasks {
                 }
                 RemoteTask::Twin { copy, version, epoch } => storage.twin(copy, version, epoch, &meter).await,
                 RemoteTask::Verify { copy } => {
-                    let verdict = verify_slowly(storage, copy, limits.repair_payload(), &meter).await;
+                    let verdict = verified.verify(transfers, copy, limits.repair_payload(), &meter).await;
                     storage.act_on(copy, None, verdict).await;
                     Ok(Report::Verified(verdict))
                 }

@@ -3,23 +3,23 @@
 use std::io;
 use std::sync::Arc;
 
+use cairn_client::protocol::wire::patches::PatchPull;
 use cairn_client::protocol::wire::ranges::{Ask, HoleList, RangePull, SmallPull};
 use cairn_client::protocol::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
-use cairn_store::digest::{BLOCK_BYTES, block_count};
-use cairn_store::disk::{Toc, is_unreadable};
+use cairn_store::digest::{BLOCK_BYTES, Digest, block_count};
+use cairn_store::disk::{OpenCopy, is_unreadable};
 use tokio::io::AsyncWriteExt;
 
+use super::patch::{History, PatchSource};
 use super::range_sender::{RangeSender, holes_of, out_of_place};
 use super::{QUARANTINED, Transfers, small, too_busy};
 use crate::access::admit::Speaker;
 use crate::access::gate::caller::Caller;
 use crate::env::{ReadAt, Stream, is_transient};
 use crate::storage::refusal;
-
-/// The block table and the open file of a local copy.
-type Opened = (Toc, Arc<dyn ReadAt>);
+use crate::support::repeats::routine;
 
 /// The form of the payload that a loader has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,8 @@ enum Form {
     Ranges,
     /// The list of holes and all bytes, in one message.
     Small,
+    /// The changes since the version with this digest.
+    Patch(Digest),
 }
 
 /// Sends a copy from one block to its end.
@@ -62,6 +64,16 @@ pub async fn serve_small(
     serve(transfers, stream, Pull { request, copy, from_block: 0 }, Form::Small, caller).await
 }
 
+/// Sends the changes in a copy since the loader's version.
+pub async fn serve_patch(
+    transfers: &Transfers,
+    stream: Box<dyn Stream>,
+    PatchPull { request, copy, since }: PatchPull,
+    caller: &Caller,
+) -> Result<Box<dyn Stream>, WireError> {
+    serve(transfers, stream, Pull { request, copy, from_block: 0 }, Form::Patch(since), caller).await
+}
+
 /// Serves one pull.
 ///
 /// A copy that appears damaged is verified in the background. An absent copy triggers that check only if a member
@@ -81,19 +93,20 @@ async fn serve(
     let Some(_permit) = transfers.acquire_serve_permit_for(caller).await else {
         return transfers.send_reply(&mut stream, &PullAnswer(Err(too_busy()))).await.map(|()| stream);
     };
-    let (toc, source) = match open(transfers, &pull, caller).await? {
+    let OpenCopy { toc, content: source, patched } = match open(transfers, &pull, caller).await? {
         Ok(opened) => opened,
         Err(refused) => return transfers.send_reply(&mut stream, &PullAnswer(Err(refused))).await.map(|()| stream),
     };
     crash_point!("serve.begin");
     let (size, table) = (toc.table.size(), toc.table.as_bytes());
     let offer = Offer { size, digest: toc.digest, table: table.len() as u64 };
-    let holes = if form == Form::Whole { None } else { Some(holes_of(&transfers.env, &source).await?) };
     let mut head = Vec::new();
     wire::send(&mut head, &PullAnswer(Ok(offer))).await?;
-    head.extend_from_slice(table);
-    if let Some(holes) = holes {
-        wire::send(&mut head, &HoleList::of(&holes)).await?;
+    if !matches!(form, Form::Patch(_)) {
+        head.extend_from_slice(table);
+    }
+    if matches!(form, Form::Ranges | Form::Small) {
+        wire::send(&mut head, &HoleList::of(&holes_of(&transfers.env, &source).await?)).await?;
     }
     let sent = async {
         if form == Form::Small {
@@ -110,13 +123,20 @@ async fn serve(
                 transfers.metrics.sent.inc_by(size);
                 Ok((stream, size))
             }
+            Form::Patch(since) => {
+                let table = Arc::new(toc.table.clone());
+                let history = patched.map_or(History::Unknown, |(_, content)| History::Stack(Arc::new(content)));
+                PatchSource { content: source, table, history }
+                    .send(transfers, stream, since, transfers.count_sent())
+                    .await
+            }
         }
     };
     let sent = sent.await;
     crash_point!("serve.sent");
     let (name, Pull { request, copy, .. }) = (toc.name, pull);
     match &sent {
-        Ok((_, bytes)) => tracing::info!(%name, %request, %copy, bytes, "sent a copy to a loader"),
+        Ok((_, bytes)) => routine!(transfers.cluster, name, "sent a copy to a loader", %name, %request, %copy, bytes),
         Err(error) => tracing::info!(%name, %request, %copy, %error, "failed to send a copy to a loader"),
     }
     if matches!(&sent, Err(WireError::Io(error)) if is_unreadable(error)) {
@@ -153,18 +173,19 @@ async fn send_ranges(transfers: &Transfers, mut stream: Box<dyn Stream>, source:
     }
 }
 
-/// Opens a copy and holds it open, so that it is sent completely even if it is unlinked meanwhile (R13).
-async fn open(transfers: &Transfers, pull: &Pull, caller: &Caller) -> io::Result<Result<Opened, Refusal>> {
+/// Opens a copy or an image's tar stream, and holds it open, so that it is sent completely even if it is unlinked meanwhile (R13).
+async fn open(transfers: &Transfers, pull: &Pull, caller: &Caller) -> io::Result<Result<OpenCopy, Refusal>> {
     let (disk, copy) = (transfers.env.disk.clone(), pull.copy);
+    let tar = transfers.storage.open_tar(copy).await;
     let opened = transfers.env.blocking(move || {
-        let opened = disk.read_toc(copy).and_then(|toc| Ok((toc, disk.open_copy(copy)?)));
+        let opened = tar.map_or_else(|| disk.open_copy(copy), Ok);
         let gone = opened.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
         // Distinguish a quarantined copy from one that never existed.
         let quarantined = gone && disk.quarantined().is_ok_and(|quarantined| quarantined.contains(&copy));
         opened.map_err(|e| (e, quarantined))
     });
-    let (toc, source) = match opened.await? {
-        Ok((toc, source)) => (toc, Arc::<dyn ReadAt>::from(source)),
+    let opened = match opened.await? {
+        Ok(opened) => opened,
         Err((_, true)) => return Ok(Err(refusal(RefusalCode::Corrupt, QUARANTINED))),
         Err((e, false)) => {
             if e.kind() != io::ErrorKind::NotFound || matches!(caller.speaker, Speaker::Node(_)) {
@@ -178,12 +199,13 @@ async fn open(transfers: &Transfers, pull: &Pull, caller: &Caller) -> io::Result
             }));
         }
     };
+    let OpenCopy { toc, content, .. } = &opened;
     if let Err(denial) = caller.may(Right::Load, Names::One(&toc.name)) {
         caller.audit("read copy", toc.name.as_str(), Some(pull.request), Some(&denial));
         return Ok(Err(may_not_load()));
     }
     let size = toc.table.size();
-    if source.size() != size {
+    if content.size() != size {
         transfers.storage.suspect(copy);
         return Ok(Err(refusal(RefusalCode::Corrupt, "the copy has the wrong size")));
     }
@@ -191,7 +213,7 @@ async fn open(transfers: &Transfers, pull: &Pull, caller: &Caller) -> io::Result
     if pull.from_block > block_count(size) {
         return Ok(Err(refusal(RefusalCode::Other, "the requested block is beyond the end of the copy")));
     }
-    Ok(Ok((toc, source)))
+    Ok(Ok(opened))
 }
 
 /// Returns the refusal for a key without the right. It omits the name, which the caller may not see.

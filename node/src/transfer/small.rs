@@ -1,7 +1,8 @@
 //! Copies of at most one block. They travel in one message on a kept connection, stay in memory, and go through the
 //! journal.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 
 use bytes::Bytes;
 use cairn_client::protocol::wire::ranges::{HoleList, SmallPush};
@@ -42,6 +43,25 @@ impl Small {
             return Err(digest::changed());
         }
         Ok(Self { table: BlockTable::of(&bytes), bytes: bytes.into(), holes })
+    }
+}
+
+impl ReadAt for Small {
+    fn size(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let mut rest = usize::try_from(offset).ok().and_then(|offset| self.bytes.get(offset..)).unwrap_or_default();
+        Read::read_exact(&mut rest, buffer)
+    }
+
+    fn unchanged(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn file(&self) -> Option<&File> {
+        None
     }
 }
 

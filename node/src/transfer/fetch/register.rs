@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 
 use super::{Fetch, Sources};
 use crate::support::jobs::Meter;
+use crate::support::repeats::routine;
 use crate::transfer::Transfers;
 
 /// Time-out for a linearizable read, and for finding a source.
@@ -55,7 +56,18 @@ pub async fn fetch(
     let _kept = transfers.storage.keep(segment.id, version).await;
     let limits = if recalled { transfers.limits.payload() } else { transfers.limits.repair_payload() };
     let state = &view.state;
-    let fetch = Fetch { transfers, request, state, segment, version, record, limits, counted: true, from };
+    let fetch = Fetch {
+        transfers,
+        request,
+        state,
+        segment,
+        version,
+        record,
+        limits,
+        counted: true,
+        trusts_disk: false,
+        from,
+    };
     let obtained = fetch.obtain(deadline, meter).await?;
     let copy = obtained.copy;
     if let Some(receipt) = obtained.receipt {
@@ -66,6 +78,7 @@ pub async fn fetch(
             return Err(Error::unavailable("the copy was fetched, but the cluster has not recorded it"));
         }
     }
-    tracing::info!(name = %segment.name, %version, %request, %copy, "re-replicated a copy");
+    routine!(transfers.cluster, segment.name, "re-replicated a copy",
+        name = %segment.name, %version, %request, %copy);
     Ok(copy)
 }
