@@ -41,6 +41,7 @@ use crate::cluster::identity::Identity;
 use crate::env::Env;
 use crate::raft::{Raft, Types, View};
 use crate::support::limits::Limits;
+use crate::support::repeats::Repeats;
 use crate::support::space::Space;
 use crate::support::stop::Stop;
 use contact::Unreachable;
@@ -66,6 +67,10 @@ pub struct Cluster {
     pub(crate) stop: Stop,
     /// Free disk space. A leader below its reserve refuses commands that need space (R17).
     pub(crate) space: Arc<Space>,
+    /// The counts of routine events in this node's log.
+    pub(crate) log_repeats: Repeats,
+    /// The counts of saves and loads in its audit log.
+    pub(crate) audit_repeats: Repeats,
     /// Lock that the leader holds while it appends a command that changes or lists the members.
     members: Mutex<()>,
     /// The rounds of linearizable reads.
@@ -96,6 +101,8 @@ impl Cluster {
             view,
             links,
             stop: Stop::default(),
+            log_repeats: Repeats::default(),
+            audit_repeats: Repeats::default(),
             members: Mutex::default(),
             reads: reads::Reads::default(),
             leader_heard: std::sync::Mutex::default(),

@@ -96,6 +96,7 @@ fn takes_space(command: &Command) -> bool {
         | Command::Save { .. }
         | Command::SaveWith { .. }
         | Command::Reattach { .. }
+        | Command::Uploading { .. }
         | Command::Deposited { .. }
         | Command::Refile { .. }
         | Command::Confirm { .. }
@@ -120,6 +121,7 @@ fn takes_space(command: &Command) -> bool {
         | Command::Restored { .. }
         | Command::Resume
         | Command::Reach { .. }
+        | Command::Measured { .. }
         | Command::LoseObject { .. }
         | Command::Renew { .. }
         | Command::Lapse { .. }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_store::id::{NodeId, SegmentId};
+use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::node::{Member, Role};
 use cairn_store::plan::place::Candidate;
@@ -21,7 +22,7 @@ pub fn candidates(state: &State) -> Vec<Candidate> {
         zone: m.profile.zone.clone(),
         up: m.up,
         draining: m.draining,
-        bytes: state.usage_of(m.id).bytes,
+        bytes: state.used_bytes(m.id),
         capacity: m.profile.capacity,
     };
     state.members.values().map(candidate).collect()
@@ -45,14 +46,19 @@ fn survey_where(
     rule: &repair::Rule,
     counts: impl Fn(&Segment) -> bool,
 ) -> repair::Plan {
-    let rule = repair::Rule { archives: state.archives.clone(), ..rule.clone() };
+    let rule = rule_in(state, rule.clone());
     let segments = state.segments.values().map(Arc::as_ref).filter(|segment| counts(segment));
     repair::plan(&sites(state, after), segments, &rule)
 }
 
+/// Adds to a rule what follows from the state.
+fn rule_in(state: &State, rule: repair::Rule) -> repair::Rule {
+    repair::Rule { archives: state.archives.clone(), has_patches: state.level >= Level::PATCHES, ..rule }
+}
+
 /// Returns all repair steps for one segment.
 pub fn repairs_of(state: &State, after: Duration, segment: SegmentId) -> Vec<Step> {
-    let rule = repair::Rule { most: usize::MAX, archives: state.archives.clone(), ..repair::Rule::default() };
+    let rule = rule_in(state, repair::Rule { most: usize::MAX, ..repair::Rule::default() });
     repair::plan(&sites(state, after), state.segments.get(&segment).map(Arc::as_ref), &rule).steps
 }
 
@@ -61,11 +67,11 @@ pub fn is_still_planned(state: &State, after: Duration, step: &Step) -> bool {
     let Some(segment) = state.segments.get(&step.case().segment) else { return false };
     let sites = sites(state, after);
     repairs_of(state, after, segment.id).iter().any(|now| match (now, step) {
-        (Step::Make { of, .. }, Step::Make { of: then, to }) => {
+        (Step::Make { of, to: best }, Step::Make { of: then, to }) => {
             let Some(record) = segment.versions.get(&then.version) else { return false };
             let takes = |site: &repair::Site| {
                 let Candidate { node, up, draining, bytes, capacity, .. } = site.candidate;
-                node == *to && up && !draining && bytes.saturating_add(record.size) <= capacity
+                node == *to && up && !draining && (node == *best || bytes.saturating_add(record.size) <= capacity)
             };
             let has_none = record.durable().all(|copy| copy.node != *to);
             of.version == then.version && has_none && sites.iter().any(takes)

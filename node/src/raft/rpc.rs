@@ -2,6 +2,7 @@
 //! serves it.
 
 use cairn_client::protocol::api::access::AccessReport;
+use cairn_client::protocol::api::file::LoadDetails;
 use cairn_client::protocol::api::{Adopted, LoadRequest, Loaded, Progress};
 use cairn_client::protocol::key::Secret;
 use cairn_store::access::Who;
@@ -92,6 +93,12 @@ pub trait Peer {
     async fn access_report() -> AccessReport;
     /// To any node: returns whether a failover agent for this name runs on its machine. Since level 3.
     async fn runs_agent(name: Name) -> bool;
+    /// Like `load_for`, with the work that the client spares the node. Since level 4.
+    async fn load_with(
+        who: Who,
+        request: LoadRequest,
+        details: LoadDetails,
+    ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error>;
 }
 
 /// A task for a member.

@@ -1,12 +1,17 @@
 //! Loads: look up the version, obtain a verified local copy, and claim the name if requested.
+//!
+//! - `file`: chooses the file that the client reads.
+
+mod file;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::protocol::api::file::{Load, LoadDetails};
 use cairn_client::protocol::api::{self, Code, Error, LoadRequest, Loaded, POLL, Progress, Source};
 use cairn_store::access::{Names, Right, Who};
 use cairn_store::crash_point;
-use cairn_store::id::{CopyId, NodeId, RequestId};
+use cairn_store::id::{NodeId, RequestId};
 use cairn_store::level::Level;
 use cairn_store::meta::{Outcome, Rejection, State};
 use cairn_store::name::Name;
@@ -22,7 +27,9 @@ use crate::core::Core;
 use crate::raft::rpc;
 use crate::storage::RENEW_BEFORE;
 use crate::support::jobs::Meter;
+use crate::support::repeats::routine;
 use crate::transfer::fetch::{Delivered, Fetch, Obtained, Sources};
+use file::File;
 
 /// Time-out of a forwarded load request, as a multiple of `POLL`.
 const FORWARD_TIMEOUT_FACTOR: u32 = 4;
@@ -31,11 +38,13 @@ const CLAIM_TRIES: u32 = 3;
 
 impl Service {
     /// Loads on this node, or forwards the request to the node that it names.
-    pub(super) async fn load_anywhere(&self, request: LoadRequest) -> Result<Progress<Loaded>, Error> {
-        let Some(name) = &request.on else { return self.load_here(request).await };
-        if *name == self.core.cluster.profile.name {
-            return self.load_here(request).await;
-        }
+    pub(super) async fn load_anywhere(
+        &self,
+        Load { load: request, details, .. }: Load,
+    ) -> Result<Progress<Loaded>, Error> {
+        let Some(name) = &request.on.clone().filter(|name| *name != self.core.cluster.profile.name) else {
+            return self.load_here(request, details).await;
+        };
         let state = match request.stale {
             true => self.core.now().state,
             false => self.core.cluster.read(self.deadline(request.wait)).await?.state,
@@ -49,11 +58,14 @@ impl Service {
         // The other node replies within POLL, with a result or with progress. Our client waits for less than a
         // connection's idle time-out, so give up on an unresponsive node earlier than that.
         let limit = POLL * FORWARD_TIMEOUT_FACTOR;
-        let who = Some(self.caller.who()).filter(|_| state.level >= Level::KEYS);
+        let (who, level) = (self.caller.who(), state.level);
         let ask = |peer: rpc::PeerClient| async move {
-            match who {
-                Some(who) => peer.load_for(rpc::context(), who, request).await,
-                None => peer.load(rpc::context(), request).await,
+            if level >= Level::PATCHES {
+                peer.load_with(rpc::context(), who, request, details).await
+            } else if level >= Level::KEYS {
+                peer.load_for(rpc::context(), who, request).await
+            } else {
+                peer.load(rpc::context(), request).await
             }
         };
         match self.core.cluster.links.ask(member.id, limit, ask).await {
@@ -69,7 +81,7 @@ impl Service {
     }
 
     /// Loads into this node's local storage.
-    pub async fn load_here(&self, request: LoadRequest) -> Result<Progress<Loaded>, Error> {
+    pub async fn load_here(&self, request: LoadRequest, details: LoadDetails) -> Result<Progress<Loaded>, Error> {
         let (core, service) = (self.core.clone(), self.clone());
         let request = LoadRequest { wait: request.wait.min(WAIT_MAX), ..request };
         let asked = LoadRequest { wait: Duration::ZERO, on: None, ..request.clone() };
@@ -78,12 +90,12 @@ impl Service {
             let _job = service.caller.job_share()?;
             let _transfer = meter.while_queued(&core.env, service.caller.transfer_share()).await;
             let (name, id) = (request.name.clone(), request.request);
-            let loaded = match run(&core, service.caller.who(), &request, meter).await {
+            let loaded = match run(&core, service.caller.who(), &request, details, meter).await {
                 Err(error) if request.claim => Err(owned_or(&core, &request, error).await),
                 loaded => loaded,
             };
             match &loaded {
-                Ok(loaded) => tracing::info!(%name, request = %id, version = %loaded.version, "loaded"),
+                Ok(loaded) => routine!(core.cluster, name, "loaded", %name, request = %id, version = %loaded.version),
                 Err(error) => tracing::warn!(%name, request = %id, %error, "load failed"),
             }
             let what = if request.claim { "load and claim" } else { "load" };
@@ -93,7 +105,13 @@ impl Service {
             }
             loaded
         };
-        let id = asked.request;
+        // A repetition with another output may need another file, and so is another job. It has the same steps, and
+        // therefore does not claim again.
+        let id = if details == LoadDetails::default() {
+            asked.request
+        } else {
+            asked.request.step(&format!("{details:?}"))
+        };
         self.core.requests.loads.run(&self.core.env, id, format!("{asked:?}"), begin).await
     }
 }
@@ -123,7 +141,13 @@ fn step_that_took_over(state: &State, request: &LoadRequest) -> Option<RequestId
     (1..=ATTEMPTS_MAX).map(|attempt| claim_step(request, attempt)).find(took)
 }
 
-async fn run(core: &Arc<Core>, who: Who, request: &LoadRequest, meter: Arc<Meter>) -> Result<Loaded, Error> {
+async fn run(
+    core: &Arc<Core>,
+    who: Who,
+    request: &LoadRequest,
+    details: LoadDetails,
+    meter: Arc<Meter>,
+) -> Result<Loaded, Error> {
     check(core, request)?;
     let _permit = meter.while_queued(&core.env, core.transfers.loading.acquire()).await;
     for attempt in 1..=ATTEMPTS_MAX {
@@ -145,9 +169,10 @@ async fn run(core: &Arc<Core>, who: Who, request: &LoadRequest, meter: Arc<Meter
             record,
             limits,
             counted: false,
+            trusts_disk: details.trusts_disk,
             from,
         };
-        let loading = Loading { core, who, request, fetch };
+        let loading = Loading { core, who, request, details, fetch, meter: &meter };
         // Protect the copy until the reply: hours may pass before a quorum records it.
         let _kept = core.storage.keep(segment.id, version).await;
         // The head keeps moving. Claim first, so that no other node can move it.
@@ -229,7 +254,9 @@ struct Loading<'a> {
     core: &'a Core,
     who: Who,
     request: &'a LoadRequest,
+    details: LoadDetails,
     fetch: Fetch<'a>,
+    meter: &'a Arc<Meter>,
 }
 
 impl Loading<'_> {
@@ -319,13 +346,14 @@ impl Loading<'_> {
             Some(node) => Some(Source { node: Some(name(node)?), bytes }),
             None => Some(Source { node: None, bytes }),
         };
+        let File { copy, size, digest, path } = self.file(obtained.copy).await?;
         Ok(Loaded {
             name: segment.name.clone(),
             kind: segment.kind,
             version,
             epoch: claimed.unwrap_or(segment.epoch),
-            size: record.size,
-            digest: record.digest,
+            size,
+            digest,
             owner: owner.and_then(name),
             claimed: claimed.is_some(),
             stale: request.stale,
@@ -333,23 +361,8 @@ impl Loading<'_> {
             node: core.cluster.profile.name.clone(),
             incarnation: core.cluster.identity.incarnation,
             data: core.cluster.profile.data.clone(),
-            copy: obtained.copy,
-            path: self.path(obtained.copy).await?,
+            copy,
+            path,
         })
-    }
-
-    /// Returns the path of the file for the application. A stale load links the copy into the spool, because the
-    /// cluster will never refer to it.
-    async fn path(&self, copy: CopyId) -> Result<std::path::PathBuf, Error> {
-        let core = self.core;
-        let path = core.env.on_disk(move |disk| disk.hand_out(copy)).await;
-        let path = path.map_err(|e| core.storage.storage_failed(&e, "free space before you retry"))?;
-        if !self.request.stale {
-            return Ok(path);
-        }
-        // Each load gets its own link, which its caller removes. The same copy may already be linked.
-        let (file, spare) = (format!("stale-{}", core.env.uuid()), core.storage.space.reserve());
-        let exposed = core.env.on_disk(move |disk| disk.expose(copy, &file, spare)).await;
-        exposed.map_err(|e| Error::new(Code::Internal, format!("cannot write to the spool: {e}")))
     }
 }

@@ -1,6 +1,7 @@
 //! Serves the requests of other members.
 
 use cairn_client::protocol::api::access::AccessReport;
+use cairn_client::protocol::api::file::LoadDetails;
 use cairn_client::protocol::api::{Adopted, LoadRequest, Loaded, Progress};
 use cairn_client::protocol::key::Secret;
 use cairn_store::access::Who;
@@ -82,7 +83,7 @@ impl Peer for PeerServer {
         _: Context,
         request: LoadRequest,
     ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
-        self.0.load_here(request).await
+        self.0.load_here(request, LoadDetails::default()).await
     }
 
     async fn ping(self, _: Context) {}
@@ -101,7 +102,7 @@ impl Peer for PeerServer {
     }
 
     async fn is_pushed(self, _: Context, segment: SegmentId, version: Version) -> bool {
-        self.0.core.transfers.pushed.is_held(segment, version)
+        self.0.core.transfers.is_pushed(segment, version)
     }
 
     async fn repairing(self, _: Context) -> Vec<(SegmentId, Version)> {
@@ -118,12 +119,22 @@ impl Peer for PeerServer {
 
     async fn load_for(
         self,
-        _: Context,
+        context: Context,
         who: Who,
         request: LoadRequest,
     ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
+        self.load_with(context, who, request, LoadDetails::default()).await
+    }
+
+    async fn load_with(
+        self,
+        _: Context,
+        who: Who,
+        request: LoadRequest,
+        details: LoadDetails,
+    ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
         let Service { core, caller } = self.0;
-        Service { core, caller: caller.forwarding(who).into() }.load_here(request).await
+        Service { core, caller: caller.forwarding(who).into() }.load_here(request, details).await
     }
 
     async fn cluster_secrets(self, _: Context) -> Vec<Secret> {

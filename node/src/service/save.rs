@@ -1,7 +1,10 @@
 //! Saves: register the name, choose targets, send the bytes, collect receipts, commit, and only then acknowledge.
 //!
 //! - `checks`: refuses a save before any work;
+//! - `content`: the bytes of the new version;
+//! - `patch`: applies a patch that the client hands over, or derives one from its file;
 //! - `transfer`: makes the copies and replaces targets that fail;
+//! - `targets`: finds the nodes that need only the changes;
 //! - `own`: makes the owner's copy;
 //! - `push`: makes the copy on one target;
 //! - `commit`: makes the copies a version;
@@ -11,11 +14,14 @@
 
 mod checks;
 mod commit;
+mod content;
 mod global;
 mod inherit;
 mod own;
+mod patch;
 mod push;
 mod settled;
+mod targets;
 mod transfer;
 
 use std::convert::Infallible;
@@ -24,6 +30,7 @@ use std::time::Duration;
 
 use cairn_client::protocol::api::file::{self, SaveDetails};
 use cairn_client::protocol::api::{self, Code, Error, Progress, SaveRequest, Saved};
+use cairn_client::protocol::wire::patches::Predecessor;
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
 use cairn_store::disk::Ticket;
@@ -44,9 +51,12 @@ use crate::core::Core;
 use crate::env::{Disk, ReadAt, is_transient};
 use crate::storage::free_for_copies;
 use crate::support::jobs::Meter;
+use crate::support::repeats::routine;
 use crate::transfer::small::Small;
 use checks::{check, check_new, check_pin, check_segment, check_tier};
-use transfer::{CopyInputs, Replication, SpoolFile, source_failed};
+use content::{Content, SpoolFile, source_failed};
+use targets::preferred;
+use transfer::{CopyInputs, Replication};
 
 impl Service {
     /// Starts a save, or joins the one with the same request id.
@@ -143,6 +153,7 @@ impl Save {
         }
         // The key may have been revoked while the save was queued.
         self.caller.check(Right::Save, Names::One(&request.name))?;
+        self.details.base.iter().try_for_each(|base| self.caller.check(Right::Load, Names::One(&base.name)))?;
         let state = self.inherit(state, deadline).await?;
         let checked = match state.by_name(&request.name) {
             Some(segment) => check_segment(core, &state, segment, request),
@@ -164,8 +175,18 @@ impl Save {
     async fn attempt(&self, state: &State, deadline: Duration, permit: Permit) -> Result<Saved, Error> {
         let Self { core, request, meter, .. } = self;
         crash_point!("save.begin");
-        let source = self.open().await?;
-        let wish = self.plan(state, source.opened.size())?;
+        let file = self.open().await?;
+        let (content, own) = match self.details.parent {
+            Some(parent) => Box::pin(self.apply_patch(state, file, parent)).await?,
+            None => (Content::whole(core, file, self.details.is_private, meter), None),
+        };
+        let size = content.opened.size();
+        // The owner's copy may still become a patch, which checks for its own room.
+        let may_derive = own.is_none() && core.transfers.may_patch(size) && self.predecessor(state).is_some();
+        if own.is_none() && !may_derive && !core.storage.has_capacity(size).await {
+            return Err(no_room());
+        }
+        let wish = self.plan(state, size)?;
         let target = match state.by_name(&request.name) {
             Some(segment) => {
                 let new = segment.head == Version::NONE && self.is_own(segment);
@@ -178,12 +199,22 @@ impl Save {
             None => self.register(self.next_register(state), deadline).await?,
         };
         crash_point!("save.registered");
-        let size = source.opened.size();
-        tracing::info!(name = %request.name, request = %request.request, size, "save started");
+        routine!(core.cluster, request.name, "save started", name = %request.name, request = %request.request, size);
         let saved = async {
             self.check_reached(state, &wish).await?;
-            let order = CopyInputs::new(core, request, target, source, meter);
-            self.commit(target, Replication::begin(order, wish, permit)).await
+            let predecessor =
+                self.predecessor(state).unwrap_or(Predecessor { segment: target.segment, version: target.head });
+            let (content, own) = match own {
+                None if core.transfers.may_patch(size) => {
+                    Box::pin(self.derive_patch(target, predecessor, content)).await?
+                }
+                own => (content, own),
+            };
+            if may_derive && own.is_none() && !core.storage.has_capacity(size).await {
+                return Err(no_room());
+            }
+            let order = CopyInputs::new(core, request, target, predecessor, content, meter);
+            self.commit(target, Replication::begin(order, own, wish, permit, self.details.may_degrade)).await
         };
         let result = tokio::select! {
             biased;
@@ -192,7 +223,8 @@ impl Save {
         };
         match &result {
             Ok(saved) => {
-                tracing::info!(name = %request.name, request = %request.request, version = %saved.version, "save committed");
+                routine!(core.cluster, request.name, "save committed",
+                    name = %request.name, request = %request.request, version = %saved.version);
             }
             Err(error) => {
                 tracing::warn!(name = %request.name, request = %request.request, %error, "save failed");
@@ -237,23 +269,34 @@ impl Save {
                 .hint("save it in parts, under several names"));
         }
         // The bytes are already on the disk. If they cannot be linked, copying them checks for space.
-        if !core.storage.has_room(opened.size(), 0, free) {
+        if !core.storage.leaves_reserve(0, free) {
             return Err(no_room());
         }
         let small = small.transpose().map_err(|error| source_failed(&error.to_string()))?;
         Ok(SpoolFile { file, opened, small })
     }
 
+    /// Returns the version that the content resembles: its base, or else the newest version of the name.
+    fn predecessor(&self, state: &State) -> Option<Predecessor> {
+        let newest = state.by_name(&self.request.name).map(|segment| (segment.id, segment.head));
+        let (segment, version) = self.base(state).map(|(base, version, _)| (base.id, version)).or(newest)?;
+        (version != Version::NONE).then_some(Predecessor { segment, version })
+    }
+
     /// Returns the placement request. Fails if too few nodes can take a copy.
     fn plan(&self, state: &State, size: u64) -> Result<Wish, Error> {
         let Self { core, request, .. } = self;
+        // Assume a patch until the comparison with the previous version has ruled it out.
+        let is_patch = core.transfers.may_patch(size);
+        let holders = |predecessor| preferred(core, state, predecessor, (size, is_patch), request.replicas);
         let wish = Wish {
             owner: Some(core.me()),
             count: usize::from(request.replicas),
             size,
-            without: Default::default(),
-            beside: Default::default(),
+            holders: self.predecessor(state).map(holders).unwrap_or_default(),
+            is_patch,
             tie: core.env.rng.next(),
+            ..Wish::default()
         };
         let nodes = candidates(state);
         let live = place(&nodes, &wish).len();

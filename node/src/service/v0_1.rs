@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::file::Save;
+use cairn_client::protocol::api::file::{Load, Save};
 use cairn_client::protocol::api::short::{
     CheckHealth, CheckRemoval, CheckStop, EndRecovery, ListNodes, ListPeers, ListRepairs, SetDrain, ShowDrain,
     ShowGlobal, ShowRecovery, ShowSegment, ShowStatus,
@@ -17,10 +17,22 @@ use cairn_client::protocol::api::{
 use cairn_store::level::Level;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
+use cairn_store::segment::Kind;
 use tarpc::context::Context;
 
 use super::Service;
 use super::dispatch::Handle;
+
+impl Service {
+    /// Replaces the size and the digest of an image by those of its tar stream, if this node has derived that. A standby
+    /// of 0.2.0 reloads for as long as they differ from those of its load.
+    fn describe_as_tar(&self, summary: &mut SegmentSummary) {
+        let image = summary.digest.filter(|_| summary.kind == Kind::Tree);
+        if let Some((size, digest)) = image.and_then(|image| self.core.storage.tars.describe(&summary.name, image)) {
+            (summary.size, summary.digest) = (Some(size), Some(digest));
+        }
+    }
+}
 
 impl Cairn for Service {
     async fn hello(self, _: Context) -> Hello {
@@ -32,15 +44,23 @@ impl Cairn for Service {
     }
 
     async fn load(self, _: Context, request: LoadRequest) -> Result<Progress<Loaded>, Error> {
-        request.handle(&self).await
+        Load::from(request).handle(&self).await
     }
 
     async fn list(self, _: Context, request: ListRequest) -> Result<Vec<SegmentSummary>, Error> {
-        request.handle(&self).await
+        let mut listed = request.handle(&self).await?;
+        listed.iter_mut().for_each(|summary| self.describe_as_tar(summary));
+        Ok(listed)
     }
 
     async fn show(self, _: Context, name: Name, wait: Duration) -> Result<SegmentDetail, Error> {
-        ShowSegment { name, wait }.handle(&self).await
+        let mut shown = ShowSegment { name, wait }.handle(&self).await?;
+        self.describe_as_tar(&mut shown.summary);
+        for version in shown.versions.iter_mut().filter(|_| shown.summary.kind == Kind::Tree) {
+            let tar = self.core.storage.tars.describe(&shown.summary.name, version.digest);
+            (version.size, version.digest) = tar.unwrap_or((version.size, version.digest));
+        }
+        Ok(shown)
     }
 
     async fn watch(self, _: Context, request: WatchRequest) -> Result<Watched, Error> {

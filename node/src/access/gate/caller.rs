@@ -17,6 +17,8 @@ use crate::cluster::propose::denied;
 
 /// The log target of the audit log.
 pub const AUDIT: &str = "audit";
+/// The operations that an application may repeat every second. The audit log then only counts them.
+const FREQUENT: [&str; 4] = ["save", "upload", "load", "forward load"];
 
 /// A permit within a caller's fair share. `None` for a caller whose share is not limited.
 pub type Share = Option<OwnedSemaphorePermit>;
@@ -203,6 +205,10 @@ impl Caller {
         };
         let request = request.map(tracing::field::display);
         let result = failure.map_or_else(|| "done".into(), |error| format!("failed: {error}"));
+        let event = || format!("{key} from {}: {what} {name}: {result}", host_of(&self.address));
+        if FREQUENT.contains(&what) && !cluster.audit_repeats.admit(event()) {
+            return;
+        }
         tracing::info!(target: AUDIT, key, address = self.address, what, name, request, result, "audit");
     }
 }

@@ -6,7 +6,7 @@ use cairn_client::protocol::api::short::{
     ShowGlobal, ShowRecovery, ShowStatus,
 };
 use cairn_client::protocol::api::steer::RestoreKept;
-use cairn_client::protocol::api::upgrade::{FinishUpgrade, Join, ShowUpgrade};
+use cairn_client::protocol::api::upgrade::{FinishUpgrade, Join, ShowLevel, ShowUpgrade};
 use cairn_client::protocol::api::{Hello, RemoveNodeRequest, RestoreRequest};
 use cairn_store::access::Right;
 use cairn_store::level::Level;
@@ -126,6 +126,13 @@ impl Handle for RemoveNodeRequest {
 impl Handle for Join {
     async fn handle(self, service: &Service) -> Reply<Self> {
         service.join_guarded(self).await
+    }
+}
+
+/// Every admitted caller may ask this.
+impl Handle for ShowLevel {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        Ok(service.core.now().state.level)
     }
 }
 

@@ -1,11 +1,10 @@
 //! The requests about segments, each with the right that it needs.
 
-use cairn_client::protocol::api::file::{Save, ShowAttributes};
+use cairn_client::protocol::api::file::{Load, Save, ShowAttributes};
 use cairn_client::protocol::api::short::ShowSegment;
 use cairn_client::protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
 use cairn_client::protocol::api::{
-    ClaimRequest, ListRequest, LoadRequest, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest,
-    WatchRequest,
+    ClaimRequest, ListRequest, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest, WatchRequest,
 };
 use cairn_store::access::Right;
 use cairn_store::id::RequestId;
@@ -27,17 +26,22 @@ impl Service {
 impl Handle for Save {
     async fn handle(mut self, service: &Service) -> Reply<Self> {
         let asked = service.change_of("save", &[Right::Save], &self.save.name, &mut self.save.request).polled();
+        // A patch, and the number of bytes that a save sends, can reveal the bytes of the version that it resembles.
+        let read = self.details.base.as_ref().map(|base| &base.name);
+        if let Some(name) = read.or(self.details.parent.map(|_| &self.save.name)) {
+            service.check(&asked.clone().needing(&[Right::Load]).on(name))?;
+        }
         service.guard(asked, service.save_here(self)).await
     }
 }
 
-impl Handle for LoadRequest {
+impl Handle for Load {
     async fn handle(mut self, service: &Service) -> Reply<Self> {
-        let asked = service.change_of("load", &[Right::Load], &self.name, &mut self.request).polled();
-        if self.claim {
+        let asked = service.change_of("load", &[Right::Load], &self.load.name, &mut self.load.request).polled();
+        if self.load.claim {
             service.check(&asked.clone().needing(&[Right::Claim]))?;
         }
-        service.guard(if self.claim { asked } else { asked.reading() }, service.load_anywhere(self)).await
+        service.guard(if self.load.claim { asked } else { asked.reading() }, service.load_anywhere(self)).await
     }
 }
 

@@ -128,10 +128,15 @@ async fn repairs(State(shared): State<HttpState>) -> Reply {
 async fn events(State(shared): State<HttpState>, RawQuery(query): RawQuery) -> Reply {
     check_names(&shared)?;
     let mut last = EVENTS_DEFAULT;
+    let mut is_summary = false;
     for (key, value) in form_urlencoded::parse(query.unwrap_or_default().as_bytes()) {
-        last = if key == "last" { count(&value)? } else { return Err(invalid("the only parameter is last")) };
+        match (&*key, &*value) {
+            ("last", _) => last = count(&value)?,
+            ("summary", "true") => is_summary = true,
+            _ => return Err(invalid("the only parameters are last and summary=true")),
+        }
     }
-    let news: Vec<_> = shared.service().latest_events(last).into_iter().map(News::Event).collect();
+    let news: Vec<_> = shared.service().latest_events(last, is_summary).into_iter().map(News::Event).collect();
     reply(&views::Events::new(&news))
 }
 

@@ -109,7 +109,7 @@ fn drain_status(state: &State, member: &Member, plan: &Plan) -> Drain {
         node: member.profile.name.clone(),
         draining,
         copies: usage.copies,
-        bytes: usage.bytes,
+        bytes: state.used_bytes(member.id),
         owned: count(state.owned_by(member.id).count()),
         blocks,
     }

@@ -242,7 +242,7 @@ fn foretell(view: &View, member: &Member, force: bool) -> Removal {
         node: member.profile.name.clone(),
         id: member.id,
         copies: usage.copies,
-        bytes: usage.bytes,
+        bytes: state.used_bytes(member.id),
         owned: u64::try_from(state.owned_by(member.id).count()).unwrap_or(u64::MAX),
         thin,
         lost,

@@ -28,23 +28,20 @@ impl Service {
         let view = self.core.cluster.read(self.deadline(wait)).await?;
         let (leader, heard) = (self.core.cluster.leader(), self.last_contacts().await.unwrap_or_default());
         let voters = voters(&view);
-        let info = |m: &std::sync::Arc<Member>| {
-            let usage = view.state.usage_of(m.id);
-            NodeInfo {
-                id: m.id,
-                name: m.profile.name.clone(),
-                role: m.profile.role,
-                zone: m.profile.zone.clone(),
-                state: state_of(m),
-                voter: voters.contains(&m.id),
-                leader: leader == Some(m.id),
-                endpoint: m.profile.rpc.clone(),
-                data_endpoint: m.profile.data.clone(),
-                copies: usage.copies,
-                bytes: usage.bytes,
-                capacity: m.profile.capacity,
-                last_seen_ms: if leader == Some(m.id) { Some(0) } else { heard.get(&m.id).copied() },
-            }
+        let info = |m: &std::sync::Arc<Member>| NodeInfo {
+            id: m.id,
+            name: m.profile.name.clone(),
+            role: m.profile.role,
+            zone: m.profile.zone.clone(),
+            state: state_of(m),
+            voter: voters.contains(&m.id),
+            leader: leader == Some(m.id),
+            endpoint: m.profile.rpc.clone(),
+            data_endpoint: m.profile.data.clone(),
+            copies: view.state.usage_of(m.id).copies,
+            bytes: view.state.used_bytes(m.id),
+            capacity: m.profile.capacity,
+            last_seen_ms: if leader == Some(m.id) { Some(0) } else { heard.get(&m.id).copied() },
         };
         Ok(view.state.members.values().map(info).collect())
     }
@@ -71,7 +68,7 @@ impl Service {
             nodes: count(state.members.len()),
             voters: count(voters(&view).len()),
             segments: count(state.segments.len()),
-            bytes: state.usage.values().map(|usage| usage.bytes).sum(),
+            bytes: state.usage.keys().map(|node| state.used_bytes(*node)).fold(0, u64::saturating_add),
             under_replicated: count(thin),
             quorum_margin: quorum_margin(&view),
         })
@@ -99,7 +96,7 @@ impl Service {
                 let why = too_old.get(&member.id).map_or_else(String::new, |why| format!(": {why}"));
                 reasons.push(format!("node {name} is down{why}"));
             }
-            let used = state.usage_of(member.id).bytes;
+            let used = state.used_bytes(member.id);
             if used.saturating_mul(100) >= member.profile.capacity.saturating_mul(FULL_PERCENT) {
                 reasons.push(format!("node {name} is full: {used} of {} bytes", member.profile.capacity));
             }

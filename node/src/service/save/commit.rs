@@ -41,7 +41,7 @@ impl Save {
             digest: table.digest(),
             receipts: transfer.receipts(),
             wanted: request.replicas,
-            ack: request.ack,
+            ack: transfer.ack(),
             keep: target.keep,
             labels: request.labels.clone(),
         };
@@ -77,7 +77,7 @@ impl Save {
             digest,
             owner: Some(core.cluster.profile.name.clone()),
             replicas,
-            ack: request.ack,
+            ack: commit.ack,
             bytes_sent: meter.transferred(),
             archived: false,
         })
@@ -88,8 +88,12 @@ impl Save {
     fn command(&self, request: Request, commit: Commit, object: Option<ObjectReceipt>, state: &State) -> Command {
         let known: Option<Policy> = state.archive(commit.segment).and_then(|archive| archive.policy);
         let policy = self.request.archive.filter(|wanted| Some(*wanted) != known);
-        let (attributes, pin) =
-            (self.details.attributes.clone().filter(|_| state.level >= Level::ATTRIBUTES), self.details.pin);
+        // A patch changes only the content.
+        let inherited = || self.details.parent.and(state.attributes_of(commit.segment, commit.after)).cloned();
+        let (attributes, pin) = (
+            self.details.attributes.clone().or_else(inherited).filter(|_| state.level >= Level::ATTRIBUTES),
+            self.details.pin,
+        );
         if attributes.is_some() || pin {
             Command::SaveWith { request, commit, policy, object, attributes, pin }
         } else if policy.is_some() || object.is_some() {

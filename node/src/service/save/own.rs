@@ -1,5 +1,5 @@
-//! Makes the owner's copy. A small one goes through the journal. A large one is the spool file itself, if the file system
-//! allows.
+//! Makes the owner's copy. A small one goes through the journal. A patch is already in its stack. Any other copy is the
+//! spool file itself, if the file system allows.
 
 use std::io;
 
@@ -11,19 +11,29 @@ use cairn_store::id::CopyId;
 use cairn_store::segment::Receipt;
 use tokio::sync::mpsc;
 
+use super::content::{Content, source_failed};
 use super::no_room;
-use super::transfer::{CopyInputs, source_failed};
+use super::transfer::CopyInputs;
 use crate::core::Core;
 use crate::env::Disk;
+use crate::storage::patches::Patched;
 use crate::transfer::small::Small;
 
 /// Publishes the owner's copy once the digest is known, unless the save has ended and closed `listener`.
-pub(super) async fn keep_own<T>(order: CopyInputs, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
+pub(super) async fn keep_own<T>(
+    order: CopyInputs,
+    patched: Option<Patched>,
+    listener: &mpsc::Sender<T>,
+) -> Result<Receipt, Error> {
     let core = order.core.clone();
     let copy = core.transfers.copy_id(order.source.opened.size());
     if let Some(Small { bytes, holes, table }) = order.source.small.clone() {
         let small = SmallCopy { toc: toc_of(&order, copy, table), holes, bytes };
         return core.storage.store_small(small).await.map_err(|e| failed(&core, &e));
+    }
+    if let Some(patched) = patched {
+        let toc = toc_of(&order, copy, patched.content().table().clone());
+        return core.storage.publish_patched(patched, toc).await.map_err(|e| failed(&core, &e));
     }
     let kept = keep(order, copy, listener).await;
     if kept.is_err() {
@@ -33,11 +43,14 @@ pub(super) async fn keep_own<T>(order: CopyInputs, listener: &mpsc::Sender<T>) -
 }
 
 async fn keep<T>(order: CopyInputs, copy: CopyId, listener: &mpsc::Sender<T>) -> Result<Receipt, Error> {
-    let CopyInputs { core, source, table, .. } = order.clone();
+    let CopyInputs { core, source: Content { file, is_private, opened, table, .. }, .. } = order.clone();
     let spare = core.storage.space.reserve();
-    let adopt = move |disk: &Disk| disk.adopt(&source.file, source.opened.as_ref(), copy, spare);
+    let adopt = move |disk: &Disk| disk.adopt(&file, opened.as_ref(), copy, spare);
     core.env.on_disk(adopt).await.map_err(|e| failed(&core, &e))?;
     crash_point!("own.adopted");
+    if is_private {
+        core.env.disk.set_private(copy);
+    }
     let over = || Error::unavailable("the save has ended");
     let known = tokio::select! {
         known = table.whole() => known,

@@ -68,6 +68,9 @@ impl Save {
         let restored = state.origin.as_ref().is_some_and(|origin| record.epoch < origin.floor);
         let owner = Some(record.owner).filter(|_| !restored);
         let others = record.copies.iter().filter(|c| Some(c.node) != owner);
+        let needed = usize::from(self.request.ack.needed(self.request.replicas));
+        let is_degraded =
+            self.details.may_degrade && self.request.ack != Ack::Global && others.clone().count() < needed;
         Some(Saved {
             name: segment.name.clone(),
             segment: segment.id,
@@ -78,7 +81,7 @@ impl Save {
             digest: record.digest,
             owner: owner.and_then(name_of),
             replicas: others.filter_map(|c| Some(Replica { node: name_of(c.node)?, state: c.state })).collect(),
-            ack: self.request.ack,
+            ack: if is_degraded { Ack::One } else { self.request.ack },
             bytes_sent: 0,
             archived: is_published(state, segment.id, *version),
         })

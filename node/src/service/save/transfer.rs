@@ -8,40 +8,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::protocol::api::{Code, Error, Replica, SaveRequest};
+use cairn_client::protocol::wire::patches::Predecessor;
 use cairn_client::protocol::wire::{Push, RefusalCode};
-use cairn_store::digest::{BLOCK_BYTES, BlockTable};
+use cairn_store::digest::BlockTable;
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::plan::enough::{Standing, Verdict, enough};
-use cairn_store::plan::place::{Wish, able, place_again, unable};
+use cairn_store::plan::place::{Wish, able, place, unable};
 use cairn_store::segment::{Ack, CopyState, Receipt, Version};
 use tokio::sync::mpsc;
 
+use super::content::{Content, source_failed};
 use super::global::archivist_for;
 use super::own::keep_own;
-use super::push::{Leg, legs, push_with_retries, until_lost};
+use super::push::{Leg, legs, push_with_retries, until_lost, until_unneeded};
+use super::targets::preferred;
 use super::{Permit, Target, describe_unable};
 use crate::cluster::planning::candidates;
 use crate::core::Core;
-use crate::env::ReadAt;
 use crate::raft::rpc::{self, Renewal};
 use crate::storage::RENEW_BEFORE;
+use crate::storage::patches::Patched;
 use crate::support::jobs::Meter;
-use crate::transfer::digest::PendingTable;
+use crate::transfer::catch_up::{PushCost, SaveProgress, TrackedPush};
 use crate::transfer::push::{PushError, Pushing};
-use crate::transfer::small::Small;
 
 /// Interval at which a waiting save checks for receipts that are about to expire.
 const RENEW_EVERY: Duration = Duration::from_secs(300);
-
-/// A spool file. It is opened once and held open until the save ends (R13).
-#[derive(Clone)]
-pub(super) struct SpoolFile {
-    pub(super) file: String,
-    pub(super) opened: Arc<dyn ReadAt>,
-    /// The content, if the file is small.
-    pub(super) small: Option<Small>,
-}
+/// Interval at which a save that may degrade checks whether it waits only for nodes that are catching up.
+const BEHIND_CHECK_EVERY: Duration = Duration::from_millis(25);
 
 /// The inputs shared by all copies of one save.
 #[derive(Clone)]
@@ -49,26 +44,22 @@ pub(super) struct CopyInputs {
     pub(super) core: Arc<Core>,
     pub(super) request: Arc<SaveRequest>,
     pub(super) target: Target,
-    pub(super) source: SpoolFile,
-    pub(super) table: PendingTable,
+    pub(super) predecessor: Predecessor,
+    pub(super) source: Content,
     pub(super) meter: Arc<Meter>,
 }
 
 impl CopyInputs {
-    /// Starts hashing the source.
     pub(super) fn new(
         core: &Arc<Core>,
         request: &Arc<SaveRequest>,
         target: Target,
-        source: SpoolFile,
+        predecessor: Predecessor,
+        source: Content,
         meter: &Arc<Meter>,
     ) -> Self {
         meter.expect(source.opened.size().saturating_mul(request.replicas.into()));
-        let table = match &source.small {
-            Some(small) => PendingTable::known(small.table.clone()),
-            None => PendingTable::compute(&core.env, source.opened.clone(), meter.clone()),
-        };
-        Self { core: core.clone(), request: request.clone(), target, source, table, meter: meter.clone() }
+        Self { core: core.clone(), request: request.clone(), target, predecessor, source, meter: meter.clone() }
     }
 }
 
@@ -94,13 +85,33 @@ pub(super) struct Replication {
     sender: mpsc::Sender<TaskResult>,
     reports: mpsc::Receiver<TaskResult>,
     permit: Option<Permit>,
+    /// The acknowledgement that the save waits for.
+    ack: Ack,
+    /// Whether that becomes [`Ack::One`] rather than wait for a node that is catching up.
+    may_degrade: bool,
+    /// The time at which the first target issued its receipt.
+    first_replica_at: Option<Duration>,
+    progress: Arc<SaveProgress>,
+    /// The cost of each push of a large patched version.
+    costs: BTreeMap<NodeId, Arc<PushCost>>,
 }
 
 impl Replication {
-    /// Starts making all copies. The transfer holds the save's `permit`.
-    pub(super) fn begin(order: CopyInputs, wish: Wish, permit: Permit) -> Self {
+    /// Starts making all copies. `own` is the owner's, if that is a patch. The transfer holds the save's `permit`.
+    pub(super) fn begin(
+        order: CopyInputs,
+        own: Option<Patched>,
+        wish: Wish,
+        permit: Permit,
+        may_degrade: bool,
+    ) -> Self {
         let (sender, reports) = mpsc::channel(usize::from(order.request.replicas) + 1);
         let mut transfer = Self {
+            ack: order.request.ack,
+            may_degrade: may_degrade && matches!(order.request.ack, Ack::All | Ack::Quorum),
+            first_replica_at: None,
+            progress: Arc::default(),
+            costs: BTreeMap::new(),
             order,
             wish,
             pending: BTreeSet::new(),
@@ -111,7 +122,7 @@ impl Replication {
             busy: false,
             permit: Some(permit),
         };
-        transfer.keep_own();
+        transfer.keep_own(own);
         transfer.push_to_more();
         transfer
     }
@@ -121,24 +132,41 @@ impl Replication {
         let request = self.order.request.clone();
         loop {
             let standing = self.standing();
-            match enough(request.ack, request.replicas, standing) {
+            match enough(self.ack, request.replicas, standing) {
                 Verdict::Enough if self.renew().await? => break,
                 Verdict::Enough => continue,
                 Verdict::Never => return Err(self.not_reached()),
-                Verdict::Wait => {}
+                Verdict::Wait if self.may_degrade && self.waits_only_for_catch_ups() => {
+                    (self.ack, self.may_degrade) = (Ack::One, false);
+                }
+                Verdict::Wait => self.next_report().await?,
             }
-            self.next_report().await?;
         }
-        match self.order.table.now() {
+        match self.order.source.table.now() {
             Some(Ok(table)) => Ok(table),
             _ => Err(Error::new(Code::Internal, "a copy was made before its digest was known")),
         }
     }
 
+    /// Returns the acknowledgement that the save has waited for.
+    pub(super) fn ack(&self) -> Ack {
+        self.ack
+    }
+
+    /// Returns whether the owner and another node have their copies, and all other targets are far behind.
+    fn waits_only_for_catch_ups(&self) -> bool {
+        let Some(first) = self.first_replica_at else { return false };
+        let waited = self.order.core.env.clock.now().saturating_sub(first);
+        let is_catching_up = |node| self.costs.get(node).is_some_and(|cost| cost.is_catching_up(waited));
+        let Standing { own, others, .. } = self.standing();
+        own && others > 0 && self.pending.iter().all(is_catching_up)
+    }
+
     /// Handles the next report, or renews the receipts if none arrives in time.
     async fn next_report(&mut self) -> Result<(), Error> {
         let env = self.order.core.env.clone();
-        match env.timeout(RENEW_EVERY, self.reports.recv()).await {
+        let interval = if self.may_degrade && !self.costs.is_empty() { BEHIND_CHECK_EVERY } else { RENEW_EVERY };
+        match env.timeout(interval, self.reports.recv()).await {
             Some(Some(report)) => drop(self.take(report)?),
             Some(None) => return Err(self.not_reached()),
             None => drop(self.renew().await?),
@@ -250,12 +278,15 @@ impl Replication {
         }
         let (core, segment) = (self.order.core.clone(), self.order.target.segment);
         let pushed = core.transfers.pushed.hold(segment, version);
+        let targets = self.pending.clone();
+        self.progress.set_committed();
         core.env.clone().spawn(async move {
             let _pushed = pushed;
             let confirm_all = async {
                 while !self.pending.is_empty() {
                     let Some(report) = self.reports.recv().await else { return };
-                    let (Ok(Some(receipt)), Some(Ok(table))) = (self.take(report), self.order.table.now()) else {
+                    let (Ok(Some(receipt)), Some(Ok(table))) = (self.take(report), self.order.source.table.now())
+                    else {
                         continue;
                     };
                     // A copy whose confirmation fails is orphaned.
@@ -265,8 +296,7 @@ impl Replication {
             tokio::select! {
                 biased;
                 () = confirm_all => {}
-                // The version has been removed and needs no more copies.
-                () = core.cluster.until_deleted(segment, version) => {}
+                () = until_unneeded(&core, segment, version, &targets) => {}
             }
         });
     }
@@ -282,7 +312,12 @@ impl Replication {
             TaskResult::Target(node, Ok(receipt)) => {
                 self.pending.remove(&node);
                 self.receipts.insert(node, receipt);
+                self.first_replica_at.get_or_insert(self.order.core.env.clock.now());
                 Ok(Some(receipt))
+            }
+            TaskResult::Target(node, Err(PushError::Skipped)) => {
+                self.pending.remove(&node);
+                Ok(None)
             }
             // Every other target would refuse too.
             TaskResult::Target(node, Err(PushError::Refused(refusal))) if refusal.code == RefusalCode::StaleEpoch => {
@@ -294,6 +329,9 @@ impl Replication {
             TaskResult::Target(node, Err(error)) => {
                 self.pending.remove(&node);
                 self.busy |= error.is_busy();
+                if error.may_be_damage() {
+                    self.order.source.suspect(&self.order.core);
+                }
                 let another = !matches!(error, PushError::Source);
                 self.give_up(node, &error.to_string());
                 if another {
@@ -361,11 +399,11 @@ impl Replication {
         Ok(kept)
     }
 
-    fn keep_own(&self) {
+    fn keep_own(&self, patched: Option<Patched>) {
         let (order, sender) = (self.order.clone(), self.sender.clone());
         self.order.core.env.spawn(async move {
             let own = order.meter.clone();
-            let own = own.while_ticking(&order.core.env.clone(), keep_own(order, &sender)).await;
+            let own = own.while_ticking(&order.core.env.clone(), keep_own(order, patched, &sender)).await;
             // The save may have ended.
             let _ = sender.send(TaskResult::Own(own)).await;
         });
@@ -376,33 +414,35 @@ impl Replication {
         let core = self.order.core.clone();
         let state = core.now().state;
         let mut targets = Vec::new();
+        let CopyInputs { request, predecessor, source, .. } = &self.order;
+        self.wish.is_patch = source.patch.is_some();
+        self.wish.holders =
+            preferred(&core, &state, *predecessor, (self.wish.size, self.wish.is_patch), request.replicas);
         if self.lacks_archivist(&state) {
             let wish = Wish { beside: self.others().collect(), ..self.wish.clone() };
             targets.extend(archivist_for(&core, &state, &wish));
         }
         self.wish.beside = self.pending.iter().chain(&targets).copied().chain(self.others()).collect();
         self.wish.count = usize::from(self.order.request.replicas).saturating_sub(self.wish.beside.len());
-        targets.extend(place_again(&candidates(&state), &self.wish, &self.holders_of_a_base(&state)));
-        for leg in legs(&core, &state, &self.order.request, &targets, self.wish.size) {
+        targets.extend(place(&candidates(&state), &self.wish));
+        for leg in legs(&core, &state, &self.order.request, &targets, &self.wish) {
             self.pending.insert(leg.node);
-            self.push_to(leg);
+            self.push_to(&state, leg);
         }
     }
 
-    /// Returns the nodes that can take unchanged blocks from the previous version.
-    fn holders_of_a_base(&self, state: &State) -> BTreeSet<NodeId> {
-        let Target { segment, head, .. } = self.order.target;
-        let previous =
-            state.version(segment, head).filter(|record| record.size.min(self.wish.size) > BLOCK_BYTES as u64);
-        previous.iter().flat_map(|record| record.durable()).map(|copy| copy.node).collect()
-    }
-
-    fn push_to(&self, Leg { node, copy, upstream, is_followed }: Leg) {
+    fn push_to(&mut self, state: &State, Leg { node, copy, upstream, is_followed }: Leg) {
         let (order, sender) = (self.order.clone(), self.sender.clone());
-        let core = order.core.clone();
+        let (core, meter) = (order.core.clone(), order.meter.part());
+        let tracked = (self.wish.is_patch && core.transfers.is_large(self.wish.size)).then(|| {
+            let previous = state.version(order.predecessor.segment, order.predecessor.version);
+            let is_holder = previous.is_some_and(|record| record.durable().any(|copy| copy.node == node));
+            let key = (order.target.segment, node, copy);
+            core.transfers.catch_ups.track(key, self.progress.clone(), meter.clone(), self.wish.size, is_holder)
+        });
+        self.costs.extend(tracked.as_ref().map(|tracked| (node, tracked.cost.clone())));
         core.env.clone().spawn(async move {
-            let CopyInputs { core, request, target, source, table, meter } = order;
-            let meter = meter.part();
+            let CopyInputs { core, request, target, predecessor, source, .. } = order;
             let push = Push {
                 request: request.request,
                 segment: target.segment,
@@ -413,21 +453,22 @@ impl Replication {
                 copy,
                 size: source.opened.size(),
             };
-            let (transfers, SpoolFile { opened: source, small, .. }) = (&core.transfers, source);
-            let pushing = Pushing { transfers, target: node, push, source, table, is_followed, meter };
+            let (transfers, Content { opened: source, small, table, patch, .. }) = (&core.transfers, source);
+            let pushing = Pushing { transfers, target: node, push, predecessor, source, table, is_followed, meter };
             let pushed = tokio::select! {
                 biased;
-                pushed = push_with_retries(&core, &pushing, small.as_ref(), upstream) => pushed,
+                pushed = push_with_retries(&core, &pushing, small.as_ref(), patch.as_ref(), upstream, tracked.as_ref()) => pushed,
                 () = until_lost(&core, node, &pushing.meter) => Err(PushError::Down),
                 // The save has ended.
                 () = sender.closed() => return,
             };
+            tracked.filter(|_| pushed.is_ok()).into_iter().for_each(TrackedPush::finish);
             let _ = sender.send(TaskResult::Target(node, pushed)).await;
         });
     }
 
     fn not_reached(&self) -> Error {
-        if let Some(Err(why)) = self.order.table.now() {
+        if let Some(Err(why)) = self.order.source.table.now() {
             return source_failed(&why);
         }
         let (request, others) = (&self.order.request, self.others().count());
@@ -448,10 +489,4 @@ impl Replication {
         }
         Error::new(Code::Durability, message).hint("see `cairn node ls`; add nodes, or lower --replicas")
     }
-}
-
-/// Returns the error for a source that is unreadable or has changed. No other target can help.
-pub(super) fn source_failed(why: &str) -> Error {
-    Error::new(Code::Internal, format!("the source cannot be saved: {why}"))
-        .hint("save a file that is not being written to; nothing was committed")
 }

@@ -56,13 +56,13 @@ impl Service {
         }
     }
 
-    /// Returns the newest `count` changes that this node has applied, oldest first.
-    pub fn latest_events(&self, count: usize) -> Vec<Event> {
+    /// Returns the newest `count` changes that this node has applied, oldest first. A summary leaves out most of those that
+    /// saves cause.
+    pub fn latest_events(&self, count: usize, is_summary: bool) -> Vec<Event> {
         let view = self.core.now();
-        let mut events: Vec<_> =
-            view.history.newest_first().take(count).map(|event| api_event(&view, event)).collect();
-        events.reverse();
-        events
+        let history = &view.history;
+        let events = if is_summary { history.summary(count) } else { history.newest_first().take(count).collect() };
+        events.into_iter().rev().map(|event| api_event(&view, event)).collect()
     }
 
     fn relist(&self, next: u64) -> Watched {

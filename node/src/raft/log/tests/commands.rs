@@ -49,6 +49,17 @@ fn commands_since_0_2_0_match_their_fixture() {
     assert_written_as("log-commands-0.2.0.bin", all);
 }
 
+#[test]
+fn commands_since_0_3_0_match_their_fixture() {
+    let (segment, node) = (SegmentId(Uuid::from_u128(1)), NodeId(2));
+    let all = vec![
+        Command::Measured { node, bytes: None },
+        Command::Measured { node, bytes: Some(3) },
+        Command::Uploading { segment, version: Version(4), node },
+    ];
+    assert_written_as("log-commands-0.3.0.bin", all);
+}
+
 fn attribute_commands() -> [Command; 2] {
     let attributes: Attributes = r#"{"mode":384}"#.to_owned().try_into().unwrap();
     let Some(Command::Save { request, commit, policy, object }) =
@@ -353,5 +364,8 @@ fn number(command: &Command) -> usize {
         Command::Reattach { .. } => 37,
         Command::WhileOpen(_) => 38,
         Command::Steer(_) => 39,
+        // Since 0.3.0.
+        Command::Measured { .. } => 40,
+        Command::Uploading { .. } => 41,
     }
 }

@@ -1,0 +1,304 @@
+//! Saves that become a patch of the owner's copy of their *predecessor*: the previous version, or the base that the
+//! client has named.
+//!
+//! An application that knows its changes hands over a patch, and the owner applies it. For any other save, the owner
+//! derives the patch by comparing the file with its copy. Either way, the owner's stack then knows the changed pages,
+//! and the targets get only those.
+
+use std::io::{self, ErrorKind, Write};
+use std::sync::Arc;
+
+use cairn_client::protocol::api::{Code, Error};
+use cairn_client::protocol::wire::patches::{EDITS_SENT_MAX, Predecessor};
+use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, block_count, block_len};
+use cairn_store::disk::{Holes, OpenCopy, read_patch_file};
+use cairn_store::id::CopyId;
+use cairn_store::level::Level;
+use cairn_store::meta::State;
+use cairn_store::name::Name;
+use cairn_store::patch::{Patch, PatchBuilder};
+use cairn_store::plan::patch::{changed_pages, is_hopeless, is_worth_sending};
+use cairn_store::segment::{Segment, Version, VersionRecord};
+
+use super::content::{Content, SpoolFile, source_failed};
+use super::{Save, Target, no_room};
+use crate::cluster::propose::needs_upgrade;
+use crate::env::{Disk, ReadAt};
+use crate::storage::patches::Patched;
+use crate::storage::reading::Reading;
+use crate::transfer::digest::PendingTable;
+use crate::transfer::fetch::{Fetch, Sources};
+use crate::transfer::patch::{History, PatchSource};
+use crate::transfer::small::Small;
+
+/// The content of a save, and the owner's copy if that is a patch.
+type Prepared = (Content, Option<Patched>);
+
+/// Number of blocks that are compared in one step.
+const BLOCKS_PER_STEP: usize = 4;
+
+/// The result of a patch that the client has handed over.
+enum Applied {
+    /// A small version. It goes through the journal, and needs no stack.
+    Small(Small),
+    Stacked(Box<Patched>),
+}
+
+/// A version in the replicated state.
+type Recorded<'a> = (&'a Segment, Version, &'a VersionRecord);
+
+impl Save {
+    /// Returns the base that the client has named, if it exists and all members know bases (R18).
+    pub(super) fn base<'a>(&self, state: &'a State) -> Option<Recorded<'a>> {
+        let base = self.details.base.as_ref().filter(|_| state.level >= Level::PATCHES)?;
+        find(state, &base.name, base.version)
+    }
+
+    /// Applies the patch in the spool file to the predecessor, which must have the digest `parent`.
+    pub(super) async fn apply_patch(
+        &self,
+        state: &State,
+        file: SpoolFile,
+        parent: Digest,
+    ) -> Result<Prepared, Error> {
+        let Self { core, meter, .. } = self;
+        let (segment, version, record) = self.check_parent(state, parent)?;
+        let source = file.opened.clone();
+        let (patch, data_at) = match core.env.blocking(move || read_patch_file(source.as_ref())).await {
+            Ok(Ok(read)) => read,
+            Ok(Err(error)) | Err(error) => {
+                return Err(Error::new(Code::Invalid, format!("the patch is invalid: {error}")));
+            }
+        };
+        // A patch that cannot be committed would still take space in the stack.
+        self.plan(state, patch.size())?;
+        let _kept = core.storage.keep(segment.id, version).await;
+        let apply = |parent| self.apply_to(segment, parent, patch.clone(), (file.opened.clone(), data_at));
+        let own = core.storage.copies_before(segment.id, version.next()).await;
+        let own =
+            own.iter().filter(|held| held.digest == parent).max_by_key(|held| core.env.disk.can_patch(held.copy));
+        let mut unverified = own.map(|own| own.copy);
+        let mut patched = match unverified {
+            Some(own) => apply(own).await,
+            None => Err(ErrorKind::NotFound.into()),
+        };
+        if patched.as_ref().is_err_and(is_lost_parent) {
+            // A fetch verifies the local copy, and replaces it if it is damaged.
+            let (transfers, request, limits) = (&core.transfers, self.request.request, core.limits.payload());
+            let (counted, from) = (false, Sources::Any);
+            let fetch = Fetch {
+                transfers,
+                request,
+                state,
+                segment,
+                version,
+                record,
+                limits,
+                counted,
+                trusts_disk: false,
+                from,
+            };
+            let obtained = meter.while_queued(&core.env, fetch.obtain(self.deadline(), &Arc::default())).await?;
+            (patched, unverified) = (apply(obtained.copy).await, Some(obtained.copy));
+        }
+        let patched = patched.map_err(|error| match error.kind() {
+            ErrorKind::StorageFull => no_room(),
+            ErrorKind::InvalidInput => source_failed(&error.to_string()),
+            _ if is_lost_parent(&error) => Error::unavailable(format!("cannot patch this node's copy: {error}")),
+            _ => core.storage.storage_failed(&error, ""),
+        })?;
+        let (opened, table, small, patched): (Arc<dyn ReadAt>, _, _, _) = match patched {
+            Applied::Small(small) => (Arc::new(small.clone()), small.table.clone(), Some(small), None),
+            Applied::Stacked(patched) => (patched.content(), patched.content().table().clone(), None, Some(*patched)),
+        };
+        let patch = patched.as_ref().map(|patched| PatchSource {
+            content: opened.clone(),
+            table: Arc::new(table.clone()),
+            history: History::Stack(patched.content()),
+        });
+        let (table, unverified) = (PendingTable::known(table), unverified.filter(|_| small.is_none()));
+        Ok((Content { file: file.file, is_private: false, opened, small, table, patch, unverified }, patched))
+    }
+
+    /// Returns the segment and the version to patch, if that has the digest `parent`.
+    fn check_parent<'a>(&self, state: &'a State, parent: Digest) -> Result<Recorded<'a>, Error> {
+        if state.level < Level::PATCHES {
+            return Err(needs_upgrade(Level::PATCHES));
+        }
+        let (name, named) =
+            self.details.base.as_ref().map_or((&self.request.name, None), |base| (&base.name, base.version));
+        let why = match (find(state, name, named), named) {
+            (Some(found @ (.., record)), _) if record.digest == parent => return Ok(found),
+            (Some((.., record)), Some(version)) => format!("its version {version} has the digest {}", record.digest),
+            (Some((_, head, record)), None) => {
+                format!("its newest version, {head}, has the digest {}", record.digest)
+            }
+            (None, Some(version)) => format!("it has no version {version}"),
+            (None, None) => "it has no version".to_owned(),
+        };
+        Err(Error::new(Code::Conflict, format!("cannot patch {name} from the digest {parent}: {why}"))
+            .hint("save the whole state, or load the newest version and patch that"))
+    }
+
+    /// Applies a patch to a local copy. Its data is in a file, from an offset on.
+    async fn apply_to(
+        &self,
+        segment: &Segment,
+        parent: CopyId,
+        patch: Patch,
+        (file, data_at): (Arc<dyn ReadAt>, u64),
+    ) -> io::Result<Applied> {
+        let Self { core, meter, .. } = self;
+        if core.transfers.is_small(patch.size()) {
+            let apply = move |disk: &Disk| apply_in_memory(disk, parent, &patch, file.as_ref(), data_at);
+            return core.env.on_disk(apply).await.map(Applied::Small);
+        }
+        let turn = meter.while_queued(&core.env, core.storage.queue_for_patch(segment.id)).await;
+        let (mut patching, steps) = (core.storage.force_patch(turn, parent, patch, meter).await?, meter.clone());
+        let apply = move || {
+            let mut buffer = Vec::new();
+            for at in (data_at..file.size()).step_by(BLOCK_BYTES) {
+                buffer.resize(block_len(file.size() - at, 0), 0);
+                read_data(file.as_ref(), &mut buffer, at)?;
+                patching.append(&buffer)?;
+                steps.tick(1);
+            }
+            patching.finish().map(|patched| Applied::Stacked(Box::new(patched)))
+        };
+        meter.while_ticking(&core.env, core.env.blocking(apply)).await?
+    }
+
+    /// Compares the content with this node's copy of the predecessor. If little has changed, returns content that
+    /// is sent as a patch, and that is stored as one here if that copy can take it.
+    pub(super) async fn derive_patch(
+        &self,
+        target: Target,
+        predecessor: Predecessor,
+        content: Content,
+    ) -> Result<Prepared, Error> {
+        let Self { core, meter, .. } = self;
+        let copies = core.storage.copies_before(predecessor.segment, predecessor.version.next()).await;
+        let Some(parent) = copies.iter().max_by_key(|held| core.env.disk.can_patch(held.copy)) else {
+            return Ok((content, None));
+        };
+        let Some(patch) = self.compare(parent.copy, &content).await else { return Ok((content, None)) };
+        let Some(Ok(table)) = content.table.whole().await else { return Ok((content, None)) };
+        let append = async {
+            let turn = core.storage.patch_turn(target.segment).await.ok_or(ErrorKind::ResourceBusy)?;
+            let Ok(mut patching) = core.storage.begin_patch(turn, parent.copy, patch.clone()).await? else {
+                return Ok(None);
+            };
+            let (version, meter) = (content.opened.clone(), meter.clone());
+            let copy = move || patching.copy_from(version.as_ref(), &meter).and_then(|()| patching.finish());
+            core.env.blocking(copy).await?.map(Some)
+        };
+        // Without a patch, the file itself becomes the owner's copy.
+        let own = match meter.while_ticking(&core.env, append).await {
+            Ok(own) => own.filter(|own| *own.content().table() == *table),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidData | ErrorKind::StorageFull | ErrorKind::ResourceBusy
+                ) =>
+            {
+                None
+            }
+            Err(error) => return Err(core.storage.storage_failed(&error, "")),
+        };
+        let history = match &own {
+            Some(own) => History::Stack(own.content()),
+            None => History::Parent(parent.digest, Arc::new(patch)),
+        };
+        let patch = PatchSource { content: content.opened.clone(), table, history };
+        Ok((Content { patch: Some(patch), ..content }, own))
+    }
+
+    /// Returns the pages in which the content differs from a local copy. `None` if they are too many, or if either
+    /// cannot be read. The comparison follows the hashing, and reads only the blocks whose checksums differ.
+    async fn compare(&self, parent: CopyId, content: &Content) -> Option<Patch> {
+        let (env, size, version) = (&self.core.env, content.opened.size(), content.opened.clone());
+        let open = move |disk: &Disk| {
+            let (parent, holes, patch) =
+                (disk.open_copy(parent)?, version.holes(), PatchBuilder::new(size, EDITS_SENT_MAX));
+            Ok(Comparison { parent, version, holes, patch, data: 0 })
+        };
+        let (mut comparison, mut compared) = (env.on_disk(open).await.ok()?, 0);
+        while compared < block_count(size) {
+            let checksums = Some(content.table.checksums(compared).await).filter(|known| !known.is_empty())?;
+            let blocks = (compared..).zip(&checksums);
+            let changed = blocks.filter(|(index, checksum)| !comparison.parent.toc.table.has(*index, checksum));
+            for blocks in changed.map(|(index, _)| index).collect::<Vec<_>>().chunks(BLOCKS_PER_STEP) {
+                let (last, blocks) = (*blocks.last()?, blocks.to_vec());
+                let step =
+                    move || blocks.into_iter().try_for_each(|index| comparison.add(index)).map(|()| comparison);
+                comparison = env.blocking(step).await.ok()?.ok()?;
+                self.meter.tick(1);
+                if is_hopeless(comparison.data, last + 1, size) {
+                    return None;
+                }
+            }
+            compared += checksums.len() as u64;
+        }
+        Some(comparison.patch.finish())
+            .filter(|patch| is_worth_sending(patch.data_bytes(), size, self.core.limits.large_bytes))
+    }
+}
+
+/// Applies a patch whose result has at most one block. This call blocks.
+fn apply_in_memory(disk: &Disk, parent: CopyId, patch: &Patch, file: &dyn ReadAt, data_at: u64) -> io::Result<Small> {
+    let (mut bytes, mut data) = (Vec::new(), vec![0; block_len(patch.data_bytes(), 0)]);
+    Reading::open(disk, parent)?.read(disk, 1, |block| bytes.write_all(block))?;
+    bytes.resize(block_len(patch.size(), 0), 0);
+    read_data(file, &mut data, data_at)?;
+    patch.apply(0, &mut bytes, &mut data.as_slice()).ok_or(ErrorKind::InvalidInput)?;
+    Ok(Small { table: BlockTable::of(&bytes), bytes: bytes.into(), holes: Holes::default() })
+}
+
+/// Reads data from a patch's file. Fails with `InvalidInput` if the file is unreadable or has changed.
+fn read_data(file: &dyn ReadAt, buffer: &mut [u8], at: u64) -> io::Result<()> {
+    let invalid = |error| io::Error::new(ErrorKind::InvalidInput, error);
+    match file.read_exact_at(buffer, at).and_then(|()| file.unchanged()).map_err(invalid)? {
+        true => Ok(()),
+        false => Err(io::Error::new(ErrorKind::InvalidInput, "the file changed while it was read")),
+    }
+}
+
+/// Returns a version of a name, or with `None` its newest.
+fn find<'a>(state: &'a State, name: &Name, version: Option<Version>) -> Option<Recorded<'a>> {
+    let segment = state.by_name(name)?;
+    let version = version.unwrap_or(segment.head);
+    Some((segment, version, segment.versions.get(&version)?))
+}
+
+/// Returns whether an error means that the parent's copy is missing or damaged.
+fn is_lost_parent(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData)
+}
+
+/// The comparison of a new version with its parent.
+struct Comparison {
+    parent: OpenCopy,
+    version: Arc<dyn ReadAt>,
+    holes: Holes,
+    patch: PatchBuilder,
+    /// The length of the patch's data so far, in bytes.
+    data: u64,
+}
+
+impl Comparison {
+    /// Adds the changed pages of a block. The parent's bytes need no verification, because the patched version must
+    /// match the block table of the new one.
+    fn add(&mut self, index: u64) -> io::Result<()> {
+        let offset = index * BLOCK_BYTES as u64;
+        let read = |source: &dyn ReadAt| {
+            let mut block = vec![0; block_len(source.size(), index)];
+            if block.is_empty() { Ok(block) } else { source.read_exact_at(&mut block, offset).map(|()| block) }
+        };
+        let (old, new) = (read(self.parent.content.as_ref())?, read(self.version.as_ref())?);
+        for edit in changed_pages(offset, &old, &new, self.holes.ranges()) {
+            self.data += if edit.is_hole { 0 } else { edit.length() };
+            self.patch.push(edit);
+        }
+        Ok(())
+    }
+}
