@@ -20,7 +20,11 @@ pub(crate) fn start(core: &Arc<Core>) {
     core.env.spawn(local::space::watch_space(core.clone()));
     core.env.spawn(local::adopt::adopt(core.clone()));
     core.env.spawn(local::collect::collect(core.clone()));
+    core.env.spawn(local::stacks::keep_stacks(core.clone()));
+    core.env.spawn(local::stacks::follow_damage(core.clone()));
     core.env.spawn(member::describe::describe(core.clone()));
+    core.env.spawn(member::usage::report_usage(core.clone()));
+    core.env.spawn(local::repeats::log_repeats(core.clone()));
     core.env.spawn(member::keys::keep_keys(core.clone()));
     core.env.spawn(member::leave::leave(core.clone()));
     core.env.spawn(member::quorum::report(core.clone()));

@@ -16,8 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::protocol::api::{Code, Error};
-use cairn_store::archive::ObjectReceipt;
 use cairn_store::archive::key::{Part, Stem};
+use cairn_store::archive::{ObjectReceipt, Policy, Upload};
 use cairn_store::id::{CopyId, NodeId, SegmentId, TierId};
 use cairn_store::meta::{Command, Finding, Rejection, State};
 use cairn_store::node::Role;
@@ -379,6 +379,20 @@ impl GlobalStorage {
             me: Some(self.cluster.me()).filter(|_| mine),
             most: STEPS_MAX,
             busy: if mine { self.busy(self.env.clock.now()) } else { Default::default() },
+            paused: state.uploads.keys().copied().filter(|segment| mine && self.is_paused(state, *segment)).collect(),
+        }
+    }
+
+    /// Returns whether a segment's next background upload waits for a running one, or for the rest after it.
+    fn is_paused(&self, state: &State, segment: SegmentId) -> bool {
+        let policy = state.archive(segment).and_then(|archive| archive.policy).unwrap_or(self.limits.archive);
+        match state.upload_of(segment) {
+            None => false,
+            Some(Upload::Resting { .. }) => policy == Policy::Background,
+            Some(Upload::Running { node, version, .. }) if node == self.cluster.me() => {
+                self.lock().busy.contains(&(segment, version))
+            }
+            Some(Upload::Running { node, .. }) => state.is_up(node) && self.is_writable_by(state, node),
         }
     }
 

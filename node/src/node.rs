@@ -195,6 +195,7 @@ impl Node {
     pub async fn run(&self) -> Result<(), Fault> {
         let reason = self.core.stop.wait().await;
         let core = &self.core;
+        background::local::repeats::log_counts(core);
         let _ = core.env.timeout(SHUTDOWN_TIMEOUT, core.cluster.raft.shutdown()).await;
         if reason.is_ok() {
             // A stopped node should have plain files only. Otherwise, the next start replays the journal.
@@ -266,11 +267,11 @@ async fn tidy(env: &Env, cluster: ClusterId) -> io::Result<Vec<CopyId>> {
         // Needed only to log the copies that the scan quarantines.
         let aside = disk.quarantined().unwrap_or_default();
         let (mut ours, mut others) = (Vec::new(), Vec::new());
-        // Drop the block tables, which take 32 bytes per stored MiB.
-        disk.scan(&mut |toc| match toc.cluster == cluster {
-            true => ours.push(Held::from(&toc)),
-            false => others.push((toc.copy, toc.cluster)),
+        disk.scan(&mut |info| match info.cluster == cluster {
+            true => ours.push(Held::from(&info)),
+            false => others.push((info.copy, info.cluster)),
         })?;
+        disk.remove_tars()?;
         for copy in disk.quarantined().unwrap_or_default().difference(&aside) {
             tracing::warn!(%copy, "quarantined a copy with a damaged block table");
         }

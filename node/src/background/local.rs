@@ -1,12 +1,18 @@
 //! Loops that look after this node's disk and its copies.
 //!
 //! - [`collect`]: the only code that deletes published copies, once they can never be referenced again;
+//! - `parents`: the unreferenced copies that the collector keeps for a later patch;
 //! - [`journal`]: makes small copies durable, and later their files;
+//! - [`stacks`]: compacts patches, and checks the copies that share a damaged base;
 //! - [`scrub`]: verifies every copy periodically; [`space`]: measures free disk space;
+//! - [`repeats`]: logs the counts of frequent events;
 //! - [`adopt`]: adopts this node's copies from a former cluster.
 
 pub mod adopt;
 pub mod collect;
 pub mod journal;
+mod parents;
+pub mod repeats;
 pub mod scrub;
 pub mod space;
+pub mod stacks;

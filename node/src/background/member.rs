@@ -1,6 +1,7 @@
 //! Loops that keep this node a working member of its cluster.
 //!
 //! - [`describe`]: registers this node's profile if it has changed;
+//! - [`usage`]: reports the space that this node's copies take;
 //! - [`keys`]: registers this node's keys, and fetches the secret of the cluster's key;
 //! - [`seek`]: finds members whose addresses have all changed; [`quorum`]: logs why there is no quorum;
 //! - [`succession`]: starts an election early when the leader has evidently failed;
@@ -12,3 +13,4 @@ pub mod leave;
 pub mod quorum;
 pub mod seek;
 pub mod succession;
+pub mod usage;

@@ -10,7 +10,7 @@ use cairn_store::archive::ObjectReceipt;
 use cairn_store::archive::key::{Part, Stem};
 use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, BlockTable};
-use cairn_store::disk::Toc;
+use cairn_store::disk::{OpenCopy, Toc};
 use cairn_store::id::CopyId;
 
 use super::{GlobalError, GlobalStorage, call, is_there};
@@ -128,9 +128,9 @@ async fn deposit_once(
 }
 
 async fn open(global: &GlobalStorage, copy: CopyId) -> Result<(Toc, UploadSource), GlobalError> {
-    let opened = global.env.on_disk(move |disk| Ok((disk.read_toc(copy)?, disk.open_copy(copy)?))).await;
-    let (toc, file) = opened.map_err(|e| GlobalError::Copy(e.to_string()))?;
-    let supply = UploadSource::Copy(file.into(), Arc::new(toc.table.clone()));
+    let opened = global.env.on_disk(move |disk| disk.open_copy(copy)).await;
+    let OpenCopy { toc, content, .. } = opened.map_err(|e| GlobalError::Copy(e.to_string()))?;
+    let supply = UploadSource::Copy(content, Arc::new(toc.table.clone()));
     if supply.size() == toc.table.size() {
         Ok((toc, supply))
     } else {

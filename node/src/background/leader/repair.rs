@@ -15,6 +15,7 @@ use cairn_store::plan::repair::{Case, Step};
 use crate::cluster::planning::{is_still_planned, repairs_of, survey};
 use crate::core::Core;
 use crate::raft::rpc::{self, RemoteTask, Report, Verdict};
+use crate::support::repeats::routine;
 
 /// After planning, the next plan waits this many times as long as the planning took.
 const PLAN_DELAY_FACTOR: u32 = 20;
@@ -69,7 +70,10 @@ impl Queue {
             if full && matches!(step, Step::Make { .. }) {
                 return true;
             }
-            let Some(begun) = core.repair_jobs.begin(step, core.limits.repair_transfers) else { return true };
+            let is_large = core.transfers.is_large(step.case().size);
+            let Some(begun) = core.repair_jobs.begin(step, core.limits.repair_transfers, is_large) else {
+                return true;
+            };
             let (step, at_work) = (step.clone(), core.clone());
             core.env.spawn(async move {
                 let _begun = begun;
@@ -92,10 +96,15 @@ async fn carry_out(core: &Arc<Core>, step: Step) {
         Step::Make { to, .. } => {
             // The saving node may still be pushing this copy.
             if still_pushed(core, &state, &of).await {
+                if core.transfers.is_large(of.size) {
+                    // The same answer is likely for each of the state's other versions.
+                    core.env.clock.sleep(core.limits.work).await;
+                }
                 return;
             }
             let (target, live, wanted) = (core.cluster.name_of(to), of.live, of.wanted);
-            tracing::info!(%name, version = %of.version, %target, live, wanted, "re-replicating a version");
+            routine!(core.cluster, name, "re-replicating a version",
+                %name, version = %of.version, %target, live, wanted);
             let task = RemoteTask::Fetch { segment: of.segment, version: of.version };
             if let Err(error) = core.remote_tasks.delegate(to, task).await {
                 tracing::warn!(%name, version = %of.version, %target, %error, "failed to re-replicate a version");
@@ -111,7 +120,8 @@ async fn carry_out(core: &Arc<Core>, step: Step) {
             };
             match retired {
                 Ok(true) => {
-                    tracing::info!(%name, version = %of.version, %copy, node = %core.cluster.name_of(node), "retired a surplus copy");
+                    routine!(core.cluster, name, "retired a surplus copy",
+                        %name, version = %of.version, %copy, node = %core.cluster.name_of(node));
                 }
                 // Back off, because verifying the remaining copies is expensive.
                 Ok(false) => core.repair_jobs.note_failure(&of, node, core.env.clock.now()),
@@ -130,7 +140,7 @@ async fn still_pushed(core: &Arc<Core>, state: &State, of: &Case) -> bool {
         return false;
     };
     if saver == core.me() {
-        return core.transfers.pushed.is_held(of.segment, of.version);
+        return core.transfers.is_pushed(of.segment, of.version);
     }
     let (segment, version) = (of.segment, of.version);
     let ask = |peer: rpc::PeerClient| async move { peer.is_pushed(rpc::context(), segment, version).await };

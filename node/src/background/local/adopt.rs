@@ -65,8 +65,8 @@ async fn queue_unfinished(core: &Core) -> io::Result<()> {
         for copy in page.iter().filter(fits).map(|held| held.copy) {
             // Skip copies that were created in this cluster, for example by a load.
             let disk = core.env.disk.clone();
-            match core.env.blocking(move || disk.read_toc(copy)).await? {
-                Ok(toc) if toc.epoch >= floor => {}
+            match core.env.blocking(move || disk.read_info(copy)).await? {
+                Ok(info) if info.epoch >= floor => {}
                 _ => drop(unfinished.insert(copy)),
             }
         }
@@ -87,7 +87,7 @@ fn fate_of(core: &Core, cluster: ClusterId, held: &Held) -> Fate {
 }
 
 async fn take_over(core: &Core, copy: CopyId) -> Done {
-    let path = core.env.disk.seg(copy);
+    let path = core.env.on_disk(move |disk| Ok(disk.path_of(copy))).await.unwrap_or_default();
     let toc = match core.env.on_disk(move |disk| disk.read_toc(copy)).await {
         Ok(toc) => toc,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Done::Gone,

@@ -11,10 +11,12 @@ use cairn_store::plan::collect::{Found, collectable};
 use cairn_store::segment::CopyState;
 use cairn_store::time::LogTime;
 
+use super::parents::Parents;
 use crate::core::Core;
 use crate::env::catalogue::Held;
 use crate::env::{Disk, is_transient};
 use crate::storage::verify::verify;
+use crate::support::repeats::routine;
 
 /// Number of catalogue entries that are read in one step.
 const PAGE: usize = 256;
@@ -35,6 +37,7 @@ pub async fn collect(core: Arc<Core>) {
     // Catch up first: only a current state shows which copies should be here.
     while !core.stop.is_set() && core.cluster.read(core.env.clock.now() + core.limits.idle).await.is_err() {}
     let mut compared: Option<Duration> = None;
+    let mut parents = Parents::default();
     while !core.stop.is_set() {
         let begun = core.env.clock.now();
         let passed = async {
@@ -43,7 +46,7 @@ pub async fn collect(core: Arc<Core>) {
                 compared = Some(begun);
                 compare(&core).await?;
             }
-            pass(&core).await
+            pass(&core, &mut parents).await
         };
         let delay = match passed.await {
             Ok(0) => {
@@ -65,14 +68,23 @@ pub async fn collect(core: Arc<Core>) {
 }
 
 /// Makes one pass over this node's copies. Returns the number deleted.
-async fn pass(core: &Arc<Core>) -> io::Result<usize> {
+async fn pass(core: &Arc<Core>, parents: &mut Parents) -> io::Result<usize> {
+    parents.begin_pass();
     let (mut after, mut gone): (Option<Held>, usize) = (None, 0);
     loop {
         let catalogue = core.env.catalogue.clone();
         let page = core.env.blocking(move || catalogue.page(after.as_ref(), PAGE)).await??;
         let Some(last) = page.last() else { return Ok(gone) };
         after = Some(*last);
-        gone += delete_due(core, &page).await?;
+        let (state, mut due) = (core.now().state, Vec::new());
+        for held in page {
+            if may_collect(core, &state, &held, core.cluster.id(), held.until)
+                && !parents.keeps(core, &state, held).await?
+            {
+                due.push(held);
+            }
+        }
+        gone += delete_due(core, &due).await?;
     }
 }
 
@@ -100,7 +112,7 @@ async fn compare(core: &Core) -> io::Result<()> {
         let records = state.segments.values().flat_map(|s| s.versions.values().map(move |record| (s.id, record)));
         let copies = records.flat_map(|(segment, record)| record.copies.iter().map(move |copy| (segment, copy)));
         let mine = copies.filter(|(_, copy)| copy.node == me && copy.state == CopyState::Durable);
-        let is_gone = |copy| disk.open_copy(copy).is_err_and(|e| e.kind() == ErrorKind::NotFound);
+        let is_gone = |copy| disk.has_bytes(copy).is_ok_and(|has| !has);
         Ok(mine.filter(|(_, copy)| is_gone(copy.id)).map(|(segment, copy)| (segment, copy.id)).collect::<Vec<_>>())
     };
     // These copies were quarantined while the cluster was unreachable, or deleted from outside.
@@ -136,8 +148,8 @@ fn may_collect(core: &Core, state: &State, held: &Held, cluster: ClusterId, unti
 fn delete(core: &Core, disk: &Disk, copies: Vec<Held>) -> io::Result<usize> {
     let (state, mut due) = (core.now().state, Vec::new());
     for held in copies.into_iter().filter(|held| !core.storage.is_kept(held.segment, held.version)) {
-        let (cluster, until, exists) = match disk.read_toc(held.copy) {
-            Ok(toc) => (toc.cluster, toc.until, true),
+        let (cluster, until, exists) = match disk.read_info(held.copy) {
+            Ok(info) => (info.cluster, info.until, true),
             // Without a `.toc` the file is no longer a copy. If the `.toc` is corrupt, the last known expiry applies.
             Err(e) if e.kind() == ErrorKind::NotFound => (core.cluster.id(), held.until, false),
             Err(e) if e.kind() == ErrorKind::InvalidData => (core.cluster.id(), held.until, true),
@@ -145,7 +157,7 @@ fn delete(core: &Core, disk: &Disk, copies: Vec<Held>) -> io::Result<usize> {
         };
         if may_collect(core, &state, &held, cluster, until) {
             if exists {
-                tracing::info!(copy = %held.copy, "deleting a copy");
+                routine!(core.cluster, held.segment, "deleting a copy", copy = %held.copy);
             }
             crash_point!("retire.decided");
             due.push(held);

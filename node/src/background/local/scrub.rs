@@ -1,12 +1,14 @@
 //! Verifies every local copy once per period, spread evenly over it, so that corruption is found while good copies
-//! still exist.
+//! still exist. The copies of a stack share most of their bytes, which are read once.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_store::disk::Position;
+use cairn_store::id::SegmentId;
 use cairn_store::meta::Usage;
-use cairn_store::segment::Standing;
+use cairn_store::segment::{Standing, Version};
 
 use crate::core::Core;
 use crate::env::catalogue::Held;
@@ -40,21 +42,23 @@ pub async fn scrub(core: Arc<Core>) {
 
 /// Scrubs from the saved position to the end of the catalogue.
 async fn round(core: &Arc<Core>) -> io::Result<()> {
-    let limits = PayloadLimits { rate_max: core.limits.scrub_rate, ..core.limits.payload() };
+    let mut visit = None::<Visit>;
     let catalogue = core.env.catalogue.clone();
     let mut after: Option<Held> = core.env.blocking(move || catalogue.scrubbed()).await??;
     loop {
         let (catalogue, from) = (core.env.catalogue.clone(), after);
         let page = core.env.blocking(move || catalogue.page(from.as_ref(), PAGE)).await??;
         for held in &page {
-            let begun = core.env.clock.now();
-            let verdict = verify_slowly(&core.storage, held.copy, limits, &Meter::default()).await;
-            let counts = core.now().state.standing(held.segment, held.version, held.copy) == Standing::Referenced;
-            if counts && verdict != Verdict::Good {
-                tracing::warn!(copy = %held.copy, ?verdict, "the scrub could not verify a copy");
+            let visit = match &mut visit {
+                Some(visit) if visit.segment == held.segment => visit,
+                other => other.insert(Visit::begin(core, held).await?),
+            };
+            if held.version > visit.last {
+                continue;
             }
-            core.storage.act_on(held.copy, Some(held.segment), verdict).await;
-            core.metrics.scrubbed.inc_by(held.size);
+            let begun = core.env.clock.now();
+            let counts = core.now().state.standing(held.segment, held.version, held.copy) == Standing::Referenced;
+            visit.scrub(core, held).await?;
             // Save the position after each copy: a restart resumes here, and a page may take days.
             save_position(core, Some(*held)).await?;
             // Unreferenced copies have no share of the period, so they cost as much as an empty copy.
@@ -68,6 +72,53 @@ async fn round(core: &Arc<Core>) -> io::Result<()> {
             return save_position(core, None).await;
         }
     }
+}
+
+/// The scrub of one segment's copies.
+struct Visit {
+    segment: SegmentId,
+    /// The newest version at the start. Newer ones wait for the next round, which would otherwise never begin.
+    last: Version,
+    /// The position of the patched copy that has passed last.
+    passed: Option<Position>,
+    /// Whether the newest copy was verified in place of a deleted one.
+    has_substituted: bool,
+}
+
+impl Visit {
+    async fn begin(core: &Core, first: &Held) -> io::Result<Self> {
+        let last = newest(core, first.segment).await?.map_or(first.version, |newest| newest.version);
+        Ok(Self { segment: first.segment, last, passed: None, has_substituted: false })
+    }
+
+    /// Verifies a copy. A name that is saved often has replaced it since it was listed, but its newest copy may still
+    /// have the same base, and is verified instead.
+    async fn scrub(&mut self, core: &Core, held: &Held) -> io::Result<()> {
+        let is_replaced = core.now().state.standing(held.segment, held.version, held.copy) == Standing::Ended;
+        let held = match is_replaced && !std::mem::replace(&mut self.has_substituted, true) {
+            true => newest(core, held.segment).await?.unwrap_or(*held),
+            false => *held,
+        };
+        let info = core.env.on_disk(move |disk| disk.read_info(held.copy)).await;
+        let position = info.ok().and_then(|info| info.position);
+        let verified = self.passed.filter(|passed| position.is_some_and(|position| position.stack == passed.stack));
+        let (limits, read) =
+            (PayloadLimits { rate_max: core.limits.scrub_rate, ..core.limits.payload() }, Meter::default());
+        let verdict = verify_slowly(&core.storage, held.copy, verified, limits, &read).await;
+        let counts = core.now().state.standing(held.segment, held.version, held.copy) == Standing::Referenced;
+        if counts && verdict != Verdict::Good {
+            tracing::warn!(copy = %held.copy, ?verdict, "the scrub could not verify a copy");
+        }
+        self.passed = position.filter(|_| verdict == Verdict::Good);
+        core.storage.act_on(held.copy, Some(held.segment), verdict).await;
+        core.metrics.scrubbed.inc_by(read.ticks());
+        Ok(())
+    }
+}
+
+async fn newest(core: &Core, segment: SegmentId) -> io::Result<Option<Held>> {
+    let catalogue = core.env.catalogue.clone();
+    core.env.blocking(move || catalogue.newest(segment, Version(u64::MAX - 1))).await?
 }
 
 async fn save_position(core: &Core, last: Option<Held>) -> io::Result<()> {

@@ -19,13 +19,16 @@ pub async fn watch_space(core: Arc<Core>) {
     while !core.stop.is_set() {
         let at = core.env.clock.now();
         let snapshot = core.env.on_disk(Disk::snapshot_bytes).await;
-        let reserve = snapshot.map_or(core.storage.space.reserve(), |size| reserve(&core.limits, size));
+        let reserve = snapshot.map_or(core.storage.space.seen().reserve, |size| reserve(&core.limits, size));
         if let Some(free) = core.storage.free_for_copies().await {
             let low = free < reserve;
             let before = core.storage.space.record(Measurement { free: Some(free), reserve, low, at });
             if before.low != low {
                 tracing::warn!(low, free, reserve, "free disk space crossed the reserve");
             }
+        }
+        if let Err(error) = core.storage.tidy_tars(core.storage.space.is_low()).await {
+            core.storage.refuse_io(&error);
         }
         tokio::select! {
             biased;

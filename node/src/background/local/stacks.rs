@@ -1,0 +1,55 @@
+//! Looks after the stacks of patches: finds the copies that share damage, compacts, and removes unused stacks.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::core::Core;
+use crate::env::{Disk, is_transient};
+
+/// Delay between two passes.
+const PASS_DELAY: Duration = Duration::from_secs(1);
+
+/// Finds the copies that share damage, until the node stops. It does not wait for a compaction, which may take long.
+pub async fn follow_damage(core: Arc<Core>) {
+    while !core.stop.is_set() {
+        match core.env.disk.next_damage() {
+            Some(damage) => core.storage.check_shared(damage).await,
+            None => core.env.clock.sleep(PASS_DELAY).await,
+        }
+    }
+}
+
+/// Compacts and removes stacks, until the node stops.
+pub async fn keep_stacks(core: Arc<Core>) {
+    while !core.stop.is_set() {
+        match pass(&core).await {
+            Ok(()) => {}
+            Err(error) if is_transient(&error) => tracing::warn!(%error, "failed to clean up patches; will retry"),
+            Err(error) => return drop(core.storage.refuse_io(&error)),
+        }
+        core.env.clock.sleep(PASS_DELAY).await;
+    }
+}
+
+/// Alternates between removing and compacting, because each compaction soon leaves an unused stack.
+async fn pass(core: &Core) -> io::Result<()> {
+    let disk = &core.env.disk;
+    while !core.stop.is_set() {
+        if disk.has_released_stacks() {
+            core.env.on_disk(Disk::sweep_stacks).await?;
+        }
+        let Some(stack) = disk.next_to_compact() else { break };
+        match core.storage.compact(stack).await {
+            Ok(()) => tracing::info!(%stack, "compacted a stack of patches"),
+            // The stack's next patch makes it due again.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData | ErrorKind::StorageFull) =>
+            {
+                tracing::warn!(%stack, %error, "failed to compact a stack of patches");
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
