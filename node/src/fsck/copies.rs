@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use cairn_store::digest::{BLOCK_BYTES, block_count, block_len};
-use cairn_store::disk::{Disk, Found, Toc, forget_cached};
+use cairn_store::disk::{CopyInfo, Disk, Found, OpenCopy};
 use cairn_store::id::CopyId;
 use cairn_store::segment::Standing;
 
@@ -43,13 +43,13 @@ pub(super) fn check(
     let (mut copies, mut bytes) = (0, 0);
     disk.survey(&mut |found| {
         match found {
-            Found::Copy(toc) => {
-                let foreign = known.identity.as_ref().is_some_and(|identity| identity.cluster != toc.cluster);
+            Found::Copy(info) => {
+                let foreign = known.identity.as_ref().is_some_and(|identity| identity.cluster != info.cluster);
                 if !foreign {
                     copies += 1;
-                    bytes += toc.table.size();
+                    bytes += info.size;
                 }
-                copy(disk, known, &toc, foreign, report, moved)?;
+                copy(disk, known, &info, foreign, report, moved)?;
             }
             Found::Unlisted(_, error) if ours(&error) => return Err(error),
             other => remains(disk, other).into_iter().for_each(&mut *report),
@@ -73,16 +73,16 @@ pub(super) fn check(
 fn copy(
     disk: &Disk,
     known: &StoredState,
-    toc: &Toc,
+    info: &CopyInfo,
     foreign: bool,
     report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<()> {
-    let path = disk.seg(toc.copy);
-    let standing = known.standing(toc);
-    let what = format!("version {} of {}", toc.version, toc.name);
+    let path = disk.path_of(info.copy);
+    let standing = known.standing(info);
+    let what = format!("version {} of {}", info.version, info.name);
     let elsewhere = if known.inherits() { INHERITED } else { FOREIGN };
-    if let Some(problem) = read_through(disk, toc, moved)? {
+    if let Some(problem) = read_through(disk, info.copy, moved)? {
         let will = match standing {
             _ if foreign => elsewhere,
             None => UNKNOWN,
@@ -117,13 +117,13 @@ fn fate(standing: Standing) -> &'static str {
 }
 
 /// Verifies a copy and returns the problem, if any. Fails if the check itself cannot continue.
-fn read_through(disk: &Disk, toc: &Toc, moved: &mut dyn FnMut(u64)) -> io::Result<Option<String>> {
-    let source = match disk.open_copy(toc.copy) {
-        Ok(source) => source,
+fn read_through(disk: &Disk, copy: CopyId, moved: &mut dyn FnMut(u64)) -> io::Result<Option<String>> {
+    let OpenCopy { toc, content: source, .. } = match disk.open_to_verify(copy) {
+        Ok(opened) => opened,
         Err(error) if ours(&error) => return Err(error),
         Err(error) => return Ok(Some(error.to_string())),
     };
-    forget_cached(source.as_ref());
+    source.forget_cached();
     let size = toc.table.size();
     if source.size() != size {
         return Ok(Some(format!("it has {} bytes instead of {size}", source.size())));
@@ -206,7 +206,8 @@ fn quarantine(disk: &Disk, known: &StoredState, aside: &BTreeSet<CopyId>, report
             Some(_) if has_former => "keep it: it may be the last trace of a former cluster's version",
             Some(_) => "remove it: the cluster no longer lists it",
         };
-        let path = disk.quarantine_folder().join(format!("{copy}.seg"));
+        let [seg, toc] = ["seg", "toc"].map(|part| disk.quarantine_folder().join(format!("{copy}.{part}")));
+        let path = if seg.exists() || !toc.exists() { seg } else { toc };
         report(Finding::note(What::Quarantine, &path, "a copy that failed verification is in quarantine", will));
     }
 }

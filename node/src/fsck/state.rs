@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use cairn_store::disk::{Disk, SPOOL_MARK, Toc, read_text};
+use cairn_store::disk::{CopyInfo, Disk, SPOOL_MARK, read_text};
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::meta::State;
 use cairn_store::meta::apply::Position;
@@ -71,8 +71,8 @@ impl StoredState {
     }
 
     /// Returns the standing of a copy, which is `Referenced` if either state refers to it. `None` without a state.
-    pub(super) fn standing(&self, toc: &Toc) -> Option<Standing> {
-        let of = |state: &State| state.standing(toc.segment, toc.version, toc.copy);
+    pub(super) fn standing(&self, copy: &CopyInfo) -> Option<Standing> {
+        let of = |state: &State| state.standing(copy.segment, copy.version, copy.copy);
         let states = self.states.as_ref()?;
         Some(match of(&states.newest) {
             Standing::Referenced => Standing::Referenced,

@@ -51,6 +51,11 @@ pub(crate) enum Command {
     ///
     /// Verifies every block of every copy, the log and the metadata. Exits with 6 if anything is damaged or missing.
     Fsck(FsckArgs),
+    /// Write a copy on a stopped node to a file, without a cluster.
+    ///
+    /// Verifies every block. A directory is written as a tar stream. The node's newest copy may be from a save that was
+    /// never committed.
+    Export(ExportArgs),
     /// List the crash points that tests can trigger.
     #[cfg(all(feature = "crash-points", debug_assertions))]
     #[command(hide = true)]
@@ -123,6 +128,29 @@ pub(crate) struct FsckArgs {
     /// cairnd.toml in the data directory.
     #[arg(long, value_name = "URL", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     pub(crate) global: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ExportArgs {
+    /// Name of the segment.
+    #[arg(required_unless_present = "object", requires = "dir")]
+    pub(crate) name: Option<Name>,
+    /// Data directory of the node (`node.dir` in its configuration).
+    #[arg(long)]
+    pub(crate) dir: Option<PathBuf>,
+    /// Read an object that was copied from global storage, instead of a node's copy. It is verified if FILE still has
+    /// the digest in its name.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["name", "dir", "version"])]
+    pub(crate) object: Option<PathBuf>,
+    /// Write the stored bytes, even if they are the image of a directory.
+    #[arg(long)]
+    pub(crate) as_stored: bool,
+    /// Version to write. Default: the newest that the node has.
+    #[arg(long, value_name = "N")]
+    pub(crate) version: Option<u64>,
+    /// File to create.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) out: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]

@@ -3,13 +3,14 @@
 //! - `init`, `join`, `start`: set up and run a node; `first_keys`: the keys with which it creates or joins a cluster;
 //! - `recover`: creates a new cluster from a node of a lost one;
 //! - `dev`, `demo`: a local cluster on loopback; `local_cluster`: plans, starts, monitors and stops its processes;
-//! - `config`: checks and prints a configuration; `fsck`: checks a stopped node;
+//! - `config`: checks and prints a configuration; `fsck`: checks a stopped node; `export`: reads a copy from one;
 //! - `man`: manual pages; `completions`: shell completions.
 
 pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod demo;
 pub(crate) mod dev;
+pub(crate) mod export;
 pub(crate) mod first_keys;
 pub(crate) mod fsck;
 pub(crate) mod init;

@@ -12,7 +12,7 @@ pub(crate) const OTHER: u8 = 1;
 /// Invalid command line.
 pub(crate) const USAGE: u8 = 2;
 /// No such name, version or node.
-const NOT_FOUND: u8 = 3;
+pub(crate) const NOT_FOUND: u8 = 3;
 /// The request conflicts with the current state.
 pub(crate) const CONFLICT: u8 = 4;
 /// No node replied in time.

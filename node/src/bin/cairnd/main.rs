@@ -18,7 +18,7 @@ mod process;
 use std::process::ExitCode;
 
 use crate::args::Command;
-use crate::commands::{completions, config, demo, dev, fsck, init, join, man, recover, start};
+use crate::commands::{completions, config, demo, dev, export, fsck, init, join, man, recover, start};
 use crate::data_dir::local_keys;
 use crate::failure::Failure;
 use crate::output::Format;
@@ -55,6 +55,7 @@ fn run(command: Command, format: Format) -> Result<u8, Failure> {
         Command::Config { command } => config::run(&command, format).map(|()| 0),
         Command::Recover(args) => recover::run(&args, format).map(|()| 0),
         Command::Fsck(args) => fsck::run(&args, format),
+        Command::Export(args) => export::run(&args, format),
         #[cfg(all(feature = "crash-points", debug_assertions))]
         Command::CrashPoints => Ok(process::crash::list()),
         Command::Completions { shell } => Ok(completions::run(shell)),
