@@ -5,8 +5,10 @@
 //! atomically.
 //!
 //! - `output`: the destination. `permissions`: its mode and owner. `blocks`: the thread that writes it.
+//! - `in_place`: patches the output of an agent's standby instead.
 
 mod blocks;
+mod in_place;
 mod output;
 mod permissions;
 #[cfg(test)]
@@ -35,10 +37,12 @@ use crate::files::folder_of;
 use crate::files::replaced::Replaced;
 use crate::protocol::api::{Code, Error, Loaded};
 use crate::protocol::fault::{Fault, FileFault};
-use crate::requests::fetch::{Earlier, Fetch, FetchError, Range, Wanted};
+use crate::requests::fetch::{ChangeFetch, Earlier, Fetch, FetchError, Range, Wanted};
 use crate::requests::progress::{Observer, Phase, Step};
 use crate::requests::spool::Spool;
 use blocks::{Blocks, Shape, check_cancelled, write};
+use in_place::Form;
+pub use in_place::InPlace;
 pub use output::Output;
 pub(crate) use permissions::Permissions;
 
@@ -90,6 +94,7 @@ pub(crate) struct Delivery {
     output: Output,
     replaced: Replaced,
     permissions: Permissions,
+    in_place: Option<InPlace>,
     observer: Option<Observer>,
 }
 
@@ -137,13 +142,22 @@ impl Delivery {
             output,
             replaced,
             permissions: Permissions::default(),
+            in_place: None,
             observer,
         })
     }
 
     /// Delivers the copy from local storage if possible, and otherwise over the data plane.
-    pub(crate) async fn run(mut self, client: &Client, permissions: Permissions) -> Result<(), Undelivered> {
-        self.permissions = permissions;
+    pub(crate) async fn run(
+        mut self,
+        client: &Client,
+        permissions: Permissions,
+        in_place: Option<InPlace>,
+    ) -> Result<(), Undelivered> {
+        (self.permissions, self.in_place) = (permissions, in_place);
+        if self.patch(client).await? {
+            return Ok(());
+        }
         let stopped = StopOnDrop::default();
         let (here, stop) = (self.clone(), Arc::clone(&stopped.0));
         if blocking(move || here.deliver_local(&stop)).await?? {
@@ -152,12 +166,37 @@ impl Delivery {
         self.deliver_remote(client, Arc::clone(&stopped.0)).await
     }
 
+    /// Patches the output in place. Returns false if it must be replaced instead.
+    async fn patch(&self, client: &Client) -> Result<bool, Undelivered> {
+        let Self { wanted, permissions, replaced, .. } = self.clone();
+        let Some(output) = self.in_place.clone() else { return Ok(false) };
+        let is_tree = self.kind == Kind::Tree;
+        let applied = output.take().filter(|applied| applied.may_become(wanted.size, is_tree, &permissions));
+        let Some(applied) = applied else { return Ok(false) };
+        match ChangeFetch::open(client.connector(), &self.data, wanted, applied.table(), client.timeout()).await {
+            Ok(changes) => Ok(output.patch(applied, changes, wanted.digest, (permissions, replaced)).await?),
+            Err(error) if error.bad_copy() => {
+                output.put_back(applied);
+                Err(Undelivered::BadCopy(self.bad_copy_fault(&error)))
+            }
+            // The node may run an earlier release.
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// Records that the output has the whole version.
+    fn set_delivered(&self, table: BlockTable, form: Option<Form>) {
+        if let Some(output) = &self.in_place {
+            output.set(table, form);
+        }
+    }
+
     /// Delivers from the node's local storage. Returns false if this process cannot access it.
     fn deliver_local(&self, stop: &AtomicBool) -> Result<bool, Undelivered> {
         let here = self.is_here();
         // After a stale load, the caller must remove the file from the spool whether or not the delivery succeeds.
         let _leftover = (self.stale && is_exposed(&self.path, self.incarnation)).then(|| RemoveOnDrop(&self.path));
-        let source = if here { open_regular(&self.path).ok() } else { None };
+        let source = if here { open_regular(&plain_file_of(&self.path)).ok() } else { None };
         if let Some(source) = source.as_ref().filter(|_| self.stale) {
             // The node removes spool files that are not locked.
             let _ = source.try_lock_shared();
@@ -178,11 +217,12 @@ impl Delivery {
             }
             (Output::File { path, force, .. }, Some(source)) => {
                 let part = self.permissions.create(path)?;
-                self.copy_to_file(source, &part, stop)?;
+                let table = self.copy_to_file(source, &part, stop)?;
                 self.permissions.apply(&part, path)?;
                 part.sync()?;
                 check_cancelled(stop)?;
                 part.publish_version(*force, &self.replaced)?;
+                self.set_delivered(table, Some(Form::File(self.permissions.file.clone())));
             }
             (Output::Stream(stream), Some(source)) => {
                 let mut stream = stream.lock().unwrap_or_else(PoisonError::into_inner);
@@ -204,17 +244,15 @@ impl Delivery {
         self.path.ancestors().skip(1).take(LEVELS_MAX).any(|dir| is_marked(dir) || is_marked(&dir.join("spool")))
     }
 
-    fn copy_to_file(&self, source: File, part: &AtomicFile, stop: &AtomicBool) -> Result<(), Undelivered> {
-        let cloned = !self.ranged && self.wanted.size > 0 && ioctl_ficlone(part.file()?, &source).is_ok();
-        if cloned {
+    fn copy_to_file(&self, source: File, part: &AtomicFile, stop: &AtomicBool) -> Result<BlockTable, Undelivered> {
+        if !self.ranged && self.wanted.size > 0 && ioctl_ficlone(part.file()?, &source).is_ok() {
             // Verify the clone rather than its source.
-            self.copy(part.file()?, &mut io::sink(), part.path(), stop, self.observer.as_ref())?;
-        } else {
-            let mut file = Shape::of(&source, self.wanted.size, self.range).open(part)?;
-            self.copy(&source, &mut file, part.path(), stop, self.observer.as_ref())?;
-            file.finish().map_err(|error| part.failed(&error))?;
+            return self.copy(part.file()?, &mut io::sink(), part.path(), stop, self.observer.as_ref());
         }
-        Ok(())
+        let mut file = Shape::of(&source, self.wanted.size, self.range).open(part)?;
+        let table = self.copy(&source, &mut file, part.path(), stop, self.observer.as_ref())?;
+        file.finish().map_err(|error| part.failed(&error))?;
+        Ok(table)
     }
 
     /// Unpacks a tree while verifying it. The directory appears only if verification succeeds.
@@ -224,13 +262,13 @@ impl Delivery {
             let Self { output, replaced, permissions, kind, range, .. } = self;
             let writer =
                 scope.spawn(|| write(output, replaced, permissions, *kind, &Shape::new(*range), waiting, stop));
-            self.copy(source, &mut Blocks(&blocks), Path::new("-"), stop, self.observer.as_ref())?;
+            let table = self.copy(source, &mut Blocks(&blocks), Path::new("-"), stop, self.observer.as_ref())?;
             // Send the end marker only after verification. If the send fails, the writer reports the cause.
             let _ = blocks.blocking_send(Vec::new());
             drop(blocks);
-            Ok(writer
-                .join()
-                .unwrap_or_else(|_| Err(FileFault::other("the thread that unpacks the tree failed").into()))?)
+            let failed = |_| Err(FileFault::other("the thread that unpacks the tree failed").into());
+            self.set_delivered(table, writer.join().unwrap_or_else(failed)?);
+            Ok(())
         })
     }
 
@@ -323,9 +361,9 @@ impl Delivery {
         let reader = async {
             let mut next = self.range.first_block();
             let mut retry = Retry::new(client.timeout(), false);
-            loop {
+            let table = loop {
                 match self.fetch(client, &blocks, &shape, earlier.clone(), &mut next, &mut retry).await {
-                    Ok(()) => break,
+                    Ok(table) => break table,
                     Err(error) if error.bad_copy() => {
                         let bad = Undelivered::BadCopy(self.bad_copy_fault(&error));
                         let begun = matches!(self.output, Output::Stream(_)) && next > self.range.first_block();
@@ -338,18 +376,17 @@ impl Delivery {
                         retry.again(Failure::unreached(Error { retryable: passing, ..error })).await?;
                     }
                 }
-            }
+            };
             // An empty block marks success. A closed channel alone could also mean failure.
             let _ = blocks.send(Vec::new()).await;
             drop(blocks);
-            Ok(())
+            Ok(table)
         };
-        let (written, read) = futures::join!(writer, reader);
+        let (written, read): (_, Result<_, Undelivered>) = futures::join!(writer, reader);
         // A failed writer also ends the reader, which then reports success.
-        match (written?, read) {
-            (Err(fault), Ok(())) => Err(fault.into()),
-            (_, read) => read,
-        }
+        let (written, table) = (written?, read?);
+        self.set_delivered(Arc::unwrap_or_clone(table), written?);
+        Ok(())
     }
 
     async fn fetch(
@@ -360,7 +397,7 @@ impl Delivery {
         earlier: Option<Earlier>,
         next: &mut u64,
         retry: &mut Retry,
-    ) -> Result<(), FetchError> {
+    ) -> Result<Arc<BlockTable>, FetchError> {
         let start = |block: u64| block.saturating_mul(BLOCK_BYTES as u64);
         let fetch = Fetch::open(client.connector(), &self.data, self.wanted, *next, client.timeout()).await?;
         let mut fetch = fetch.reusing(earlier);
@@ -376,7 +413,7 @@ impl Delivery {
             retry.progress();
             self.observe(self.observer.as_ref(), start(*next).min(self.wanted.size));
         }
-        Ok(())
+        Ok(Arc::clone(fetch.table()))
     }
 
     fn observe(&self, observer: Option<&Observer>, done: u64) {
@@ -398,6 +435,17 @@ fn read_block(source: &File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
         }
     }
     Ok(done)
+}
+
+/// Returns the file that has the content of a loaded copy, if the copy is plain. The node may remove it at any time.
+fn plain_file_of(path: &Path) -> PathBuf {
+    if has_own_file(path) { path.into() } else { path.with_extension("seg") }
+}
+
+/// Returns whether the path of a loaded copy has its content. If the node keeps no file for applications, the path is the
+/// copy's `.toc`.
+pub fn has_own_file(path: &Path) -> bool {
+    path.extension().is_none_or(|extension| extension != "toc")
 }
 
 /// Returns whether `path` is a file that this incarnation has put into its spool for a stale load.

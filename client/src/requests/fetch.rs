@@ -1,7 +1,9 @@
 //! Fetching a copy over a node's data plane. Each block is verified before it is returned.
 //!
+//! - `changes`: fetches only the changes since another version.
 //! - `earlier`: a local file whose unchanged blocks need not be fetched.
 
+mod changes;
 mod earlier;
 
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use crate::connection::dial::{Connect, DialError, Stream, dial};
 use crate::protocol::api::Code;
 use crate::protocol::wire::ranges::{Ask, HoleList, PROBE, RangePull, RangesSupported, Span};
 use crate::protocol::wire::{self, Frame, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+pub(crate) use changes::ChangeFetch;
 pub(crate) use earlier::Earlier;
 
 /// The reason why a fetch failed.
@@ -153,6 +156,11 @@ impl Fetch {
     /// Takes unchanged blocks from `earlier`.
     pub(crate) fn reusing(self, earlier: Option<Earlier>) -> Self {
         Self { earlier, ..self }
+    }
+
+    /// Returns the block table of the copy.
+    pub(crate) fn table(&self) -> &Arc<BlockTable> {
+        &self.table
     }
 
     /// Returns the holes of the copy. `None` if the node does not report them.

@@ -5,6 +5,7 @@
 //! fetches over the node's data plane. If the copy fails verification during delivery, the load is repeated.
 
 mod attributes;
+mod index;
 mod link;
 
 use std::time::Duration;
@@ -19,10 +20,11 @@ use crate::connection::retry::{Attempt, AttemptEnd, Failure, Retry};
 use crate::connection::{Client, shortened};
 use crate::files::blocking::blocking;
 use crate::files::replaced::Replaced;
+use crate::protocol::api::file::{Load, LoadDetails};
 use crate::protocol::api::{Code, Error, LoadRequest, Loaded};
 use crate::protocol::fault::Fault;
 use crate::protocol::request_id;
-use crate::requests::deliver::{Delivery, Output, Permissions, Undelivered, check_range};
+use crate::requests::deliver::{Delivery, InPlace, Output, Permissions, Undelivered, check_range};
 use crate::requests::fetch::Range;
 use crate::requests::progress::{Observer, Phase, Step};
 
@@ -95,8 +97,18 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn load(&self, options: LoadOptions) -> Result<Loaded, Fault> {
+        // Callers may use `Loaded::path` beside their output.
+        self.load_and_warn(options, false).await
+    }
+
+    /// Works like [`Client::load`], for a caller that has an output and does not use [`Loaded::path`].
+    pub(crate) async fn load_copied(&self, options: LoadOptions) -> Result<Loaded, Fault> {
+        self.load_and_warn(options, true).await
+    }
+
+    async fn load_and_warn(&self, options: LoadOptions, is_copied: bool) -> Result<Loaded, Fault> {
         let replaced = Replaced::default();
-        let loaded = self.load_over(options, &replaced).await;
+        let loaded = self.load_as(options, &replaced, is_copied, None).await;
         if let Some(stays) = replaced.take() {
             tracing::warn!(path = %stays.display(), "kept the previous content of the output");
         }
@@ -104,8 +116,39 @@ impl Client {
     }
 
     /// Works like [`Client::load`], and records in `replaced` where the previous content of the output was kept.
+    /// After a copy to an output, [`Loaded::path`] need not have the content.
     #[doc(hidden)]
     pub async fn load_over(&self, options: LoadOptions, replaced: &Replaced) -> Result<Loaded, Fault> {
+        let is_copied = options.output.as_ref().is_some_and(|output| !output.is_link());
+        self.load_as(options, replaced, is_copied, None).await
+    }
+
+    /// Works like [`Client::load_over`], for a caller that does not use [`Loaded::path`] even without an output.
+    #[doc(hidden)]
+    pub async fn load_without_file(&self, options: LoadOptions, replaced: &Replaced) -> Result<Loaded, Fault> {
+        let is_copied = !options.output.as_ref().is_some_and(Output::is_link);
+        self.load_as(options, replaced, is_copied, None).await
+    }
+
+    /// Works like [`Client::load_over`] for a standby, at a cost that follows the changes since its last load. The
+    /// output, if the options have one, is patched in place. [`Loaded::path`] need not have the content.
+    #[doc(hidden)]
+    pub async fn load_in_place(
+        &self,
+        options: LoadOptions,
+        replaced: &Replaced,
+        output: &InPlace,
+    ) -> Result<Loaded, Fault> {
+        self.load_as(options, replaced, true, Some(output)).await
+    }
+
+    async fn load_as(
+        &self,
+        options: LoadOptions,
+        replaced: &Replaced,
+        is_copied: bool,
+        in_place: Option<&InPlace>,
+    ) -> Result<Loaded, Fault> {
         let LoadOptions { name, version, on, claim, lease, stale, from_tier, output, range, request, observer } =
             options;
         if let Some(output) = output.clone() {
@@ -119,7 +162,26 @@ impl Client {
                 let meant = version.or(shown.summary.head);
                 // If the version does not exist, leave the error to the node.
                 if let Some(meant) = shown.versions.iter().find(|one| Some(one.version) == meant) {
-                    check_range(range, &name, meant.size)?;
+                    let mut size = meant.size;
+                    // Only a load tells the size of an image's tar stream.
+                    if ranged && shown.summary.kind == Kind::Tree {
+                        let (request, wait, name, on) =
+                            (self.new_request(), self.wait_in_all(), name.clone(), on.clone());
+                        let asked = LoadRequest {
+                            request,
+                            wait,
+                            name,
+                            version,
+                            on,
+                            claim: false,
+                            lease: None,
+                            stale,
+                            from_tier,
+                        };
+                        let details = LoadDetails { is_copied: true, ..LoadDetails::default() };
+                        size = self.bring(&asked, details, false, observer.as_ref()).await?.size;
+                    }
+                    check_range(range, &name, size)?;
                 }
                 if let Output::File { path, link: true, .. } = &output {
                     link::check(self, on.as_ref(), path).await?;
@@ -129,19 +191,22 @@ impl Client {
         // A load that is copied to an output can use any node. A claim stays on the node that may have granted it.
         let anywhere = !claim && output.as_ref().is_some_and(|output| !output.is_link());
         let wait = if anywhere { self.wait() } else { self.wait_in_all() };
+        let takes_images = is_copied && range.is_none() && !matches!(output, Some(Output::Stream(_)));
+        let mut details = LoadDetails { is_copied, takes_images, trusts_disk: in_place.is_some() };
         let mut asked = LoadRequest { request, wait, name, version, on, claim, lease, stale, from_tier };
-        let mut loaded = self.bring(&asked, anywhere, observer.as_ref()).await?;
+        let mut loaded = self.bring(&asked, details, anywhere, observer.as_ref()).await?;
         let Some(output) = output else { return Ok(loaded) };
         let mut deliveries = 1;
         loop {
-            match self.deliver(&asked, &loaded, (&output, replaced), range, observer.as_ref()).await {
+            match self.deliver(&asked, &loaded, (&output, replaced, in_place), range, observer.as_ref()).await {
                 // The copy is corrupt or was removed. Load again, from another source or the newest version, without
                 // repeating the claim.
                 Err(Undelivered::BadCopy(_)) if deliveries < DELIVERIES_MAX => {
                     deliveries += 1;
+                    details.trusts_disk = false;
                     let version = if loaded.claimed { Some(loaded.version) } else { asked.version };
                     asked = LoadRequest { request: self.new_request(), version, claim: false, lease: None, ..asked };
-                    let better = self.bring(&asked, anywhere && !loaded.claimed, observer.as_ref()).await;
+                    let better = self.bring(&asked, details, anywhere && !loaded.claimed, observer.as_ref()).await;
                     let better = better.map_err(|fault| if loaded.claimed { fault.unknown() } else { fault })?;
                     if loaded.claimed && !is_same_ownership(&loaded, &better) {
                         return Err(lost(&loaded));
@@ -157,7 +222,7 @@ impl Client {
         &self,
         asked: &LoadRequest,
         loaded: &Loaded,
-        (output, replaced): (&Output, &Replaced),
+        (output, replaced, in_place): (&Output, &Replaced, Option<&InPlace>),
         range: Option<Range>,
         observer: Option<&Observer>,
     ) -> Result<(), Undelivered> {
@@ -165,18 +230,19 @@ impl Client {
         let is_file = loaded.kind == Kind::File && matches!(output, Output::File { .. });
         let delivery = Delivery::new(request, loaded, output, replaced, range, observer.cloned())?;
         let file = if is_file { self.attributes_of(loaded).await? } else { None };
-        delivery.run(self, Permissions { owner: self.file_owner(), file }).await
+        delivery.run(self, Permissions { owner: self.file_owner(), file }, in_place.cloned()).await
     }
 
     /// Polls until the copy is in the node's local storage. With `anywhere`, any node may load it.
     async fn bring(
         &self,
         request: &LoadRequest,
+        details: LoadDetails,
         anywhere: bool,
         observer: Option<&Observer>,
     ) -> Result<Loaded, Fault> {
         Retry::new(self.timeout(), request.claim)
-            .run(&mut Loading { client: self, request, anywhere, observer })
+            .run(&mut Loading { client: self, request, details, anywhere, observer })
             .await
     }
 }
@@ -185,6 +251,7 @@ impl Client {
 struct Loading<'a> {
     client: &'a Client,
     request: &'a LoadRequest,
+    details: LoadDetails,
     anywhere: bool,
     observer: Option<&'a Observer>,
 }
@@ -194,7 +261,7 @@ impl Attempt for Loading<'_> {
     type Error = AttemptEnd;
 
     async fn attempt(&mut self, retry: &mut Retry) -> Result<Loaded, AttemptEnd> {
-        let Self { client, request, anywhere, observer } = *self;
+        let Self { client, request, details, anywhere, observer } = *self;
         let session = client.session(retry.left()).await?;
         let mut request = request.clone();
         if request.claim {
@@ -217,7 +284,7 @@ impl Attempt for Loading<'_> {
                 observer(Step { phase: Phase::Sending, done, total });
             }
         };
-        let brought = follow(client, &session, retry, observe, &request).await;
+        let brought = follow(client, &session, retry, observe, &Load { load: request, details }).await;
         if anywhere && client.endpoints().len() > 1 && brought.as_ref().is_err_and(AttemptEnd::is_retryable) {
             // Another node may be able to reach the leader.
             client.leave(&session);

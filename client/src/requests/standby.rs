@@ -223,7 +223,7 @@ impl Standby {
     /// As for [`Client::load`].
     pub async fn bring(&mut self) -> Result<(), Fault> {
         let (client, replaced) = (self.client.clone(), self.replaced.clone());
-        self.bring_with(|options| client.load_over(options, &replaced)).await
+        self.bring_with(|options| client.load_without_file(options, &replaced)).await
     }
 
     /// Works like [`Standby::bring`], but lets `load` perform the load.

@@ -10,9 +10,11 @@ use cairn_store::disk::{Allocation, Holes, SequentialFile};
 use cairn_store::segment::Kind;
 use tokio::sync::mpsc;
 
+use super::in_place::Form;
 use super::{Output, Permissions};
 use crate::files::atomic_file::{AtomicFile, AtomicFolder};
 use crate::files::replaced::Replaced;
+use crate::files::tree::image;
 use crate::files::{check_room, tree};
 use crate::protocol::fault::{Fault, FileFault};
 use crate::requests::fetch::Range;
@@ -55,7 +57,7 @@ impl Shape {
 }
 
 /// Writes the received blocks to the output. Publishes the result after the empty block that marks the end, unless
-/// `stop` is set.
+/// `stop` is set. Returns the form of a result that a later version can patch.
 pub(super) fn write(
     output: &Output,
     replaced: &Replaced,
@@ -64,21 +66,27 @@ pub(super) fn write(
     shape: &Shape,
     mut blocks: mpsc::Receiver<Vec<u8>>,
     stop: &AtomicBool,
-) -> Result<(), Fault> {
+) -> Result<Option<Form>, Fault> {
     match output {
         Output::File { path, force, .. } if kind == Kind::Tree => {
             let part = AtomicFolder::create(path)?;
-            let mut incoming = Incoming { blocks, block: Vec::new(), at: 0, whole: false };
-            let folder = part.open()?;
-            tree::unpack_as(&mut incoming, &folder, path, permissions.owner)?;
-            // The tar stream may end with more zero padding than the unpacker read.
+            let first = blocks.blocking_recv().unwrap_or_default();
+            let is_image = image::is_image(&first);
+            let mut incoming = Incoming { blocks, whole: first.is_empty(), block: first, at: 0 };
+            let (folder, owner) = (part.open()?, permissions.owner);
+            let form = match is_image {
+                true => Some(Form::Image(image::unpack(&mut incoming, shape.range.length, &folder, path, owner)?)),
+                false => tree::unpack_as(&mut incoming, &folder, path, owner).map(|()| None)?,
+            };
+            // The end marker may follow more zero padding than the unpacker has read.
             io::copy(&mut incoming, &mut io::sink()).map_err(|error| FileFault::new("read", path, &error))?;
             check_cancelled(stop)?;
             part.publish(&folder, *force, replaced)?;
+            return Ok(form);
         }
         Output::File { path, force, .. } => {
             let part = permissions.create(path)?;
-            let Some(first) = blocks.blocking_recv() else { return Ok(()) };
+            let Some(first) = blocks.blocking_recv() else { return Ok(None) };
             let mut file = shape.open(&part)?;
             if drain(std::iter::once(first).chain(received(blocks)), &mut file, part.path())? {
                 file.finish().map_err(|error| part.failed(&error))?;
@@ -86,6 +94,7 @@ pub(super) fn write(
                 part.sync()?;
                 check_cancelled(stop)?;
                 part.publish_version(*force, replaced)?;
+                return Ok(Some(Form::File(permissions.file.clone())));
             }
         }
         Output::Stream(stream) => {
@@ -94,7 +103,7 @@ pub(super) fn write(
             stream.flush().map_err(|error| FileFault::new("write to", path, &error))?;
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn received(mut blocks: mpsc::Receiver<Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {

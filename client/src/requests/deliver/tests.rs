@@ -51,6 +51,7 @@ fn delivery(dir: &Path, bytes: &[u8]) -> Delivery {
         output: Output::stream(io::sink()),
         replaced: Replaced::default(),
         permissions: Permissions::default(),
+        in_place: None,
         observer: None,
     }
 }
@@ -126,7 +127,7 @@ fn remote_delivery_that_is_cancelled_after_its_last_block_publishes_nothing() {
         blocks.try_send(Vec::new()).unwrap();
         let stop = AtomicBool::new(true);
         assert_cancelled(false, |output| {
-            write(&output, &Replaced::default(), &Permissions::default(), kind, &shape, waiting, &stop)
+            write(&output, &Replaced::default(), &Permissions::default(), kind, &shape, waiting, &stop).map(drop)
         });
     }
 }
