@@ -3,6 +3,7 @@
 //!
 //! - `client`: the client, with one method for each operation.
 //! - `save`, `load`, `claim`: the options and results of these operations.
+//! - `patch`: the source of a save that has only the changes.
 //! - `segment`: the results of `show` and `list`. `watch`: the stream of changes.
 //! - `error`: the error type. `value`: the small types that all of these share.
 
@@ -10,6 +11,7 @@ mod claim;
 mod client;
 mod error;
 mod load;
+mod patch;
 mod save;
 mod segment;
 mod value;
@@ -19,6 +21,7 @@ pub use claim::{ClaimOptions, Claimed};
 pub use client::Client;
 pub use error::{Error, ErrorKind};
 pub use load::{LoadOptions, Loaded};
+pub use patch::Patch;
 pub use save::{Ack, Archive, SaveOptions, Saved, Source};
 pub use segment::{Segment, SegmentSummary, VersionInfo};
 pub use value::{Digest, Epoch, Kind, Version};

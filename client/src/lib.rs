@@ -62,7 +62,7 @@ pub mod views;
 
 pub use facade::{
     Ack, Archive, Change, ClaimOptions, Claimed, Client, Digest, Epoch, Error, ErrorKind, Event, Kind, LoadOptions,
-    Loaded, SaveOptions, Saved, Segment, SegmentSummary, Source, Update, Version, VersionInfo, Watch,
+    Loaded, Patch, SaveOptions, Saved, Segment, SegmentSummary, Source, Update, Version, VersionInfo, Watch,
 };
 #[doc(hidden)]
 pub use v0_1::*;

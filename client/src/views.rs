@@ -55,7 +55,7 @@ fn replicas_text(list: &[Replica<'_>]) -> String {
 
 /// Formats `at` as RFC 3339 in UTC, always with milliseconds, so that times sort as text. Returns `None` if it is out
 /// of range.
-fn time(at: WallTime) -> Option<String> {
+pub fn time(at: WallTime) -> Option<String> {
     const YEAR_10000: WallTime = WallTime(253_402_300_800_000);
     (at < YEAR_10000).then(|| humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at.0)).to_string())
 }

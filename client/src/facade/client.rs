@@ -31,6 +31,13 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub struct Client(connection::Client);
 
+#[doc(hidden)]
+impl From<connection::Client> for Client {
+    fn from(client: connection::Client) -> Self {
+        Self(client)
+    }
+}
+
 impl Client {
     /// Creates a client that tries `endpoints` in order. Each is `HOST:PORT` or `unix:PATH`.
     ///
@@ -130,7 +137,7 @@ impl Client {
 
     async fn load_to(&self, name: &str, output: Output, options: LoadOptions) -> Result<Loaded, Error> {
         let client = self.0.clone().loading_as(options.parse_file_owner()?);
-        client.load(options.into_inner(parse(name)?, output)).await.map(Loaded).map_err(Error::wrap)
+        client.load_copied(options.into_inner(parse(name)?, output)).await.map(Loaded).map_err(Error::wrap)
     }
 
     /// Makes the node that replies the owner of `name`, in a new epoch, without loading anything.
@@ -218,7 +225,7 @@ fn endpoints_in(list: &str) -> Vec<&str> {
     if endpoints.is_empty() { vec![ENDPOINT_DEFAULT] } else { endpoints }
 }
 
-fn parse(name: &str) -> Result<Name, Error> {
+pub(super) fn parse(name: &str) -> Result<Name, Error> {
     name.parse().map_err(|error| invalid("name", name, &error))
 }
 

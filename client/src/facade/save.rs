@@ -6,9 +6,10 @@ use std::path::Path;
 
 use cairn_store::archive::Policy;
 use cairn_store::name::Name;
-use cairn_store::segment;
+use cairn_store::{digest, segment};
 
 use super::error::Error;
+use super::patch::Patch;
 use super::value::{Digest, Epoch, Version, durable_nodes};
 use crate::files::tree::Selection;
 use crate::protocol::{api, request_id};
@@ -16,7 +17,13 @@ use crate::requests::save;
 
 /// The content to save. The path of a file or a directory converts into a source.
 #[derive(Debug)]
-pub struct Source(save::Source);
+pub struct Source(Content);
+
+#[derive(Debug)]
+enum Content {
+    Whole(save::Source),
+    Patch(Patch),
+}
 
 impl Source {
     /// Creates a source from bytes in memory.
@@ -26,31 +33,38 @@ impl Source {
 
     /// Creates a source that reads `reader` to its end, on a thread that may block.
     pub fn reader(reader: impl Read + Send + 'static) -> Self {
-        Self(save::Source::stream(reader))
+        Self(Content::Whole(save::Source::stream(reader)))
     }
 
     /// Creates a source that moves a file into the node's storage, which avoids a copy on the same file system. The
     /// file is removed from `path` only if the save succeeds.
     pub fn moved_file(path: impl AsRef<Path>) -> Self {
-        Self(save::Source::File { path: path.as_ref().into(), take: true })
+        Self(Content::Whole(save::Source::File { path: path.as_ref().into(), take: true }))
     }
 
-    /// Returns the wrapped source, as a tree if its path is a directory.
-    async fn resolve(self) -> save::Source {
-        match self.0 {
-            save::Source::File { path, take: false } => match tokio::fs::metadata(&path).await {
+    /// Creates a source from the changes since the newest version.
+    pub fn patch(patch: Patch) -> Self {
+        Self(Content::Patch(patch))
+    }
+
+    /// Returns the wrapped source, as a tree if its path is a directory, and the parent of a patch.
+    async fn resolve(self) -> Result<(save::Source, Option<digest::Digest>), Error> {
+        let source = match self.0 {
+            Content::Whole(save::Source::File { path, take: false }) => match tokio::fs::metadata(&path).await {
                 Ok(found) if found.is_dir() => save::Source::Tree(path),
                 // The save reports a path that cannot be read.
                 _ => save::Source::File { path, take: false },
             },
-            source => source,
-        }
+            Content::Whole(source) => source,
+            Content::Patch(patch) => return patch.into_inner().map(|(file, parent)| (file, Some(parent))),
+        };
+        Ok((source, None))
     }
 }
 
 impl<P: AsRef<Path>> From<P> for Source {
     fn from(path: P) -> Self {
-        Self(save::Source::File { path: path.as_ref().into(), take: false })
+        Self(Content::Whole(save::Source::File { path: path.as_ref().into(), take: false }))
     }
 }
 
@@ -126,6 +140,7 @@ pub struct SaveOptions {
     dereference: bool,
     pin: bool,
     upload: bool,
+    base: Option<(String, Option<Version>)>,
 }
 
 impl SaveOptions {
@@ -181,6 +196,14 @@ impl SaveOptions {
         Self { upload: true, ..self }
     }
 
+    /// Compares the content with a version of another name, or with its newest, instead of with the previous version.
+    /// The save prefers the holders of that *base*, and sends them only the changes. It needs the right to load the base.
+    ///
+    /// A base that does not exist is ignored, unless the source is a [`Patch`] of it.
+    pub fn base(self, name: impl Into<String>, version: Option<Version>) -> Self {
+        Self { base: Some((name.into(), version)), ..self }
+    }
+
     /// Selects the versions that are uploaded to global storage from now on.
     pub fn archive(self, archive: Archive) -> Self {
         Self { archive: Some(archive), ..self }
@@ -220,9 +243,19 @@ impl SaveOptions {
 
     pub(super) async fn into_inner(self, name: Name, source: Source) -> Result<save::SaveOptions, Error> {
         let selection = self.selection()?;
+        let base = |(name, version): (String, Option<Version>)| {
+            super::client::parse(&name)
+                .map(|name| api::file::Base { name, version: version.map(|version| version.0) })
+        };
+        let base = self.base.map(base).transpose()?;
         let request = self.request_id.as_deref().map(request_id::id_of).transpose();
         let request = request.map_err(|error| Error::invalid(error.to_string(), "choose another id"))?;
-        let defaults = save::SaveOptions::new(name, source.resolve().await);
+        let request = request.map(|request| match &source.0 {
+            Content::Patch(patch) => patch.id_for(request),
+            Content::Whole(_) => request,
+        });
+        let (source, parent) = source.resolve().await?;
+        let defaults = save::SaveOptions::new(name, source);
         Ok(save::SaveOptions {
             replicas: self.replicas.unwrap_or(defaults.replicas),
             ack: self.ack.map_or(defaults.ack, Ack::into_inner),
@@ -238,6 +271,8 @@ impl SaveOptions {
             keep_as_before: self.keep.is_none(),
             pin: self.pin,
             upload: self.upload,
+            parent,
+            base,
             ..defaults
         })
     }

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::connection::Client;
 use crate::connection::poll::POLL_MIN;
+use crate::files::replaced::Replaced;
 use crate::protocol::api::steer::{
     AdvanceOrder, AwaitOrder, PostOrder, Posted, RollBack, SetRule, ShowSteering, Steered,
 };
@@ -63,9 +64,10 @@ impl Client {
         if summary.owner.as_ref() == Some(node) {
             return Ok(Executed { epoch: summary.epoch, head: summary.head, by_agent: false });
         }
+        let replaced = Replaced::default();
         let load = |claim| {
             let (on, request) = (Some(node.clone()), self.new_request());
-            self.load(LoadOptions { on, claim, request, ..LoadOptions::new(name.clone()) })
+            self.load_without_file(LoadOptions { on, claim, request, ..LoadOptions::new(name.clone()) }, &replaced)
         };
         if is_leased && summary.head.is_some() {
             load(false).await?;

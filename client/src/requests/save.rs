@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use cairn_store::archive::Policy;
 use cairn_store::attributes::Attributes;
+use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -31,6 +32,7 @@ use cairn_store::segment::{Ack, Epoch, KEEP_DEFAULT, Version};
 use crate::connection::Client;
 use crate::files::tree::Selection;
 use crate::protocol::api::Saved;
+use crate::protocol::api::file::Base;
 use crate::protocol::fault::Fault;
 use crate::protocol::request_id;
 use crate::requests::progress::Observer;
@@ -121,6 +123,11 @@ pub struct SaveOptions<S = Source> {
     pub pin: bool,
     /// Send the content over the connection, even if this machine has a node. A [`Source::Spooled`] ignores it.
     pub upload: bool,
+    /// The digest of the base or else of the newest version, if the source is a
+    /// [patch](cairn_store::disk::patch_file_header) of it.
+    pub parent: Option<Digest>,
+    /// The version that the content resembles. `None` stands for the newest version of the same name.
+    pub base: Option<Base>,
 }
 
 impl<S> SaveOptions<S> {
@@ -145,6 +152,8 @@ impl<S> SaveOptions<S> {
             attributes: None,
             pin: false,
             upload: false,
+            parent: None,
+            base: None,
         }
     }
 
@@ -169,6 +178,8 @@ impl<S> SaveOptions<S> {
             attributes: self.attributes,
             pin: self.pin,
             upload: self.upload,
+            parent: self.parent,
+            base: self.base,
         };
         (options, self.source)
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_store::access::NodeKeys;
 use cairn_store::id::{Incarnation, NodeId, RequestId};
+use cairn_store::level::Level;
 use cairn_store::meta::RestoreStep;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Profile};
@@ -16,7 +17,7 @@ use crate::protocol::api::short::{
     CheckHealth, CheckRemoval, CheckStop, EndRecovery, Greet, ListNodes, ListPeers, ListRepairs, SetDrain, ShowDrain,
     ShowGlobal, ShowRecovery, ShowSegment, ShowStatus,
 };
-use crate::protocol::api::upgrade::{Admitted, FinishUpgrade, Join, ShowUpgrade, Upgrade};
+use crate::protocol::api::upgrade::{Admitted, FinishUpgrade, Join, ShowLevel, ShowUpgrade, Upgrade};
 use crate::protocol::api::{
     ClusterStatus, Drain, Error, GlobalStatus, Health, Hello, Joined, ListRequest, NodeInfo, PAGE_MAX, PeerInfo,
     PinRequest, Progress, Recovery, ReleaseRequest, Removal, RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs,
@@ -140,6 +141,13 @@ impl Client {
     /// Returns the progress of a cluster upgrade.
     pub async fn upgrade(&self) -> Result<Upgrade, Error> {
         self.send(&ShowUpgrade::new(self.wait())).await
+    }
+
+    /// Returns whether the cluster is known to store patches and images.
+    #[doc(hidden)]
+    pub async fn takes_patches(&self) -> bool {
+        // A node of an earlier release does not know the request.
+        self.send(&ShowLevel {}).await.is_ok_and(|level| level >= Level::PATCHES)
     }
 
     /// Finishes an upgrade now. Afterwards no node can be downgraded.

@@ -145,7 +145,17 @@ impl Spool {
     fn spooled(&self, ticket: Ticket, home: Option<Box<Home>>, used: Option<File>) -> Spooled {
         let name = ticket.file();
         let (incarnation, path) = (self.incarnation, self.dir.join(&name));
-        Spooled { kind: Kind::File, incarnation, path, name, ticket, home, handed_over: false, _used: used }
+        Spooled {
+            kind: Kind::File,
+            incarnation,
+            path,
+            name,
+            ticket,
+            home,
+            handed_over: false,
+            is_private: false,
+            _used: used,
+        }
     }
 
     fn denied(&self, error: &io::Error, fault: FileFault) -> FileFault {
@@ -306,6 +316,8 @@ pub struct Spooled {
     home: Option<Box<Home>>,
     /// Whether a node has been asked to save the file, and may have kept it as its copy.
     handed_over: bool,
+    /// Whether no application has the file, or can get it back.
+    pub(crate) is_private: bool,
     /// Holds the lock that keeps the node from removing the file.
     _used: Option<File>,
 }
@@ -330,6 +342,13 @@ impl Spooled {
     /// the [`Ticket`]. A named key cannot save a file by its name.
     pub fn reference_for(&self, node: &Hello) -> String {
         if node.has_json_service() { self.ticket.to_text() } else { self.name.clone() }
+    }
+
+    /// Promises that nobody writes to the file any more, so that the node may apply later patches to it.
+    #[doc(hidden)]
+    pub fn private(mut self) -> Self {
+        self.is_private = true;
+        self
     }
 
     /// Returns whether the content is a file or a packed tree.

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, BinaryIO, Literal, TextIO, TypedDict, overload
 
 from . import _spool
-from ._error import Error
+from ._error import Error, ignoring
 from ._lease import Lease
 from ._program import Program, command, file_operand, pairs
 from ._results import Claimed, Event, Loaded, Saved, Segment, Summary, Version, parse
@@ -136,10 +136,15 @@ class Client:
         removed. A directory reads as a tar stream.
         """
         encoding = "utf-8" if _is_text(mode, "r") else None
-        (loaded,) = self._program.run(command("load", name, version=version, label=pairs(labels)))
+        loaded = None
+        # `cairn` 0.2.0 lacks the flag. Without it, the node would write a whole file for a patched copy.
+        with ignoring("invalid"):
+            (loaded,) = self._program.run(command("load", name, version=version, label=pairs(labels), peek=True))
+        if loaded is None:
+            (loaded,) = self._program.run(command("load", name, version=version, label=pairs(labels)))
         # The path is one on the node's machine. On any other, a stranger could create it.
         spool = _spool.find(self._program)
-        if spool and Path(loaded["path"]).is_relative_to(spool.parent):
+        if spool and loaded["path"] and Path(loaded["path"]).is_relative_to(spool.parent):
             with suppress(OSError):
                 return builtins.open(loaded["path"], mode, encoding=encoding)
         with tempfile.TemporaryFile() as download:

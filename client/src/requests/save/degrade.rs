@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::node::NodeName;
 
 use super::job::SaveJob;
@@ -24,6 +25,8 @@ impl Client {
     ) -> (Result<Saved, Fault>, Option<Vec<NodeName>>) {
         let refusal = match &first {
             Err(Fault::Request(refusal)) if refusal.outcome == Outcome::None => refusal,
+            // The node has not waited for a target that is catching up.
+            Ok(saved) if job.is_weakened(saved) => return (first, Some(Vec::new())),
             _ => return (first, None),
         };
         let need = if refusal.code == Code::Durability { job.needed() } else { 0 };
@@ -73,14 +76,16 @@ fn lost_nodes(
     members: &[NodeInfo],
     silent: &BTreeSet<NodeName>,
 ) -> Vec<NodeName> {
-    let usable = members.iter().filter(|member| {
-        member.name != *owner
-            && member.state != NodeState::Draining
-            && member.bytes.saturating_add(size) <= member.capacity
-    });
+    let fits = |member: &NodeInfo, bytes: u64| member.bytes.saturating_add(bytes) <= member.capacity;
+    // A holder of the previous version needs room only for a patch.
+    let least = size.min(BLOCK_BYTES as u64);
+    let usable = members
+        .iter()
+        .filter(|member| member.name != *owner && member.state != NodeState::Draining && fits(member, least));
     let is_lost = |member: &&NodeInfo| member.state == NodeState::Down || silent.contains(&member.name);
     let (lost, live): (Vec<_>, Vec<_>) = usable.partition(is_lost);
-    let is_reason = (1..need).contains(&live.len()) && live.len() + lost.len() >= need;
+    let certain = live.iter().filter(|member| fits(member, size)).count();
+    let is_reason = !live.is_empty() && certain < need && live.len() + lost.len() >= need;
     if is_reason { lost.into_iter().map(|member| member.name.clone()).collect() } else { Vec::new() }
 }
 
@@ -145,5 +150,7 @@ mod tests {
         assert_eq!(lost_nodes(&name("n1"), 2, 10, &members, &silent), [name("n3")]);
         members[1].bytes = 91;
         assert_eq!(lost_nodes(&name("n1"), 2, 10, &members, &silent), []);
+        members.iter_mut().for_each(|member| member.capacity = 1 << 30);
+        assert_eq!(lost_nodes(&name("n1"), 2, 1 << 30, &members, &silent), [name("n3")], "a patch would fit");
     }
 }

@@ -77,7 +77,7 @@ impl Attempt for Saving<'_> {
 impl SaveJob {
     /// Creates a job that has no content yet.
     fn new(options: SaveOptions<()>) -> Self {
-        let SaveOptions { keep_as_before, attributes, pin, .. } = options;
+        let SaveOptions { keep_as_before, attributes, pin, parent, base, may_degrade, .. } = options;
         let request = SaveRequest {
             request: options.request,
             wait: Duration::ZERO,
@@ -94,7 +94,17 @@ impl SaveJob {
         };
         Self {
             request,
-            details: SaveDetails { keep_as_before, attributes, pin, is_uploaded: false },
+            details: SaveDetails {
+                keep_as_before,
+                attributes,
+                pin,
+                is_uploaded: false,
+                is_private: false,
+                // A single save can wait for a whole transfer. Patches come in series, which must continue meanwhile.
+                may_degrade: may_degrade && parent.is_some(),
+                parent,
+                base,
+            },
             supply: None,
             file: None,
             memory: None,
@@ -180,6 +190,11 @@ impl SaveJob {
         self.request.ack.needed(self.request.replicas).into()
     }
 
+    /// Returns whether the node has acknowledged a weaker save than requested.
+    pub(super) fn is_weakened(&self, saved: &Saved) -> bool {
+        saved.ack != self.request.ack
+    }
+
     /// Returns the size of the content in bytes, or 0 if unknown.
     pub(super) fn size(&self) -> u64 {
         self.content().map_or(0, |content| content.size())
@@ -216,6 +231,10 @@ impl SaveJob {
         let session = client.session(retry.left()).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
+        if self.details.parent.is_some() && !hello.knows_patches() {
+            // The code of an unfinished upgrade, after which the caller saves the whole state.
+            return Err(Error { code: Code::Conflict, ..too_old(&hello) }.into());
+        }
         if self.details.pin && !hello.has_json_service() {
             return Err(too_old(&hello).into());
         }
@@ -226,6 +245,8 @@ impl SaveJob {
             }
         }
         self.request.wait = client.wait_in_all();
+        self.details.is_private =
+            self.given.as_ref().is_none_or(|given| given.is_private) && self.linked().filter(|_| self.take).is_none();
         self.spooled.iter_mut().for_each(Spooled::hand_over);
         // Do not capture `self`: its stream is not `Sync`, and callers spawn this future.
         let (observer, request) = (self.observer.clone(), self.request.clone());
@@ -380,9 +401,12 @@ impl SaveJob {
         }
     }
 
-    /// Checks that the result matches this content, since an earlier save may have used the request id.
+    /// Checks that the result matches this content, since an earlier save may have used the request id. A patch
+    /// does not reveal the digest of its version, and is part of the id instead.
     async fn compare(&mut self, saved: &Saved) -> Result<(), Fault> {
-        let Some(file) = self.file.clone().filter(|_| self.repeats) else { return Ok(()) };
+        let Some(file) = self.file.clone().filter(|_| self.repeats && self.details.parent.is_none()) else {
+            return Ok(());
+        };
         // Prefer the copy in the spool, unless it is a moved file, which may be readable only through this descriptor.
         let copy = self.spooled.last().map(Spooled::path).filter(|path| !file.is_named(path)).map(Path::to_owned);
         let (size, digest, sent) = (saved.size, saved.digest, self.uploaded.last().map(|uploaded| uploaded.digest));

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::Saved;
+use cairn_client::protocol::api::file::Base;
 use cairn_client::protocol::request_id;
 use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
 use cairn_store::node::NodeName;
@@ -44,6 +45,7 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         keep_as_before: args.copies.keep_as_before,
         pin: args.pin,
         upload: args.upload,
+        base: args.base.map(|name| Base { name, version: args.base_version }),
         ..SaveOptions::new(args.name, source)
     };
     let SaveOutcome { saved, under_replicated, down, warnings, .. } = client.save_version(options).await?;

@@ -26,6 +26,13 @@ pub(crate) struct SaveArgs {
     pub(crate) copies: CopiesArgs,
     #[command(flatten)]
     pub(crate) selection: SelectionArgs,
+    /// Compare with the newest version of NAME instead of with the previous version, and send its holders only the
+    /// changes. A base that does not exist is ignored.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) base: Option<Name>,
+    /// With --base: compare with version V.
+    #[arg(long, allow_negative_numbers = true, value_name = "V", requires = "base", value_parser = version)]
+    pub(crate) base_version: Option<Version>,
     /// Save only if V is the newest version. 0 means that the name must be new.
     #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
     pub(crate) if_version: Option<Version>,
