@@ -13,7 +13,7 @@
 //! - `source`: the entries that make up a state. `stamp`: the metadata that shows a change.
 //! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
 //! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes.
-//! - `output`: a cut as a tar stream or a single file.
+//! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
 
 mod content;
 mod handles;
@@ -25,8 +25,21 @@ mod stamp;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod version;
 
 pub use handles::Handles;
 pub use mirror::{Dropped, Fingerprint, Limit, Mirror};
 pub use source::Source;
 pub use survey::Survey;
+pub use version::Versions;
+
+/// Writes a directory that nobody changes as an image, for tests of its readers.
+#[doc(hidden)]
+pub fn write_image(directory: &std::path::Path, target: &std::fs::File) -> std::io::Result<()> {
+    let kind = cairn_store::segment::Kind::Tree;
+    let source = Source { path: directory.into(), kind, selection: Default::default() };
+    let (mut mirror, mut versions) = (Mirror::new(source, tempfile::tempfile()?)?, Versions::new(None));
+    mirror.read_ahead(&Handles::of(&[]), &|| false).map_err(|why| std::io::Error::other(format!("{why:?}")))?;
+    versions.advance(&mut mirror)?;
+    versions.write_whole(&mirror, target, &|| false)
+}

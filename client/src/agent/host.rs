@@ -182,7 +182,7 @@ pub trait StateFiles {
     /// Deletes states that were moved aside, if a load of `size` bytes needs their space.
     fn make_room(&self, size: u64) -> Result<(), Fault>;
 
-    /// Loads a version, and replaces the state with it durably.
+    /// Loads a version onto the node. If the options have an output, durably gives the state its content.
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault>;
 }
 
@@ -231,7 +231,7 @@ pub trait StateCapture {
 
 /// The bytes of the next version.
 pub trait StagedState {
-    /// Returns whether they are a file or a tar stream.
+    /// Returns whether they are a file or a directory.
     fn kind(&self) -> Kind;
 
     /// Returns their number.
@@ -240,6 +240,6 @@ pub trait StagedState {
     /// Returns the attributes of a single file.
     fn attributes(&self) -> Option<&Attributes>;
 
-    /// Returns their digest, or `None` if they cannot be read.
+    /// Returns their digest, or `None` if it is unknown.
     async fn digest(&self) -> Option<Digest>;
 }

@@ -11,6 +11,9 @@ use super::stamp::FileStamp;
 use crate::files::tree::extent::{self, Extent};
 use crate::files::tree::{Attributes, Extended};
 
+/// Number of bytes that a pause copies of one file in about a hundredth of a second.
+const FEW_BYTES: u64 = 8 << 20;
+
 /// The mirrored content of an inode.
 #[derive(Debug)]
 pub(super) struct Content {
@@ -28,6 +31,8 @@ pub(super) struct Content {
     /// The hash of `pages`.
     pub(super) hash: u128,
     pub(super) read_at: Instant,
+    /// The number of bytes that the last read has copied.
+    copied: u64,
     /// The number of the last scan that found the file.
     pub(super) scan: u64,
 }
@@ -54,6 +59,7 @@ impl Content {
             pages: Pages::default(),
             hash: 0,
             read_at: Instant::now(),
+            copied: 0,
             scan: 0,
         }
     }
@@ -61,6 +67,11 @@ impl Content {
     /// Returns whether the mirror certainly has the content of a file with this stamp.
     pub(super) fn is_current(&self, stamp: FileStamp) -> bool {
         self.stamp == Some(stamp) && self.is_settled && !self.hides_changes
+    }
+
+    /// Returns whether the file has changed, and probably in few pages.
+    pub(super) fn has_few_changes(&self, now: FileStamp) -> bool {
+        self.copied <= FEW_BYTES && self.stamp.is_some_and(|was| was != now && now.size <= was.size + FEW_BYTES)
     }
 
     /// Reads the file, whose stamp was taken just now, and copies the pages that differ. Returns the number of bytes
@@ -90,6 +101,7 @@ impl Content {
         self.hash = self.pages.hash(store);
         self.stamp = Some(stamp);
         self.read_at = Instant::now();
+        self.copied = copied;
         Ok(copied)
     }
 
@@ -100,6 +112,11 @@ impl Content {
         self.extents = extents;
         self.pages.arrange(store, &chunks);
         Ok(chunks)
+    }
+
+    /// Returns the size of the file, in bytes.
+    pub(super) fn size(&self) -> u64 {
+        self.stamp.map_or(0, |stamp| stamp.size)
     }
 
     /// Returns the number of bytes outside holes.

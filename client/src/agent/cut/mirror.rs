@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use cairn_store::segment::Kind;
-use rustix::fs::{FileType, Stat, fstat};
+use rustix::fs::{FileType, Stat, fstat, stat};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::content::{Content, Unread};
@@ -27,6 +27,8 @@ const AUDIT_AFTER: Duration = Duration::from_secs(600);
 const AUDIT_BYTES_PER_SECOND: u64 = 4 << 20;
 /// Longest time for which an unused rate of the audit is saved up.
 const AUDIT_BURST: Duration = Duration::from_secs(60);
+/// Maximum number of entries in a state that every pause walks twice.
+const WALKED_TWICE_MAX: usize = 512;
 /// Longest wait for the clock of file times to advance, and the interval at which it is read.
 const TICK_MAX: Duration = Duration::from_millis(20);
 const TICK_POLL: Duration = Duration::from_micros(200);
@@ -103,6 +105,7 @@ struct Scan<'a> {
     must_stop: &'a Limit<'a>,
     /// Whether the scan only prepares a cut, so that files may change meanwhile.
     is_ahead: bool,
+    is_paused: bool,
     copied: u64,
 }
 
@@ -138,7 +141,7 @@ impl Mirror {
     /// Copies what has changed while the program runs, so that a pause has less to do. Also audits some files that
     /// seem unchanged. Returns the number of bytes copied.
     pub fn read_ahead(&mut self, handles: &Handles, must_stop: &Limit<'_>) -> Result<u64, Dropped> {
-        let mut scan = Scan { handles, must_stop, is_ahead: true, copied: 0 };
+        let mut scan = Scan { handles, must_stop, is_ahead: true, is_paused: false, copied: 0 };
         self.scan(&mut scan).map(|()| scan.copied)
     }
 
@@ -146,7 +149,11 @@ impl Mirror {
     /// states whether their processes have been stopped since then.
     pub fn cut(&mut self, handles: &Handles, is_paused: bool, must_stop: &Limit<'_>) -> Result<(), Dropped> {
         await_tick(handles.at);
-        self.scan(&mut Scan { handles, must_stop, is_ahead: false, copied: 0 })?;
+        let begun = Instant::now();
+        self.scan(&mut Scan { handles, must_stop, is_ahead: false, is_paused, copied: 0 })?;
+        if is_paused && self.entries.len() > WALKED_TWICE_MAX && self.has_held_still(handles.at, begun) {
+            return Ok(());
+        }
         self.check(handles.at, is_paused, must_stop)
     }
 
@@ -242,6 +249,13 @@ impl Mirror {
             content.used = own_use.unwrap_or(Use::CLOSED);
             return Ok(());
         }
+        if let Some(used) = own_use.filter(|_| scan.is_ahead && content.has_few_changes(stamp))
+            && !stamp.is_settled(scan.handles.at, true)
+        {
+            // The pause must read this file in any case. Its changed hash ensures that there is a pause.
+            (content.used, content.is_settled, content.hash) = (used, false, 0);
+            return Ok(());
+        }
         let (path, hash) = (self.path_of(found.path), content.hash);
         let file = self.open(found)?;
         content.is_database = is_database(&path, &file);
@@ -254,7 +268,9 @@ impl Mirror {
         }
         content.stamp = None;
         content.used = scan.handles.use_of(&found.stat, &file);
-        content.is_settled = !content.used.may_be_mapped && stamp.is_settled(scan.handles.at, content.used.is_open());
+        // SQLite writes synchronously, so none of its writes is under way during a pause.
+        let may_be_writing = content.used.is_open() && !(scan.is_paused && content.is_database);
+        content.is_settled = !content.used.may_be_mapped && stamp.is_settled(scan.handles.at, may_be_writing);
         content.attributes =
             Attributes::read(&file, &mut self.accounts).map_err(|error| self.failed(found.path, error))?;
         scan.copied += self.read(content, found, &file, scan.must_stop)?;
@@ -300,6 +316,21 @@ impl Mirror {
             self.audited_until = now - unused + cost;
         }
         is_due
+    }
+
+    /// Returns whether the scan that has `begun` then has certainly found the state as of `since`. A file that it has not
+    /// read may have changed after the scan passed it, which does no harm.
+    fn has_held_still(&self, since: Duration, begun: Instant) -> bool {
+        self.entries.iter().all(|entry| {
+            let (stamp, content) = (FileStamp::of(&entry.stat), self.contents.get(&stamp::inode(&entry.stat)));
+            let was_read =
+                matches!(entry.body, Body::Folder(_)) || content.is_some_and(|content| content.read_at >= begun);
+            let is_same = || stat(self.path_of(&entry.path)).is_ok_and(|now| FileStamp::of(&now) == stamp);
+            let has_other_writer = content.is_some_and(|content| content.used.writer == WritingProcess::Other);
+            stamp.changed <= since
+                && !has_other_writer
+                && (!was_read || stamp.changed.subsec_nanos() > 0 && is_same())
+        })
     }
 
     /// Walks the state again, and checks that it is still as the scan found it and has not changed after `since`.

@@ -1,30 +1,23 @@
-//! The cut in a mirror, as the bytes of a version: a tar stream, or a single file.
+//! The cut in a mirror: its entries, its tar stream and its durability.
 
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use cairn_store::attributes::Attributes as Stored;
 use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
-use tar::EntryType;
 
 use super::content::Content;
 use super::mirror::{Body, Fingerprint, Limit, Mirror, MirrorEntry};
 use super::stamp::{self, FileStamp, Inode};
-use crate::files::BUFFER_BYTES;
-use crate::files::sqlite::fold;
-use crate::files::sync::sync_tree;
-use crate::files::tree::extent::Extent;
-use crate::files::tree::{Attributes, Head, TarStream, Warnings, shown};
+use crate::files::sync::{SYNCED_ALONE_MAX, sync_tree};
+use crate::files::tree::image::{self, Entry};
+use crate::files::tree::{TarStream, Warnings, modified, shown};
 
-/// Bytes of a tar stream for each entry besides its data, unless its name is long.
-const ENTRY_BYTES: u64 = 2048;
-/// Maximum number of changed entries that are made durable one by one.
-const SYNCED_ALONE_MAX: usize = 256;
+/// Bytes of a version for each entry besides its data, unless its name is long.
+const ENTRY_BYTES: u64 = 4096;
 
 impl Mirror {
     /// Returns the fingerprint of what the last scan has found.
@@ -58,104 +51,67 @@ impl Mirror {
 
     /// Writes the cut of a directory as a tar stream. It has the same bytes as `tree::pack` gives.
     pub fn write_tree(&mut self, target: &File, must_stop: &Limit<'_>) -> io::Result<()> {
-        let (mut stream, mut warnings) = (TarStream::new(target), Warnings::default());
-        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut stream = TarStream::new(target);
+        for (entry, inode) in self.list()? {
+            let content = self.contents.get(&inode);
+            stream.add(&entry, content.map_or(&[], |content| &content.extents), |buffer, offset| {
+                check_needed(must_stop)?;
+                content.ok_or(ErrorKind::NotFound)?.pages.read(&self.store, buffer, offset)
+            })?;
+        }
+        stream.finish()
+    }
+
+    /// Returns the entries of a directory as they are saved, each with its inode. Files have no runs yet.
+    pub(super) fn list(&mut self) -> io::Result<Vec<(Entry, Inode)>> {
+        let (mut listed, mut warnings) = (Vec::new(), Warnings::default());
         let mut first_names: HashMap<Inode, &[u8]> = HashMap::new();
         for entry @ MirrorEntry { path, stat, is_followed, body } in &self.entries {
-            let attributes = match body {
-                Body::Folder(attributes) => {
-                    stream.folder(path, stat, attributes)?;
-                    continue;
+            let (attributes, mut saved) = match body {
+                Body::Folder(attributes) => (attributes, image::Body::Folder),
+                Body::Link { attributes, target, .. } => (attributes, image::Body::Symlink(target.clone())),
+                Body::File => {
+                    let size = FileStamp::of(stat).size;
+                    (&self.content(entry)?.attributes, image::Body::File { size, runs: Vec::new() })
                 }
                 Body::Pipe => {
                     warnings.pipes.add(shown(path));
                     continue;
                 }
-                Body::Link { attributes, .. } => attributes,
-                Body::File => &self.content(entry)?.attributes,
             };
             // A followed link is not one of the inode's names.
-            let has_names = stat.st_nlink > 1 && !is_followed;
+            let has_names = stat.st_nlink > 1 && !is_followed && saved != image::Body::Folder;
             let first = if has_names { *first_names.entry(stamp::inode(stat)).or_insert(path) } else { path };
             if first != path {
-                stream.link(EntryType::Link, path, stat, attributes, first)?;
-            } else if let Body::Link { target, leads_out, .. } = body {
-                if *leads_out {
-                    warnings.outside.add(shown(path));
-                }
-                stream.link(EntryType::Symlink, path, stat, attributes, target)?;
-            } else {
-                let content = self.content(entry)?;
-                stream.begin_file(
-                    Head::new(EntryType::Regular, path, stat, attributes),
-                    FileStamp::of(stat).size,
-                    &content.extents,
-                )?;
-                self.read_data(content, &mut buffer, must_stop, &mut |_, bytes| stream.write(bytes))?;
-                stream.end_file()?;
+                saved = image::Body::Link(first.to_vec());
+            } else if let Body::Link { leads_out: true, .. } = body {
+                warnings.outside.add(shown(path));
             }
+            let (path, modified, attributes) = (path.clone(), modified(stat), attributes.clone());
+            listed.push((Entry { path, modified, attributes, body: saved }, stamp::inode(stat)));
         }
-        stream.finish()?;
         self.warnings = warnings.messages(&self.source.path);
-        Ok(())
+        Ok(listed)
     }
 
-    /// Writes the cut of a single file, and returns its attributes. The journal and the log of an SQLite database are
-    /// folded into it, by way of files that `scratch` creates.
-    pub fn write_file(
-        &mut self,
-        target: &File,
-        scratch: &dyn Fn() -> io::Result<File>,
-        must_stop: &Limit<'_>,
-    ) -> io::Result<Stored> {
-        let [file, journal, log] = self.source.files().map(|path| self.file_at(&path));
-        let content = file.ok_or(ErrorKind::NotFound)?;
-        self.write_content(content, target, must_stop)?;
-        let copy = |side: Option<&Content>| {
-            let written = |side| scratch().and_then(|file| self.write_content(side, &file, must_stop).map(|()| file));
-            side.filter(|_| content.is_database).map(written).transpose()
-        };
-        fold(target, copy(journal)?.as_ref(), copy(log)?.as_ref())?;
-        let attributes: Attributes = content.attributes.clone();
+    /// Returns the attributes of a single file.
+    pub fn describe_file(&mut self) -> io::Result<Stored> {
+        let [file, ..] = self.files();
+        let attributes = file.ok_or(ErrorKind::NotFound)?.1.attributes.clone();
         attributes.describe(&self.source.path, &mut self.warnings)
     }
 
-    fn file_at(&self, path: &Path) -> Option<&Content> {
-        let name = path.file_name()?.as_bytes();
-        self.content(self.entries.iter().find(|entry| entry.path == name)?).ok()
+    /// Returns a single file, its rollback journal and its write-ahead log, as far as they exist.
+    pub(super) fn files(&self) -> [Option<(Inode, &Content)>; 3] {
+        self.source.files().map(|path| {
+            let name = path.file_name()?.as_bytes();
+            let entry = self.entries.iter().find(|entry| entry.path == name)?;
+            Some((stamp::inode(&entry.stat), self.content(entry).ok()?))
+        })
     }
 
     fn content(&self, entry: &MirrorEntry) -> io::Result<&Content> {
         Ok(self.contents.get(&stamp::inode(&entry.stat)).ok_or(ErrorKind::NotFound)?)
-    }
-
-    fn write_content(&self, content: &Content, target: &File, must_stop: &Limit<'_>) -> io::Result<()> {
-        target.set_len(content.stamp.map_or(0, |stamp| stamp.size))?;
-        self.read_data(content, &mut vec![0; BUFFER_BYTES], must_stop, &mut |offset, bytes| {
-            target.write_all_at(bytes, offset)
-        })
-    }
-
-    /// Passes the data of a file to `take` in order, with the offset of each part.
-    fn read_data(
-        &self,
-        content: &Content,
-        buffer: &mut [u8],
-        must_stop: &Limit<'_>,
-        take: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
-        for Extent { offset, length } in content.extents.iter().copied() {
-            for start in (offset..offset + length).step_by(buffer.len()) {
-                if must_stop() {
-                    return Err(io::Error::other("the cut is no longer needed"));
-                }
-                let most = (offset + length - start).min(buffer.len() as u64) as usize;
-                let bytes = buffer.get_mut(..most).unwrap_or_default();
-                content.pages.read(&self.store, start, bytes)?;
-                take(start, bytes)?;
-            }
-        }
-        Ok(())
     }
 
     /// Makes the state itself durable, as far as it has changed between the last call and this cut.
@@ -193,4 +149,9 @@ impl Mirror {
             synced => Ok(synced.is_ok()),
         }
     }
+}
+
+/// Fails once the cut is no longer needed.
+pub(super) fn check_needed(must_stop: &Limit<'_>) -> io::Result<()> {
+    if must_stop() { Err(io::Error::other("the cut is no longer needed")) } else { Ok(()) }
 }

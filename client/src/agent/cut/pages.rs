@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -58,6 +59,10 @@ impl Store {
         Xxh3::with_secret(self.key)
     }
 
+    pub(super) fn hash(&self, bytes: &[u8]) -> u128 {
+        xxh3_128_with_secret(bytes, &self.key)
+    }
+
     fn allocate(&mut self) -> u32 {
         self.free.pop().unwrap_or_else(|| {
             self.slots += 1;
@@ -76,6 +81,8 @@ struct Chunk {
     index: u32,
     slot: u32,
     hashes: [Hash; CHUNK_BYTES / PAGE_BYTES],
+    /// A bit for each page that was copied since [`Pages::take_changes`].
+    changed: u16,
 }
 
 fn position(chunk: u32) -> u64 {
@@ -91,7 +98,8 @@ impl Pages {
         self.0.reserve_exact(wanted.len() - kept);
         for index in wanted.iter().copied() {
             if self.0.get(..kept).unwrap_or_default().binary_search_by_key(&index, |chunk| chunk.index).is_err() {
-                self.0.push(Chunk { index, slot: store.allocate(), hashes: [UNKNOWN; CHUNK_BYTES / PAGE_BYTES] });
+                let hashes = [UNKNOWN; CHUNK_BYTES / PAGE_BYTES];
+                self.0.push(Chunk { index, slot: store.allocate(), hashes, changed: 0 });
             }
         }
         self.0.sort_unstable_by_key(|chunk| chunk.index);
@@ -110,6 +118,7 @@ impl Pages {
         let before = std::mem::replace(&mut chunk.hashes, [UNKNOWN; CHUNK_BYTES / PAGE_BYTES]);
         let differs: [bool; CHUNK_BYTES / PAGE_BYTES] =
             std::array::from_fn(|page| hashes.get(page) != before.get(page));
+        chunk.changed |= differs.iter().rfold(0, |bits, differs| bits << 1 | u16::from(*differs));
         let (mut start, mut copied) = (0, 0);
         for run in differs.chunk_by(|one, other| one == other) {
             let end = bytes.len().min(start + run.len() * PAGE_BYTES);
@@ -123,15 +132,31 @@ impl Pages {
         Ok(copied)
     }
 
-    /// Fills `buffer` from this offset of the file. The range must not include a hole.
-    pub(super) fn read(&self, store: &Store, mut offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+    /// Returns the bytes of the pages that were copied since the last call.
+    pub(super) fn take_changes(&mut self) -> Vec<Range<u64>> {
+        let mut changes = Vec::new();
+        for chunk in self.0.iter_mut().filter(|chunk| chunk.changed != 0) {
+            let changed = std::mem::take(&mut chunk.changed);
+            let pages = (0..u16::BITS).filter(|page| changed >> page & 1 == 1);
+            let starts = pages.map(|page| position(chunk.index) + u64::from(page) * PAGE_BYTES as u64);
+            for start in starts {
+                let bytes = changes.pop_if(|last: &mut Range<u64>| last.end == start).unwrap_or(start..start);
+                changes.push(bytes.start..start + PAGE_BYTES as u64);
+            }
+        }
+        changes
+    }
+
+    /// Fills `buffer` from this offset of the file. The range must be within the file.
+    pub(super) fn read(&self, store: &Store, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
         while !buffer.is_empty() {
-            let at = self.0.partition_point(|chunk| position(chunk.index) + CHUNK_BYTES as u64 <= offset);
-            let chunk = self.0.get(at).filter(|chunk| position(chunk.index) <= offset);
-            let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
-            let skipped = offset - position(chunk.index);
+            let skipped = offset % CHUNK_BYTES as u64;
             let (part, rest) = buffer.split_at_mut(buffer.len().min(CHUNK_BYTES - skipped as usize));
-            store.file.read_exact_at(part, position(chunk.slot) + skipped)?;
+            let at = self.0.binary_search_by_key(&(offset - skipped), |chunk| position(chunk.index));
+            match at.ok().and_then(|at| self.0.get(at)) {
+                Some(chunk) => store.file.read_exact_at(part, position(chunk.slot) + skipped)?,
+                None => part.fill(0),
+            }
             offset += part.len() as u64;
             buffer = rest;
         }

@@ -37,14 +37,24 @@ struct Surveyed {
 impl Survey {
     /// Examines every file. That opens and closes them, which releases this process's POSIX locks on them.
     pub fn of(source: &Source, handles: &Handles) -> Self {
+        Self::default().again(source, handles)
+    }
+
+    /// Works like [`Survey::of`], but does not open an ordinary file that was closed in this survey and has not changed
+    /// since. It misses that another process than the program's has opened such a file.
+    pub fn again(&self, source: &Source, handles: &Handles) -> Self {
         let mut survey = Self::default();
         let walked = source.walk(&mut |found| {
-            if found.kind() == FileType::RegularFile && !survey.is_index(found.path) {
+            let stamp = FileStamp::of(&found.stat);
+            let is_idle = |was: &Surveyed| was.stamp == stamp && !was.used.is_open() && !was.is_sqlite;
+            if source.kind == Kind::Tree && self.files.get(found.path).is_some_and(is_idle) {
+                survey.add(source, found.path, stamp, handles.own_use(&found.stat).unwrap_or(Use::CLOSED), false);
+            } else if found.kind() == FileType::RegularFile && !survey.is_index(found.path) {
                 match found.open() {
                     Ok(file) => {
                         let is_database = is_database(&source.folder().join(found.relative()), &file);
                         let used = handles.use_of(&found.stat, &file);
-                        survey.add(source, found.path, FileStamp::of(&found.stat), used, is_database);
+                        survey.add(source, found.path, stamp, used, is_database);
                     }
                     Err(_) => survey.is_partial = true,
                 }

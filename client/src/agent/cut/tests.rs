@@ -7,20 +7,26 @@ use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_store::disk::{ReadAt, read_patch_file};
+use cairn_store::patch::Patch;
 use cairn_store::segment::Kind;
 use proptest::prelude::*;
-use rustix::fs::{CWD, FileType, Mode, XattrFlags, mknodat, setxattr};
+use rustix::fs::{CWD, FallocateFlags, FileType, Mode, XattrFlags, fallocate, mknodat, setxattr};
 use rustix::process::getpid;
 use tempfile::TempDir;
 
 use super::*;
-use crate::files::tree::pack;
+use crate::files::tree::image::{self, Index, Update};
+use crate::files::tree::{Owner, pack};
 
 const NEVER: &Limit<'static> = &|| false;
 
 struct World {
     dir: TempDir,
     mirror: Mirror,
+    versions: Versions,
+    /// The last version that was saved.
+    saved: Vec<u8>,
 }
 
 impl World {
@@ -30,7 +36,8 @@ impl World {
         if kind == Kind::Tree {
             fs::create_dir(&source.path).unwrap();
         }
-        Self { dir, mirror: Mirror::new(source, tempfile::tempfile().unwrap()).unwrap() }
+        let mirror = Mirror::new(source, tempfile::tempfile().unwrap()).unwrap();
+        Self { dir, mirror, versions: Versions::new(None), saved: Vec::new() }
     }
 
     fn at(&self, path: &str) -> PathBuf {
@@ -53,8 +60,63 @@ impl World {
     }
 
     fn packed(&self) -> Vec<u8> {
-        written(|target| pack(&self.at(""), target, Path::new("target"), &mut |_| Ok(())).unwrap())
+        packed(&self.at(""))
     }
+
+    /// Takes a cut and saves it as a patch. Checks that the result is the whole version.
+    fn save(&mut self) -> Patch {
+        self.cut().unwrap();
+        self.versions.advance(&mut self.mirror).unwrap();
+        let file =
+            written(|file| self.versions.write_patch(&self.mirror, &self.versions.patch(), file, NEVER).unwrap());
+        let (patch, data_at) = read_patch_file(&Memory(file.clone())).unwrap();
+        self.saved.resize(patch.size() as usize, 0);
+        patch.apply(0, &mut self.saved, &mut &file[data_at as usize..]).unwrap();
+        assert!(self.saved == written(|file| self.versions.write_whole(&self.mirror, file, NEVER).unwrap()));
+        self.versions.set_saved();
+        patch
+    }
+}
+
+struct Memory(Vec<u8>);
+
+impl ReadAt for Memory {
+    fn size(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+        (&self.0[offset as usize..]).read_exact(buffer)
+    }
+
+    fn unchanged(&self) -> std::io::Result<bool> {
+        Ok(true)
+    }
+
+    fn file(&self) -> Option<&File> {
+        None
+    }
+}
+
+fn packed(root: &Path) -> Vec<u8> {
+    written(|target| pack(root, target, Path::new("target"), &mut |_| Ok(())).unwrap())
+}
+
+/// Brings the directory `root`, which has the image with the index `old`, to the image that `patch` leads to.
+fn follow(root: &Path, old: Option<Index>, patch: &Patch, image: &[u8]) -> Index {
+    let (opened, size) = (File::open(root).unwrap().into(), image.len() as u64);
+    let Some(old) = old else { return image::unpack(&mut &*image, size, &opened, root, Owner::default()).unwrap() };
+    let new = Index::read(&mut &*image, size).unwrap();
+    let mut update = Update::begin(&opened, root, Owner::default(), &old, &new).unwrap();
+    for bytes in update.wanted(&patch.edits().iter().map(|edit| edit.bytes.clone()).collect()) {
+        update.write(&image[bytes.start as usize..bytes.end as usize], bytes.start).unwrap();
+    }
+    let mut seen = vec![1; image.len()];
+    update.read(&mut seen, 0).unwrap();
+    assert!(seen == image, "all bytes outside the index and the files are zeros");
+    update.finish().unwrap();
+    assert!(new.describes(root));
+    new
 }
 
 fn written(write: impl FnOnce(&File)) -> Vec<u8> {
@@ -69,10 +131,13 @@ fn open(path: &Path) -> std::io::Result<File> {
     File::options().read(true).write(true).create(true).truncate(false).open(path)
 }
 
+const PUNCH: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
 const NAMES: [&str; 5] = ["a", "b", "c", "d/e", "d/f"];
 
+type Change = (u8, usize, usize, u64, usize);
+
 /// Changes the state in one of many ways. A change that is impossible just now does nothing.
-fn change(world: &World, (way, one, other, offset, length): (u8, usize, usize, u64, usize)) {
+fn change(world: &World, (way, one, other, offset, length): Change) {
     let (one, other) = (world.at(NAMES[one]), world.at(NAMES[other]));
     let is_link = one.is_symlink();
     let _ = match way {
@@ -83,17 +148,23 @@ fn change(world: &World, (way, one, other, offset, length): (u8, usize, usize, u
         7 => fs::hard_link(one, other),
         8 => symlink("a", one),
         9 => fs::create_dir(world.at("d")).or_else(|_| fs::remove_dir_all(world.at("d"))),
+        10 => rustix::fs::removexattr(one, "user.a").map_err(Into::into),
+        11 if !is_link => open(&one).and_then(|file| Ok(fallocate(file, PUNCH, offset, 1 + length as u64)?)),
+        12 => fs::create_dir(one),
         _ => setxattr(one, "user.a", &[offset as u8], XattrFlags::empty()).map_err(Into::into),
     };
+}
+
+fn rounds() -> impl Strategy<Value = Vec<Vec<Change>>> {
+    let change = (0_u8..14, 0_usize..5, 0_usize..5, 0_u64..400_000, 0_usize..150_000);
+    prop::collection::vec(prop::collection::vec(change, 0..8), 1..8)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
-    fn cut_has_the_bytes_of_a_packed_directory(
-        rounds in prop::collection::vec(prop::collection::vec((0_u8..11, 0_usize..5, 0_usize..5, 0_u64..400_000, 0_usize..150_000), 0..8), 1..6),
-    ) {
+    fn cut_has_the_bytes_of_a_packed_directory(rounds in rounds()) {
         let mut world = World::new(Kind::Tree);
         let mut before = None;
         for changes in rounds {
@@ -111,6 +182,54 @@ proptest! {
             }
         }
     }
+
+    #[test]
+    fn patches_of_an_image_turn_a_copy_into_the_directory(rounds in rounds()) {
+        let (mut world, copy, mut index) = (World::new(Kind::Tree), tempfile::tempdir().unwrap(), None);
+        for changes in rounds {
+            for (at, one) in changes.iter().enumerate() {
+                if at == 4 {
+                    // The save of this cut fails.
+                    world.cut().unwrap();
+                    world.versions.advance(&mut world.mirror).unwrap();
+                }
+                change(&world, *one);
+            }
+            let patch = world.save();
+            index = Some(follow(copy.path(), index, &patch, &world.saved));
+            prop_assert!(packed(copy.path()) == world.packed());
+            let mut tar = Vec::new();
+            image::write_tar(&Memory(world.saved.clone()), &mut tar).unwrap();
+            prop_assert!(tar == world.packed());
+        }
+    }
+}
+
+#[test]
+fn patch_of_an_image_has_only_the_changed_pages() {
+    let mut world = World::new(Kind::Tree);
+    (0..500).for_each(|name| fs::write(world.at(&name.to_string()), vec![1; 10_000]).unwrap());
+    world.save();
+    open(&world.at("0")).unwrap().write_all_at(&[2; 5000], 10_000).unwrap();
+    fs::rename(world.at("250"), world.at("moved")).unwrap();
+    fs::remove_file(world.at("99")).unwrap();
+    // Two pages of the file that has grown, and one of the index for each record.
+    assert!(world.save().data_bytes() <= 7 * 4096);
+    assert_eq!(world.save().edits(), []);
+}
+
+#[test]
+fn page_of_a_database_is_saved_once_on_its_way_through_the_log() {
+    let mut world = World::new(Kind::File);
+    let live = rusqlite::Connection::open(world.at("")).unwrap();
+    live.pragma_update(None, "journal_mode", "wal").unwrap();
+    live.execute_batch("create table t(b); insert into t values (randomblob(500000)); create table u(b)").unwrap();
+    world.save();
+    live.execute_batch("insert into u values (1)").unwrap();
+    assert_eq!(world.save().data_bytes(), 4096);
+    live.query_row("pragma wal_checkpoint(truncate)", [], |_| Ok(())).unwrap();
+    assert_eq!(world.save().edits(), []);
+    assert!(world.saved == fs::read(world.at("")).unwrap());
 }
 
 #[test]
@@ -162,8 +281,8 @@ fn audit_finds_a_change_that_the_stamp_hides() {
 
 #[test]
 fn any_change_during_a_cut_drops_it_and_is_named() {
-    type Change = fn(&Path) -> std::io::Result<()>;
-    let changes: [(&str, Change); 4] = [
+    type Meddle = fn(&Path) -> std::io::Result<()>;
+    let changes: [(&str, Meddle); 4] = [
         ("a", |root| fs::write(root.join("a"), "new")),
         ("b", |root| fs::write(root.join("b"), "new")),
         ("b", |root| fs::remove_file(root.join("b"))),
@@ -184,6 +303,21 @@ fn any_change_during_a_cut_drops_it_and_is_named() {
         assert!(matches!(&dropped, Err(Dropped::Changed(path)) if *path == world.at(name)), "{name}: {dropped:?}");
         world.cut().unwrap();
         assert!(world.tree() == world.packed(), "{name}");
+    }
+}
+
+#[test]
+fn cut_of_many_files_is_dropped_by_a_change_that_it_may_have_seen() {
+    type Meddle = fn(&Path) -> std::io::Result<()>;
+    let changes: [Meddle; 2] =
+        [|root| fs::write(root.join("999"), "new"), |root| fs::rename(root.join("999"), root.join("000"))];
+    let mut world = World::new(Kind::Tree);
+    (100..1000).for_each(|name| fs::write(world.at(&name.to_string()), "old").unwrap());
+    for change in changes {
+        world.read_settled();
+        let (root, calls) = (world.at(""), Cell::new(0));
+        let meddle = || calls.replace(calls.get() + 1) == 9 && change(&root).is_err();
+        assert!(matches!(world.mirror.cut(&Handles::of(&[]), true, &meddle), Err(Dropped::Changed(_))));
     }
 }
 
@@ -226,14 +360,15 @@ fn single_database_is_one_complete_file_in_every_journal_mode() {
         let live = rusqlite::Connection::open(world.at("")).unwrap();
         live.pragma_update(None, "journal_mode", mode).unwrap();
         live.execute_batch("create table t(b); insert into t values (1), (2); pragma cache_size = 1").unwrap();
+        world.save();
         fs::hard_link(world.at(""), world.dir.path().join("link")).unwrap();
         if !["memory", "off"].contains(&mode) {
             // This transaction does not fit into the cache, and is never committed.
             live.execute_batch("begin; insert into t select randomblob(300000) from t").unwrap();
         }
-        world.cut().unwrap();
+        world.save();
         let copy = tempfile::NamedTempFile::new().unwrap();
-        world.mirror.write_file(copy.as_file(), &tempfile::tempfile, NEVER).unwrap();
+        fs::write(&copy, &world.saved).unwrap();
         let copy = rusqlite::Connection::open(copy.path()).unwrap();
         let check = "select count(*), (select * from pragma_integrity_check) from t";
         let found: (u32, String) = copy.query_row(check, [], |row| Ok((row.get(0)?, row.get(1)?))).unwrap();

@@ -97,7 +97,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
         return Ok(Event::Received { version: None, digest: None, print: None });
     };
     if !to_path {
-        standby.bring().await?;
+        standby.bring_with(|options| agent.host.load(&agent.client, options)).await?;
         let version = standby.known().and_then(|known| known.received);
         return Ok(Event::Received { version, digest: None, print: None });
     }
@@ -122,13 +122,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
             return Ok(Event::Received { version: known.head, digest: known.digest, print });
         }
     }
-    let load = |options: LoadOptions| async move {
-        match options.output {
-            Some(_) => agent.host.load(&agent.client, options).await,
-            None => agent.client.load(options).await,
-        }
-    };
-    standby.bring_with(load).await?;
+    standby.bring_with(|options| agent.host.load(&agent.client, options)).await?;
     let Some(now) = standby.known().cloned() else {
         return Ok(Event::Received { version: None, digest: None, print: None });
     };

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A *cut* has all files as of one instant, like the state after `kill -9`. The command is paused for it, unless no
-//! file is open. An SQLite database always takes a cut, because a copy would have to lock it.
+//! file is open. An SQLite database always takes a cut, because a copy would have to lock it. So does a state whose
+//! cuts are saved as patches.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -162,7 +163,7 @@ pub(super) fn waits(settings: &Settings) -> bool {
 /// pause, and whether it has rested since the last pause.
 pub(super) fn choose(capture: Capture, look: &Look, may_pause: bool, failed: &Failed) -> Option<Method> {
     use Method::{Copy, Cut, PausedCut};
-    let order: &[Method] = match (capture, look.open, look.has_database) {
+    let order: &[Method] = match (capture, look.open, look.has_database || look.prefers_cut) {
         (Capture::Closed, _, true) => &[Cut, Copy],
         (Capture::Closed, _, false) => &[Copy],
         (_, Open::Nothing, false) if !may_pause => &[Copy, Cut],

@@ -300,13 +300,24 @@ pub struct Look {
     pub follows_cut: bool,
     /// Whether the state is a single file, and the command has kept writing to a side file that is not saved.
     pub has_side_file: bool,
+    /// Whether a cut costs only its changes, whereas a copy costs the whole state.
+    pub prefers_cut: bool,
 }
 
 impl Look {
     /// Returns the look at ordinary files.
     pub fn new(print: Print, writer: Writer) -> Self {
         let open = if writer == Writer::Open { Open::Files } else { Open::Nothing };
-        Self { print, writer, sound: false, open, has_database: false, follows_cut: false, has_side_file: false }
+        Self {
+            print,
+            writer,
+            sound: false,
+            open,
+            has_database: false,
+            follows_cut: false,
+            has_side_file: false,
+            prefers_cut: false,
+        }
     }
 }
 

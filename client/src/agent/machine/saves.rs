@@ -23,6 +23,8 @@ use crate::connection::backoff::Backoff;
 use crate::protocol::fault::Fault;
 use attempt::{Attempt, CHECKPOINT, CHECKPOINT_POLL};
 
+/// The rest after a periodic save is at least this fraction of its duration, or else a whole interval.
+const REST_DIVISOR: u32 = 4;
 /// Maximum delay before a failed save is retried.
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Delay before a failed update of the pins is retried.
@@ -91,6 +93,8 @@ pub(super) struct Saves {
     saved: Option<Print>,
     /// Time of the next periodic save.
     due: Option<Duration>,
+    /// The start of the save in progress, if it is a periodic one.
+    began: Option<Duration>,
     /// Whether a save was requested while another one was in progress.
     requested: bool,
     /// The fingerprint, one interval ago, of a file that is open for writing.
@@ -130,6 +134,7 @@ impl Saves {
             version,
             saved: None,
             due: None,
+            began: None,
             requested: false,
             open: None,
             doubtful: None,
@@ -206,9 +211,12 @@ impl Saves {
         context.write();
     }
 
-    /// Restarts the interval.
+    /// Restarts the interval. After a periodic save it counts from that save's start, but a slow save is followed by a
+    /// rest.
     pub(super) fn schedule(&mut self, context: &Context<'_>) {
-        self.due = context.settings.every.map(|every| (context.now + every).max(self.cuts.next_at()));
+        let taken = self.began.take().map_or(Duration::ZERO, |began| context.now.saturating_sub(began));
+        let delay = |every: Duration| every.saturating_sub(taken).max(every.min(taken / REST_DIVISOR));
+        self.due = context.settings.every.map(|every| (context.now + delay(every)).max(self.cuts.next_at()));
     }
 
     /// Returns the next time at which a save or a report is due.
@@ -270,6 +278,7 @@ impl Saves {
             // Writes through a memory map do not update timestamps, so force a comparison of the bytes.
             self.saved = None;
         }
+        self.began = (goal == Goal::Interval).then_some(context.now);
         self.step = SaveStep::Inspecting(goal);
         context.act(Action::Inspect { live: goal.is_live() });
     }

@@ -1,28 +1,34 @@
 //! Reads the state for the machine: looks at it, and takes cuts. The work runs on blocking threads.
 //!
-//! - `cutter`: takes cuts; `side_file`: finds a file of the state that is not saved;
+//! - `cutter`: takes cuts; `series`: writes them into the spool; `side_file`: finds a file of the state that is not saved;
 //! - `copy`: copies the state into the spool without a cut; `sqlite`: snapshots of databases for such a copy.
 
 pub(crate) mod copy;
 pub(crate) mod cutter;
+mod series;
 pub(crate) mod side_file;
 pub(crate) mod sqlite;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::agent::cut::{Fingerprint, Handles, Limit, Survey};
 use cairn_client::agent::machine::{Capture, Cut, Look, Print, Writer};
+use cairn_client::connection::Client;
+use cairn_client::files::tree::image::Index;
 use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
 use cairn_store::segment::Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::process::pauser::{CurrentPauser, Pauser};
 use copy::Staged;
 use cutter::{CaptureSetup, CutRequest, Cutter, Uncut};
+use series::Series;
 use side_file::SideFiles;
 
 /// Interval at which the mirror of a state that seems unchanged gets the chance to audit it.
@@ -37,6 +43,10 @@ pub(super) struct StateReader {
     pauser: CurrentPauser,
     known: Mutex<KnownFiles>,
     cutter: Mutex<Cutter>,
+    /// Locked after the cutter.
+    series: Mutex<Series>,
+    /// Whether the cluster is known to store patches and images.
+    takes_patches: AtomicBool,
     side_files: Mutex<SideFiles>,
     /// The warnings that have been logged.
     warned: Mutex<BTreeSet<String>>,
@@ -69,6 +79,8 @@ impl StateReader {
             pauser: CurrentPauser::default(),
             known: Mutex::default(),
             cutter: Mutex::default(),
+            series: Mutex::default(),
+            takes_patches: AtomicBool::default(),
             side_files: Mutex::default(),
             warned: Mutex::default(),
         }
@@ -77,6 +89,29 @@ impl StateReader {
     /// Returns the place for the means to pause the running command.
     pub(super) fn pauser(&self) -> CurrentPauser {
         self.pauser.clone()
+    }
+
+    /// Returns whether the state is a directory, and [`StateReader::inherit`] has not been called for its series.
+    pub(super) fn seeks_layout(&self) -> bool {
+        self.setup.state.kind() == Some(Kind::Tree)
+            && self.series.try_lock().is_ok_and(|series| !series.has_inherited)
+    }
+
+    /// Continues the layout of the newest version, if that is an image with this index.
+    pub(super) async fn inherit(self: &Arc<Self>, index: Option<Index>) {
+        self.with_series(move |series| series.inherit(index.as_ref())).await;
+    }
+
+    /// Records that the next cut does not follow the last one that was saved.
+    pub(super) async fn end_series(self: &Arc<Self>) {
+        self.with_series(|series| *series = Series::default()).await;
+    }
+
+    /// Changes the series, once a cut that is being staged has noticed that it is no longer needed.
+    async fn with_series(self: &Arc<Self>, change: impl FnOnce(&mut Series) + Send + 'static) {
+        let reader = Arc::clone(self);
+        // A change that is lost costs one failed save: the node refuses a patch of another version than the newest.
+        let _ = blocking(move |_| change(&mut lock(&reader.series))).await;
     }
 
     /// Records the files from which a command starts as those of the newest version. If that is a cut, it is unknown
@@ -98,7 +133,10 @@ impl StateReader {
     /// Deletes the mirror, once a cut in progress has noticed that it is no longer needed.
     pub(super) fn end_ownership(self: &Arc<Self>) {
         let reader = Arc::clone(self);
-        tokio::task::spawn_blocking(move || *lock(&reader.cutter) = Cutter::default());
+        tokio::task::spawn_blocking(move || {
+            *lock(&reader.cutter) = Cutter::default();
+            *lock(&reader.series) = Series::default();
+        });
     }
 
     /// Looks at the state. With `is_for_save`, a save may follow. Returns `None` if there is no state.
@@ -112,7 +150,10 @@ impl StateReader {
     fn survey(&self, mut print: Print, is_for_save: bool) -> Option<Look> {
         let (source, pauser) = (self.setup.state.source()?, self.pauser.get());
         let handles = Handles::of(&pauser.as_deref().map(Pauser::processes).unwrap_or_default());
-        let survey = Survey::of(&source, &handles);
+        let is_begun = self.series.try_lock().ok().is_none_or(|series| series.is_begun());
+        let prefers_cut = self.setup.capture != Capture::Closed && is_begun;
+        let earlier = if prefers_cut { Arc::clone(&lock(&self.known).inspected) } else { Arc::default() };
+        let survey = earlier.again(&source, &handles);
         if self.setup.capture != Capture::Closed {
             let is_audit_due =
                 |cutter: MutexGuard<'_, Cutter>| cutter.read_at.is_some_and(|at| at.elapsed() >= AUDIT_INTERVAL);
@@ -138,6 +179,7 @@ impl StateReader {
             open: survey.open(&known.newest),
             has_database: survey.has_database(),
             has_side_file: side_file.is_some(),
+            prefers_cut,
             ..Look::new(print, survey.writer())
         };
         if is_for_save {
@@ -172,11 +214,33 @@ impl StateReader {
         self.cutter.try_lock().ok()?.last()
     }
 
-    /// Writes the cut that was just taken into the spool.
-    pub(super) async fn stage_cut(self: &Arc<Self>) -> Result<Staged, Fault> {
+    /// Writes the cut that was just taken into the spool of the `node`, and makes the state at the path at least as
+    /// durable.
+    pub(super) async fn stage_cut(self: &Arc<Self>, node: &Client) -> Result<Staged, Fault> {
+        let takes_patches = self.takes_patches.load(Ordering::Relaxed) || node.takes_patches().await;
+        self.takes_patches.store(takes_patches, Ordering::Relaxed);
         let reader = Arc::clone(self);
-        let staged = blocking(move |is_cancelled| lock(&reader.cutter).stage(&reader.setup.spool, is_cancelled));
+        let staged = blocking(move |is_cancelled| {
+            let (setup, mut cutter) = (&reader.setup, lock(&reader.cutter));
+            let needs_pause = cutter.has_paused || setup.capture == Capture::Pause;
+            lock(&reader.series).stage(cutter.mirror()?, &setup.spool, takes_patches, needs_pause, is_cancelled)
+        });
         staged.await?.inspect(|staged| self.warn(&staged.warnings))
+    }
+
+    /// Saves a staged state, and records whether the next cut can be a patch of it.
+    pub(super) async fn save(
+        self: &Arc<Self>,
+        client: &Client,
+        options: SaveOptions<Staged>,
+    ) -> Result<SaveOutcome, Fault> {
+        let Staged { parent, number, .. } = options.source;
+        let options =
+            SaveOptions { parent, ..options.map_source(|staged| Source::Spooled(staged.spooled.private())) };
+        let saved = client.save_version(options).await;
+        let result = saved.as_ref().map(|outcome| outcome.saved.digest).map_err(Fault::clone);
+        self.with_series(move |series| series.record(number, &result)).await;
+        saved
     }
 
     /// Copies the state into the spool.

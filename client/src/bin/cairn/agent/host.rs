@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::agent::cut::Fingerprint;
-use cairn_client::agent::driver::{self, AgentConfig, Orders};
+use cairn_client::agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
 use cairn_client::agent::host::{Clock, Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
 use cairn_client::agent::machine::{Cut, Exit, Look, Machine, Mark, Note, Print, Topic};
 use cairn_client::connection::Client;
@@ -15,16 +15,18 @@ use cairn_client::files::tree::Owner;
 use cairn_client::protocol::api::{Code, Error, Loaded};
 use cairn_client::protocol::fault::{Cause, Fault};
 use cairn_client::protocol::lease::{Alarm, Moment, Term};
+use cairn_client::requests::deliver::InPlace;
 use cairn_client::requests::load::LoadOptions;
-use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
+use cairn_client::requests::save::{SaveOptions, SaveOutcome};
 use cairn_store::digest::Digest;
+use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Kind, Version};
 use futures::future::BoxFuture;
 use sd_notify::NotifyState;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::capture::StateReader;
 use super::capture::copy::Staged;
@@ -38,6 +40,9 @@ use super::process::pauser::PausedTime;
 use super::state::StatePath;
 use super::status::StatusReporter;
 use crate::terminal::report::Report;
+
+/// Longest time for which the first save waits for the index of the newest version.
+const INDEX_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The application that an agent runs. Under a cluster manager, it is the default: there is none.
 #[derive(Default)]
@@ -68,6 +73,10 @@ pub(super) async fn run_agent(
         has_command: !program.command.is_empty(),
         has_snapshot: config.settings.live_snapshot,
     };
+    let output = InPlace::new(state.path().into(), state.hidden(".cairn-patching"));
+    if output.put_torn_aside().map_err(Fault::from)? {
+        state.create_folder().map_err(Fault::from)?;
+    }
     let host = LinuxHost {
         hooks: Hooks::new(hooks, &config.name, &state, &home.endpoints, paused),
         reader: Arc::new(StateReader::new(setup)),
@@ -76,6 +85,8 @@ pub(super) async fn run_agent(
         is_standby: config.settings.standby,
         phase: Cell::default(),
         replaced: Replaced::default(),
+        name: config.name.clone(),
+        output,
         home,
         state,
         notes,
@@ -96,6 +107,9 @@ struct LinuxHost<'a> {
     state: StatePath,
     /// The content that the last load wrote to the path.
     replaced: Replaced,
+    /// The path as the output of loads.
+    output: InPlace,
+    name: Name,
     owner: Owner,
     reader: Arc<StateReader>,
     program: Program,
@@ -232,6 +246,7 @@ impl StateFiles for LinuxHost<'_> {
     }
 
     async fn print(&self) -> Option<Print> {
+        self.output.until_idle().await;
         self.state.look().await
     }
 
@@ -270,11 +285,15 @@ impl StateFiles for LinuxHost<'_> {
     }
 
     fn make_room(&self, size: u64) -> Result<(), Fault> {
-        Ok(replaced::make_room(self.state.path(), size).map(drop)?)
+        // A patch needs little room. If the whole version is loaded instead and does not fit, the next attempt makes room.
+        Ok(replaced::make_room(self.state.path(), if self.output.has_version() { 0 } else { size }).map(drop)?)
     }
 
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
-        client.clone().loading_as(self.owner).load_over(options, &self.replaced).await
+        if options.output.is_some() {
+            self.reader.end_series().await;
+        }
+        client.clone().loading_as(self.owner).load_in_place(options, &self.replaced, &self.output).await
     }
 }
 
@@ -282,6 +301,7 @@ impl StateCapture for LinuxHost<'_> {
     type Staged = Staged;
 
     async fn begin_run(&self, has_closed_version: bool) {
+        self.output.forget().await;
         self.reader.begin_run(has_closed_version).await;
     }
 
@@ -294,6 +314,11 @@ impl StateCapture for LinuxHost<'_> {
     }
 
     async fn look(&self, is_for_save: bool) -> Option<Look> {
+        if is_for_save && self.reader.seeks_layout() {
+            let node = self.local_client(INDEX_WAIT_MAX);
+            let index = timeout(INDEX_WAIT_MAX, node.newest_index(&self.name, &self.output)).await;
+            self.reader.inherit(index.ok().flatten()).await;
+        }
         self.reader.look(is_for_save).await
     }
 
@@ -306,7 +331,7 @@ impl StateCapture for LinuxHost<'_> {
     }
 
     async fn stage_cut(&self) -> Result<Staged, Fault> {
-        self.reader.stage_cut().await
+        self.reader.stage_cut(&self.local_client(REQUEST_MAX)).await
     }
 
     async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
@@ -323,7 +348,7 @@ impl StateCapture for LinuxHost<'_> {
     }
 
     async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
-        client.save_version(options.map_source(|staged| Source::Spooled(staged.spooled))).await
+        self.reader.save(client, options).await
     }
 
     fn set_saved(&self, are_in_use: bool) {

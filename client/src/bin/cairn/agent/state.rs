@@ -97,6 +97,12 @@ impl StatePath {
         Ok(Self { path, is_folder, selection: Selection::default() })
     }
 
+    /// Creates the missing directory, if the path was given with a trailing slash.
+    pub(crate) fn create_folder(&self) -> Result<(), FileFault> {
+        let created = if self.is_folder { fs::create_dir(&self.path) } else { Ok(()) };
+        created.map_err(|error| FileFault::new("create", &self.path, &error))
+    }
+
     /// Limits the state to the selected entries, if it is a directory.
     pub(crate) fn selecting(self, selection: Selection) -> Self {
         Self { selection, ..self }
@@ -333,7 +339,7 @@ fn print(root: &Path, selection: &Selection) -> io::Result<Print> {
             let mut inside: Vec<PathBuf> =
                 fs::read_dir(&path)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
             inside.retain(|path| !is_index(path));
-            inside.sort();
+            inside.sort_unstable_by(|one, other| one.as_os_str().cmp(other.as_os_str()));
             pending.append(&mut inside);
         }
     }

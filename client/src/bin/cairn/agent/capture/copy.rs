@@ -27,18 +27,24 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-/// A copy of the state in the spool.
+/// A version of the state in the spool.
 #[derive(Debug)]
 pub(crate) struct Staged {
-    /// The copy, for [`Source::Spooled`](cairn_client::requests::save::Source::Spooled). It is removed on drop.
+    /// The file, for [`Source::Spooled`](cairn_client::requests::save::Source::Spooled). It is removed on drop.
     pub(crate) spooled: Spooled,
-    /// Size in bytes.
+    /// The size of the version, in bytes.
     pub(crate) size: u64,
     pub(crate) kind: Kind,
     /// The attributes of a single file.
     pub(crate) attributes: Option<Attributes>,
     /// Warnings about what is not saved.
     pub(crate) warnings: Vec<String>,
+    /// The digest of the newest version, if the file is a patch of it.
+    pub(crate) parent: Option<Digest>,
+    /// Whether that patch changes nothing.
+    pub(crate) is_unchanged: bool,
+    /// The number of the cut in its series, if a patch can follow it.
+    pub(crate) number: Option<u64>,
 }
 
 impl Staged {
@@ -50,7 +56,11 @@ impl Staged {
     ) -> Result<Self, Fault> {
         let size = file.file().metadata().map_err(|error| FileFault::new("read", file.path(), &error))?.len();
         let spooled = if kind == Kind::Tree { file.commit_tree() } else { file.commit() };
-        Ok(Self { spooled, size, kind, attributes, warnings })
+        Ok(Self::whole(spooled, size, kind, attributes, warnings))
+    }
+
+    fn whole(spooled: Spooled, size: u64, kind: Kind, attributes: Option<Attributes>, warnings: Vec<String>) -> Self {
+        Self { spooled, size, kind, attributes, warnings, parent: None, is_unchanged: false, number: None }
     }
 
     /// Gives the copy of a single file the attributes of the file at `path`, if there is one. A snapshot command
@@ -81,6 +91,9 @@ impl StagedState for Staged {
     }
 
     async fn digest(&self) -> Option<Digest> {
+        if self.parent.is_some() {
+            return self.parent.filter(|_| self.is_unchanged);
+        }
         let path = self.spooled.path().to_owned();
         let hashed = spawn_blocking(move || {
             let mut hasher = blake3::Hasher::new();
@@ -153,7 +166,7 @@ impl Stager {
             return Staged::new(snapshot, Kind::File, attributes, warnings);
         }
         let spooled = self.spool.copy(&source, &mut |_| self.check_cancelled())?;
-        Ok(Staged { spooled, size: source.size(), kind: Kind::File, attributes, warnings })
+        Ok(Staged::whole(spooled, source.size(), Kind::File, attributes, warnings))
     }
 
     fn folder(&self, path: &Path) -> Result<Staged, Fault> {

@@ -1,6 +1,5 @@
-//! Takes cuts of the state, and writes them into the spool. All of it blocks.
+//! Takes cuts of the state. All of it blocks.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::thread::sleep;
@@ -9,14 +8,11 @@ use std::time::{Duration, Instant};
 use cairn_client::agent::cut::{Dropped, Fingerprint, Handles, Limit, Mirror, Source, Survey};
 use cairn_client::agent::machine::Capture;
 use cairn_client::connection::backoff::Backoff;
-use cairn_client::files::replaced::sync_folder_of;
-use cairn_client::protocol::fault::{Cause, Fault, FileFault};
+use cairn_client::protocol::fault::{Cause, FileFault};
 use cairn_client::requests::spool::Spool;
-use cairn_store::segment::Kind;
 use rustix::fs::statvfs;
 use rustix::io::Errno;
 
-use super::copy::Staged;
 use crate::agent::process::messages::PauseEnd;
 use crate::agent::process::pauser::{PausedTime, Pauser};
 use crate::agent::state::StatePath;
@@ -56,6 +52,8 @@ pub(crate) struct Cutter {
     no_room: Option<(Instant, u64)>,
     /// The time at which the state was last read.
     pub(crate) read_at: Option<Instant>,
+    /// Whether a cut has needed a pause.
+    pub(crate) has_paused: bool,
 }
 
 /// The reason why there is no cut.
@@ -101,6 +99,7 @@ impl Cutter {
         if result.is_ok() && last != Some(mirror.fingerprint()) {
             result = request.cut(&mut mirror, paused);
         }
+        self.has_paused |= result.is_ok() && request.pause;
         let survey = mirror.survey().clone();
         self.last = result.is_ok().then(|| mirror.fingerprint());
         // A full spool needs the mirror's space for a plain copy.
@@ -121,19 +120,12 @@ impl Cutter {
         self.last
     }
 
-    /// Writes the cut that was just taken into the spool, and makes the state at the path at least as durable.
-    pub(crate) fn stage(&mut self, spool: &Spool, is_cancelled: &Limit<'_>) -> Result<Staged, Fault> {
-        let mirror = self.mirror.as_mut().filter(|_| self.last.is_some());
-        let mirror = mirror.ok_or_else(|| FileFault::other("there is no cut to save"))?;
-        let (target, Source { path, kind, .. }) = (spool.writer()?, mirror.source().clone());
-        let written = match kind {
-            Kind::Tree => mirror.write_tree(target.file(), is_cancelled).map(|()| None),
-            Kind::File => mirror.write_file(target.file(), &|| scratch(spool), is_cancelled).map(Some),
-        };
-        let attributes = written.map_err(|error| FileFault::new("write to", target.path(), &error))?;
-        mirror.sync_source().map_err(|error| FileFault::new("sync", &path, &error))?;
-        sync_folder_of(&path)?;
-        Staged::new(target, kind, attributes, mirror.take_warnings())
+    /// Returns the mirror, which has the cut that was just taken.
+    pub(crate) fn mirror(&mut self) -> Result<&mut Mirror, FileFault> {
+        self.mirror
+            .as_mut()
+            .filter(|_| self.last.is_some())
+            .ok_or_else(|| FileFault::other("there is no cut to save"))
     }
 }
 
@@ -210,15 +202,11 @@ impl CutRequest<'_> {
     }
 }
 
+/// Creates a mirror in a private file without a name in the spool. It vanishes with this process.
 fn new_mirror(spool: &Spool, source: Source) -> io::Result<Mirror> {
-    Mirror::new(source, scratch(spool)?)
+    Mirror::new(source, tempfile::tempfile_in(spool.dir())?)
 }
 
 fn free_bytes(spool: &Spool) -> u64 {
     statvfs(spool.dir()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
-/// Creates a private file without a name in the spool. It vanishes with this process.
-fn scratch(spool: &Spool) -> io::Result<File> {
-    tempfile::tempfile_in(spool.dir())
 }
