@@ -78,8 +78,20 @@ fn help_lists_exactly_the_implemented_commands() {
     );
     assert_eq!(listed(&["global", "--help"]), ["status", "backup", "adopt"]);
     assert_eq!(listed(&["meta", "--help"]), ["backup", "inspect", "restore"]);
-    let benches =
-        ["save", "load", "shaped", "delta", "small", "meta", "memory", "many", "repair", "lead", "handshake"];
+    let benches = [
+        "save",
+        "load",
+        "shaped",
+        "delta",
+        "patch",
+        "small",
+        "meta",
+        "memory",
+        "many",
+        "repair",
+        "lead",
+        "handshake",
+    ];
     assert_eq!(listed(&["bench", "--help"]), benches);
     let help = |command| text(&cairn(&[command, "--help"]).stdout).to_owned();
     for word in ["--durability", "doctor"] {

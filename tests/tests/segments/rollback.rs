@@ -51,6 +51,25 @@ fn rollback_sends_no_bytes_and_outlives_its_original_and_a_crash() {
 }
 
 #[test]
+fn rollback_of_a_patched_version_is_the_parent_of_the_next_patch() {
+    let cluster = Cluster::start(3, 0);
+    let file = files::random(&cluster.scratch(), "file", 2 * files::BLOCK, 1);
+    let flip_and_save = |offset| {
+        files::flip(&file, offset);
+        Run::of(cluster.command("n1", ["save", "app"]).arg(&file)).expect(0).json()
+    };
+    for offset in [0, 1, files::BLOCK] {
+        flip_and_save(offset);
+    }
+    cairn(&cluster, "n1", "rollback app --version 2").expect(0);
+    files::flip(&file, files::BLOCK);
+    assert!(cairn(&cluster, "n2", "load app --out -").expect(0).stdout == fs::read(&file).unwrap());
+    cairn(&cluster, "n1", "claim app").expect(0);
+    assert_eq!(flip_and_save(2)["bytes_sent"], 2 * 4096);
+    assert!(cairn(&cluster, "n3", "load app --out -").expect(0).stdout == fs::read(&file).unwrap());
+}
+
+#[test]
 fn rollback_to_a_gone_or_damaged_version_changes_nothing() {
     let cluster = CLUSTER.get();
     let all =
@@ -105,6 +124,21 @@ fn rollback_is_refused_if_the_holder_of_the_lease_does_not_answer() {
     agent.signal(Signal::CONT);
     let done = cairn(&cluster, "n2", "rollback silent --version 2").expect(0).json();
     assert_eq!((&done["version"], load(&cluster, "silent").as_str()), (&json!(3), "bad"));
+}
+
+#[test]
+fn time_selects_the_newest_version_that_was_saved_by_then() {
+    let cluster = CLUSTER.get();
+    for text in ["first", "second", "third"] {
+        save(&cluster, "timed --keep 4", text);
+    }
+    let shown = cairn(&cluster, "n2", "show timed").expect(0).json();
+    let second = shown["versions"].as_array().unwrap().iter().find(|version| version["version"] == 2).unwrap();
+    let at = second["created"].as_str().unwrap();
+    assert_eq!(load(&cluster, &format!("timed --at {at}")), "second");
+    assert_refused(cairn(&cluster, "n2", "rollback timed --at 2001-01-01"), 3, "keeps no version that was saved by");
+    cairn(&cluster, "n2", &format!("rollback timed --at {at}")).expect(0);
+    assert_eq!(load(&cluster, "timed"), "second");
 }
 
 #[test]

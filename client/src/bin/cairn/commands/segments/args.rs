@@ -28,7 +28,7 @@ pub(crate) struct NamesArgs {
     pub(crate) prefix: Option<String>,
 }
 
-/// The choice of a version, by its number or by its labels.
+/// The choice of a version, by its number, its labels or its time.
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "which", multiple = false)]
 pub(crate) struct WhichArgs {
@@ -38,6 +38,9 @@ pub(crate) struct WhichArgs {
     /// Use the newest version that was saved with this label. Can be repeated.
     #[arg(long = "label", value_name = "K=V", value_parser = crate::commands::save::args::parse_label)]
     pub(crate) labels: Vec<(String, String)>,
+    /// Use the newest version that was saved by then: a duration before now, a date, or a time in UTC.
+    #[arg(long, value_name = "WHEN", value_parser = when)]
+    pub(crate) at: Option<WallTime>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -70,7 +73,7 @@ pub(crate) struct LoadArgs {
     pub(crate) request_id: Option<RequestId>,
     /// Load without a quorum. The version may be out of date, and the node does not become the owner. Without --out,
     /// the file at the printed path is deleted after an hour.
-    #[arg(long, conflicts_with_all = ["claim", "labels", "prefix"])]
+    #[arg(long, conflicts_with_all = ["claim", "labels", "at", "prefix"])]
     pub(crate) stale: bool,
     /// Load only from global storage, not from other nodes.
     #[arg(long, value_enum, value_name = "SOURCE", conflicts_with = "stale")]
@@ -88,6 +91,9 @@ pub(crate) struct LoadArgs {
     /// Give the loaded files to this user and group. Default: the saved ones if run as root.
     #[arg(long, value_name = "USER[:GROUP]", requires = "out", conflicts_with = "link")]
     pub(crate) owner: Option<Owner>,
+    /// Do not make the node write or keep a file. The printed path may be null, or may vanish at any time.
+    #[arg(long, hide = true, conflicts_with_all = ["out", "stale"])]
+    pub(crate) peek: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -122,7 +128,7 @@ pub(crate) struct LsArgs {
     #[arg(long)]
     pub(crate) lacking: bool,
     /// List only segments that were saved or claimed since then: a duration such as 2h, a date, or a time in UTC.
-    #[arg(long, value_name = "WHEN", value_parser = since)]
+    #[arg(long, value_name = "WHEN", value_parser = when)]
     pub(crate) since: Option<WallTime>,
     /// List at most N segments.
     #[arg(long, value_name = "N")]
@@ -134,7 +140,7 @@ pub(crate) struct HistoryArgs {
     /// Name of the segment.
     pub(crate) name: Name,
     /// List only versions that were saved since then: a duration such as 2h, a date, or a time in UTC.
-    #[arg(long, value_name = "WHEN", value_parser = since)]
+    #[arg(long, value_name = "WHEN", value_parser = when)]
     pub(crate) since: Option<WallTime>,
 }
 
@@ -188,7 +194,7 @@ fn range(text: &str) -> Result<Range, &'static str> {
 }
 
 /// Parses a time in UTC, a date, or a duration before now.
-fn since(text: &str) -> Result<WallTime, &'static str> {
+fn when(text: &str) -> Result<WallTime, &'static str> {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     if let Ok(ago) = humantime::parse_duration(text) {
         return Ok(WallTime(views::wall_now().0.saturating_sub(millis(ago))));

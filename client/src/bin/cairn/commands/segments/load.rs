@@ -132,7 +132,11 @@ async fn load(
         ..LoadOptions::new(name)
     };
     let replaced = Replaced::default();
-    let loaded = client.clone().loading_as(args.owner.unwrap_or_default()).load_over(options, &replaced).await;
+    let client = client.clone().loading_as(args.owner.unwrap_or_default());
+    let loaded = match args.peek {
+        true => client.load_without_file(options, &replaced).await,
+        false => client.load_over(options, &replaced).await,
+    };
     drop(progress);
     if let (Some(out), Some(kept)) = (&out, replaced.take()) {
         destination::report_kept(out, &kept);
@@ -151,11 +155,11 @@ async fn load(
         output.note(format_args!("note: the working directory was replaced; run `cd {}`", around.display()));
     }
     let path = match &shown {
-        // The node keeps the file of a stale load only to deliver it, so print the output path instead.
-        Some(out) if stale => (!to_stream).then_some(out),
-        _ => Some(&loaded.path),
+        // The node keeps no file for the caller, so print the output path instead.
+        Some(out) if stale || !deliver::has_own_file(&loaded.path) => (!to_stream).then(|| out.clone()),
+        _ => Some(loaded.path.clone()).filter(|path| deliver::has_own_file(path)),
     };
-    let view = views::Loaded::new(&loaded, path.map(PathBuf::as_path), shown.as_deref(), start.elapsed());
+    let view = views::Loaded::new(&loaded, path.as_deref(), shown.as_deref(), start.elapsed());
     if to_stdout {
         output.print_to_stderr(&view)?
     } else {

@@ -1,11 +1,12 @@
-//! Commands on several segments: resolving the names and labels, and acting on each.
+//! Commands on several segments: resolving the names and versions, and acting on each.
 
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, Error};
-use cairn_client::views::counted;
+use cairn_client::views::{self, counted};
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use cairn_store::steering::Labels;
+use cairn_store::time::WallTime;
 
 use crate::commands::segments::args::{NamesArgs, WhichArgs};
 use crate::terminal::output::Output;
@@ -30,8 +31,8 @@ impl NamesArgs {
         Ok(found.into_iter().map(|segment| segment.name).collect())
     }
 
-    /// Returns the names, each with the version that `which` selects. Fails if any of them lacks the labels, so that a
-    /// command acts on the whole set or on nothing.
+    /// Returns the names, each with the version that `which` selects. Fails if any of them has no such labels or time,
+    /// so that a command acts on the whole set or on nothing.
     pub(crate) async fn resolve_versions(
         &self,
         client: &Client,
@@ -40,9 +41,10 @@ impl NamesArgs {
     ) -> Result<Vec<(Name, Option<Version>)>, Report> {
         let mut all = Vec::new();
         for name in self.resolve(client).await? {
-            let version = match which.labels.as_slice() {
-                [] => which.version,
-                labels => Some(labelled(client, &name, labels, output).await?),
+            let version = match (which.at, which.labels.as_slice()) {
+                (Some(time), _) => Some(saved_by(client, &name, time, output).await?),
+                (None, []) => which.version,
+                (None, labels) => Some(labelled(client, &name, labels, output).await?),
             };
             all.push((name, version));
         }
@@ -71,6 +73,19 @@ async fn labelled(
         output.note(format!("note: {versions} of {name} have the label {text}; using the newest, {newest}"));
     }
     Ok(*newest)
+}
+
+/// Returns the newest version that was committed at or before `time`.
+async fn saved_by(client: &Client, name: &Name, time: WallTime, output: &Output) -> Result<Version, Report> {
+    let versions = client.show(name).await?.versions;
+    let text = |time| views::time(time).unwrap_or_default();
+    let Some(found) = versions.iter().rfind(|version| version.created <= time) else {
+        let error = Error::new(Code::NotFound, format!("{name} keeps no version that was saved by {}", text(time)));
+        return Err(error.hint(format!("see `cairn history {name}`; `cairn retain` keeps older versions")).into());
+    };
+    // Retention may have left a long gap before `time`.
+    output.note(format!("note: using version {} of {name}, saved at {}", found.version, text(found.created)));
+    Ok(found.version)
 }
 
 /// Runs `work` for each item, and returns the exit code of the first failure. It continues after a failure, unless
