@@ -10,12 +10,9 @@ set -euo pipefail
 pause=${1:-10} seconds=${2:-60} size=${3:-1G}
 cd "$(dirname "$0")/.."
 . tests/need.sh
-need jq jq
+. tests/bench.sh
 need curl curl
-if [ -z "${BIN:-}" ]; then
-    cargo build --release -q -p cairn-client -p cairn-node --bins
-    BIN=$(cargo metadata --format-version 1 --no-deps | jq -r .target_directory)/release
-fi
+BIN=${BIN:-$(build_programs)}
 dir=$(mktemp -d)
 trap 'kill $(jobs -p) 2> /dev/null || true; wait; rm -rf "$dir"' EXIT
 "$BIN/cairnd" dev --storage-nodes 0 --dir "$dir/n" --base-port 0 > "$dir/dev" 2>&1 &
@@ -31,7 +28,6 @@ done'
     -- bash -c "$application" application "$pause" > "$dir/changes" 2> "$dir/events" & agent=$!
 until grep -qs '"started"' "$dir/events"; do sleep 0.1; done
 
-cpu() { for pid; do cat "/proc/$pid/stat"; done | awk -v hz="$(getconf CLK_TCK)" '{ t += $14 + $15 } END { print t / hz }'; }
 sent() { curl -s --noproxy '*' "$(nodes '.nodes[0].http')/metrics" | awk '/direction="sent"/ { print $2 }'; }
 totals() { echo "[$(cpu "$agent"), $(cpu $(nodes '.nodes[].pid')), $(sent)]"; }
 before=$(totals)

@@ -15,13 +15,9 @@ programs=${1:-${BIN:-}}
 programs=${programs:+$(realpath "$programs")}
 cd "$(dirname "$0")/.."
 . tests/need.sh
-need jq jq
-[ -d /usr/lib/postgresql ] || need initdb postgresql
-PATH=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1):$PATH
-if [ -z "$programs" ]; then
-    cargo build --release -q -p cairn-client -p cairn-node --bins
-    programs=$(cargo metadata --format-version 1 --no-deps | jq -r .target_directory)/release
-fi
+. tests/bench.sh
+need_postgres
+programs=${programs:-$(build_programs)}
 
 dir=$(mktemp -d)
 nodes_dir=$(mktemp -d -p "${NODES_DIR:-$dir}")
@@ -29,14 +25,6 @@ server='' nodes=''
 # The agent needs the nodes until it has exited.
 trap 'stop "$server"; stop "$nodes"; rm -rf "$nodes_dir" "$dir"' EXIT
 stop() { [ -z "$1" ] || { kill -INT "$1" 2> /dev/null; wait "$1"; } || true; }
-
-# `await PID LOG COMMAND…` repeats a command until it succeeds, and fails if the process exits first.
-await() {
-    until "${@:3}"; do
-        kill -0 "$1" 2> /dev/null || { cat "$2" >&2; exit 1; }
-        sleep 0.1
-    done
-}
 
 # The build directory may be closed to the user postgres.
 cp "$programs/cairn" "$programs/cairnd" "$dir/"

@@ -134,7 +134,7 @@ fn shaped_benchmark_limits_the_rate_of_its_own_links() {
 #[test]
 fn delta_benchmark_reports_the_bytes_of_a_full_and_a_changed_version() {
     let dir = tempfile::tempdir().unwrap();
-    let mut modes = vec![(&["--unshaped"][..], Value::Null, true)];
+    let mut modes = vec![(&["--unshaped", "--copy"][..], Value::Null, true)];
     if can_limit_links() {
         modes.push((&["--open"][..], Value::from(125_000_000), false));
     }
@@ -153,6 +153,18 @@ fn delta_benchmark_reports_the_bytes_of_a_full_and_a_changed_version() {
         assert_eq!(["full_bytes_sent", "bytes_sent", "load_bytes_received"].map(bytes), [8 << 20, 2 << 20, 1 << 20]);
         assert_eq!(entries(dir.path()), Vec::<PathBuf>::new());
     }
+}
+
+#[test]
+fn patch_benchmark_measures_saves_through_a_compaction_and_loads() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = ["patch", "--size", "4MiB", "--changed", "256KiB", "--ranges", "8", "-o", "json"];
+    let report = Run::of(&mut standalone(dir.path(), &args)).expect(0).json();
+    assert_figures(&report, &["save_ms", "node_cpu_ms_per_save"], &["first_save_ms", "peak_bytes"]);
+    let report = Run::of(standalone(dir.path(), &args).arg("--load")).expect(0).json();
+    let loads = ["local_ms", "plain_local_ms", "remote_ms", "plain_remote_ms"];
+    assert_figures(&report, &loads, &["local_ratio", "remote_ratio"]);
+    assert_eq!(entries(dir.path()), Vec::<PathBuf>::new());
 }
 
 #[test]

@@ -4,8 +4,8 @@
 //!
 //! - `args`: command-line arguments; `size`: parses sizes;
 //! - `site`: the cluster under test, either a running one or a temporary one; `scratch`: the scratch directory;
-//! - `transfer`: `bench save`, `shaped` and `load`; `delta`, `small`, `meta`, `memory`, `many`, `repair`,
-//!   `lead`, `handshake`: one benchmark each;
+//! - `transfer`: `bench save`, `shaped` and `load`; `delta`, `patch`, `small`, `meta`, `memory`, `many`,
+//!   `repair`, `lead`, `handshake`: one benchmark each;
 //! - `lab`: the peers (rsync, etcd) and the rate-limited links;
 //! - `plain`: the unencrypted connections of `--open`;
 //! - `clients`: concurrent clients that repeat an operation and record its latency;
@@ -29,6 +29,7 @@ mod machine;
 mod many;
 mod memory;
 mod meta;
+mod patch;
 mod plain;
 mod program;
 mod repair;
@@ -160,6 +161,7 @@ async fn measure(
         BenchCommand::Load(args) => transfer::load(args, site, ground, rsync, stage).await,
         BenchCommand::Shaped(args) => transfer::shaped(args, site, ground, rsync, stage).await,
         BenchCommand::Delta(args) => delta::run(args, site, ground, rsync, stage).await,
+        BenchCommand::Patch(args) => patch::run(args, site, ground, stage).await,
         BenchCommand::Small(args) => small::run(args, site, ground, peers.etcd.as_deref(), stage).await,
         BenchCommand::Meta(args) => meta::run(args, site, ground, peers.etcd.as_deref(), stage).await,
         BenchCommand::Memory(args) => memory::run(args, site, ground, stage).await,

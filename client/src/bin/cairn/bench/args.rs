@@ -19,6 +19,8 @@ const REPLICAS_MAX: i64 = 8;
 const SEGMENTS_MAX: u64 = 10_000_000;
 /// Largest value of `--segments` for `repair`, where each segment has real data.
 const LOST_MAX: u64 = 100_000;
+/// Largest value of `--ranges`.
+const RANGES_MAX: u64 = 65_536;
 /// Default link rate in bytes per second: 1 Gbit/s.
 const RATE_DEFAULT: &str = "125000000";
 
@@ -46,6 +48,12 @@ pub(crate) enum BenchCommand {
     /// Also loads a further changed version on a node that holds the previous one. The nodes have the rate-limited
     /// links of `shaped`, with the same requirements, unless --unshaped is given.
     Delta(DeltaArgs),
+    /// Save patches of known ranges through the library, or load a patched version.
+    ///
+    /// Uses a temporary cluster. A run saves patches until every node has compacted them, so the CPU time and the
+    /// written bytes of a save include its share of the compaction.
+    #[command(mut_arg("runs", |runs| runs.default_value("1")))]
+    Patch(PatchArgs),
     /// Save small files concurrently, compared with the machine's limit and etcd.
     ///
     /// An etcd operation is one put of --size bytes over gRPC. etcd is skipped if it is not on PATH, or if --size
@@ -90,6 +98,7 @@ impl BenchCommand {
             Self::Load(args) => &args.common,
             Self::Shaped(args) => &args.save.transfer.common,
             Self::Delta(args) => &args.save.transfer.common,
+            Self::Patch(args) => &args.common,
             Self::Small(args) => &args.common,
             Self::Meta(args) => &args.common,
             Self::Memory(args) => &args.common,
@@ -177,6 +186,9 @@ pub(crate) struct DeltaArgs {
     /// Run without network namespaces and without a rate limit.
     #[arg(long, conflicts_with = "rate")]
     unshaped: bool,
+    /// Save without --move, so that the time includes the copy into the spool.
+    #[arg(long)]
+    pub(super) copy: bool,
     #[command(flatten)]
     pub(super) save: SaveArgs,
 }
@@ -186,6 +198,26 @@ impl DeltaArgs {
     pub(super) fn link_rate(&self) -> Option<u64> {
         (!self.unshaped).then_some(self.rate)
     }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PatchArgs {
+    /// File size in bytes, optionally with KiB, MiB or GiB.
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = size_of)]
+    pub(super) size: u64,
+    /// Bytes that each patch changes, optionally with KiB, MiB or GiB; at most an eighth of --size.
+    #[arg(long, value_name = "SIZE", default_value = "1MiB", value_parser = size_of)]
+    pub(super) changed: u64,
+    /// Number of equal ranges in a patch, at random places. Each must be a multiple of 4 KiB.
+    #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=RANGES_MAX))]
+    pub(super) ranges: u64,
+    /// Measure loads instead of saves: of a version whose patches take 40 % of its size, and of a plain one.
+    #[arg(long)]
+    pub(super) load: bool,
+    #[command(flatten)]
+    pub(super) runs: Runs,
+    #[command(flatten)]
+    pub(super) common: Common,
 }
 
 #[derive(Debug, clap::Args)]

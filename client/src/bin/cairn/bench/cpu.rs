@@ -1,4 +1,4 @@
-//! Reads the CPU time, peak memory and children of processes from `/proc`.
+//! Reads the CPU time, peak memory, written bytes and children of processes from `/proc`.
 
 use std::fs;
 use std::time::Duration;
@@ -47,6 +47,12 @@ pub(super) fn peak_bytes(pid: u32) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib << 10)
+}
+
+/// Returns the bytes that a process has written to disks, or `None` if it has exited or the kernel does not count them.
+pub(super) fn written_bytes(pid: u32) -> Option<u64> {
+    let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    io.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse().ok()
 }
 
 #[cfg(test)]

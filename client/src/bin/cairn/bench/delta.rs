@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use cairn_client::protocol::api::Saved;
 use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::save::{SaveOptions, Source};
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::name::Name;
 use cairn_store::node::Role;
@@ -21,7 +22,6 @@ use super::scratch::Ground;
 use super::site::TestCluster;
 use super::stats::{Spread, millis};
 use super::status_line::Stage;
-use super::transfer::put;
 use crate::terminal::report::Report;
 
 /// The result of one save or load.
@@ -51,6 +51,8 @@ struct Workload<'a> {
     size: u64,
     /// Indices of the blocks that differ between two versions.
     changed: Vec<u64>,
+    /// Save without `--move`.
+    is_copied: bool,
 }
 
 pub(super) async fn run(
@@ -67,7 +69,7 @@ pub(super) async fn run(
     stage.say("creating the test file");
     let file = ground.random("source", size).await?;
     let changed = spread_evenly(size.div_ceil(BLOCK_BYTES as u64), args.changed);
-    let workload = Workload { site, ground, file, size, changed };
+    let workload = Workload { site, ground, file, size, changed, is_copied: args.copy };
     let rsync = match rsync {
         Some(program) => Some(Rsync::start(program, ground, replicas).await?),
         None => None,
@@ -129,8 +131,11 @@ impl Workload<'_> {
 
     /// Measures a save of the file as the next version of `name`.
     async fn save(&self, name: &Name, replicas: u8) -> Result<(Measurement, Saved), Report> {
-        let copy = self.ground.copy(&self.file, "to-save").await?;
-        let (saved, transfer) = self.measure(put(self.site, name, copy, replicas)).await?;
+        let path = if self.is_copied { self.file.clone() } else { self.ground.copy(&self.file, "to-save").await? };
+        let source = Source::File { path, take: !self.is_copied };
+        let options = SaveOptions { replicas, ..SaveOptions::new(name.clone(), source) };
+        let (saved, transfer) =
+            self.measure(async { Ok(self.site.client.save_version(options).await?.saved) }).await?;
         Ok((Measurement { bytes: saved.bytes_sent, ..transfer }, saved))
     }
 

@@ -274,7 +274,7 @@ impl TestCluster {
         &self.nodes
     }
 
-    /// Removes `name`, and waits until the local nodes hold at most `left` copies.
+    /// Removes `name`, and waits until the local nodes hold at most `left` files of copies.
     pub(super) async fn remove(&self, name: &Name, left: usize) -> Result<(), Report> {
         self.client.remove(request_id::new_id(), name, None).await?;
         let deadline = Instant::now() + COLLECT_TIMEOUT;
@@ -289,12 +289,11 @@ impl TestCluster {
         ground.drop_caches(self.copies().into_iter().chain([file.to_owned()]).collect()).await
     }
 
-    /// Returns the files of all copies on local nodes.
+    /// Returns the files with the bytes of all copies on local nodes, plain or patched.
     pub(super) fn copies(&self) -> Vec<PathBuf> {
-        let folders = self.nodes.iter().flat_map(|node| entries(&node.dir.join("segments")));
-        folders
-            .flat_map(|folder| entries(&folder))
-            .filter(|path| path.extension().is_some_and(|e| e == "seg"))
+        let top = self.nodes.iter().flat_map(|node| entries(&node.dir.join("segments")));
+        top.flat_map(|path| entries(&path).into_iter().chain([path]))
+            .filter(|path| path.extension().is_some_and(|end| end == "seg" || end == "base" || end == "patches"))
             .collect()
     }
 

@@ -131,7 +131,7 @@ pub(super) async fn load(
 }
 
 /// Saves `file` with `--move`.
-pub(super) async fn put(site: &TestCluster, name: &Name, file: PathBuf, replicas: u8) -> Result<Saved, Report> {
+async fn put(site: &TestCluster, name: &Name, file: PathBuf, replicas: u8) -> Result<Saved, Report> {
     let source = Source::File { path: file, take: true };
     Ok(site.client.save_version(SaveOptions { replicas, ..SaveOptions::new(name.clone(), source) }).await?.saved)
 }
