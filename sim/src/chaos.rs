@@ -101,6 +101,10 @@ async fn play(cluster: Cluster, plan: Rc<Plan>, tally: Tally) -> anyhow::Result<
     for loss in cluster.machines().iter().map(|machine| machine.losses()) {
         tally.losses(loss.lost.into(), loss.torn.into());
     }
+    for machine in cluster.machines() {
+        (0..machine.disk.patched()).for_each(|_| tally.call("patched copy done".into()));
+        (0..machine.disk.compacted()).for_each(|_| tally.call("compaction done".into()));
+    }
     let kept = heal::heal_and_read(&desk).await?;
     check::judge(&desk, &kept, plan.is_whole())
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use cairn_client::connection::Client;
-use cairn_client::protocol::api::file::Save;
+use cairn_client::protocol::api::file::{Load, Save};
 use cairn_client::protocol::api::{Error, LoadRequest, Loaded, Progress, SaveRequest, Saved, SegmentDetail};
 use cairn_client::protocol::key::Key;
 use cairn_store::digest::Digest;
@@ -144,12 +144,39 @@ impl Cluster {
         request: &SaveRequest,
         bytes: &[u8],
     ) -> anyhow::Result<Result<Saved, Error>> {
-        let disk = &self.machine(node)?.disk;
-        disk.write_spool(&request.file, bytes)?;
+        self.send_save(node, &Save::from(request.clone()), bytes, bytes).await
+    }
+
+    /// Saves `bytes` from a file that no application holds, as `cairn save` does. With a `patch`, which is the digest
+    /// of its parent and its file, the node gets only that.
+    pub async fn save_privately(
+        &self,
+        node: &str,
+        name: &str,
+        bytes: &[u8],
+        patch: Option<(Digest, Vec<u8>)>,
+    ) -> anyhow::Result<Saved> {
+        let (mut save, (parent, file)) = (Save::from(self.save_request(name)?), patch.unzip());
+        (save.details.is_private, save.details.parent) = (true, parent);
+        let saved = self.send_save(node, &save, file.as_deref().unwrap_or(bytes), bytes).await?;
+        self.machine(node)?.disk.remove_spool(&save.save.file);
+        saved.with_context(|| format!("save of {name} on {node}"))
+    }
+
+    /// Writes `file` to the spool, and sends a save whose version must have these `bytes`.
+    pub(crate) async fn send_save(
+        &self,
+        node: &str,
+        save: &Save,
+        file: &[u8],
+        bytes: &[u8],
+    ) -> anyhow::Result<Result<Saved, Error>> {
+        let request = &save.save;
+        self.machine(node)?.disk.write_spool(&request.file, file)?;
         let client = self.client(node)?;
         let deadline = Instant::now() + JOB_MAX * self.pace;
         let result = loop {
-            match client.send(&Save::from(request.clone())).await {
+            match client.send(save).await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
                 Ok(Progress::Running { .. }) => break Err(Error::unavailable("the save timed out").unknown()),
                 Ok(Progress::Done(saved)) => break Ok(saved),
@@ -168,7 +195,10 @@ impl Cluster {
     /// Waits until no running node has a journal, which would repair the files of a copy at the next start.
     pub async fn until_journals_are_empty(&self) -> anyhow::Result<()> {
         let is_empty = |machine: &Rc<Machine>| {
-            !machine.is_on() || machine.disk.with_files(|files| files.list("segments").is_empty())
+            !machine.is_on()
+                || machine
+                    .disk
+                    .with_files(|files| !files.list("segments").iter().any(|name| name.ends_with(".journal")))
         };
         self.until("empty journals", || self.machines().iter().all(is_empty).then_some(())).await
     }
@@ -209,14 +239,25 @@ impl Cluster {
         node: &str,
         request: &LoadRequest,
     ) -> anyhow::Result<Result<(Loaded, Vec<u8>), Error>> {
-        let client = self.client(node)?;
+        self.send_load(node, &Load::from(request.clone())).await
+    }
+
+    /// Like [`Self::load`], for a client that copies the content and needs no file of its own.
+    pub async fn load_copied(&self, node: &str, name: &str) -> anyhow::Result<(Loaded, Vec<u8>)> {
+        let mut load = Load::from(self.load_request(name)?);
+        load.details.is_copied = true;
+        self.send_load(node, &load).await?.with_context(|| format!("load of {name} on {node}"))
+    }
+
+    async fn send_load(&self, node: &str, load: &Load) -> anyhow::Result<Result<(Loaded, Vec<u8>), Error>> {
+        let (client, request) = (self.client(node)?, &load.load);
         let deadline = Instant::now() + JOB_MAX * self.pace;
         loop {
-            match client.send(request).await {
+            match client.send(load).await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
                 Ok(Progress::Running { .. }) => return Ok(Err(Error::unavailable("the load timed out").unknown())),
                 Ok(Progress::Done(loaded)) => {
-                    let bytes = self.machine_of(&loaded.node)?.disk.read(&loaded.path)?;
+                    let bytes = self.machine_of(&loaded.node)?.disk.read_loaded(load, &loaded)?;
                     let name = &loaded.name;
                     ensure!(
                         Digest::of(&bytes) == loaded.digest,

@@ -2,12 +2,14 @@
 //!
 //! - `system`: the file system, in which every operation can fail.
 //! - `fault`: selects the operation that fails.
+//! - `forms`: reads plain and patched copies for the simulation itself.
 //!
 //! A disk can fail in the middle of a sequence of operations, fill up, corrupt data, have files deleted by hand, be
 //! replaced by an empty one, and be slow. The methods that cause this are for the simulation itself: they bypass
 //! injected faults and do not count as operations.
 
 mod fault;
+mod forms;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -15,19 +17,23 @@ mod tests;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Deref;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_client::protocol::api::Loaded;
+use cairn_client::protocol::api::file::Load;
 use cairn_store::digest::Digest;
-use cairn_store::disk::{Disk, FORMER, SmallCopy, TOC_KIND, Ticket, Toc};
-use cairn_store::id::CopyId;
-use cairn_store::record;
+use cairn_store::disk::{CopyInfo, Disk, FORMER, Position, SmallCopy, Ticket};
+use cairn_store::id::{CopyId, StackId};
+use cairn_store::patch::PAGE_BYTES;
+use uuid::Uuid;
 
 pub use fault::Failure;
 
 use crate::files::{File, Files, Loss};
 use crate::rng::SplitMix;
 use crate::spawn::Slowness;
+use forms::{Stacked, describe};
 use system::MemFileSystem;
 
 /// The disk of one machine. Clones share the same disk, which survives crashes.
@@ -41,7 +47,7 @@ pub struct MemDisk {
 /// A part of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The `.seg`.
+    /// The `.seg`, or the base and the patches.
     Bytes,
     /// The `.toc`.
     Table,
@@ -107,7 +113,12 @@ impl MemDisk {
     /// Makes the n-th operation from now fail. Operations are creating a file, appending, syncing a file or
     /// directory, linking, renaming and unlinking.
     pub fn fail_after(&self, operations: u32, how: Failure) {
-        self.system.state().faults.plan(operations, how);
+        self.system.state().faults.plan(operations, how, None);
+    }
+
+    /// Cuts the power just before the next fsync of a file of patches, whose end a crash then loses or tears.
+    pub fn fail_in_patch(&self) {
+        self.system.state().faults.plan(1, Failure::PowerOff, Some(".patches"));
     }
 
     /// Returns the failure that has occurred since the last crash, if any. A node is allowed to stop after one.
@@ -195,9 +206,74 @@ impl MemDisk {
         Ok(self.system.state().files.open(path)?.with(<[u8]>::to_vec))
     }
 
-    /// Inverts one byte of a copy in place, even if the file is open. The corruption survives crashes.
+    /// Reads the result of a load, as its client would.
+    pub fn read_loaded(&self, load: &Load, loaded: &Loaded) -> io::Result<Vec<u8>> {
+        if load.details.is_copied { self.content(loaded.copy) } else { self.read(&loaded.path) }
+    }
+
+    /// Reads a copy in either form.
+    pub fn content(&self, copy: CopyId) -> io::Result<Vec<u8>> {
+        match self.position(copy) {
+            Some(position) => self.stacked(position)?.bytes(),
+            None => self.read(&self.disk.seg(copy)),
+        }
+    }
+
+    /// Inverts one byte of a copy in place, even if the file is open. The corruption survives crashes. In a patched
+    /// copy, it also affects the other copies that have this byte from the same base or patch.
     pub fn rot(&self, copy: CopyId, part: Part, offset: usize) -> io::Result<()> {
-        self.file(copy, part)?.flip(offset)
+        match self.position(copy).filter(|_| part == Part::Bytes) {
+            Some(position) => self.stacked(position)?.place_of(offset).and_then(|(file, offset)| file.flip(offset)),
+            None => self.file(copy, part)?.flip(offset),
+        }
+    }
+
+    /// Inverts the byte at `offset` of a patched copy's record. Fails with `NotFound` for a plain copy.
+    pub fn rot_record(&self, copy: CopyId, offset: usize) -> io::Result<()> {
+        let Position { stack, record } = self.position(copy).ok_or(io::ErrorKind::NotFound)?;
+        self.open(&self.disk.patches(stack))?.flip(record as usize * PAGE_BYTES + offset)
+    }
+
+    /// Inverts one byte of a patched copy's base. Fails with `NotFound` for a plain copy.
+    pub fn rot_base(&self, copy: CopyId, offset: usize) -> io::Result<()> {
+        self.open(&self.disk.base(self.position(copy).ok_or(io::ErrorKind::NotFound)?.stack))?.flip(offset)
+    }
+
+    /// Whether a copy is in a stack.
+    pub fn is_patched(&self, copy: CopyId) -> bool {
+        self.position(copy).is_some()
+    }
+
+    /// Whether two copies are or were in the same stack, so that damage to one may affect the other.
+    pub fn share_a_stack(&self, one: CopyId, other: CopyId) -> bool {
+        let stacked = &self.system.state().stacked;
+        let mut stacks = stacked.range((one, StackId(Uuid::nil()))..=(one, StackId(Uuid::max())));
+        stacks.any(|(_, stack)| stacked.contains(&(other, *stack)))
+    }
+
+    /// Returns the number of copies that were ever patched.
+    pub fn patched(&self) -> usize {
+        self.system.state().stacked.iter().map(|(copy, _)| copy).collect::<BTreeSet<_>>().len()
+    }
+
+    /// Returns the number of times that a compaction has moved a copy.
+    pub fn compacted(&self) -> usize {
+        let patched = self.patched();
+        self.system.state().stacked.len() - patched
+    }
+
+    /// Returns the size of all stacks, in bytes.
+    pub fn stacked_bytes(&self) -> io::Result<u64> {
+        let paths =
+            self.disk.stacks()?.into_iter().flat_map(|stack| [self.disk.base(stack), self.disk.patches(stack)]);
+        paths.map(|path| Ok(self.open(&path)?.len())).sum()
+    }
+
+    /// Returns the stacks that no `.toc` names.
+    pub fn unnamed_stacks(&self) -> io::Result<Vec<StackId>> {
+        let named: BTreeSet<_> =
+            self.copies().into_iter().filter_map(|copy| Some(self.position(copy)?.stack)).collect();
+        Ok(self.disk.stacks()?.into_iter().filter(|stack| !named.contains(stack)).collect())
     }
 
     /// Deletes a copy durably, as if by hand. Fails with `NotFound` if neither of its files exists.
@@ -215,21 +291,19 @@ impl MemDisk {
 
     /// Whether a node would find the copy now. Does not verify its bytes.
     pub fn holds(&self, copy: CopyId) -> bool {
-        let table = self.file(copy, Part::Table);
-        table.is_ok_and(|table| is_toc_of(&table, copy)) && self.file(copy, Part::Bytes).is_ok()
+        self.info(copy).is_some() && self.has_files(copy)
     }
 
     /// Returns every copy that has a `.toc`.
     pub fn copies(&self) -> BTreeSet<CopyId> {
         let state = self.system.state();
-        let name = |path: &str| path.rsplit_once('/')?.1.strip_suffix(".toc")?.parse().ok();
-        state.files.under("segments/").filter_map(name).collect()
+        state.files.under("segments/").filter_map(system::copy_of_toc).collect()
     }
 
     /// Returns every copy that has a `.toc` but no bytes. No operation of a node, and no crash between two
     /// operations, may leave such a copy.
     pub fn hollow(&self) -> BTreeSet<CopyId> {
-        self.copies().into_iter().filter(|copy| self.file(*copy, Part::Bytes).is_err()).collect()
+        self.copies().into_iter().filter(|copy| !self.has_files(*copy)).collect()
     }
 
     /// Returns the digest of a copy that would survive any crash at this moment, or `None` if a crash could lose its
@@ -250,19 +324,45 @@ impl MemDisk {
         parts.find_map(|part| part.with_durable(find)).map(|entry| entry.toc.digest)
     }
 
+    /// A crash may leave any of several `.toc` files. The files that each of them names must have the same bytes.
     fn digest_in_files(&self, copy: CopyId) -> Option<Digest> {
-        let left = |part| {
-            let path = self.place(copy, part);
-            Some(self.system.state().files.after_crash(self.system.inside(&path).ok()?))
+        let state = self.system.state();
+        let left = |path: PathBuf| Some(state.files.after_crash(self.system.inside(&path).ok()?));
+        let named = |path: PathBuf| state.files.durably_named(self.system.inside(&path).ok()?).cloned();
+        let digest = |toc: &File| match describe(toc, copy)?.position {
+            Some(Position { stack, record }) => {
+                let (base, patches) = (named(self.disk.base(stack))?, named(self.disk.patches(stack))?);
+                Some(Digest::of(&Stacked::open(base, patches, record, true).ok()?.bytes().ok()?))
+            }
+            None => Some(left(self.disk.seg(copy))?.last()?.with(Digest::of)),
         };
-        let (tables, bytes) = (left(Part::Table)?, left(Part::Bytes)?);
-        if tables.is_empty() || !tables.iter().all(|table| is_toc_of(table, copy)) {
-            return None;
-        }
-        Some(bytes.last()?.with(Digest::of))
+        let digests: BTreeSet<Digest> = left(self.disk.toc(copy))?.iter().map(digest).collect::<Option<_>>()?;
+        digests.first().copied().filter(|_| digests.len() == 1)
     }
 
-    fn place(&self, copy: CopyId, part: Part) -> std::path::PathBuf {
+    fn info(&self, copy: CopyId) -> Option<CopyInfo> {
+        describe(&self.file(copy, Part::Table).ok()?, copy)
+    }
+
+    fn position(&self, copy: CopyId) -> Option<Position> {
+        self.info(copy)?.position
+    }
+
+    fn stacked(&self, Position { stack, record }: Position) -> io::Result<Stacked> {
+        Stacked::open(self.open(&self.disk.base(stack))?, self.open(&self.disk.patches(stack))?, record, false)
+    }
+
+    /// Whether the files with a copy's bytes exist.
+    fn has_files(&self, copy: CopyId) -> bool {
+        match self.position(copy) {
+            Some(Position { stack, .. }) => {
+                [self.disk.base(stack), self.disk.patches(stack)].iter().all(|path| self.open(path).is_ok())
+            }
+            None => self.file(copy, Part::Bytes).is_ok(),
+        }
+    }
+
+    fn place(&self, copy: CopyId, part: Part) -> PathBuf {
         match part {
             Part::Bytes => self.disk.seg(copy),
             Part::Table => self.disk.toc(copy),
@@ -270,15 +370,12 @@ impl MemDisk {
     }
 
     fn file(&self, copy: CopyId, part: Part) -> io::Result<File> {
-        let path = self.place(copy, part);
-        self.system.state().files.open(self.system.inside(&path)?)
+        self.open(&self.place(copy, part))
     }
-}
 
-fn is_toc_of(file: &File, copy: CopyId) -> bool {
-    file.with(|bytes| {
-        record::decode::<Toc>(TOC_KIND, bytes).is_ok_and(|(toc, rest)| toc.copy == copy && rest.is_empty())
-    })
+    fn open(&self, path: &Path) -> io::Result<File> {
+        self.system.state().files.open(self.system.inside(path)?)
+    }
 }
 
 /// Returns the path of the `file` of a save.

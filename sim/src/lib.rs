@@ -17,6 +17,7 @@
 //! - The simulated implementations of `cairn_node::env`: [`clock`], [`rng`], [`spawn`], [`net`], [`disk`], [`log`],
 //!   [`catalogue`], [`objects`].
 //! - [`files`]: the file system beneath the real `Disk` in [`disk`]. It decides what survives a power failure.
+//! - [`patches`]: small random changes of a state.
 //! - [`trace`]: a hash of all events. The same seed gives the same hash.
 //!
 //! Each process runs one seed. A seed diverges if it runs twice in one process, because some libraries keep
@@ -43,6 +44,7 @@ pub mod linear;
 pub mod log;
 pub mod net;
 pub mod objects;
+pub mod patches;
 pub mod rng;
 pub mod scenarios;
 pub mod spawn;

@@ -3,6 +3,7 @@
 
 mod agents;
 mod blocks;
+mod catch_up;
 mod claim;
 mod clock_jump;
 mod copies;
@@ -15,8 +16,10 @@ mod keys;
 mod leader;
 mod load_from_global;
 mod local_acks;
+mod long_uploads;
 mod members;
 mod partition;
+mod patches;
 mod power;
 mod recovery;
 mod refused_save;
@@ -68,6 +71,9 @@ pub static ALL: &[Play] = &[
     play!(leader, Spec::default()),
     play!(corrupt, Spec::default()),
     play!(blocks, Spec { executors: 5, ..chained() }),
+    play!(patches, Spec { executors: 5, step: Duration::from_millis(2), ..Spec::default() }),
+    play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
+    play!(long_uploads, slow_uploads()),
     play!(remove_voter, Spec::default()),
     play!(partition, Spec { executors: 4, storage: 1, ..Spec::default() }),
     play!(snapshot_catch_up, Spec::default()),
@@ -104,10 +110,22 @@ fn tiered(who: Tiered) -> Spec {
     Spec { step: Duration::from_millis(2), ..Spec::repairing().unscrubbed().with_tier(who) }
 }
 
-/// Returns a cluster in which versions of a few blocks travel like large ones.
+/// Returns a cluster in which versions of a few blocks travel like large ones, and not as patches.
 fn chained() -> Spec {
     let spec = Spec { step: Duration::from_millis(2), ..Spec::default() };
-    Spec { limits: Limits { large_bytes: 2 << 20, ..spec.limits }, ..spec }
+    Spec { limits: Limits { large_bytes: 2 << 20, uses_patches: false, ..spec.limits }, ..spec }
+}
+
+/// Returns a cluster in which a patched state of a few blocks counts as large.
+fn large() -> Spec {
+    let spec = Spec { step: Duration::from_millis(5), ..Spec::default() };
+    Spec { limits: Limits { large_bytes: 2 << 20, reserve: 1 << 20, ..spec.limits }, ..spec }
+}
+
+/// Returns such a cluster with slow uploads to global storage.
+fn slow_uploads() -> Spec {
+    let spec = large().with_tier(Tiered::Everybody);
+    Spec { limits: Limits { archive_rate: long_uploads::RATE, ..spec.limits }, ..spec }
 }
 
 /// Wraps a script so that it starts and ends with a healthy cluster.

@@ -48,6 +48,21 @@ fn changed_blocks_leave_the_owner_once_despite_bad_bases_and_broken_chains() {
 }
 
 #[test]
+fn only_changed_pages_travel_and_stacks_survive_power_cuts_and_damage() {
+    play("patches");
+}
+
+#[test]
+fn large_state_regains_its_copies_while_saves_continue() {
+    play("catch_up");
+}
+
+#[test]
+fn upload_outlasts_newer_versions_and_is_followed_by_a_rest() {
+    play("long_uploads");
+}
+
+#[test]
 fn loaded_copy_survives_a_clock_jump_on_all_nodes() {
     play("clock_jump");
 }

@@ -221,6 +221,9 @@ impl StateFiles for SimHost {
     }
 
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
+        if options.output.is_none() {
+            return client.load(options).await;
+        }
         let site = &self.site;
         let loaded = client.load(LoadOptions { output: None, ..options }).await?;
         // The copy may have been deleted or damaged since the node verified it.

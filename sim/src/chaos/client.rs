@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_client::connection::Client;
+use cairn_client::protocol::api::file::Load;
 use cairn_client::protocol::api::{
     ClaimRequest, Code, Error, LoadRequest, Loaded, PinRequest, Progress, ReleaseRequest, RemoveRequest, Saved,
     UnpinRequest,
@@ -41,8 +42,10 @@ pub(super) struct Desk {
     pub(super) tally: Tally,
     /// Machine and name of each pending save.
     pub(super) saving: RefCell<BTreeMap<RequestId, (String, Name)>>,
-    /// The content of each save that may still be sent.
-    pub(super) contents: RefCell<BTreeMap<RequestId, InMemory>>,
+    /// The file of each save that may still be sent, and the digest of its parent if it is a patch.
+    pub(super) contents: RefCell<BTreeMap<RequestId, (InMemory, Option<Digest>)>>,
+    /// The bytes of each version that a client has tried to save, if they are worth patching.
+    pub(super) versions: RefCell<BTreeMap<Digest, Rc<[u8]>>>,
     /// Allows only one network fault at a time, because the end of one heals all links.
     pub(super) network: tokio::sync::Mutex<()>,
     /// Allows only one permanent loss of a machine at a time, whether by a fault or by a removal.
@@ -59,6 +62,8 @@ pub(super) struct Known {
     pub(super) owner: Option<NodeName>,
     pub(super) epoch: Epoch,
     pub(super) head: Version,
+    /// The digest of that version, if the reply had it.
+    pub(super) digest: Option<Digest>,
 }
 
 impl Desk {
@@ -69,6 +74,7 @@ impl Desk {
             tally: tally.clone(),
             saving: RefCell::default(),
             contents: RefCell::default(),
+            versions: RefCell::default(),
             network: tokio::sync::Mutex::default(),
             members: tokio::sync::Mutex::default(),
             busy: Cell::new(0),
@@ -100,15 +106,13 @@ impl Desk {
         let mut all = self.known.borrow_mut();
         let known = all.entry(name.clone()).or_default();
         match reply {
-            Reply::Saved { version, epoch, owner, .. } => {
-                *known = Known { owner: owner.clone(), epoch: *epoch, head: *version };
-            }
-            Reply::Loaded { version, epoch, owner, .. } => {
-                *known = Known { owner: owner.clone(), epoch: *epoch, head: *version };
+            Reply::Saved { version, epoch, owner, digest, .. }
+            | Reply::Loaded { version, epoch, owner, digest, .. } => {
+                *known = Known { owner: owner.clone(), epoch: *epoch, head: *version, digest: Some(*digest) };
             }
             Reply::Claimed { epoch, head, owner } => {
                 let head = head.unwrap_or(Version::NONE);
-                *known = Known { owner: Some(owner.clone()), epoch: *epoch, head };
+                *known = Known { owner: Some(owner.clone()), epoch: *epoch, head, digest: None };
             }
             Reply::Absent => *known = Known::default(),
             Reply::Done | Reply::Refused(_) | Reply::Unknown => {}
@@ -182,7 +186,8 @@ impl Desk {
         let done = |answer: Result<(), Error>| answer.map_or_else(|error| Reply::error(&error), |()| Reply::Done);
         Ok(match ask {
             Ask::Save { digest: _, replicas, ack, keep, if_version, epoch } => {
-                let content = self.contents.borrow().get(&request).cloned().context("a save without content")?;
+                let (content, parent) =
+                    self.contents.borrow().get(&request).cloned().context("a save without content")?;
                 let _saving = Saving::begin(self, request, (to.name.clone(), name.clone()));
                 let options = SaveOptions {
                     request,
@@ -192,6 +197,7 @@ impl Desk {
                     if_version,
                     epoch,
                     attributes: attributes_of(request),
+                    parent,
                     ..SaveOptions::new(name, content)
                 };
                 self.save(&client, options, timeout).await
@@ -242,11 +248,14 @@ impl Desk {
     }
 
     async fn save(&self, client: &Client, options: SaveOptions<InMemory>, timeout: Duration) -> Reply {
-        let is_upload = options.source.spool_file.is_none();
+        let (is_upload, is_patch) = (options.source.spool_file.is_none(), options.parent.is_some());
         match tokio::time::timeout(timeout * JOB_TIMEOUT_FACTOR, client.save_from_memory(options)).await {
             Ok(Ok(SaveOutcome { saved, .. })) => {
                 if is_upload {
                     self.tally.call("upload done".into());
+                }
+                if is_patch {
+                    self.tally.call("patch done".into());
                 }
                 let Saved { segment, version, epoch, digest, owner, .. } = saved;
                 Reply::Saved { segment, version, epoch, digest, owner }
@@ -266,9 +275,12 @@ impl Desk {
             self.history.borrow().calls.iter().find(|call| call.request == load.request).map(|call| call.asked);
         let asked = first.unwrap_or_else(|| self.cluster.moment());
         let deadline = Instant::now() + timeout * JOB_TIMEOUT_FACTOR;
+        let mut sent = Load::from(load.clone());
+        sent.details.is_copied = !load.request.0.as_u128().is_multiple_of(3);
+        sent.details.trusts_disk = load.request.0.as_u128() % 3 == 1;
         let (loaded, jumped) = loop {
             let jumped = self.cluster.moment().jumped;
-            match client.send(&load).await {
+            match client.send(&sent).await {
                 Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
                 Ok(Progress::Running { .. }) => return Ok(Reply::Unknown),
                 Ok(Progress::Done(loaded)) => break (loaded, jumped),
@@ -280,7 +292,7 @@ impl Desk {
         };
         // The machine's disks may have been replaced since the reply.
         let Ok(machine) = self.cluster.machine_of(&loaded.node) else { return Ok(Reply::Unknown) };
-        let found = machine.disk.read(&loaded.path);
+        let found = machine.disk.read_loaded(&sent, &loaded);
         // The client must remove the file of a stale load.
         if let Some(file) = loaded.path.file_name().and_then(|file| file.to_str()).filter(|_| load.stale) {
             machine.disk.remove_spool(file);
@@ -301,9 +313,13 @@ impl Desk {
             }
             Err(error) => anyhow::bail!("E: the loaded copy of {} disappeared immediately: {error}", loaded.name),
         };
-        // The copy may have been corrupted since it was verified.
-        if read != loaded.digest && machine.is_damaged_since(loaded.copy, asked.at) {
+        // The copy may have been corrupted since it was verified. A client that trusts the disk finds earlier damage itself.
+        let verified = if sent.details.trusts_disk { Duration::ZERO } else { asked.at };
+        if read != loaded.digest && machine.is_damaged_since(loaded.copy, verified) {
             return Ok(Reply::Unknown);
+        }
+        if sent.details.trusts_disk {
+            self.tally.call("trusting load done".into());
         }
         Ok(Reply::Loaded {
             version: loaded.version,

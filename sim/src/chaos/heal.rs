@@ -161,7 +161,7 @@ async fn save_everywhere(desk: &Rc<Desk>) -> anyhow::Result<()> {
         let bytes = request.0.into_bytes();
         machine.disk.write_spool(&file_of(request), &bytes)?;
         let content = InMemory { bytes: bytes.into(), spool_file: Some(file_of(request)) };
-        desk.contents.borrow_mut().insert(request, content);
+        desk.contents.borrow_mut().insert(request, (content, None));
         let ask = Ask::Save {
             digest: Digest::of(&bytes),
             replicas: u8::try_from(others.min(2))?,
@@ -262,6 +262,11 @@ fn orphans(desk: &Desk) -> anyhow::Result<Vec<String>> {
         wrong.extend(deleted::orphans((id, &name), &view.state, &on_disk));
         let aside = machine.disk.quarantined()?;
         wrong.extend(deleted::orphans((id, &name), &view.state, &aside));
+        // A copy whose `.toc` is in quarantine or is damaged still keeps its stack.
+        if aside.is_empty() && machine.disk.copies().into_iter().all(|copy| !machine.is_damaged(copy)) {
+            let unnamed = machine.disk.unnamed_stacks()?;
+            wrong.extend(unnamed.iter().map(|stack| format!("E: {name} still has the unused stack {stack}")));
+        }
     }
     Ok(wrong)
 }

@@ -13,12 +13,15 @@ use super::FAULTS_MIN;
 use super::client::Desk;
 use super::plan::{Fault, ScheduledFault};
 use super::removal::Removal;
-use crate::disk::{Failure, Part};
+use super::work::PATCHED_BYTES;
+use crate::disk::{Failure, MemDisk, Part};
 use crate::rng::SplitMix;
 use crate::world::{Action, CLIENTS, Machine};
 
 /// Minimum size of a `.toc`, in bytes.
-const TOC_BYTES_MIN: usize = 150;
+const TOC_BYTES_MIN: usize = 140;
+/// Minimum size of a record in a stack, in bytes.
+const RECORD_BYTES_MIN: usize = 48;
 /// A failing disk fails within this number of writes.
 const WRITES_MAX: u64 = 40;
 /// A failing log fails within this number of fsyncs.
@@ -70,6 +73,7 @@ impl Injector<'_> {
             Fault::CrashAll => self.crash_all().await,
             Fault::CrashOwner => self.crash_owner().await,
             Fault::CrashInWrite => self.fail_disk(Failure::PowerOff).await,
+            Fault::CrashInPatch => self.tear_patch().await,
             Fault::DiskError => self.fail_disk(Failure::Eio).await,
             Fault::LogError => self.fail_log().await,
             Fault::CutMinority => self.cut(false).await,
@@ -91,6 +95,12 @@ impl Injector<'_> {
             Fault::Rot => self.damage(|machine, copy, at| machine.disk.rot(copy, Part::Bytes, at)),
             Fault::RotTable => {
                 self.damage(|machine, copy, at| machine.disk.rot(copy, Part::Table, at % TOC_BYTES_MIN))
+            }
+            Fault::RotRecord => {
+                Ok(self.damage_stack(|disk, copy| disk.rot_record(copy, self.rng.index(RECORD_BYTES_MIN))))
+            }
+            Fault::RotBase => {
+                Ok(self.damage_stack(|disk, copy| disk.rot_base(copy, self.rng.index(PATCHED_BYTES.start))))
             }
             Fault::Deleted => self.damage(|machine, copy, _| machine.disk.delete(copy)),
             Fault::WallClock => self.set_clock(),
@@ -190,6 +200,20 @@ impl Injector<'_> {
         let Some(machine) = self.running() else { return Ok(false) };
         let before = machine.failures();
         machine.disk.fail_after(u32::try_from(1 + self.rng.below(WRITES_MAX))?, how);
+        self.after_failure(&machine).await?;
+        Ok(machine.failures() > before)
+    }
+
+    /// Cuts the power of a machine with a stack during its next patch.
+    async fn tear_patch(&self) -> anyhow::Result<bool> {
+        let Some(machine) = self.pick(|machine| machine.view().is_some() && machine.disk.patched() > 0) else {
+            return Ok(false);
+        };
+        let (before, deadline) = (machine.failures(), Instant::now() + VICTIM_WAIT_MAX);
+        machine.disk.fail_in_patch();
+        while machine.failures() == before && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
         self.after_failure(&machine).await?;
         Ok(machine.failures() > before)
     }
@@ -354,6 +378,18 @@ impl Injector<'_> {
             machine.damage(copy.id);
         }
         Ok(struck)
+    }
+
+    /// Corrupts the stack of a patched copy.
+    fn damage_stack(&self, damage: impl Fn(&MemDisk, CopyId) -> std::io::Result<()>) -> bool {
+        let copies = self
+            .machines()
+            .iter()
+            .flat_map(|machine| machine.disk.copies().into_iter().map(move |copy| (machine, copy)));
+        let patched: Vec<_> = copies.filter(|(machine, copy)| machine.disk.is_patched(*copy)).collect();
+        let victim = patched.get(self.rng.index(patched.len()));
+        let struck = victim.filter(|(machine, copy)| damage(&machine.disk, *copy).is_ok());
+        struck.inspect(|(machine, copy)| machine.damage(*copy)).is_some()
     }
 
     fn set_clock(&self) -> anyhow::Result<bool> {

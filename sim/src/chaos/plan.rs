@@ -146,6 +146,8 @@ pub enum Fault {
     CrashOwner,
     /// A machine loses power in the middle of a sequence of writes.
     CrashInWrite,
+    /// A machine loses power while it appends a patch.
+    CrashInPatch,
     /// A minority without the leader is cut off.
     CutMinority,
     /// The leader is cut off with a minority, or alone.
@@ -174,6 +176,10 @@ pub enum Fault {
     Rot,
     /// A byte of a block table is flipped.
     RotTable,
+    /// A byte of a patch's record is flipped.
+    RotRecord,
+    /// A byte of a stack's base is flipped.
+    RotBase,
     /// A copy is deleted by hand.
     Deleted,
     /// A wall clock is set forward or back by hours.
@@ -192,12 +198,13 @@ pub enum Fault {
 
 impl Fault {
     /// Every kind of fault.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 29] = [
         Self::Crash,
         Self::CrashLeader,
         Self::CrashAll,
         Self::CrashOwner,
         Self::CrashInWrite,
+        Self::CrashInPatch,
         Self::CutMinority,
         Self::CutLeader,
         Self::OneWay,
@@ -212,6 +219,8 @@ impl Fault {
         Self::DiskFull,
         Self::Rot,
         Self::RotTable,
+        Self::RotRecord,
+        Self::RotBase,
         Self::Deleted,
         Self::WallClock,
         Self::Slept,

@@ -10,10 +10,14 @@ use serde::{Deserialize, Serialize};
 pub const LOSSES: [&str; 2] = ["LostWrites", "TornWrites"];
 
 /// The kinds of calls that must each succeed at least once in a large batch of seeds.
-pub const ASKED: [&str; 18] = [
+pub const ASKED: [&str; 22] = [
     "save",
     "upload",
+    "patch",
+    "patched copy",
+    "compaction",
     "load",
+    "trusting load",
     "load --claim",
     "load --stale",
     "claim",

@@ -1,6 +1,7 @@
 //! The clients of a random run. Each executes its steps in order.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,11 +19,16 @@ use super::client::{Desk, Known, TIMEOUT, file_of};
 use super::plan::{Act, STEPS, Step};
 use super::{CALLS_MIN, probe};
 use crate::history::{Ask, Reply};
+use crate::patches::{self, random_patch};
 use crate::rng::SplitMix;
 use crate::world::Machine;
 
 /// One save in this many is an upload from a machine without a node, on average.
 const UPLOAD_EVERY: u64 = 6;
+/// The sizes of the versions that later saves change a little, in bytes. Larger ones would slow down a run.
+pub(super) const PATCHED_BYTES: Range<usize> = 9_000..300_000;
+/// One save in this many after such a version has new content throughout, on average.
+const REWRITE_EVERY: u64 = 8;
 /// Largest amount of garbage sent on one connection, in bytes.
 const GARBAGE_BYTES_MAX: u64 = 4_000;
 
@@ -97,7 +103,23 @@ impl Worker<'_> {
     async fn save(&self, name: &Name, known: &Known, guarded: bool) -> anyhow::Result<()> {
         let Some(machine) = self.executor(known.owner.as_ref()) else { return Ok(()) };
         let request = self.desk.cluster.new_request();
-        let bytes = self.bytes(request);
+        let previous = known.digest.and_then(|digest| self.desk.versions.borrow().get(&digest).cloned());
+        let (bytes, patch) = match previous.filter(|_| self.rng.below(REWRITE_EVERY) > 0) {
+            Some(previous) => {
+                let mut bytes = previous.to_vec();
+                let patch = random_patch(&self.rng, &mut bytes);
+                (bytes, Some(patch).filter(|_| guarded && self.rng.below(2) == 0))
+            }
+            None => (self.bytes(request), None),
+        };
+        let (digest, parent) = (Digest::of(&bytes), known.digest.filter(|_| patch.is_some()));
+        if PATCHED_BYTES.contains(&bytes.len()) {
+            self.desk.versions.borrow_mut().insert(digest, bytes.as_slice().into());
+        }
+        let bytes = match patch {
+            Some(patch) => patches::file_of(&patch, &bytes)?,
+            None => bytes,
+        };
         let spool_file = Some(file_of(request)).filter(|_| self.rng.below(UPLOAD_EVERY) > 0);
         // No application runs on a machine that is off.
         if spool_file.as_ref().is_some_and(|file| !machine.is_on() || machine.disk.write_spool(file, &bytes).is_err())
@@ -106,14 +128,14 @@ impl Worker<'_> {
         }
         let ack = self.rng.one_of([Ack::All, Ack::All, Ack::All, Ack::Quorum, Ack::One, Ack::Local]);
         let ask = Ask::Save {
-            digest: Digest::of(&bytes),
+            digest,
             replicas: [2, 2, 1, 1, 0, 3].get(self.rng.index(6)).copied().unwrap_or(2),
             ack,
             keep: 1 + u32::try_from(self.rng.below(4))?,
-            if_version: Some(known.head).filter(|_| guarded && self.rng.below(2) == 0),
+            if_version: Some(known.head).filter(|_| parent.is_some() || guarded && self.rng.below(2) == 0),
             epoch: Some(known.epoch).filter(|epoch| guarded && *epoch != Epoch::default()),
         };
-        self.desk.contents.borrow_mut().insert(request, InMemory { bytes: bytes.into(), spool_file });
+        self.desk.contents.borrow_mut().insert(request, (InMemory { bytes: bytes.into(), spool_file }, parent));
         let reply = self.repeat(&machine, request, name, ask).await?;
         self.desk.contents.borrow_mut().remove(&request);
         if reply != Reply::Unknown {

@@ -79,7 +79,7 @@ impl Cluster {
                     let disk = &self.machine_of(&member.profile.name)?.disk;
                     let what = || format!("version {version} of {} on {}", segment.name, member.profile.name);
                     disk.read_toc(copy.id).with_context(what)?;
-                    let bytes = disk.read(&disk.seg(copy.id)).with_context(what)?;
+                    let bytes = disk.content(copy.id).with_context(what)?;
                     ensure!(Digest::of(&bytes) == record.digest, "{}: the bytes do not match the digest", what());
                 }
             }

@@ -19,14 +19,17 @@ pub enum Failure {
 pub(super) struct Faults {
     /// Number of operations until the failure, and its kind.
     planned: Option<(u32, Failure)>,
+    /// The extension of the files whose fsyncs count as operations. `None` if all operations count.
+    extension: Option<&'static str>,
     struck: Option<Failure>,
     /// Whether the operation that failed was an fsync.
     unsynced: bool,
 }
 
 impl Faults {
-    pub(super) fn plan(&mut self, operations: u32, how: Failure) {
+    pub(super) fn plan(&mut self, operations: u32, how: Failure, extension: Option<&'static str>) {
         self.planned = Some((operations.max(1), how));
+        self.extension = extension;
     }
 
     pub(super) fn struck(&self) -> Option<Failure> {
@@ -46,8 +49,11 @@ impl Faults {
     }
 
     /// Counts a write or sync, and fails if it is the one that was planned to fail.
-    pub(super) fn step(&mut self, syncs: bool) -> io::Result<()> {
+    pub(super) fn step(&mut self, path: &str, syncs: bool) -> io::Result<()> {
         self.check_power()?;
+        if self.extension.is_some_and(|extension| !syncs || !path.ends_with(extension)) {
+            return Ok(());
+        }
         let Some((left, how)) = &mut self.planned else { return Ok(()) };
         *left -= 1;
         if *left > 0 {

@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::disk::{Allocation, Appender, FileSystem, Holes, Names, NewFile, ReadAt, Space};
+use cairn_store::id::{CopyId, StackId};
 
 use super::fault::Faults;
+use super::forms::describe;
 use crate::files::{File, Files};
 
 /// The unit in which zeros are reported as holes, in bytes.
@@ -35,6 +37,8 @@ pub(super) struct State {
     pub(super) uploads: BTreeSet<String>,
     /// Those that a node could not remove. The scan of the spool removes them, which is not simulated.
     pub(super) abandoned: BTreeSet<String>,
+    /// Each copy that was ever patched, with each stack that it was in.
+    pub(super) stacked: BTreeSet<(CopyId, StackId)>,
 }
 
 impl fmt::Debug for MemFileSystem {
@@ -46,7 +50,8 @@ impl fmt::Debug for MemFileSystem {
 impl MemFileSystem {
     pub(super) fn new(machine: &str, capacity: u64) -> Self {
         let (files, faults) = (Files::new(capacity), Faults::default());
-        let state = State { files, faults, uploads: BTreeSet::new(), abandoned: BTreeSet::new() };
+        let state =
+            State { files, faults, uploads: BTreeSet::new(), abandoned: BTreeSet::new(), stacked: BTreeSet::new() };
         let root = Path::new("/sim").join(machine);
         Self(Arc::new(Inner { machine: machine.to_owned(), root, state: Mutex::new(state) }))
     }
@@ -82,7 +87,7 @@ impl MemFileSystem {
         }
         // An upload is no copy yet, so its failed fsync need not stop the node.
         let is_upload = state.uploads.contains(path);
-        let stepped = state.faults.step(what.starts_with("sync") && !is_upload);
+        let stepped = state.faults.step(path, what.starts_with("sync") && !is_upload);
         if is_upload && what == "remove" && stepped.is_err() {
             state.abandoned.insert(path.into());
         }
@@ -155,6 +160,12 @@ impl FileSystem for MemFileSystem {
         Ok(Box::new(self.make("create", path, 0)?))
     }
 
+    fn extend(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
+        let path = self.inside(path)?;
+        let file = self.for_read()?.files.open(path)?;
+        Ok(Box::new(MemWriter { system: self.clone(), path: path.to_owned(), offset: file.len(), file }))
+    }
+
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(self.make("draft", path, 0)?))
     }
@@ -184,7 +195,11 @@ impl FileSystem for MemFileSystem {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (self.inside(from)?, self.inside(to)?);
-        self.step("rename", to)?.files.rename(from, to)
+        let mut state = self.step("rename", to)?;
+        state.files.rename(from, to)?;
+        let published = copy_of_toc(to).and_then(|copy| describe(&state.files.open(to).ok()?, copy));
+        state.stacked.extend(published.and_then(|info| Some((info.copy, info.position?.stack))));
+        Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -290,6 +305,11 @@ impl ReadAt for OpenFile {
         });
         Holes::checked(self.size, holes).unwrap_or_default()
     }
+}
+
+/// Returns the copy whose `.toc` is at `path`.
+pub(super) fn copy_of_toc(path: &str) -> Option<CopyId> {
+    path.rsplit_once('/')?.1.strip_suffix(".toc")?.parse().ok()
 }
 
 /// Returns the parent directory of `path`.

@@ -1,10 +1,12 @@
 //! Tests of the real disk's write order on the simulated file system, and of each fault.
 
+mod stacks;
+
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _};
 
 use cairn_store::digest::{BLOCK_BYTES, TableBuilder};
-use cairn_store::disk::{Allocation, Holes, SmallCopy};
+use cairn_store::disk::{Allocation, Holes, SmallCopy, Toc};
 use cairn_store::id::{ClusterId, NodeId, SegmentId};
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::LogTime;
@@ -16,8 +18,8 @@ const CAPACITY: u64 = 64 << 20;
 
 fn scanned(disk: &Disk) -> io::Result<Vec<Toc>> {
     let mut found = Vec::new();
-    disk.scan(&mut |toc| found.push(toc))?;
-    Ok(found)
+    disk.scan(&mut |info| found.push(info.copy))?;
+    found.into_iter().map(|copy| disk.read_toc(copy)).collect()
 }
 
 fn copy(number: u128) -> CopyId {
@@ -146,7 +148,7 @@ fn file_that_was_handed_out_is_not_torn_by_a_power_failure() {
         let small = SmallCopy { toc: toc(copy(1), &bytes(1)), holes: Holes::default(), bytes: bytes(1) };
         disk.begin_part(copy(1)).unwrap().append(&[&small]).unwrap();
         disk.write_unsynced(&small).unwrap();
-        let path = disk.hand_out(copy(1)).unwrap();
+        let path = disk.hand_out(copy(1)).unwrap().unwrap();
         disk.crash(&SplitMix::new(seed));
         // The name may be missing until the journal is replayed.
         assert_eq!(MemDisk::read(&disk, &path).unwrap_or_else(|_| bytes(1)), bytes(1), "seed {seed}");
@@ -227,10 +229,10 @@ fn device_error_fails_only_one_operation() {
 fn without_power_nothing_can_be_read() {
     let disk = MemDisk::new("n1", CAPACITY);
     put(&disk, copy(1), &bytes(1)).unwrap();
-    let opened = disk.open_copy(copy(1)).unwrap();
+    let opened = disk.open_plain(copy(1)).unwrap();
     disk.fail_after(1, Failure::PowerOff);
     assert!(disk.unlink(copy(1)).is_err());
-    assert!(disk.read_toc(copy(1)).is_err() && disk.open_copy(copy(1)).is_err() && scanned(&disk).is_err());
+    assert!(disk.read_toc(copy(1)).is_err() && disk.open_plain(copy(1)).is_err() && scanned(&disk).is_err());
     assert!(opened.read_exact_at(&mut [0], 0).is_err() && opened.unchanged().is_err());
     assert!(disk.holds(copy(1)), "the simulation can still read the disk");
     disk.write_spool("f", b"an application outlives its machine").unwrap();
@@ -287,7 +289,7 @@ fn start_on_a_full_disk_reports_and_serves_the_copies_in_the_journal() {
     disk.set_capacity(CAPACITY - disk.space().unwrap().free);
     assert_eq!(scanned(&disk).unwrap(), [small.toc]);
     let mut served = vec![0; small.bytes.len()];
-    disk.open_copy(copy(1)).unwrap().read_exact_at(&mut served, 0).unwrap();
+    disk.open_plain(copy(1)).unwrap().read_exact_at(&mut served, 0).unwrap();
     assert_eq!(served, small.bytes);
 }
 

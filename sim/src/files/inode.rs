@@ -1,6 +1,7 @@
 //! A file, independent of its names.
 
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::rng::SplitMix;
@@ -19,9 +20,10 @@ pub(super) struct Contents {
     bytes: Vec<u8>,
     /// Length of the durable prefix, in bytes.
     durable: usize,
-    /// Whether an fsync has failed. The kernel then marks the unwritten pages clean, so no later fsync makes them
-    /// durable.
-    dropped: bool,
+    /// Length at the last successful fsync. It exceeds the prefix only after a failed one.
+    synced: usize,
+    /// The bytes whose fsync has failed. The kernel then marks their pages clean, so no later fsync makes them durable.
+    dropped: Vec<Range<usize>>,
     /// Preallocated space, in bytes.
     reserved: usize,
     /// Number of hard links.
@@ -72,17 +74,27 @@ impl File {
         contents.durable == contents.bytes.len()
     }
 
-    /// Makes the bytes durable, unless an earlier fsync has failed.
+    /// Whether these bytes would survive a crash.
+    pub fn is_durable_at(&self, bytes: &Range<usize>) -> bool {
+        let Contents { durable, synced, dropped, .. } = &*self.lock();
+        let is_dropped = dropped.iter().any(|dropped| dropped.start < bytes.end && bytes.start < dropped.end);
+        bytes.end <= *durable.max(synced) && !is_dropped
+    }
+
+    /// Makes the bytes durable, except those whose earlier fsync has failed.
     pub fn sync(&self) {
         let mut contents = self.lock();
-        if !contents.dropped {
+        contents.synced = contents.bytes.len();
+        if contents.dropped.is_empty() {
             contents.durable = contents.bytes.len();
         }
     }
 
     /// Records a failed fsync.
     pub fn fail_sync(&self) {
-        self.lock().dropped = true;
+        let mut contents = self.lock();
+        let unsynced = contents.durable.max(contents.synced)..contents.bytes.len();
+        contents.dropped.push(unsynced);
     }
 
     /// Inverts one byte in place. The corruption persists without an fsync.
@@ -124,6 +136,7 @@ impl File {
         }
         contents.bytes.get_mut(offset..end).unwrap_or_default().copy_from_slice(bytes);
         contents.durable = contents.durable.min(offset);
+        contents.synced = contents.synced.min(offset);
     }
 
     /// Adds a link and returns whether it is the first.
@@ -148,7 +161,12 @@ impl File {
     pub(super) fn crash(&self, rng: &SplitMix) -> Fate {
         let mut contents = self.lock();
         contents.reserved = 0;
-        contents.dropped = false;
+        let synced = std::mem::take(&mut contents.synced);
+        // Dropped bytes that synced ones follow are a hole. Those at the end are lost like any unsynced bytes.
+        for dropped in std::mem::take(&mut contents.dropped).into_iter().filter(|dropped| dropped.end < synced) {
+            contents.bytes.get_mut(dropped).unwrap_or_default().fill(0);
+            contents.durable = synced;
+        }
         let (durable, length) = (contents.durable, contents.bytes.len());
         if durable == length {
             return Fate::Whole;

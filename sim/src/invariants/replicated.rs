@@ -33,7 +33,7 @@ pub fn violations(state: &State, here: &BTreeSet<NodeId>) -> Vec<String> {
 fn able(state: &State, record: &VersionRecord, here: &BTreeSet<NodeId>) -> usize {
     let has = |node: NodeId| record.durable().any(|copy| copy.node == node);
     let room = |node: &NodeId| {
-        let used = state.usage_of(*node).bytes.saturating_add(record.size);
+        let used = state.used_bytes(*node).saturating_add(record.size);
         state.members.get(node).is_some_and(|member| used <= member.profile.capacity)
     };
     here.iter().filter(|node| has(**node) || room(node)).count()

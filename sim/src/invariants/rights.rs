@@ -94,6 +94,8 @@ fn is_housekeeping(command: &Command) -> bool {
         | Command::Disown { .. }
         | Command::Lapse { .. }
         | Command::Reach { .. }
+        | Command::Measured { .. }
+        | Command::Uploading { .. }
         | Command::Deposited { .. }
         | Command::LoseObject { .. } => true,
         _ => false,

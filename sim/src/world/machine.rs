@@ -355,14 +355,15 @@ impl Machine {
         self.damaged.borrow_mut().insert(copy, turmoil::sim_elapsed().unwrap_or_default());
     }
 
-    /// Whether a fault may have damaged or deleted the copy.
+    /// Whether a fault may have damaged or deleted the copy, or another one in its stack.
     pub fn is_damaged(&self, copy: CopyId) -> bool {
-        self.damaged.borrow().contains_key(&copy)
+        self.is_damaged_since(copy, Duration::ZERO)
     }
 
     /// Whether a fault has touched the copy at or after the simulated time `since`.
     pub fn is_damaged_since(&self, copy: CopyId, since: Duration) -> bool {
-        self.damaged.borrow().get(&copy).is_some_and(|at| *at >= since)
+        let affects = |damaged: CopyId| damaged == copy || self.disk.share_a_stack(damaged, copy);
+        self.damaged.borrow().iter().any(|(damaged, at)| *at >= since && affects(*damaged))
     }
 
     /// Counts a boot and returns its number, starting at 0.

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use cairn_client::protocol::api::file::Load;
 use cairn_client::protocol::api::file::Save;
 use cairn_client::protocol::api::{ClaimRequest, Code, Error, LoadRequest, Progress, SaveRequest};
 use cairn_client::protocol::key::Key;
@@ -138,7 +139,7 @@ impl Holder {
             }
             Right::Load => {
                 let load = LoadRequest { wait, ..cluster.load_request(name.as_str())? };
-                let asked = client.send(&load).await;
+                let asked = client.send(&Load::from(load)).await;
                 asked.map(|progress| matches!(progress, Progress::Done(_)))
             }
             Right::Claim => {
