@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bincode::Options;
 use cairn_client::protocol::introduction::{self, First, Introduction};
+use cairn_client::protocol::wire::patches::{Changes, PatchAnswer, PatchPull, PatchPush, RangePushAfter};
 use cairn_client::protocol::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, SmallPull, SmallPush, Span,
     Written, check_ranges,
@@ -82,6 +83,11 @@ fn stream(bytes: &[u8]) {
             Checksums::NUMBER => decoded::<Checksums>(&body),
             SmallPush::NUMBER => decoded::<SmallPush>(&body),
             SmallPull::NUMBER => decoded::<SmallPull>(&body),
+            PatchPush::NUMBER => decoded::<PatchPush>(&body),
+            RangePushAfter::NUMBER => decoded::<RangePushAfter>(&body),
+            PatchAnswer::NUMBER => decoded::<PatchAnswer>(&body),
+            PatchPull::NUMBER => decoded::<PatchPull>(&body),
+            Changes::NUMBER => decoded::<Changes>(&body),
             Follow::NUMBER => decoded::<Follow>(&body),
             Written::NUMBER => decoded::<Written>(&body),
             Upload::NUMBER => {

@@ -6,14 +6,14 @@
 //!
 //! - [`frames`]: data plane frames, and the handshake of every connection;
 //! - [`calls`]: tarpc messages of clients and members;
-//! - [`toc`]: a copy's block table; [`journal`]: small copies;
+//! - [`toc`]: a copy's block table; [`journal`]: small copies; [`stack`]: patches;
 //! - [`snapshot`], [`backup`]: the replicated state; [`log`]: the Raft log on disk;
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
 //! - [`key`]: key files and tokens; [`keyring`]: a node's secret keys;
 //! - [`status`]: the status file of a failover agent;
 //! - [`sqlite`]: the rollback journal and the write-ahead log of a database;
 //! - [`tier`]: keys, manifests and the marker object in global storage;
-//! - [`tree`]: unpacking a directory from a tar stream;
+//! - [`tree`]: unpacking a directory from a tar stream or an image;
 //! - `crc`: corrects checksums, so that the fuzzer reaches the code behind them.
 
 #![allow(
@@ -36,6 +36,7 @@ pub mod log;
 pub mod names;
 pub mod snapshot;
 pub mod sqlite;
+pub mod stack;
 pub mod status;
 pub mod tier;
 pub mod toc;
@@ -67,12 +68,13 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 19] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
     Target { name: "toc", run: toc::run, seeds: toc::seeds },
     Target { name: "journal", run: journal::run, seeds: journal::seeds },
+    Target { name: "stack", run: stack::run, seeds: stack::seeds },
     Target { name: "snapshot", run: snapshot::run, seeds: snapshot::seeds },
     Target { name: "backup", run: backup::run, seeds: backup::seeds },
     Target { name: "log_file", run: log::file, seeds: log::file_seeds },

@@ -1,7 +1,7 @@
 //! Fuzz target for a copy's block table file (`.toc`).
 
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder};
-use cairn_store::disk::{TOC_KIND, Toc};
+use cairn_store::disk::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};
 use cairn_store::id::{ClusterId, CopyId, NodeId, SegmentId};
 use cairn_store::record;
 use cairn_store::segment::{Epoch, Version};
@@ -31,14 +31,17 @@ pub fn run(bytes: &[u8]) {
 fn read(bytes: &[u8]) {
     // Decode it for the copy id that it contains, or for the nil id if it is invalid.
     let claimed = record::decode::<Toc>(TOC_KIND, bytes).ok().map(|(toc, _)| toc.copy);
-    let copy = claimed.unwrap_or(CopyId(Uuid::nil()));
-    let read = Toc::decode(bytes, copy);
+    let patched = || record::decode::<CopyInfo>(PATCHED_TOC_KIND, bytes).ok().map(|(info, _)| info.copy);
+    let copy = claimed.or_else(patched).unwrap_or(CopyId(Uuid::nil()));
+    let read = CopyInfo::decode(bytes, copy);
     assert!(
-        Toc::decode(bytes, CopyId(Uuid::from_u128(!copy.0.as_u128()))).is_err(),
+        CopyInfo::decode(bytes, CopyId(Uuid::from_u128(!copy.0.as_u128()))).is_err(),
         "the file was accepted for another copy"
     );
-    let Ok(toc) = read else { return };
-    assert_eq!(toc.copy, copy, "the file describes another copy");
+    let Ok((info, table)) = read else { return };
+    assert_eq!(info.copy, copy, "the file describes another copy");
+    assert_ne!(info.position.is_some(), table.is_some(), "a copy is either plain or patched");
+    let Some(toc) = table.map(|table| info.with_table(table)) else { return };
     assert_eq!(toc.table.digest(), toc.digest, "the block table does not match the digest");
     let table = BlockTable::checked(toc.table.size(), toc.table.as_bytes(), toc.digest);
     assert_eq!(table.as_ref(), Ok(&toc.table));

@@ -1,19 +1,24 @@
-//! Fuzz target for unpacking a directory from a tar stream.
+//! Fuzz target for unpacking a directory from a tar stream or an image.
 
 use std::fs::{self, File, Permissions};
+use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use cairn_client::files::tree::{pack, unpack};
+use cairn_client::agent::cut::write_image;
+use cairn_client::files::tree::{Owner, image, pack, unpack};
 use rustix::fs::{XattrFlags, setxattr};
 use tempfile::TempDir;
 
-use crate::{crc, named, one_of, scratch};
+use crate::{crc, one_of, scratch};
 
 /// Limit for packing a tree again, in bytes. A huge sparse file would take too long to read.
 const PACKED_BYTES_MAX: u64 = 1 << 24;
+
+/// Size of an image, in bytes. The input is its start, and zeros follow.
+const IMAGE_BYTES: u64 = 1 << 16;
 
 /// An access control list with an entry for user 0, as Linux stores it.
 const ACL: &[u8] = b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x05\0\0\0\0\0\x04\0\0\0\xff\xff\xff\xff\
@@ -27,7 +32,7 @@ pub fn run(bytes: &[u8]) {
 }
 
 fn run_in(world: &World, bytes: &[u8]) {
-    let corrected = crc::tar(bytes);
+    let corrected = if image::is_image(bytes) { bytes.to_vec() } else { crc::tar(bytes) };
     if corrected != bytes {
         world.unpack(bytes);
     }
@@ -71,7 +76,11 @@ impl World {
         let target = self.dir.path().join("target");
         fs::create_dir(&target).unwrap();
         let root: OwnedFd = File::open(&target).unwrap().into();
-        let done = unpack(&mut stream, &root, &target);
+        let done = match image::is_image(stream) {
+            true => image::unpack(&mut stream.chain(io::repeat(0)), IMAGE_BYTES, &root, &target, Owner::default())
+                .map(drop),
+            false => unpack(&mut stream, &root, &target),
+        };
         self.assert_untouched();
         let inspected = done.ok().map(|()| inspect(&target));
         remove(&target);
@@ -82,7 +91,7 @@ impl World {
         let path = self.dir.path().join("packed");
         let file = File::create(&path).unwrap();
         let done = pack(target, &file, &path, &mut |done| match done > PACKED_BYTES_MAX {
-            true => Err(std::io::ErrorKind::FileTooLarge.into()),
+            true => Err(io::ErrorKind::FileTooLarge.into()),
             false => Ok(()),
         });
         let bytes = fs::read(&path).unwrap();
@@ -127,7 +136,16 @@ fn open_up(dir: &Path) {
     below.iter().filter(|path| path.is_dir() && !path.is_symlink()).for_each(|path| open_up(path));
 }
 
-/// Returns small trees with one feature each.
+/// Returns the index of a small tree's image, without its unused cells.
+fn index_of(tree: &Path) -> Vec<u8> {
+    let (file, mut index) = (tempfile::tempfile().unwrap(), vec![0; 4096]);
+    write_image(tree, &file).unwrap();
+    file.read_exact_at(&mut index, 0).unwrap();
+    while index.pop_if(|byte| *byte == 0).is_some() {}
+    index
+}
+
+/// Returns small trees with one feature each, as tar streams and as images.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let made = |make: fn(&Path)| {
         let world = World::new();
@@ -138,9 +156,9 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         let files = fs::read_dir(&tree).unwrap().map(|entry| entry.unwrap().path());
         let files = files.filter(|path| !path.is_symlink()).chain([tree.clone()]);
         files.for_each(|path| File::open(path).unwrap().set_modified(UNIX_EPOCH).unwrap());
-        world.pack(&tree).unwrap()
+        (world.pack(&tree).unwrap(), index_of(&tree))
     };
-    named([
+    let trees = [
         ("empty", made(|_| {})),
         ("folder", made(|tree| fs::create_dir(tree.join("a")).unwrap())),
         (
@@ -170,5 +188,9 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("long-name", made(|tree| fs::write(tree.join("n".repeat(120)), "").unwrap())),
         ("long-target", made(|tree| symlink("t".repeat(120), tree.join("l")).unwrap())),
         ("sparse", made(|tree| File::create(tree.join("s")).unwrap().write_all_at(b"end", 300_000).unwrap())),
-    ])
+    ];
+    trees
+        .into_iter()
+        .flat_map(|(name, (tar, index))| [(name.into(), tar), (format!("image-{name}"), index)])
+        .collect()
 }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use cairn_client::protocol::api::call::Call;
-use cairn_client::protocol::api::file::{Save, SaveDetails};
+use cairn_client::protocol::api::file::{Load, LoadDetails, Save, SaveDetails};
 use cairn_client::protocol::api::upgrade::Admitted;
-use cairn_client::protocol::api::{self, Error, Joined, SaveRequest};
+use cairn_client::protocol::api::{self, Error, Joined, LoadRequest, SaveRequest};
 use cairn_client::protocol::introduction::Introduction;
 use cairn_client::with_calls;
 use cairn_store::access::PublicKey;
@@ -59,9 +59,11 @@ fn documents() -> BTreeMap<String, Document> {
     let mut documents = BTreeMap::from(with_calls!(calls));
     let save =
         || flattened::<SaveDetails>(&json!({ "save": samples::<SaveRequest>()[0], "process": Uuid::from_u128(1) }));
+    let load = || flattened::<LoadDetails>(&json!({ "load": samples::<LoadRequest>()[0] }));
     let admitted = || flattened::<Joined>(&json!({ "cluster_key": PublicKey([1; 32]), "revision": 2 }));
     documents.extend([
         ("save:request".into(), Document { samples: save, ..Document::of::<Save>() }),
+        ("load:request".into(), Document { samples: load, ..Document::of::<Load>() }),
         ("join:reply".into(), Document { samples: admitted, ..Document::of::<Admitted>() }),
         ("introduction".into(), Document::of::<Introduction>()),
         ("error".into(), Document::of::<Error>()),
