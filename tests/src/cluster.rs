@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 
+use cairn_store::digest::Digest;
+use cairn_store::disk::{Disk, Found};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -216,7 +218,7 @@ impl Cluster {
         until("the journals are empty", || self.nodes().iter().all(is_empty).then_some(()));
     }
 
-    /// Returns the paths of all copies on a node, including partial ones.
+    /// Returns the paths of all plain copies on a node, including partial ones.
     pub fn copies(&self, node: &str) -> Vec<PathBuf> {
         fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
             for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -233,7 +235,22 @@ impl Cluster {
         found
     }
 
-    /// Returns the path of the copy on `node` whose bytes have this digest.
+    /// Returns whether `node` has a plain or patched copy whose bytes have this digest.
+    pub fn holds(&self, node: &str, digest: &str) -> bool {
+        let (disk, mut holds) = (Disk::unchecked(&self.node(node).dir), false);
+        let read = |copy| {
+            let content = disk.open_to_verify(copy).ok()?.content;
+            let mut bytes = vec![0; usize::try_from(content.size()).ok()?];
+            content.read_exact_at(&mut bytes, 0).ok().map(|()| Digest::of(&bytes).to_string())
+        };
+        let surveyed = disk.survey(&mut |found| {
+            holds |= matches!(found, Found::Copy(info) if read(info.copy).is_some_and(|read| read == digest));
+            Ok(())
+        });
+        surveyed.is_ok() && holds
+    }
+
+    /// Returns the path of the plain copy on `node` whose bytes have this digest.
     pub fn copy_on(&self, node: &str, digest: &str) -> Option<PathBuf> {
         // Skip files that are deleted during the search.
         let is = |path: &PathBuf| crate::files::digest_of(path).is_ok_and(|found| found == digest);

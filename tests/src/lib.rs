@@ -33,6 +33,7 @@ pub mod confined;
 pub mod files;
 pub mod follower;
 pub mod http;
+pub mod images;
 pub mod killed;
 pub mod lines;
 pub mod mounts;

@@ -5,6 +5,7 @@ mod failover;
 mod hooks;
 mod moves;
 mod partial_states;
+mod patches;
 mod pauses;
 mod state_origin;
 mod stops;

@@ -110,6 +110,9 @@ pub(crate) struct CrashArgs {
     /// Use only N crash points, chosen by the seed. Defaults to all.
     #[arg(long, value_name = "N")]
     pub(crate) sample: Option<usize>,
+    /// Use only the crash points whose names contain one of these words.
+    #[arg(long, value_name = "WORD", value_delimiter = ',')]
+    pub(crate) only: Vec<String>,
     /// Run a full audit every N hits.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u64).range(1..))]
     pub(crate) audit_every: u64,

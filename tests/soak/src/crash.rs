@@ -73,7 +73,7 @@ struct Armed {
 }
 
 pub(crate) fn run(ground: &mut Ground, args: &CrashArgs) -> anyhow::Result<()> {
-    let points = list(ground, args.sample)?;
+    let points = list(ground, args)?;
     if points.is_empty() {
         ground.skip("this build of cairnd has no crash points: use a debug build with the crash-points feature");
         return Ok(());
@@ -139,7 +139,7 @@ pub(crate) fn run(ground: &mut Ground, args: &CrashArgs) -> anyhow::Result<()> {
     ground.finish(&mut site, load)
 }
 
-fn list(ground: &mut Ground, sample: Option<usize>) -> anyhow::Result<Vec<Point>> {
+fn list(ground: &mut Ground, args: &CrashArgs) -> anyhow::Result<Vec<Point>> {
     let listed = Command::new(bins::cairnd()).arg("crash-points").output()?;
     if !listed.status.success() {
         return Ok(Vec::new());
@@ -150,7 +150,9 @@ fn list(ground: &mut Ground, sample: Option<usize>) -> anyhow::Result<Vec<Point>
         Some(Point { name: name.into(), way: way.into(), hits: 0, passes: 1, missed: 0 })
     };
     let mut points: Vec<Point> = text.lines().filter_map(point).collect();
-    while sample.is_some_and(|sample| points.len() > sample) {
+    points.retain(|point| args.only.is_empty() || args.only.iter().any(|word| point.name.contains(word)));
+    ensure!(!points.is_empty(), "no crash point matches {:?}", args.only);
+    while args.sample.is_some_and(|sample| points.len() > sample) {
         let drawn = ground.chance.below(points.len() as u64);
         points.remove(usize::try_from(drawn)?);
     }

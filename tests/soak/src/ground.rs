@@ -92,11 +92,14 @@ impl Ground {
         cairn_tests::wait::pause(Duration::from_millis(self.chance.between(least, most)))
     }
 
-    /// Counts the bytes that a node moved on the IO paths that the simulation does not cover. Call it before killing
-    /// the node.
+    /// Counts the bytes that a node moved on the IO paths that the simulation does not cover, and its patches. Call it
+    /// before killing the node.
     pub(crate) fn gather(&mut self, site: &Site, index: usize) {
         for (counter, what) in [(Counter::Sendfile, "MiB by sendfile"), (Counter::Direct, "MiB by O_DIRECT")] {
             self.count(what, site.hosts[index].counted(counter) >> 20);
+        }
+        for (counter, what) in [(Counter::Patches, "patched copies"), (Counter::Compactions, "compactions")] {
+            self.count(what, site.hosts[index].counted(counter));
         }
     }
 

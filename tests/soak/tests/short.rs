@@ -38,7 +38,7 @@ fn count(report: &Value, what: &str) -> u64 {
 /// Asserts that the run exercised the code paths that the simulation does not cover.
 #[track_caller]
 fn assert_real_paths(report: &Value) {
-    for what in ["MiB by O_DIRECT", "  saves acknowledged", "loads of acknowledged versions"] {
+    for what in ["MiB by O_DIRECT", "patched copies", "  saves acknowledged", "loads of acknowledged versions"] {
         assert!(count(report, what) > 0, "no {what}: {report}");
     }
 }

@@ -72,6 +72,10 @@ pub enum Counter {
     Sendfile,
     /// Bytes written with `O_DIRECT`.
     Direct,
+    /// Copies stored as patches.
+    Patches,
+    /// Stacks that got a new base.
+    Compactions,
 }
 
 impl Counter {
@@ -79,6 +83,8 @@ impl Counter {
         match self {
             Self::Sendfile => "cairn_sendfile_bytes_total",
             Self::Direct => "cairn_direct_write_bytes_total",
+            Self::Patches => "cairn_patches_total",
+            Self::Compactions => "cairn_compactions_total",
         }
     }
 }

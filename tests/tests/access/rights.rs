@@ -134,6 +134,7 @@ fn key_for_a_name_does_not_cover_a_longer_name() {
         }
     }
     assert_denied(&web.run(&n1, "save app state"), &lacks(Right::Save));
+    assert_denied(&web.run(&n1, "save app/web state --base app/webshop"), &lacks(Right::Load));
     let shown = cluster.show("n1", "app/webshop");
     assert!(shown["head"] == 1 && shown["epoch"] == 1, "{shown}");
     for name in ["app/web", "app/web/state"] {

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use cairn_client::{Client, ErrorKind, LoadOptions, Patch, SaveOptions, Source};
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::mounts::Mount;
 use cairn_tests::wait::until;
@@ -161,6 +162,38 @@ fn agent_reports_a_full_disk_and_saves_once_space_is_freed() {
     assert_eq!((agent.count("started"), agent.count("ended")), (1, 0), "{:?}", agent.all());
     agent.signal(Signal::TERM);
     agent.end().expect(0);
+}
+
+#[test]
+fn full_disk_postpones_a_compaction_and_then_refuses_patches() {
+    const MIB: u64 = 1 << 20;
+    let node = SingleNode::new();
+    let Some(disk) = Mount::small(&node.data(), DISK + 32 * MIB) else { return };
+    Run::of(&mut node.cairnd("init")).expect(0);
+    let (_running, runtime) = (node.start(), tokio::runtime::Runtime::new().unwrap());
+    let (client, mut state) = (Client::new([node.endpoint.clone()]), vec![1; 8 * MIB as usize]);
+    let save = |source| runtime.block_on(client.save_with("state", source, SaveOptions::new().replicas(0).keep(1)));
+    let mut digest = save(Source::bytes(state.clone())).unwrap().digest();
+    let mut write = |byte: u8, length: u64| {
+        let patch = Patch::new(digest, 8 * MIB).write(0, vec![byte; length as usize]);
+        digest = save(Source::patch(patch)).map_err(|error| error.kind())?.digest();
+        state[..length as usize].fill(byte);
+        assert!(runtime.block_on(client.load_bytes("state", LoadOptions::new())).unwrap().1 == state);
+        Ok(())
+    };
+    let until_logged = |text| {
+        until(text, || fs::read_to_string(node.dir.path().join("log")).unwrap().contains(text).then_some(()));
+    };
+
+    // Beyond the reserve of 64 MiB, the patches fit but a new base does not.
+    let filler = disk.fill("filler", (64 + 11) * MIB);
+    assert_eq!([write(2, 3 * MIB), write(3, 2 * MIB)], [Ok(()), Ok(())]);
+    until_logged("failed to compact a stack");
+    assert_eq!(write(4, 4 * MIB), Err(ErrorKind::Durability));
+    fs::remove_file(filler).unwrap();
+    assert_eq!(write(5, 1), Ok(()));
+    until_logged("compacted a stack");
+    assert_eq!(write(6, 9), Ok(()));
 }
 
 #[test]

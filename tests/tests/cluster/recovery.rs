@@ -69,8 +69,13 @@ fn reasons(cluster: &Cluster, at: &str) -> String {
 #[test]
 fn cluster_is_recovered_from_one_node_after_losing_its_quorum() {
     let mut cluster = Cluster::start(3, 1);
-    let state = save(&cluster, "n1", "app/state", 1, &["--replicas", "3"]);
-    let newer = save(&cluster, "n1", "app/state", 2, &["--replicas", "3"]);
+    // The second version is a patch of the first.
+    let [state, newer] = ["state", "newer"].map(|name| files::random(&cluster.scratch(), name, 2 * files::BLOCK, 1));
+    files::flip(&newer, 5);
+    for file in [&state, &newer] {
+        Run::of(cluster.command("n1", ["save", "app/state", "--replicas", "3"]).arg(file)).expect(0);
+    }
+    assert_eq!(cluster.copies("n3"), Vec::<PathBuf>::new(), "no copy is a plain file");
     save(&cluster, "n1", "app/alone", 3, &["--replicas", "0"]);
     cluster.cairn("n2", ["claim", "app/state"]).expect(0);
     // This read ensures that n3 has applied all earlier entries.

@@ -6,7 +6,7 @@ use cairn_client::protocol::api::{NodeInfo, SegmentDetail};
 use cairn_sim::expect::Expected;
 use cairn_sim::invariants::{deleted, durable};
 use cairn_store::digest::Digest;
-use cairn_store::disk::{Disk, Found, Toc};
+use cairn_store::disk::{CopyInfo, Disk, Found};
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -19,9 +19,11 @@ use super::CALL_TIMEOUT;
 
 /// Number of times that a name is checked before a violation is reported.
 const CHECK_ATTEMPTS: u32 = 4;
+/// Size from which a node keeps an unreferenced copy as a parent, in bytes.
+const PARENT_BYTES_MIN: u64 = 8 << 20;
 
 /// The copies on every node's disk.
-type CopiesOnDisk = BTreeMap<NodeName, Vec<Toc>>;
+type CopiesOnDisk = BTreeMap<NodeName, Vec<CopyInfo>>;
 
 fn copies_on_disk(site: &Site) -> anyhow::Result<CopiesOnDisk> {
     let mut all = CopiesOnDisk::new();
@@ -124,8 +126,10 @@ fn copy_of(
     let mut found = (CopyId(Uuid::now_v7()), None);
     let Some(host) = site.hosts.iter().find(|host| host.name == *node) else { return found };
     for toc in all.get(node).into_iter().flatten().filter(|toc| toc.segment == segment && toc.version == version) {
-        let seg = Disk::unchecked(&host.dir).toc(toc.copy).with_extension("seg");
-        let read = std::fs::read(seg).ok().map(|bytes| Digest::of(&bytes));
+        let read = Disk::unchecked(&host.dir).open_to_verify(toc.copy).ok().and_then(|opened| {
+            let mut bytes = vec![0; usize::try_from(opened.content.size()).ok()?];
+            opened.content.read_exact_at(&mut bytes, 0).ok().map(|()| Digest::of(&bytes))
+        });
         if read == Some(digest) {
             return (toc.copy, read);
         }
@@ -148,10 +152,14 @@ pub(super) fn leftovers(site: &Site) -> anyhow::Result<Vec<String>> {
     let mut wrong = Vec::new();
     for (node, tocs) in copies_on_disk(site)? {
         let copies_on_disk: BTreeSet<CopyId> = tocs.iter().map(|toc| toc.copy).collect();
-        let counts = |toc: &&Toc| {
+        let counts = |toc: &&CopyInfo| {
             let known = wanted.get(&toc.segment);
             // A version newer than the head may still be committed.
-            known.is_some_and(|(head, versions)| toc.version > *head || versions.contains(&toc.version))
+            let is_listed =
+                |(head, versions): &(_, BTreeSet<_>)| toc.version > *head || versions.contains(&toc.version);
+            // A node keeps its newest copy of a large state for a while, as the parent of a patch.
+            let is_newest = tocs.iter().all(|other| other.segment != toc.segment || other.version <= toc.version);
+            known.is_some_and(|known| is_listed(known) || (is_newest && toc.size >= PARENT_BYTES_MIN))
         };
         let counted: BTreeSet<CopyId> = tocs.iter().filter(counts).map(|toc| toc.copy).collect();
         wrong.extend(deleted::unreferenced(&node, &counted, &copies_on_disk));

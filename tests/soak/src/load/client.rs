@@ -124,15 +124,22 @@ impl Worker {
             }
             Ask::Load { version, claim, stale } => {
                 let sink = Sink::default();
-                let (output, hasher) = match self.chance.percent(50) {
-                    true => (Output::stream(sink.clone()), Some(sink)),
-                    false => (Output::File { path: self.out.clone(), force: true, link: false }, None),
+                let (output, hasher) = match self.chance.below(5) {
+                    // The node must then write a patched copy out.
+                    0 if !claim => (None, None),
+                    0..3 => (Some(Output::stream(sink.clone())), Some(sink)),
+                    _ => (Some(Output::File { path: self.out.clone(), force: true, link: false }), None),
                 };
-                let options =
-                    LoadOptions { version, claim, stale, request, output: Some(output), ..LoadOptions::new(name) };
+                let is_in_place = output.is_none();
+                let options = LoadOptions { version, claim, stale, request, output, ..LoadOptions::new(name) };
                 let loaded = client.load(options).await?;
                 let read = match hasher {
                     Some(sink) => sink.digest(),
+                    // The version may have been dropped since, or the file system shut down.
+                    None if is_in_place => match std::fs::read(&loaded.path) {
+                        Ok(bytes) => Digest::of(&bytes),
+                        Err(_) => return Ok(Reply::Refused(Code::Unavailable)),
+                    },
                     None => Digest::of(&std::fs::read(&self.out).expect("the loaded file can be read")),
                 };
                 let (version, epoch, digest) = (loaded.version, loaded.epoch, loaded.digest);

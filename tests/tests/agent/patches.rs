@@ -1,0 +1,151 @@
+//! An agent saves its cuts as patches, and its standby applies them in place.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use cairn_tests::agent::{Agent, words};
+use cairn_tests::files::{self, BLOCK};
+use cairn_tests::wait::until;
+use cairn_tests::{Cluster, prepared, store};
+use rustix::process::Signal;
+
+const SIZE: u64 = 6 * BLOCK;
+
+/// Keeps `$DATA` open, and executes each script that appears at `$ORDER`.
+const SERVER: &str = r#"
+    exec 3<> "$DATA"
+    echo serving
+    while :; do
+        if [ -e "$ORDER" ]; then . "$ORDER"; rm "$ORDER"; fi
+        sleep 0.02
+    done
+"#;
+
+/// A name whose state has one large file. That is the whole state, unless it is in a directory.
+struct App {
+    cluster: Cluster,
+    is_directory: bool,
+}
+
+impl App {
+    /// Starts an owner on n1, and a standby on n2 that has the first cut.
+    fn start(is_directory: bool) -> (Self, Agent, Agent) {
+        let app = Self { cluster: prepared::start(3, 0, &[]), is_directory };
+        fs::create_dir_all(app.data("n1").parent().unwrap()).unwrap();
+        fs::rename(files::random(&app.cluster.scratch(), "data", SIZE, 1), app.data("n1")).unwrap();
+        let mut owner = app.agent("n1");
+        owner.until_output("serving");
+        owner.until("saved");
+        let standby = app.agent("n2");
+        app.change("n1", "printf first 1<> $DATA");
+        app.until_followed(&standby, "n1", "n2");
+        (app, owner, standby)
+    }
+
+    fn home(&self, node: &str) -> PathBuf {
+        self.cluster.scratch().join(node)
+    }
+
+    fn data(&self, node: &str) -> PathBuf {
+        self.home(node).join(if self.is_directory { "state/data" } else { "state" })
+    }
+
+    fn agent(&self, node: &str) -> Agent {
+        let (home, flags) = (self.home(node), ["--every", "200ms", "--standby", "--capture", "pause"]);
+        fs::create_dir_all(&home).unwrap();
+        let mut command = self.cluster.command(node, words("app", &home.join("state"), &flags, SERVER));
+        command.env("DATA", self.data(node)).env("ORDER", home.join("order"));
+        Agent::start(command)
+    }
+
+    /// Lets the command on `node` execute a script.
+    fn change(&self, node: &str, script: &str) {
+        let [draft, order] = ["draft", "order"].map(|name| self.home(node).join(name));
+        fs::write(&draft, script).and_then(|()| fs::rename(&draft, &order)).unwrap();
+        until("the script has run", || (!order.exists()).then_some(()));
+    }
+
+    /// Waits until the `standby` on node `to` has applied the state of node `from`.
+    fn until_followed(&self, standby: &Agent, from: &str, to: &str) {
+        until("the standby has the state", || {
+            let applied = standby.all().into_iter().rfind(|event| event["event"] == "applied")?;
+            let [from, to] = [from, to].map(|node| contents(&self.home(node).join("state")));
+            (from == to && applied["version"] == self.cluster.show("n3", "app")["head"]).then_some(())
+        });
+    }
+
+    fn received(&self, node: &str) -> u64 {
+        store::metric(&self.cluster, node, r#"cairn_transfer_bytes_total{direction="received"}"#) as u64
+    }
+}
+
+/// Returns the names and the digests of the files at or below `path`.
+fn contents(path: &Path) -> Vec<String> {
+    match fs::read_dir(path) {
+        Ok(_) => files::names(path)
+            .into_iter()
+            .flat_map(|name| [contents(&path.join(&name)), vec![name]].concat())
+            .collect(),
+        Err(_) => files::digest_of(path).into_iter().collect(),
+    }
+}
+
+#[test]
+fn standby_is_patched_in_place_and_its_takeover_sends_only_changes() {
+    for is_directory in [true, false] {
+        let (app, owner, standby) = App::start(is_directory);
+        let (inode, received) = (fs::metadata(app.data("n2")).unwrap().ino(), app.received("n3"));
+        for script in ["echo more >> $DATA", "printf other 1<> $DATA", "truncate -s -9000 $DATA"] {
+            app.change("n1", script);
+            app.until_followed(&standby, "n1", "n2");
+        }
+        if is_directory {
+            app.change("n1", "cd $CAIRN_STATE; mkdir logs; echo one > logs/1; mv data logs/2; ln logs/2 data");
+            app.until_followed(&standby, "n1", "n2");
+        }
+        assert_eq!(fs::metadata(app.data("n2")).unwrap().ino(), inode);
+
+        owner.signal(Signal::TERM);
+        owner.end().expect(0);
+        standby.until_output("serving");
+        let former = app.agent("n1");
+        app.change("n2", "printf moved 1<> $DATA");
+        app.until_followed(&former, "n2", "n1");
+        assert!(app.received("n3") - received < BLOCK, "{received}, then {}", app.received("n3"));
+    }
+}
+
+#[test]
+fn standby_moves_a_modified_or_torn_copy_aside() {
+    let (app, _owner, mut standby) = App::start(true);
+    let aside = || files::names(&app.home("n2")).into_iter().filter(|name| name.contains("replaced")).count();
+    files::flip(&app.data("n2"), 3 * BLOCK);
+    app.change("n1", "printf second 1<> $DATA");
+    app.until_followed(&standby, "n1", "n2");
+    assert_eq!(aside(), 1);
+
+    // A kill in the middle of a patch leaves its marker.
+    standby.kill();
+    fs::write(app.home("n2").join(".state.cairn-patching"), "").unwrap();
+    app.until_followed(&app.agent("n2"), "n1", "n2");
+    assert_eq!(aside(), 2);
+}
+
+#[test]
+fn restarted_owner_continues_its_image() {
+    let (app, mut owner, mut standby) = App::start(true);
+    standby.kill();
+    app.change("n1", "echo grown >> $DATA; echo new > $CAIRN_STATE/before");
+    let received = app.received("n3");
+    owner.kill();
+    let owner = app.agent("n1");
+    owner.until_output("serving");
+    app.change("n1", "printf again 1<> $DATA");
+    owner.signal(Signal::TERM);
+    owner.end().expect(0);
+    let loaded = app.home("loaded");
+    app.cluster.cairn("n3", ["load", "app", "--out", loaded.to_str().unwrap()]).expect(0);
+    assert_eq!(contents(&loaded), contents(&app.home("n1").join("state")));
+    assert!(app.received("n3") - received < BLOCK, "{received}, then {}", app.received("n3"));
+}
