@@ -21,7 +21,10 @@ fn help_lists_exactly_the_public_commands() {
     let help = String::from_utf8(run(&["--help"]).stdout).unwrap();
     let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
     let names: Vec<&str> = commands.filter_map(|line| line.split_whitespace().next()).collect();
-    assert_eq!(names, ["demo", "dev", "init", "join", "start", "config", "recover", "fsck", "completions", "man"]);
+    assert_eq!(
+        names,
+        ["demo", "dev", "init", "join", "start", "config", "recover", "fsck", "export", "completions", "man"]
+    );
 }
 
 #[test]
