@@ -20,6 +20,7 @@ use std::fmt;
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_store::archive::Policy;
 use cairn_store::attributes::Attributes;
@@ -27,12 +28,12 @@ use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
-use cairn_store::segment::{Ack, Epoch, KEEP_DEFAULT, Version};
+use cairn_store::segment::{Ack, Epoch, KEEP_DEFAULT, Kind, Version};
 
 use crate::connection::Client;
 use crate::files::tree::Selection;
-use crate::protocol::api::Saved;
-use crate::protocol::api::file::Base;
+use crate::protocol::api::file::{Base, SaveDetails};
+use crate::protocol::api::{SaveRequest, Saved};
 use crate::protocol::fault::Fault;
 use crate::protocol::request_id;
 use crate::requests::progress::Observer;
@@ -204,6 +205,38 @@ pub struct SaveOutcome {
     pub down: Vec<NodeName>,
     /// Warnings about the content, such as links that lead out of a directory.
     pub warnings: Vec<String>,
+}
+
+impl SaveOptions<()> {
+    /// Returns the request for these options. It names no file yet.
+    fn request(&self) -> (SaveRequest, SaveDetails) {
+        let request = SaveRequest {
+            request: self.request,
+            wait: Duration::ZERO,
+            name: self.name.clone(),
+            file: String::new(),
+            kind: Kind::File,
+            replicas: self.replicas,
+            ack: self.ack,
+            keep: self.keep,
+            if_version: self.if_version,
+            epoch: self.epoch,
+            labels: self.labels.clone(),
+            archive: self.archive,
+        };
+        let details = SaveDetails {
+            keep_as_before: self.keep_as_before,
+            attributes: self.attributes.clone(),
+            pin: self.pin,
+            is_uploaded: false,
+            is_private: false,
+            // A single save can wait for a whole transfer. Patches come in series, which must continue meanwhile.
+            may_degrade: self.may_degrade && self.parent.is_some(),
+            parent: self.parent,
+            base: self.base.clone(),
+        };
+        (request, details)
+    }
 }
 
 impl Client {

@@ -5,7 +5,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use cairn_store::attributes::Attributes;
 use cairn_store::id::Incarnation;
@@ -77,34 +76,10 @@ impl Attempt for Saving<'_> {
 impl SaveJob {
     /// Creates a job that has no content yet.
     fn new(options: SaveOptions<()>) -> Self {
-        let SaveOptions { keep_as_before, attributes, pin, parent, base, may_degrade, .. } = options;
-        let request = SaveRequest {
-            request: options.request,
-            wait: Duration::ZERO,
-            name: options.name,
-            file: String::new(),
-            kind: Kind::File,
-            replicas: options.replicas,
-            ack: options.ack,
-            keep: options.keep,
-            if_version: options.if_version,
-            epoch: options.epoch,
-            labels: options.labels,
-            archive: options.archive,
-        };
+        let (request, details) = options.request();
         Self {
             request,
-            details: SaveDetails {
-                keep_as_before,
-                attributes,
-                pin,
-                is_uploaded: false,
-                is_private: false,
-                // A single save can wait for a whole transfer. Patches come in series, which must continue meanwhile.
-                may_degrade: may_degrade && parent.is_some(),
-                parent,
-                base,
-            },
+            details,
             supply: None,
             file: None,
             memory: None,
