@@ -12,7 +12,7 @@
 //! - `handles`: the files that the program's processes have open or mapped.
 //! - `source`: the entries that make up a state. `stamp`: the metadata that shows a change.
 //! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
-//! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes.
+//! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes. `reader`: updates them.
 //! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
 
 mod content;
@@ -20,6 +20,7 @@ mod handles;
 mod mirror;
 mod output;
 mod pages;
+mod reader;
 mod source;
 mod stamp;
 mod survey;

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
 use super::handles::Use;
 use super::pages::{CHUNK_BYTES, Pages, Store};
+use super::reader::{Reader, Unread};
 use super::stamp::FileStamp;
 use crate::files::tree::extent::{self, Extent};
 use crate::files::tree::{Attributes, Extended};
@@ -35,15 +35,6 @@ pub(super) struct Content {
     copied: u64,
     /// The number of the last scan that found the file.
     pub(super) scan: u64,
-}
-
-/// A failure to bring a file into the mirror.
-#[derive(Debug)]
-pub(super) enum Unread {
-    Source(io::Error),
-    Store(io::Error),
-    /// The caller's limit was reached.
-    Stopped,
 }
 
 impl Content {
@@ -75,29 +66,19 @@ impl Content {
     }
 
     /// Reads the file, whose stamp was taken just now, and copies the pages that differ. Returns the number of bytes
-    /// copied. `buffer` holds one chunk.
+    /// copied.
     pub(super) fn read(
         &mut self,
         store: &mut Store,
         file: &File,
         stamp: FileStamp,
-        buffer: &mut [u8],
+        reader: &mut Reader,
         must_stop: &dyn Fn() -> bool,
     ) -> Result<u64, Unread> {
         self.stamp = None;
         let extents = extent::of(file, stamp.size).map_err(Unread::Source)?;
-        let chunks = self.arrange(store, extents)?;
-        let mut copied = 0;
-        for (at, index) in chunks.into_iter().enumerate() {
-            if must_stop() {
-                return Err(Unread::Stopped);
-            }
-            let offset = u64::from(index) * CHUNK_BYTES as u64;
-            let length = (stamp.size - offset).min(CHUNK_BYTES as u64) as usize;
-            let bytes = buffer.get_mut(..length).unwrap_or_default();
-            file.read_exact_at(bytes, offset).map_err(Unread::Source)?;
-            copied += self.pages.update(store, at, bytes).map_err(Unread::Store)? as u64;
-        }
+        self.arrange(store, extents)?;
+        let copied = reader.read(store, file, stamp.size, self.pages.chunks(), must_stop)?;
         self.hash = self.pages.hash(store);
         self.stamp = Some(stamp);
         self.read_at = Instant::now();
@@ -105,13 +86,13 @@ impl Content {
         Ok(copied)
     }
 
-    /// Gives the file these extents, with room for them in the store. Returns the numbers of their chunks.
-    pub(super) fn arrange(&mut self, store: &mut Store, extents: Vec<Extent>) -> Result<Vec<u32>, Unread> {
+    /// Gives the file these extents, with room for them in the store.
+    pub(super) fn arrange(&mut self, store: &mut Store, extents: Vec<Extent>) -> Result<(), Unread> {
         let chunks = chunks_of(&extents).map_err(Unread::Source)?;
         store.resize(self.data_bytes(), bytes_of(&extents)).map_err(Unread::Store)?;
         self.extents = extents;
         self.pages.arrange(store, &chunks);
-        Ok(chunks)
+        Ok(())
     }
 
     /// Returns the size of the file, in bytes.

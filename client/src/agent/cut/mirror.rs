@@ -11,9 +11,10 @@ use cairn_store::segment::Kind;
 use rustix::fs::{FileType, Stat, fstat, stat};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::content::{Content, Unread};
+use super::content::Content;
 use super::handles::{Handles, Use, WritingProcess};
-use super::pages::{CHUNK_BYTES, Store};
+use super::pages::Store;
+use super::reader::{Reader, Unread};
 use super::source::{ENTRIES_MAX, Source};
 use super::stamp::{self, FileStamp, Inode};
 use super::survey::Survey;
@@ -91,7 +92,7 @@ pub struct Mirror {
     pub(super) warnings: Vec<String>,
     survey: Survey,
     accounts: Accounts,
-    buffer: Vec<u8>,
+    reader: Reader,
     scans: u64,
     /// The time after which an unchanged file is audited.
     pub(super) audit_after: Duration,
@@ -121,7 +122,7 @@ impl Mirror {
             warnings: Vec::new(),
             survey: Survey::default(),
             accounts: Accounts::default(),
-            buffer: vec![0; CHUNK_BYTES],
+            reader: Reader::new(),
             scans: 0,
             audit_after: AUDIT_AFTER,
             audited_until: Instant::now(),
@@ -159,6 +160,7 @@ impl Mirror {
 
     fn scan(&mut self, scan: &mut Scan<'_>) -> Result<(), Dropped> {
         self.scans += 1;
+        self.reader.is_urgent = scan.is_paused;
         self.entries.clear();
         self.survey = Survey::default();
         if self.source.kind == Kind::Tree {
@@ -298,7 +300,7 @@ impl Mirror {
         file: &File,
         must_stop: &Limit<'_>,
     ) -> Result<u64, Dropped> {
-        let read = content.read(&mut self.store, file, FileStamp::of(&found.stat), &mut self.buffer, must_stop);
+        let read = content.read(&mut self.store, file, FileStamp::of(&found.stat), &mut self.reader, must_stop);
         read.map_err(|unread| match unread {
             Unread::Source(error) => self.failed(found.path, error),
             Unread::Store(error) => Dropped::Store(error),

@@ -75,8 +75,9 @@ impl Store {
 #[derive(Debug, Default)]
 pub(super) struct Pages(Vec<Chunk>);
 
+/// A part of a file.
 #[derive(Debug)]
-struct Chunk {
+pub(super) struct Chunk {
     /// The position in its file, and that in the store.
     index: u32,
     slot: u32,
@@ -87,6 +88,37 @@ struct Chunk {
 
 fn position(chunk: u32) -> u64 {
     u64::from(chunk) * CHUNK_BYTES as u64
+}
+
+impl Chunk {
+    /// Returns the offset of the chunk in its file.
+    pub(super) fn offset(&self) -> u64 {
+        position(self.index)
+    }
+
+    /// Copies the pages that differ from `bytes`, the chunk's content. Returns the number of bytes copied.
+    pub(super) fn update(&mut self, store: &Store, bytes: &[u8]) -> io::Result<usize> {
+        let mut hashes = [UNKNOWN; CHUNK_BYTES / PAGE_BYTES];
+        for (hash, page) in hashes.iter_mut().zip(bytes.chunks(PAGE_BYTES)) {
+            *hash = xxh3_128_with_secret(page, &store.key).to_le_bytes();
+        }
+        // A failed write leaves the chunk in an unknown state.
+        let before = std::mem::replace(&mut self.hashes, [UNKNOWN; CHUNK_BYTES / PAGE_BYTES]);
+        let differs: [bool; CHUNK_BYTES / PAGE_BYTES] =
+            std::array::from_fn(|page| hashes.get(page) != before.get(page));
+        self.changed |= differs.iter().rfold(0, |bits, differs| bits << 1 | u16::from(*differs));
+        let (mut start, mut copied) = (0, 0);
+        for run in differs.chunk_by(|one, other| one == other) {
+            let end = bytes.len().min(start + run.len() * PAGE_BYTES);
+            if let (Some(true), Some(changed)) = (run.first(), bytes.get(start..end)) {
+                store.file.write_all_at(changed, position(self.slot) + start as u64)?;
+                copied += changed.len();
+            }
+            start = end;
+        }
+        self.hashes = hashes;
+        Ok(copied)
+    }
 }
 
 impl Pages {
@@ -106,30 +138,8 @@ impl Pages {
         self.0.shrink_to_fit();
     }
 
-    /// Copies the pages that differ from `bytes`, the content of the chunk at position `at` among this file's chunks.
-    /// Returns the number of bytes copied.
-    pub(super) fn update(&mut self, store: &Store, at: usize, bytes: &[u8]) -> io::Result<usize> {
-        let Some(chunk) = self.0.get_mut(at) else { return Ok(0) };
-        let mut hashes = [UNKNOWN; CHUNK_BYTES / PAGE_BYTES];
-        for (hash, page) in hashes.iter_mut().zip(bytes.chunks(PAGE_BYTES)) {
-            *hash = xxh3_128_with_secret(page, &store.key).to_le_bytes();
-        }
-        // A failed write leaves the chunk in an unknown state.
-        let before = std::mem::replace(&mut chunk.hashes, [UNKNOWN; CHUNK_BYTES / PAGE_BYTES]);
-        let differs: [bool; CHUNK_BYTES / PAGE_BYTES] =
-            std::array::from_fn(|page| hashes.get(page) != before.get(page));
-        chunk.changed |= differs.iter().rfold(0, |bits, differs| bits << 1 | u16::from(*differs));
-        let (mut start, mut copied) = (0, 0);
-        for run in differs.chunk_by(|one, other| one == other) {
-            let end = bytes.len().min(start + run.len() * PAGE_BYTES);
-            if let (Some(true), Some(changed)) = (run.first(), bytes.get(start..end)) {
-                store.file.write_all_at(changed, position(chunk.slot) + start as u64)?;
-                copied += changed.len();
-            }
-            start = end;
-        }
-        chunk.hashes = hashes;
-        Ok(copied)
+    pub(super) fn chunks(&mut self) -> &mut [Chunk] {
+        &mut self.0
     }
 
     /// Returns the bytes of the pages that were copied since the last call.

@@ -336,6 +336,22 @@ fn cut_that_was_stopped_leaves_no_stale_page() {
 }
 
 #[test]
+fn large_file_that_threads_share_is_whole_also_after_a_stopped_pause() {
+    let mut world = World::new(Kind::Tree);
+    let bytes = |step: u32| (0..3 << 20).flat_map(|at: u32| (at / step).to_le_bytes()).collect::<Vec<u8>>();
+    fs::write(world.at("big"), bytes(1)).unwrap();
+    world.cut().unwrap();
+    assert!(world.tree() == world.packed());
+
+    fs::write(world.at("big"), bytes(2)).unwrap();
+    let calls = Cell::new(0);
+    let stopped = world.mirror.cut(&Handles::of(&[]), true, &|| calls.replace(calls.get() + 1) > 0);
+    assert!(matches!(stopped, Err(Dropped::Stopped)));
+    world.cut().unwrap();
+    assert!(world.tree() == world.packed());
+}
+
+#[test]
 fn full_store_drops_the_cut() {
     let mut world = World::new(Kind::Tree);
     fs::write(world.at("a"), "one").unwrap();
