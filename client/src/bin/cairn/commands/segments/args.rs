@@ -39,7 +39,7 @@ pub(crate) struct WhichArgs {
     #[arg(long = "label", value_name = "K=V", value_parser = crate::commands::save::args::parse_label)]
     pub(crate) labels: Vec<(String, String)>,
     /// Use the newest version that was saved by then: a duration before now, a date, or a time in UTC.
-    #[arg(long, value_name = "WHEN", value_parser = when)]
+    #[arg(long, value_name = "WHEN", value_parser = end_of)]
     pub(crate) at: Option<WallTime>,
 }
 
@@ -204,4 +204,10 @@ fn when(text: &str) -> Result<WallTime, &'static str> {
     let span = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     span.map(|span| WallTime(millis(span)))
         .ok_or("expected a duration such as 2h, a date, or a time such as 2026-01-31T12:00:00Z")
+}
+
+/// Works like [`when`], but includes the whole last second. Tables show times without their fraction.
+fn end_of(text: &str) -> Result<WallTime, &'static str> {
+    let is_whole_second = text.contains(':') && !text.contains('.');
+    when(text).map(|time| WallTime(time.0.saturating_add(if is_whole_second { 999 } else { 0 })))
 }
