@@ -4,8 +4,9 @@
 //! fetch the patch ──► check the output ──► create the marker ──► write ──► verify ──► sync ──► remove the marker
 //! ```
 //!
-//! The output is inconsistent while its marker exists. If the patch fails, or its process is killed, the output is
-//! moved aside, and the next delivery writes it whole.
+//! The output is inconsistent while its marker exists. If the patch fails, the output is deleted, because it has only
+//! saved bytes. If another process may have changed it, as after a kill, it is moved aside instead. The next delivery
+//! writes it whole.
 
 use std::fs::{self, File};
 use std::io;
@@ -24,9 +25,10 @@ use tokio::runtime::Handle;
 use super::Permissions;
 use crate::files::blocking::blocking;
 use crate::files::replaced::{Replaced, put_aside};
+use crate::files::temporary::discard;
 use crate::files::tree::image::{Index, Update};
 use crate::files::tree::{Attributes, Fingerprint};
-use crate::files::{sqlite, writers};
+use crate::files::{sqlite, sync_folder_of, writers};
 use crate::protocol::fault::{Fault, FileFault};
 use crate::requests::fetch::{ChangeFetch, FetchError};
 
@@ -97,7 +99,7 @@ impl InPlace {
 
     /// Moves the output aside if its last patch was not completed. Returns whether it was not.
     pub fn put_torn_aside(&self) -> Result<bool, FileFault> {
-        if fs::symlink_metadata(&self.marker).is_err() {
+        if !self.is_torn() {
             return Ok(false);
         }
         if let Some(aside) = put_aside(&self.path)? {
@@ -107,7 +109,25 @@ impl InPlace {
                 aside.display()
             );
         }
-        fs::remove_file(&self.marker).map_err(|error| FileFault::new("remove", &self.marker, &error)).map(|()| true)
+        self.remove_marker().map(|()| true)
+    }
+
+    /// Deletes the output if its last patch was not completed. Moving it aside could evict a copy with unsaved changes.
+    fn delete_torn(&self) -> Result<(), FileFault> {
+        if !self.is_torn() {
+            return Ok(());
+        }
+        discard(&self.path).map_err(|error| FileFault::new("remove", &self.path, &error))?;
+        sync_folder_of(&self.path)?;
+        self.remove_marker()
+    }
+
+    fn is_torn(&self) -> bool {
+        fs::symlink_metadata(&self.marker).is_ok()
+    }
+
+    fn remove_marker(&self) -> Result<(), FileFault> {
+        fs::remove_file(&self.marker).map_err(|error| FileFault::new("remove", &self.marker, &error))
     }
 
     /// Records that a version with this table was delivered whole.
@@ -147,7 +167,11 @@ impl InPlace {
             fetch.end().await;
             if let Err(error) = patched.and_then(|()| Ok(fs::remove_file(&self.marker)?)) {
                 tracing::info!("cannot patch {}, so it is loaded whole: {error}", self.path.display());
-                return self.put_torn_aside().map(|_| false);
+                let removed = match error {
+                    Unpatched::Used => self.put_torn_aside().map(drop),
+                    _ => self.delete_torn(),
+                };
+                return removed.map(|()| false);
             }
             self.put_back(Applied { stamp: stamp(&self.path), ..applied });
             Ok(true)
