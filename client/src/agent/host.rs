@@ -164,6 +164,9 @@ pub trait StateFiles {
     /// Returns whether the state is a loaded directory that has not changed since.
     async fn is_as_loaded(&self) -> bool;
 
+    /// Makes the next load replace the state instead of patching it.
+    async fn forget_delivered(&self);
+
     /// Reads the mark. Returns `None` if it is missing or damaged.
     fn read_mark(&self) -> Option<Mark>;
 

@@ -193,6 +193,8 @@ impl StateFiles for SimHost {
         false
     }
 
+    async fn forget_delivered(&self) {}
+
     fn read_mark(&self) -> Option<Mark> {
         self.site.home.read_mark()
     }

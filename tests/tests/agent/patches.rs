@@ -133,6 +133,17 @@ fn standby_moves_a_modified_or_torn_copy_aside() {
 }
 
 #[test]
+fn standby_does_not_patch_a_file_that_a_backup_has_linked() {
+    let (app, _owner, standby) = App::start(true);
+    let backup = app.home("backup");
+    fs::hard_link(app.data("n2"), &backup).unwrap();
+    let linked = contents(&backup);
+    app.change("n1", "printf second 1<> $DATA");
+    app.until_followed(&standby, "n1", "n2");
+    assert_eq!(contents(&backup), linked);
+}
+
+#[test]
 fn restarted_owner_continues_its_image() {
     let (app, mut owner, mut standby) = App::start(true);
     standby.kill();

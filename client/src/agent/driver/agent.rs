@@ -53,12 +53,21 @@ pub(super) struct Agent<'a, H> {
     mark: RefCell<Option<Mark>>,
     /// The digest of the state that was last hashed or loaded, with its fingerprint.
     hashed: Cell<Option<(Print, Digest)>>,
+    /// The fingerprint of the content that the last load has left at the path.
+    pub(super) delivered: Cell<Option<u64>>,
 }
 
 impl<'a, H: Host> Agent<'a, H> {
     pub(super) fn new(host: &'a H, config: AgentConfig) -> Self {
         let client = host.local_client(config.settings.timeout.unwrap_or(REQUEST_MAX).min(REQUEST_MAX));
-        Self { host, config, client, mark: RefCell::new(host.read_mark()), hashed: Cell::default() }
+        Self {
+            host,
+            config,
+            client,
+            mark: RefCell::new(host.read_mark()),
+            hashed: Cell::default(),
+            delivered: Cell::default(),
+        }
     }
 
     pub(super) fn name(&self) -> &Name {

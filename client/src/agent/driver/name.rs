@@ -117,6 +117,10 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
             {
                 agent.host.give_up_saved()?;
             }
+            // A patch would keep a change that leaves the state a copy, such as a new owner or hard link.
+            if print.map(|print| print.content) != agent.delivered.get() {
+                agent.host.forget_delivered().await;
+            }
             make_way(agent, here, &known)?;
         } else if known.received.is_some() {
             return Ok(Event::Received { version: known.head, digest: known.digest, print });
@@ -129,6 +133,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
     let print = agent.host.print().await;
     if let Some(version) = now.applied {
         agent.set_digest(print, now.digest);
+        agent.delivered.set(print.map(|print| print.content));
         if now.applied != applied {
             let message = format!("version {version} is at {}", agent.config.settings.state.display());
             agent.say(Topic::Applied, Some(now.epoch), now.applied, message);

@@ -93,7 +93,10 @@ pub(super) async fn run_agent(
         program,
         owner,
     };
-    match driver::run(&host, config, orders).await {
+    let exit = driver::run(&host, config, orders).await;
+    // A patch that ended with this process would leave the path torn.
+    host.output.until_idle().await;
+    match exit {
         Exit::Done => Ok(0),
         Exit::Fault(fault) => Err(fault.into()),
         Exit::Failed { code, message, hint } => {
@@ -256,6 +259,10 @@ impl StateFiles for LinuxHost<'_> {
 
     async fn is_as_loaded(&self) -> bool {
         self.state.is_as_loaded().await
+    }
+
+    async fn forget_delivered(&self) {
+        self.output.forget().await;
     }
 
     fn read_mark(&self) -> Option<Mark> {
