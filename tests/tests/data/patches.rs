@@ -73,7 +73,8 @@ fn application_saves_only_its_changed_ranges() {
 fn patch_of_a_lost_copy_takes_its_parent_from_a_holder_or_fails() {
     let (cluster, runtime) = (prepared::start(3, 0, &[]), tokio::runtime::Runtime::new().unwrap());
     let client = Client::new([cluster.node("n1").endpoint]);
-    let (flip, remove): (fn(&Path), fn(&Path)) = (|copy| files::flip(copy, 9), |copy| fs::remove_file(copy).unwrap());
+    let flip: fn(&Path) = |copy| files::flip(copy, 9);
+    let remove: fn(&Path) = |copy| fs::remove_file(copy).unwrap();
     let cases = [
         (100, flip, 2),
         (101, remove, 2),
