@@ -270,65 +270,83 @@ impl Desk {
     }
 
     async fn load(&self, client: &Client, load: LoadRequest, timeout: Duration) -> anyhow::Result<Reply> {
+        let mut sent = Load::from(load);
+        let variant = sent.load.request.0.as_u128() % 3;
+        sent.details.is_copied = variant != 0;
+        sent.details.trusts_disk = variant == 1;
+        let reply = self.load_once(client, &sent, timeout).await?;
+        if reply.is_some() || !sent.details.trusts_disk {
+            return Ok(reply.unwrap_or(Reply::Unknown));
+        }
+        // As the library does, a client that has found damage lets the node verify its copy.
+        sent.details.trusts_disk = false;
+        let reply = self.load_once(client, &sent, timeout).await?;
+        // The first attempt has already claimed the name.
+        Ok(reply.filter(|reply| !sent.load.claim || reply.is_success()).unwrap_or(Reply::Unknown))
+    }
+
+    /// Returns `None` if a fault has damaged the copy that the node has named.
+    async fn load_once(&self, client: &Client, sent: &Load, timeout: Duration) -> anyhow::Result<Option<Reply>> {
+        let load = &sent.load;
         // A retry gets the original reply, whose bytes were verified during the first attempt.
         let first =
             self.history.borrow().calls.iter().find(|call| call.request == load.request).map(|call| call.asked);
         let asked = first.unwrap_or_else(|| self.cluster.moment());
         let deadline = Instant::now() + timeout * JOB_TIMEOUT_FACTOR;
-        let mut sent = Load::from(load.clone());
-        sent.details.is_copied = !load.request.0.as_u128().is_multiple_of(3);
-        sent.details.trusts_disk = load.request.0.as_u128() % 3 == 1;
         let (loaded, jumped) = loop {
             let jumped = self.cluster.moment().jumped;
-            match client.send(&sent).await {
-                Ok(Progress::Running { .. }) if Instant::now() < deadline => {}
-                Ok(Progress::Running { .. }) => return Ok(Reply::Unknown),
+            let reply = match client.send(sent).await {
+                Ok(Progress::Running { .. }) if Instant::now() < deadline => continue,
+                Ok(Progress::Running { .. }) => Reply::Unknown,
                 Ok(Progress::Done(loaded)) => break (loaded, jumped),
                 // A load without a claim changes nothing.
-                Err(error) if !load.claim && error.code == Code::NotFound => return Ok(Reply::Absent),
-                Err(error) if !load.claim => return Ok(Reply::Refused(error.code)),
-                Err(error) => return Ok(Reply::error(&error)),
-            }
+                Err(error) if !load.claim && error.code == Code::NotFound => Reply::Absent,
+                Err(error) if !load.claim => Reply::Refused(error.code),
+                Err(error) => Reply::error(&error),
+            };
+            return Ok(Some(reply));
         };
         // The machine's disks may have been replaced since the reply.
-        let Ok(machine) = self.cluster.machine_of(&loaded.node) else { return Ok(Reply::Unknown) };
-        let found = machine.disk.read_loaded(&sent, &loaded);
+        let Ok(machine) = self.cluster.machine_of(&loaded.node) else { return Ok(Some(Reply::Unknown)) };
+        let found = machine.disk.read_loaded(sent, &loaded);
         // The client must remove the file of a stale load.
         if let Some(file) = loaded.path.file_name().and_then(|file| file.to_str()).filter(|_| load.stale) {
             machine.disk.remove_spool(file);
         }
-        let read = match found {
-            Ok(bytes) => Digest::of(&bytes),
-            // The copy can legitimately disappear between the reply and this read: the machine lost power, a fault
-            // deleted the copy, newer versions displaced it, repair released a copy that is not the owner's, or hours
-            // passed while the copy was unreferenced.
+        let read = found.map(|bytes| Digest::of(&bytes));
+        let is_wrong = !read.as_ref().is_ok_and(|read| *read == loaded.digest);
+        // The copy may have been corrupted since it was verified. A client that trusts the disk finds earlier damage itself.
+        let verified = if sent.details.trusts_disk { Duration::ZERO } else { asked.at };
+        let read = match read {
+            // A client that reads the copy itself relies on no sync, and ends with its machine.
+            _ if is_wrong && sent.details.is_copied && !machine.is_on() => return Ok(Some(Reply::Unknown)),
+            Ok(_) if is_wrong && machine.is_damaged_since(loaded.copy, verified) => return Ok(None),
+            Ok(read) => read,
+            Err(_) if machine.is_damaged(loaded.copy) => return Ok(None),
+            // The copy can legitimately disappear between the reply and this read: the machine lost power, newer
+            // versions displaced it, repair released a copy that is not the owner's, or hours passed while the copy was
+            // unreferenced.
             Err(_)
                 if !machine.is_on()
-                    || machine.is_damaged(loaded.copy)
                     || is_gone(machine, &loaded)
                     || is_released(machine, &loaded, self.was_draining_since(asked, &loaded.node))
                     || (self.cluster.moment().jumped > jumped && !is_referenced(machine, &loaded)) =>
             {
-                return Ok(Reply::Unknown);
+                return Ok(Some(Reply::Unknown));
             }
             Err(error) => anyhow::bail!("E: the loaded copy of {} disappeared immediately: {error}", loaded.name),
         };
-        // The copy may have been corrupted since it was verified. A client that trusts the disk finds earlier damage itself.
-        let verified = if sent.details.trusts_disk { Duration::ZERO } else { asked.at };
-        if read != loaded.digest && machine.is_damaged_since(loaded.copy, verified) {
-            return Ok(Reply::Unknown);
-        }
         if sent.details.trusts_disk {
             self.tally.call("trusting load done".into());
         }
-        Ok(Reply::Loaded {
+        Ok(Some(Reply::Loaded {
             version: loaded.version,
             epoch: loaded.epoch,
             digest: loaded.digest,
             read,
             owner: loaded.owner,
             claimed: loaded.claimed,
-        })
+        }))
     }
 }
 
