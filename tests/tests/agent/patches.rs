@@ -66,13 +66,26 @@ impl App {
         until("the script has run", || (!order.exists()).then_some(()));
     }
 
-    /// Waits until the `standby` on node `to` has applied the state of node `from`.
+    /// Waits until the `standby` on node `to` has applied the state of node `from`. A standby does not patch a file
+    /// that is open elsewhere, so its copy is read only after the last patch.
     fn until_followed(&self, standby: &Agent, from: &str, to: &str) {
-        until("the standby has the state", || {
-            let applied = standby.all().into_iter().rfind(|event| event["event"] == "applied")?;
-            let [from, to] = [from, to].map(|node| contents(&self.home(node).join("state")));
-            (from == to && applied["version"] == self.cluster.show("n3", "app")["head"]).then_some(())
+        let state = |node| contents(&self.home(node).join("state"));
+        let version = until("the state is saved", || {
+            let (version, saved) = self.newest(from);
+            (saved == state(from)).then_some(version)
         });
+        until("the standby has applied it", || {
+            let applied = standby.all().into_iter().rfind(|event| event["event"] == "applied")?;
+            (applied["version"].as_u64() >= Some(version)).then_some(())
+        });
+        until("the standby has the state", || (state(to) == state(from)).then_some(()));
+    }
+
+    /// Returns the number and the [`contents`] of the newest version, as `node` loads it.
+    fn newest(&self, node: &str) -> (u64, Vec<String>) {
+        let out = self.home("loaded");
+        let loaded = self.cluster.cairn(node, ["load", "app", "--force", "--out", out.to_str().unwrap()]).expect(0);
+        (loaded.json()["version"].as_u64().unwrap(), contents(&out))
     }
 
     fn received(&self, node: &str) -> u64 {
@@ -155,8 +168,6 @@ fn restarted_owner_continues_its_image() {
     app.change("n1", "printf again 1<> $DATA");
     owner.signal(Signal::TERM);
     owner.end().expect(0);
-    let loaded = app.home("loaded");
-    app.cluster.cairn("n3", ["load", "app", "--out", loaded.to_str().unwrap()]).expect(0);
-    assert_eq!(contents(&loaded), contents(&app.home("n1").join("state")));
+    assert_eq!(app.newest("n3").1, contents(&app.home("n1").join("state")));
     assert!(app.received("n3") - received < BLOCK, "{received}, then {}", app.received("n3"));
 }
