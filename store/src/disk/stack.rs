@@ -17,7 +17,7 @@
 //! - `record`: the format. `layout`: the place of each page of one version. `content`: reads a patched copy.
 //! - `writer`: appends a patch. `registry`: the copies and the writer of each stack. `cache`: its memory.
 //! - `forms`: turns a plain copy into a patched one, and back. `upkeep`: finds and removes stacks.
-//! - `usage`: measures the stacks.
+//! - `usage`: measures the stacks. `scratch`: the buffers that all writers share.
 
 mod cache;
 mod content;
@@ -25,6 +25,7 @@ mod forms;
 mod layout;
 mod record;
 mod registry;
+mod scratch;
 #[cfg(test)]
 mod tests;
 mod upkeep;

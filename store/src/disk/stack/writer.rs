@@ -13,6 +13,7 @@ use super::content::{PREHISTORY_PATCHES, PatchedCopy, unreadable};
 use super::layout::BLOCK_PAGES;
 use super::record::{PageRun, PatchRecord, Record, pages_in};
 use super::registry::WritePermit;
+use super::scratch::Scratch;
 use super::{Position, damaged};
 use crate::crash_point;
 use crate::digest::{BLOCK_BYTES, Checksum, Mismatch, UNIT_BYTES, UNITS, Units, block_count, block_len, hash_block};
@@ -32,7 +33,6 @@ pub struct PatchWriter {
     next: Option<u64>,
     /// Data that has arrived for that block.
     data: Vec<u8>,
-    block: Vec<u8>,
     runs: Vec<PageRun>,
     checksums: Vec<(u32, Checksum)>,
 }
@@ -140,11 +140,12 @@ impl PatchWriter {
     fn rewrite(&mut self, index: u64) -> io::Result<()> {
         let bytes = self.bytes_of(index);
         let pages = self.changed_pages(&bytes);
-        self.block.resize(BLOCK_BYTES, 0);
+        let mut scratch = Scratch::take();
+        let block = scratch.bytes();
         let is_inner = |size| block_len(size, index) == BLOCK_BYTES && block_count(size) > 1;
         let checksum = match is_inner(self.parent.size()) && is_inner(self.patch.size()) {
-            true => self.rewrite_units(index, &pages),
-            false => self.rewrite_whole(index),
+            true => self.rewrite_units(index, &pages, block),
+            false => self.rewrite_whole(index, block),
         };
         let checksum = checksum.map_err(unreadable).inspect_err(|error| {
             if error.kind() == ErrorKind::InvalidData {
@@ -153,7 +154,7 @@ impl PatchWriter {
         })?;
         let index = u32::try_from(index).map_err(io::Error::other)?;
         self.checksums.push((index, checksum));
-        for ((page, bytes), change) in (index * BLOCK_PAGES..).zip(self.block.chunks(PAGE_BYTES)).zip(pages) {
+        for ((page, bytes), change) in (index * BLOCK_PAGES..).zip(block.chunks(PAGE_BYTES)).zip(pages) {
             let is_hole = match change {
                 PageChange::None => continue,
                 PageChange::Zeroed => is_zero(bytes),
@@ -191,35 +192,36 @@ impl PatchWriter {
     }
 
     /// Rewrites the last block of the parent or of the new version, or one that the parent lacks.
-    fn rewrite_whole(&mut self, index: u64) -> io::Result<Checksum> {
+    fn rewrite_whole(&self, index: u64, block: &mut [u8]) -> io::Result<Checksum> {
         let (bytes, size) = (self.bytes_of(index), self.patch.size());
         let old = if self.replaces(bytes.clone()) { 0 } else { block_len(self.parent.size(), index) };
-        if let Some(old) = self.block.get_mut(..old).filter(|old| !old.is_empty()) {
+        if let Some(old) = block.get_mut(..old).filter(|old| !old.is_empty()) {
             self.parent.read_exact_at(old, bytes.start)?;
             self.parent.table().verify(index, old).map_err(damaged)?;
         }
         let new = block_len(size, index);
-        self.block.get_mut(old.min(new)..).unwrap_or_default().fill(0);
-        self.apply_edits(bytes.start, new)?;
-        Ok(hash_block(index, self.block.get(..new).unwrap_or_default(), block_count(size) == 1))
+        block.get_mut(old.min(new)..new.next_multiple_of(PAGE_BYTES)).unwrap_or_default().fill(0);
+        let block = block.get_mut(..new).unwrap_or_default();
+        self.apply_edits(bytes.start, block)?;
+        Ok(hash_block(index, block, block_count(size) == 1))
     }
 
     /// Rewrites a block that is full before and after the patch. If the checksums of its units are cached, reads and
     /// hashes only the units that change.
-    fn rewrite_units(&mut self, index: u64, pages: &[PageChange]) -> io::Result<Checksum> {
+    fn rewrite_units(&mut self, index: u64, pages: &[PageChange], block: &mut [u8]) -> io::Result<Checksum> {
         let bytes = self.bytes_of(index);
         let is_changed = |(_, pages): &(usize, &[PageChange])| pages.iter().any(|change| *change != PageChange::None);
         let changed = pages.chunks(pages.len() / UNITS).enumerate().filter(is_changed);
         let changed: Vec<usize> = changed.map(|(unit, _)| unit).collect();
-        let old = if self.replaces(bytes.clone()) { None } else { Some(self.read_units(index, &changed)?) };
-        self.apply_edits(bytes.start, BLOCK_BYTES)?;
+        let old = if self.replaces(bytes.clone()) { None } else { Some(self.read_units(index, &changed, block)?) };
+        self.apply_edits(bytes.start, block)?;
         let units = match old {
             Some(mut units) => {
-                let new = self.block.chunks(UNIT_BYTES).enumerate().filter(|(unit, _)| changed.contains(unit));
+                let new = block.chunks(UNIT_BYTES).enumerate().filter(|(unit, _)| changed.contains(unit));
                 new.for_each(|(unit, bytes)| units.update(unit, bytes));
                 units
             }
-            None => Box::new(Units::of(index, &self.block)),
+            None => Box::new(Units::of(index, block)),
         };
         let checksum = units.checksum();
         self.permit.units.insert(index, units);
@@ -227,18 +229,18 @@ impl PatchWriter {
     }
 
     /// Reads and verifies at least the `wanted` units of a block of the parent. Returns the checksums of all its units.
-    fn read_units(&mut self, index: u64, wanted: &[usize]) -> io::Result<Box<Units>> {
+    fn read_units(&mut self, index: u64, wanted: &[usize], block: &mut [u8]) -> io::Result<Box<Units>> {
         let start = index * BLOCK_BYTES as u64;
         let expected = usize::try_from(index).ok().and_then(|index| self.parent.table().checksums().get(index));
         let is_current = |units: &Units| Some(&units.checksum()) == expected;
         let Some(units) = self.permit.units.remove(&index).filter(|units| is_current(units)) else {
-            self.parent.read_exact_at(&mut self.block, start)?;
-            return Some(Units::of(index, &self.block))
+            self.parent.read_exact_at(block, start)?;
+            return Some(Units::of(index, block))
                 .filter(is_current)
                 .map(Box::new)
                 .ok_or_else(|| damaged(Mismatch::Block(index)));
         };
-        for (unit, bytes) in self.block.chunks_mut(UNIT_BYTES).enumerate().filter(|(unit, _)| wanted.contains(unit)) {
+        for (unit, bytes) in block.chunks_mut(UNIT_BYTES).enumerate().filter(|(unit, _)| wanted.contains(unit)) {
             self.parent.read_exact_at(bytes, start + (unit * UNIT_BYTES) as u64)?;
             if !units.matches(unit, bytes) {
                 return Err(damaged(Mismatch::Block(index)));
@@ -247,9 +249,8 @@ impl PatchWriter {
         Ok(units)
     }
 
-    /// Applies the edits to the first `length` bytes of the block at `offset`.
-    fn apply_edits(&mut self, offset: u64, length: usize) -> io::Result<()> {
-        let block = self.block.get_mut(..length).unwrap_or_default();
+    /// Applies the edits to the block at `offset`.
+    fn apply_edits(&self, offset: u64, block: &mut [u8]) -> io::Result<()> {
         self.patch.apply(offset, block, &mut self.data.as_slice()).ok_or_else(|| ErrorKind::InvalidInput.into())
     }
 }
@@ -294,8 +295,8 @@ impl Unpublished {
     /// Starts the next version as a patch of this one.
     pub fn patch(self, patch: Patch) -> PatchWriter {
         let Self { permit, file, content: parent } = self;
-        let (data, block, runs, checksums) = Default::default();
-        let mut writer = PatchWriter { permit, parent, patch, file, next: None, data, block, runs, checksums };
+        let (data, runs, checksums) = Default::default();
+        let mut writer = PatchWriter { permit, parent, patch, file, next: None, data, runs, checksums };
         writer.next = writer.changed_from(0);
         writer
     }
