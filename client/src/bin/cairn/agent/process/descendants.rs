@@ -9,7 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::DirEntryExt;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_client::connection::backoff::Backoff;
@@ -90,18 +92,49 @@ pub(crate) fn children(parents: &[Pid]) -> Vec<Pid> {
     children.into_iter().filter_map(Pid::from_raw).collect()
 }
 
-/// Reads all visible processes that are alive, and groups them by their parent.
+/// Groups the visible processes that are alive by their parent. Leaves out most of those that are not descendants.
+///
+/// Every cut needs this several times, and a machine may have thousands of processes. A process outside this one's
+/// descendants never becomes one, so it is read only once. Process 1 is the exception, because it adopts any orphan.
 fn children_by_parent() -> BTreeMap<i32, Vec<i32>> {
+    /// The ids of those processes, with the inodes of their directories. An id that is used again has a new inode.
+    static OUTSIDE: Mutex<BTreeMap<i32, u64>> = Mutex::new(BTreeMap::new());
+    let mut known = OUTSIDE.lock().unwrap_or_else(PoisonError::into_inner);
+    let (mut outside, mut inodes) = (BTreeMap::new(), BTreeMap::new());
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
-        let Ok(stat) = fs::read(entry.path().join("stat")) else { continue };
-        // The kernel cuts the program name after 15 bytes, even within a character.
-        if let Some(parent) = parent_if_alive(&String::from_utf8_lossy(&stat)) {
+        if known.get(&pid) == Some(&entry.ino()) {
+            outside.insert(pid, entry.ino());
+        } else if let Some(parent) = parent_of(pid) {
             children.entry(parent).or_default().push(pid);
+            inodes.insert(pid, entry.ino());
         }
     }
+    if !getpid().is_init() {
+        let found = outsiders(&children, outside.keys().copied().collect(), getpid().as_raw_nonzero().get());
+        outside.extend(found.into_iter().filter_map(|pid| Some((pid, *inodes.get(&pid)?))));
+    }
+    *known = outside;
     children
+}
+
+/// Returns the processes in `children` that certainly do not descend from `own`, given that the `known` ones do not. A
+/// process whose parent has exited during the scan is not among them.
+fn outsiders(children: &BTreeMap<i32, Vec<i32>>, known: Vec<i32>, own: i32) -> BTreeSet<i32> {
+    // The first processes have the parent 0.
+    let (mut found, mut next) = (BTreeSet::new(), [known, vec![0]].concat());
+    while let Some(parent) = next.pop() {
+        let children = children.get(&parent).into_iter().flatten().copied();
+        next.extend(children.filter(|child| *child != own && found.insert(*child)));
+    }
+    found
+}
+
+/// Returns the parent of a process that is alive.
+fn parent_of(pid: i32) -> Option<i32> {
+    // The kernel cuts the program name after 15 bytes, even within a character.
+    parent_if_alive(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat")).ok()?))
 }
 
 /// Returns the children that the threads of `parent` list. Finds none on a kernel that was built without
@@ -149,6 +182,14 @@ mod tests {
         assert_eq!(parent_if_alive(&format!("7 (sh) Z 5 {rest} 1 0")), None);
         assert_eq!(parent_if_alive(&format!("7 (sh) Z 5 {rest} 2 0")), Some(5), "only its main thread has exited");
         assert_eq!(parent_if_alive(""), None);
+    }
+
+    #[test]
+    fn outsiders_are_neither_descendants_nor_orphans_of_the_scan() {
+        let (own, exited) = (20, 40);
+        let parents =
+            [(0, vec![1]), (1, vec![10, 11]), (10, vec![own]), (own, vec![21]), (30, vec![31]), (exited, vec![41])];
+        assert_eq!(outsiders(&parents.into(), vec![30], own), [1, 10, 11, 31].into());
     }
 
     #[test]
