@@ -5,8 +5,8 @@
 //! fetches over the node's data plane. If the copy fails verification during delivery, the load is repeated.
 
 mod attributes;
-mod index;
 mod link;
+mod newest;
 
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ use crate::protocol::request_id;
 use crate::requests::deliver::{Delivery, InPlace, Output, Permissions, Undelivered, check_range};
 use crate::requests::fetch::Range;
 use crate::requests::progress::{Observer, Phase, Step};
+#[doc(hidden)]
+pub use newest::NewestVersion;
 
 /// Options of [`Client::load`].
 pub struct LoadOptions {

@@ -123,7 +123,8 @@ fn standby_is_patched_in_place_and_its_takeover_sends_only_changes() {
         owner.end().expect(0);
         standby.until_output("serving");
         let former = app.agent("n1");
-        app.change("n2", "printf moved 1<> $DATA");
+        // A change in every block would travel whole if the new owner did not know the changed pages.
+        app.change("n2", "for at in 0 1 2 3 4 5; do echo moved | dd of=$DATA bs=1M seek=$at conv=notrunc; done");
         app.until_followed(&former, "n2", "n1");
         assert!(app.received("n3") - received < BLOCK, "{received}, then {}", app.received("n3"));
     }

@@ -91,6 +91,22 @@ impl Versions {
         self.unsaved.clear();
     }
 
+    /// Returns the pages in which this version differs from another one that has `bytes` at `offset`.
+    pub fn differences(&self, mirror: &Mirror, bytes: &[u8], offset: u64) -> io::Result<Vec<Range<u64>>> {
+        let (mut own, end) = (Vec::new(), self.size.clamp(offset, offset + bytes.len() as u64));
+        if end == offset {
+            return Ok(Vec::new());
+        }
+        self.read(mirror, &(offset..end), &mut own)?;
+        Ok(differing_pages(bytes, &own).map(|page| shifted(&page, offset)).collect())
+    }
+
+    /// Lets the next patch apply to another version, which has `size` bytes and these [`Versions::differences`].
+    pub fn set_parent(&mut self, size: u64, differences: RangeSet<u64>) {
+        self.unsaved = differences;
+        self.unsaved.extend(Some(size..self.size).filter(|grown| !grown.is_empty()));
+    }
+
     /// Returns the patch from the last saved version.
     pub fn patch(&self) -> Patch {
         let mut patch = PatchBuilder::new(self.size, EDITS_MAX);

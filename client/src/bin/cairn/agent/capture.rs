@@ -21,6 +21,7 @@ use cairn_client::agent::machine::{Capture, Cut, Look, Print, Writer};
 use cairn_client::connection::Client;
 use cairn_client::files::tree::image::Index;
 use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::requests::load::NewestVersion;
 use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
 use cairn_store::segment::Kind;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use super::process::pauser::{CurrentPauser, Pauser};
 use copy::Staged;
 use cutter::{CaptureSetup, CutRequest, Cutter, Uncut};
-use series::Series;
+use series::{Series, Staging};
 use side_file::SideFiles;
 
 /// Interval at which the mirror of a state that seems unchanged gets the chance to audit it.
@@ -215,15 +216,20 @@ impl StateReader {
     }
 
     /// Writes the cut that was just taken into the spool of the `node`, and makes the state at the path at least as
-    /// durable.
-    pub(super) async fn stage_cut(self: &Arc<Self>, node: &Client) -> Result<Staged, Fault> {
+    /// durable. `newest` is polled only if the cut must be compared with the newest version.
+    pub(super) async fn stage_cut(
+        self: &Arc<Self>,
+        node: &Client,
+        newest: impl Future<Output = Option<NewestVersion>> + Send + 'static,
+    ) -> Result<Staged, Fault> {
         let takes_patches = self.takes_patches.load(Ordering::Relaxed) || node.takes_patches().await;
         self.takes_patches.store(takes_patches, Ordering::Relaxed);
         let reader = Arc::clone(self);
         let staged = blocking(move |is_cancelled| {
             let (setup, mut cutter) = (&reader.setup, lock(&reader.cutter));
             let needs_pause = cutter.has_paused || setup.capture == Capture::Pause;
-            lock(&reader.series).stage(cutter.mirror()?, &setup.spool, takes_patches, needs_pause, is_cancelled)
+            let staging = Staging { spool: &setup.spool, takes_patches, needs_pause, is_cancelled };
+            lock(&reader.series).stage(cutter.mirror()?, &staging, newest)
         });
         staged.await?.inspect(|staged| self.warn(&staged.warnings))
     }

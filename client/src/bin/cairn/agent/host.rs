@@ -16,7 +16,7 @@ use cairn_client::protocol::api::{Code, Error, Loaded};
 use cairn_client::protocol::fault::{Cause, Fault};
 use cairn_client::protocol::lease::{Alarm, Moment, Term};
 use cairn_client::requests::deliver::InPlace;
-use cairn_client::requests::load::LoadOptions;
+use cairn_client::requests::load::{LoadOptions, NewestVersion};
 use cairn_client::requests::save::{SaveOptions, SaveOutcome};
 use cairn_store::digest::Digest;
 use cairn_store::name::Name;
@@ -41,8 +41,8 @@ use super::state::StatePath;
 use super::status::StatusReporter;
 use crate::terminal::report::Report;
 
-/// Longest time for which the first save waits for the index of the newest version.
-const INDEX_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Longest time for which the first save waits for the node to have the newest version.
+const NEWEST_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The application that an agent runs. Under a cluster manager, it is the default: there is none.
 #[derive(Default)]
@@ -126,6 +126,11 @@ struct LinuxHost<'a> {
 }
 
 impl LinuxHost<'_> {
+    fn open_newest(&self) -> impl Future<Output = Option<NewestVersion>> + Send + 'static {
+        let (node, name, output) = (self.local_client(NEWEST_WAIT_MAX), self.name.clone(), self.output.clone());
+        async move { node.open_newest(&name, &output).await }
+    }
+
     /// Reports a new phase to systemd. A standby is ready at once, and other agents once they own the name.
     fn notify(&self, machine: &Machine) {
         let phase = if machine.is_exiting() { "exiting" } else { machine.phase() };
@@ -322,8 +327,7 @@ impl StateCapture for LinuxHost<'_> {
 
     async fn look(&self, is_for_save: bool) -> Option<Look> {
         if is_for_save && self.reader.seeks_layout() {
-            let node = self.local_client(INDEX_WAIT_MAX);
-            let index = timeout(INDEX_WAIT_MAX, node.newest_index(&self.name, &self.output)).await;
+            let index = timeout(NEWEST_WAIT_MAX, async { self.open_newest().await?.index().await }).await;
             self.reader.inherit(index.ok().flatten()).await;
         }
         self.reader.look(is_for_save).await
@@ -338,7 +342,7 @@ impl StateCapture for LinuxHost<'_> {
     }
 
     async fn stage_cut(&self) -> Result<Staged, Fault> {
-        self.reader.stage_cut(&self.local_client(REQUEST_MAX)).await
+        self.reader.stage_cut(&self.local_client(REQUEST_MAX), self.open_newest()).await
     }
 
     async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
