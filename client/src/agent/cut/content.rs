@@ -2,12 +2,16 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::time::Instant;
 
+use rangemap::RangeSet;
+
 use super::handles::Use;
-use super::pages::{CHUNK_BYTES, Pages, Store};
+use super::pages::{CHUNK_BYTES, Chunk, Pages, Store};
 use super::reader::{Reader, Unread};
 use super::stamp::FileStamp;
+use crate::files::sqlite::LogPosition;
 use crate::files::tree::extent::{self, Extent};
 use crate::files::tree::{Attributes, Extended};
 
@@ -31,6 +35,10 @@ pub(super) struct Content {
     /// The hash of `pages`.
     pub(super) hash: u128,
     pub(super) read_at: Instant,
+    /// The time at which no part was left out.
+    pub(super) read_whole_at: Instant,
+    /// The position of a database's log before the last complete read.
+    pub(super) log: Option<LogPosition>,
     /// The number of bytes that the last read has copied.
     copied: u64,
     /// The number of the last scan that found the file.
@@ -50,6 +58,8 @@ impl Content {
             pages: Pages::default(),
             hash: 0,
             read_at: Instant::now(),
+            read_whole_at: Instant::now(),
+            log: None,
             copied: 0,
             scan: 0,
         }
@@ -66,22 +76,35 @@ impl Content {
     }
 
     /// Reads the file, whose stamp was taken just now, and copies the pages that differ. Returns the number of bytes
-    /// copied.
+    /// copied. `written` has all bytes that were overwritten since the last read, if they are known.
     pub(super) fn read(
         &mut self,
         store: &mut Store,
         file: &File,
-        stamp: FileStamp,
+        (stamp, mut written): (FileStamp, Option<RangeSet<u64>>),
         reader: &mut Reader,
         must_stop: &dyn Fn() -> bool,
     ) -> Result<u64, Unread> {
         self.stamp = None;
         let extents = extent::of(file, stamp.size).map_err(Unread::Source)?;
+        if let Some(written) = &mut written {
+            // The end of the file, or a hole, may have moved.
+            let (old, new): (RangeSet<u64>, RangeSet<u64>) =
+                (data_in(&self.extents).collect(), data_in(&extents).collect());
+            written.extend(
+                old.iter().flat_map(|bytes| new.gaps(bytes)).chain(new.iter().flat_map(|bytes| old.gaps(bytes))),
+            );
+        }
         self.arrange(store, extents)?;
-        let copied = reader.read(store, file, stamp.size, self.pages.chunks(), must_stop)?;
+        let is_wanted = |chunk: &&mut Chunk| written.as_ref().is_none_or(|written| written.overlaps(&chunk.bytes()));
+        let chunks = self.pages.chunks().iter_mut().filter(is_wanted).collect();
+        let copied = reader.read(store, file, stamp.size, chunks, must_stop)?;
         self.hash = self.pages.hash(store);
         self.stamp = Some(stamp);
         self.read_at = Instant::now();
+        if written.is_none() {
+            self.read_whole_at = self.read_at;
+        }
         self.copied = copied;
         Ok(copied)
     }
@@ -104,6 +127,11 @@ impl Content {
     pub(super) fn data_bytes(&self) -> u64 {
         bytes_of(&self.extents)
     }
+}
+
+/// Returns the bytes of a file that are not holes.
+pub(super) fn data_in(extents: &[Extent]) -> impl Iterator<Item = Range<u64>> {
+    extents.iter().filter(|extent| extent.length > 0).map(|extent| extent.offset..extent.offset + extent.length)
 }
 
 fn bytes_of(extents: &[Extent]) -> u64 {

@@ -18,12 +18,12 @@ use super::reader::{Reader, Unread};
 use super::source::{ENTRIES_MAX, Source};
 use super::stamp::{self, FileStamp, Inode};
 use super::survey::Survey;
-use crate::files::sqlite::{is_database, is_in_unjournaled_write};
+use crate::files::sqlite::{LogPosition, is_database, is_in_unjournaled_write};
 use crate::files::tree::walk::open_root;
 use crate::files::tree::{self, Accounts, Attributes, Found, shown};
 use crate::protocol::fault::{Fault, FileFault};
 
-/// Files whose stamps show no change are read again after this time, at this average rate in bytes a second.
+/// Files whose stamps or logs show no change are read again after this time, at this average rate in bytes a second.
 const AUDIT_AFTER: Duration = Duration::from_secs(600);
 const AUDIT_BYTES_PER_SECOND: u64 = 4 << 20;
 /// Longest time for which an unused rate of the audit is saved up.
@@ -244,14 +244,17 @@ impl Mirror {
         }
         let own_use = scan.handles.own_use(&found.stat);
         let is_current = content.is_current(stamp) && !own_use.is_some_and(|used| used.may_be_mapped);
-        let is_audited = is_current && scan.is_ahead && self.audits(content);
+        let is_audited = (is_current || content.log.is_some()) && scan.is_ahead && self.audits(content);
+        if is_audited {
+            content.log = None;
+        }
         let is_skipped = is_current && !is_audited;
         // An encrypted database is recognised only once it has a log, and a lock changes no times.
         if is_skipped && !content.is_database && self.source.kind == Kind::Tree {
             content.used = own_use.unwrap_or(Use::CLOSED);
             return Ok(());
         }
-        if let Some(used) = own_use.filter(|_| scan.is_ahead && content.has_few_changes(stamp))
+        if let Some(used) = own_use.filter(|_| scan.is_ahead && !is_audited && content.has_few_changes(stamp))
             && !stamp.is_settled(scan.handles.at, true)
         {
             // The pause must read this file in any case. Its changed hash ensures that there is a pause.
@@ -266,6 +269,11 @@ impl Mirror {
         }
         if is_skipped {
             content.used = own_use.unwrap_or(Use::CLOSED);
+            // The next round of the log overwrites an old position sooner.
+            if content.log.is_some() && !scan.is_ahead {
+                let now = LogPosition::read(&path, &file, None).map(|(now, _)| now);
+                content.log = now.filter(|_| has_stamp(&file, stamp)).or(content.log.take());
+            }
             return Ok(());
         }
         content.stamp = None;
@@ -276,7 +284,7 @@ impl Mirror {
         content.attributes =
             Attributes::read(&file, &mut self.accounts).map_err(|error| self.failed(found.path, error))?;
         scan.copied += self.read(content, found, &file, scan.must_stop)?;
-        if is_audited && content.hash != hash && fstat(&file).is_ok_and(|now| FileStamp::of(&now) == stamp) {
+        if is_audited && is_current && content.hash != hash && has_stamp(&file, stamp) {
             content.hides_changes = true;
             tracing::warn!(
                 "{} has changed although its times have not: it is now read for every cut",
@@ -300,7 +308,13 @@ impl Mirror {
         file: &File,
         must_stop: &Limit<'_>,
     ) -> Result<u64, Dropped> {
-        let read = content.read(&mut self.store, file, FileStamp::of(&found.stat), &mut self.reader, must_stop);
+        let earlier = content.log.take();
+        let follows_log = content.is_database && content.used.is_open() && !content.hides_changes;
+        let log = follows_log.then(|| LogPosition::read(&self.path_of(found.path), file, earlier.as_ref()));
+        let (log, written) = log.flatten().unzip();
+        let known = (FileStamp::of(&found.stat), written.flatten());
+        let read = content.read(&mut self.store, file, known, &mut self.reader, must_stop);
+        content.log = log.filter(|_| read.is_ok());
         read.map_err(|unread| match unread {
             Unread::Source(error) => self.failed(found.path, error),
             Unread::Store(error) => Dropped::Store(error),
@@ -311,7 +325,7 @@ impl Mirror {
     /// Returns whether to read a file that seems unchanged, and charges the audit's rate for it.
     fn audits(&mut self, content: &Content) -> bool {
         let now = Instant::now();
-        let is_due = now - content.read_at >= self.audit_after && self.audited_until <= now;
+        let is_due = now - content.read_whole_at >= self.audit_after && self.audited_until <= now;
         if is_due {
             let unused = (now - self.audited_until).min(AUDIT_BURST);
             let cost = Duration::from_millis(content.data_bytes() / (AUDIT_BYTES_PER_SECOND / 1000));
@@ -388,6 +402,10 @@ impl Mirror {
             false => Dropped::Unread(FileFault::new("read", &self.path_of(path), &error).into()),
         }
     }
+}
+
+fn has_stamp(file: &File, stamp: FileStamp) -> bool {
+    fstat(file).is_ok_and(|now| FileStamp::of(&now) == stamp)
 }
 
 /// Waits until the coarse clock that file times come from has passed `at`. Every later write is then recognisable.

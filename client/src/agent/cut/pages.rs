@@ -91,9 +91,9 @@ fn position(chunk: u32) -> u64 {
 }
 
 impl Chunk {
-    /// Returns the offset of the chunk in its file.
-    pub(super) fn offset(&self) -> u64 {
-        position(self.index)
+    /// Returns the place of the chunk in its file, which may end earlier.
+    pub(super) fn bytes(&self) -> Range<u64> {
+        position(self.index)..position(self.index) + CHUNK_BYTES as u64
     }
 
     /// Copies the pages that differ from `bytes`, the chunk's content. Returns the number of bytes copied.

@@ -3,10 +3,11 @@
 use std::fs::File;
 use std::io;
 use std::num::NonZero;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::panic::resume_unwind;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::{thread, vec};
 
 use super::pages::{CHUNK_BYTES, Chunk, Store};
 
@@ -37,7 +38,7 @@ struct Job<'a> {
     store: &'a Store,
     file: &'a File,
     size: u64,
-    unread: Mutex<&'a mut [Chunk]>,
+    unread: Mutex<vec::IntoIter<&'a mut Chunk>>,
 }
 
 impl Reader {
@@ -52,11 +53,11 @@ impl Reader {
         store: &Store,
         file: &File,
         size: u64,
-        chunks: &mut [Chunk],
+        chunks: Vec<&mut Chunk>,
         must_stop: &dyn Fn() -> bool,
     ) -> Result<u64, Unread> {
         let helpers = if self.is_urgent { (chunks.len() / CHUNKS_PER_THREAD_MIN).saturating_sub(1) } else { 0 };
-        let job = &Job { store, file, size, unread: Mutex::new(chunks) };
+        let job = &Job { store, file, size, unread: Mutex::new(chunks.into_iter()) };
         let (own, others) = self.buffers.split_at_mut(CHUNK_BYTES);
         thread::scope(|scope| {
             // If a thread cannot be started, the others do its share.
@@ -72,19 +73,19 @@ impl Reader {
 impl<'a> Job<'a> {
     /// Reads chunks until none is left. A failure also ends the other threads.
     fn run(&self, buffer: &mut [u8], must_stop: &dyn Fn() -> bool) -> Result<u64, Unread> {
-        let chunks = std::iter::from_fn(|| self.unread().split_off_first_mut());
+        let chunks = std::iter::from_fn(|| self.unread().next());
         let copied = chunks.map(|chunk| if must_stop() { Err(Unread::Stopped) } else { self.read(chunk, buffer) });
-        copied.sum::<Result<u64, Unread>>().inspect_err(|_| *self.unread() = &mut [])
+        copied.sum::<Result<u64, Unread>>().inspect_err(|_| *self.unread() = Default::default())
     }
 
     fn read(&self, chunk: &mut Chunk, buffer: &mut [u8]) -> Result<u64, Unread> {
-        let length = (self.size - chunk.offset()).min(CHUNK_BYTES as u64) as usize;
-        let bytes = buffer.get_mut(..length).unwrap_or_default();
-        self.file.read_exact_at(bytes, chunk.offset()).map_err(Unread::Source)?;
+        let Range { start, end } = chunk.bytes();
+        let bytes = buffer.get_mut(..(end.min(self.size) - start) as usize).unwrap_or_default();
+        self.file.read_exact_at(bytes, start).map_err(Unread::Source)?;
         Ok(chunk.update(self.store, bytes).map_err(Unread::Store)? as u64)
     }
 
-    fn unread(&self) -> MutexGuard<'_, &'a mut [Chunk]> {
+    fn unread(&self) -> MutexGuard<'_, vec::IntoIter<&'a mut Chunk>> {
         self.unread.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of the mirror. The test itself plays the program, and is "paused" while it takes a cut.
 
+mod checkpoints;
+
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{Read, Seek};

@@ -15,7 +15,7 @@ use cairn_store::patch::{EDITS_MAX, Edit, PAGE_BYTES, Patch, PatchBuilder};
 use cairn_store::segment::Kind;
 use rangemap::{RangeMap, RangeSet};
 
-use super::content::Content;
+use super::content::{Content, data_in};
 use super::mirror::{Limit, Mirror};
 use super::output::check_needed;
 use super::pages::Store;
@@ -182,7 +182,8 @@ impl Versions {
         for (entry, inode) in mirror.list()? {
             let file = entry.file().and(mirror.contents.get(&inode)).map(|content| {
                 let earlier = *names.entry(inode).and_modify(|earlier| *earlier += 1).or_default();
-                let pages = data_of(content).map(|bytes| bytes.start / PAGE..bytes.end.div_ceil(PAGE)).collect();
+                let pages =
+                    data_in(&content.extents).map(|bytes| bytes.start / PAGE..bytes.end.div_ceil(PAGE)).collect();
                 FileData { key: (inode, earlier), pages }
             });
             entries.push((entry, file));
@@ -224,7 +225,7 @@ fn map_file(mirror: &Mirror) -> io::Result<(u64, Origins)> {
     let [journal, log] =
         [journal, log].map(|file| Some(Mirrored(&mirror.store, file.filter(|_| main.is_database)?.1)));
     let folded = Folded::of(main.size(), journal.as_ref(), log.as_ref())?;
-    let data: RangeSet<u64> = data_of(main).collect();
+    let data: RangeSet<u64> = data_in(&main.extents).collect();
     let mut origins = Origins::new();
     for (bytes, (file, shift)) in folded.parts {
         let origin = Origin { file: files.get(file as usize).copied().flatten().map(|(inode, _)| inode), shift };
@@ -255,15 +256,6 @@ fn differing_pages<'a>(old: &'a [u8], new: &'a [u8]) -> impl Iterator<Item = Ran
     let pages = (0..).step_by(PAGE_BYTES).zip(new.chunks(PAGE_BYTES));
     let differing = pages.filter(|(at, page)| old.get(*at..at + page.len()) != Some(page));
     differing.map(|(at, page)| at as u64..(at + page.len()) as u64)
-}
-
-/// Returns the bytes of a file that are not holes.
-fn data_of(content: &Content) -> impl Iterator<Item = Range<u64>> {
-    content
-        .extents
-        .iter()
-        .filter(|extent| extent.length > 0)
-        .map(|extent| extent.offset..extent.offset + extent.length)
 }
 
 fn common(one: &Range<u64>, other: &Range<u64>) -> Range<u64> {

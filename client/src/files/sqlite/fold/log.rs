@@ -8,6 +8,8 @@
 //! Each checksum continues the previous one. SQLite reuses the file from its start with a new salt, so the log ends
 //! at the first frame with another salt or a wrong checksum.
 
+pub(super) mod position;
+
 use std::io::{self, ErrorKind};
 
 use super::{DatabaseFile, Folded, Pages, Sidecar, is_page_size, numbers, read};
@@ -52,6 +54,8 @@ struct Commit {
     end: u64,
     /// Size of the database after it, in pages.
     pages: u32,
+    /// The header of its last frame.
+    header: [u32; 6],
 }
 
 impl<'a> Log<'a> {
@@ -96,7 +100,8 @@ impl<'a> Log<'a> {
             if !read(self.file, &mut frame, offset)? {
                 break;
             }
-            let [number, pages, salt @ .., first, second] = numbers::<6>(&frame);
+            let header = numbers::<6>(&frame);
+            let [number, pages, salt @ .., first, second] = header;
             checksum.add(frame.get(..FRAME_SUMMED_BYTES).unwrap_or_default());
             checksum.add(content(&frame));
             if number == 0 || salt != self.salt || checksum.sums != [first, second] {
@@ -104,7 +109,7 @@ impl<'a> Log<'a> {
             }
             found.push(number);
             if pages > 0 {
-                last = Some(Commit { end: offset + frame.len() as u64, pages });
+                last = Some(Commit { end: offset + frame.len() as u64, pages, header });
             }
         }
         Ok(last)

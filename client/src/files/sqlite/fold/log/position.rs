@@ -1,0 +1,91 @@
+//! Finds the pages of a database that checkpoints may have written, so that the others need not be read again.
+//!
+//! In WAL mode, SQLite writes only pages of its log into the database file. It then reuses the log from the start, with
+//! the next salt. The frames of the previous round stay readable until the new round reaches them:
+//!
+//! ```text
+//! | current round | overwritten soon | last frame seen | unseen frames of the previous round | older rounds |
+//! ```
+//!
+//! No frame was missed as long as the last one that was seen is still there. In any other case the result is `None`.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::ops::Range;
+use std::path::Path;
+
+use cairn_store::disk::open_regular;
+use rangemap::RangeSet;
+
+use super::{FRAME_HEADER_BYTES, Log, Sidecar, numbers, read};
+use crate::files::sqlite::{has_header, sidecars};
+
+/// A database is simply read again unless it is this many times as large as its log.
+const SIZE_RATIO_MIN: u64 = 4;
+
+/// The committed frames of a database's log at one time.
+#[derive(Debug)]
+pub(crate) struct LogPosition {
+    salt: [u32; 2],
+    page_bytes: u32,
+    /// The numbers of their pages.
+    pages: BTreeSet<u32>,
+    /// The offset and the header of the last one. Its checksum also covers all earlier frames.
+    last: Option<(u64, [u32; 6])>,
+}
+
+impl LogPosition {
+    /// Reads the log of the `database` at `path`. Also returns the bytes that SQLite may have written to the database
+    /// since an `earlier` position, if they are known. The database may be in use.
+    pub(crate) fn read(
+        path: &Path,
+        database: &File,
+        earlier: Option<&Self>,
+    ) -> Option<(Self, Option<RangeSet<u64>>)> {
+        let [_journal, log, _index] = sidecars(path);
+        let file = open_regular(&log).ok().filter(|_| has_header(database))?;
+        let file = (&file, file.metadata().ok()?.len());
+        if file.size().saturating_mul(SIZE_RATIO_MIN) > database.metadata().ok()?.len() {
+            return None;
+        }
+        let log = Log::open(&file).ok()??;
+        let mut pages = Vec::new();
+        let last =
+            log.last_commit(&mut pages).ok()?.map(|commit| (commit.end - log.frame_bytes() as u64, commit.header));
+        let now = Self { salt: log.salt, page_bytes: log.page_bytes, pages: pages.into_iter().collect(), last };
+        let written = earlier.and_then(|earlier| {
+            let unseen = earlier.unseen_pages(&log)?;
+            Some(earlier.pages.iter().chain(&unseen).chain(&now.pages).map(|page| now.bytes_of(*page)).collect())
+        });
+        Some((now, written))
+    }
+
+    /// Returns the pages that were added after this position to its round, if `log` has begun the next one.
+    fn unseen_pages(&self, log: &Log<'_>) -> Option<Vec<u32>> {
+        let ([own, _], [current, _], (last, header)) = (self.salt, log.salt, self.last?);
+        let mut pages = Vec::new();
+        if log.page_bytes != self.page_bytes || log.salt != self.salt && current != own.wrapping_add(1) {
+            return None;
+        }
+        // A round that reaches the end of the file may have been truncated.
+        for offset in (last..).step_by(log.frame_bytes()).skip(1).take_while(|_| log.salt != self.salt) {
+            match header_at(log.file, offset)? {
+                [number, _, salt @ .., _, _] if salt == self.salt && number > 0 => pages.push(number),
+                _ => break,
+            }
+        }
+        // This check comes last, because the next round may be overwriting the frames meanwhile.
+        (header_at(log.file, last)? == header).then_some(pages)
+    }
+
+    /// Returns the bytes of a page. The first page has number 1.
+    fn bytes_of(&self, page: u32) -> Range<u64> {
+        let (end, length) = (u64::from(page) * u64::from(self.page_bytes), u64::from(self.page_bytes));
+        end - length..end
+    }
+}
+
+fn header_at(log: &dyn Sidecar, offset: u64) -> Option<[u32; 6]> {
+    let mut header = [0; FRAME_HEADER_BYTES];
+    read(log, &mut header, offset).ok()?.then(|| numbers(&header))
+}
