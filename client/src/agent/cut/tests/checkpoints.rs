@@ -66,6 +66,20 @@ proptest! {
 }
 
 #[test]
+fn frame_without_a_salt_hides_no_pages() {
+    let (mut world, live) = database();
+    live.execute_batch("update t set b = randomblob(3000) where id = 1").unwrap();
+    world.cut().unwrap();
+    live.execute_batch(&update(0, 20)).unwrap();
+    // The salt and the checksum of the fifth frame.
+    open(&world.dir.path().join("state-wal")).unwrap().write_all_at(&[0; 16], 32 + 4 * 4120 + 8).unwrap();
+    world.cut().unwrap();
+    live.execute_batch("pragma wal_checkpoint").unwrap();
+    world.cut().unwrap();
+    assert!(is_mirrored(&world));
+}
+
+#[test]
 fn page_that_the_log_does_not_have_is_read_only_by_the_audit() {
     let (mut world, live) = database();
     // The first of these cuts still reads the pages of the first round.

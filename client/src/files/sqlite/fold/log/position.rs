@@ -4,7 +4,7 @@
 //! the next salt. The frames of the previous round stay readable until the new round reaches them:
 //!
 //! ```text
-//! | current round | overwritten soon | last frame seen | unseen frames of the previous round | older rounds |
+//! | current round | previous round: seen frames | last frame seen | unseen frames | older rounds |
 //! ```
 //!
 //! No frame was missed as long as the last one that was seen is still there. In any other case the result is `None`.
@@ -17,20 +17,20 @@ use std::path::Path;
 use cairn_store::disk::open_regular;
 use rangemap::RangeSet;
 
-use super::{FRAME_HEADER_BYTES, Log, Sidecar, numbers, read};
+use super::{FRAME_HEADER_BYTES, HEADER_BYTES, Log, Sidecar, numbers, read};
 use crate::files::sqlite::{has_header, sidecars};
 
 /// A database is simply read again unless it is this many times as large as its log.
 const SIZE_RATIO_MIN: u64 = 4;
 
-/// The committed frames of a database's log at one time.
+/// The frames of a database's log at one time.
 #[derive(Debug)]
 pub(crate) struct LogPosition {
     salt: [u32; 2],
     page_bytes: u32,
     /// The numbers of their pages.
     pages: BTreeSet<u32>,
-    /// The offset and the header of the last one. Its checksum also covers all earlier frames.
+    /// The offset and the header of the last committed one. Its checksum also covers all earlier frames.
     last: Option<(u64, [u32; 6])>,
 }
 
@@ -49,33 +49,26 @@ impl LogPosition {
             return None;
         }
         let log = Log::open(&file).ok()??;
-        let mut pages = Vec::new();
-        let last =
-            log.last_commit(&mut pages).ok()?.map(|commit| (commit.end - log.frame_bytes() as u64, commit.header));
-        let now = Self { salt: log.salt, page_bytes: log.page_bytes, pages: pages.into_iter().collect(), last };
+        let commit = log.last_commit(&mut Vec::new()).ok()?;
+        let last = commit.map(|commit| (commit.end - log.frame_bytes() as u64, commit.header));
+        let (pages, _) = pages_of_round(&log, log.salt, HEADER_BYTES as u64)?;
+        let now = Self { salt: log.salt, page_bytes: log.page_bytes, pages, last };
         let written = earlier.and_then(|earlier| {
             let unseen = earlier.unseen_pages(&log)?;
             Some(earlier.pages.iter().chain(&unseen).chain(&now.pages).map(|page| now.bytes_of(*page)).collect())
         });
-        Some((now, written))
+        // A new round may have overwritten frames before they were read.
+        (Log::open(&file).ok()??.salt == now.salt).then_some((now, written))
     }
 
-    /// Returns the pages that were added after this position to its round, if `log` has begun the next one.
-    fn unseen_pages(&self, log: &Log<'_>) -> Option<Vec<u32>> {
+    /// Returns the pages that were added after this position to its round, if `log` is in that round or the next one.
+    fn unseen_pages(&self, log: &Log<'_>) -> Option<BTreeSet<u32>> {
         let ([own, _], [current, _], (last, header)) = (self.salt, log.salt, self.last?);
-        let mut pages = Vec::new();
-        if log.page_bytes != self.page_bytes || log.salt != self.salt && current != own.wrapping_add(1) {
-            return None;
-        }
-        // A round that reaches the end of the file may have been truncated.
-        for offset in (last..).step_by(log.frame_bytes()).skip(1).take_while(|_| log.salt != self.salt) {
-            match header_at(log.file, offset)? {
-                [number, _, salt @ .., _, _] if salt == self.salt && number > 0 => pages.push(number),
-                _ => break,
-            }
-        }
-        // This check comes last, because the next round may be overwriting the frames meanwhile.
-        (header_at(log.file, last)? == header).then_some(pages)
+        let (pages, reaches_end) = pages_of_round(log, self.salt, last)?;
+        // The file may have been truncated in the middle of an earlier round.
+        let is_complete = log.salt == self.salt || current == own.wrapping_add(1) && !reaches_end;
+        // The last frame is checked only now, because the next round may be overwriting the frames meanwhile.
+        (is_complete && log.page_bytes == self.page_bytes && header_at(log.file, last)? == header).then_some(pages)
     }
 
     /// Returns the bytes of a page. The first page has number 1.
@@ -83,6 +76,23 @@ impl LogPosition {
         let (end, length) = (u64::from(page) * u64::from(self.page_bytes), u64::from(self.page_bytes));
         end - length..end
     }
+}
+
+/// Returns the pages of the round with this salt from `offset` on, and whether that round reaches the end of the file.
+///
+/// Checksums are ignored. After a rollback to a savepoint, SQLite can commit frames that have neither a salt nor a
+/// checksum, and a checkpoint still writes them and all later ones.
+fn pages_of_round(log: &Log<'_>, salt: [u32; 2], offset: u64) -> Option<(BTreeSet<u32>, bool)> {
+    let mut pages = BTreeSet::new();
+    let last = log.file.size().saturating_sub(log.frame_bytes() as u64);
+    for offset in (offset..=last).step_by(log.frame_bytes()) {
+        let [number, _, found @ .., _, _] = header_at(log.file, offset)?;
+        if found != salt && found != [0, 0] {
+            return Some((pages, false));
+        }
+        pages.extend(Some(number).filter(|number| *number > 0));
+    }
+    Some((pages, true))
 }
 
 fn header_at(log: &dyn Sidecar, offset: u64) -> Option<[u32; 6]> {
