@@ -104,7 +104,7 @@ impl Versions {
     /// Lets the next patch apply to another version, which has `size` bytes and these [`Versions::differences`].
     pub fn set_parent(&mut self, size: u64, differences: RangeSet<u64>) {
         self.unsaved = differences;
-        self.unsaved.extend(Some(size..self.size).filter(|grown| !grown.is_empty()));
+        self.unsaved.extend(Some(size.min(self.size)..size.max(self.size)).filter(|end| !end.is_empty()));
     }
 
     /// Returns the patch from the last saved version.
