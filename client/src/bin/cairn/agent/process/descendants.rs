@@ -165,7 +165,8 @@ fn parent_if_alive(stat: &str) -> Option<i32> {
     let parent = fields.next()?.parse().ok()?;
     // A zombie main thread may still have running threads. The thread count is the 20th field.
     let threads: u64 = fields.nth(THREADS)?.parse().ok()?;
-    (state != "Z" || threads > 1).then_some(parent)
+    // A process that is being reaped has no threads, and shows the parent 0.
+    (threads > u64::from(state == "Z")).then_some(parent)
 }
 
 /// Number of fields between the parent's id and the thread count.
@@ -181,6 +182,7 @@ mod tests {
         assert_eq!(parent_if_alive(&format!("7 (a) Z 1) S 5 {rest} 1 0")), Some(5));
         assert_eq!(parent_if_alive(&format!("7 (sh) Z 5 {rest} 1 0")), None);
         assert_eq!(parent_if_alive(&format!("7 (sh) Z 5 {rest} 2 0")), Some(5), "only its main thread has exited");
+        assert_eq!(parent_if_alive(&format!("7 (sh) X 0 {rest} 0 0")), None);
         assert_eq!(parent_if_alive(""), None);
     }
 
