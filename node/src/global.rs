@@ -383,7 +383,7 @@ impl GlobalStorage {
         }
     }
 
-    /// Returns whether a segment's next background upload waits for a running one, or for the rest after it.
+    /// Returns whether a segment's next background upload waits for one on this node, or for the rest after any.
     fn is_paused(&self, state: &State, segment: SegmentId) -> bool {
         let policy = state.archive(segment).and_then(|archive| archive.policy).unwrap_or(self.limits.archive);
         match state.upload_of(segment) {
@@ -392,8 +392,14 @@ impl GlobalStorage {
             Some(Upload::Running { node, version, .. }) if node == self.cluster.me() => {
                 self.lock().busy.contains(&(segment, version))
             }
-            Some(Upload::Running { node, .. }) => state.is_up(node) && self.is_writable_by(state, node),
+            Some(Upload::Running { .. }) => false,
         }
+    }
+
+    /// Returns the version of a segment that another member has recorded as its upload, and may still be uploading.
+    pub(crate) fn uploaded_elsewhere(&self, state: &State, segment: SegmentId) -> Option<Version> {
+        let Upload::Running { node, version, .. } = state.upload_of(segment)? else { return None };
+        (node != self.cluster.me() && state.is_up(node) && self.is_writable_by(state, node)).then_some(version)
     }
 
     /// Reports a corrupt or missing object to the cluster. Gives up after the idle time-out.

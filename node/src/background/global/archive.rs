@@ -42,7 +42,12 @@ pub async fn archive_all(core: Arc<Core>) {
             let Ok(plan) = core.env.blocking(move || backlog(&state, &rule)).await else { return };
             let took = core.env.clock.now().saturating_sub(since);
             let mut recorded = BTreeSet::new();
-            for step in plan.steps.iter().filter(|step| !is_recorded(&core, step) || recorded.insert(step.segment)) {
+            // A record outlives a failed upload, so it holds back only the segment's other versions.
+            let is_free = |step: &&Step| {
+                core.global.uploaded_elsewhere(&view.state, step.segment).is_none_or(|other| other == step.version)
+            };
+            let steps = plan.steps.iter().filter(is_free);
+            for step in steps.filter(|step| !is_recorded(&core, step) || recorded.insert(step.segment)) {
                 let Ok(permit) = core.global.background_uploads.clone().try_acquire_owned() else { break };
                 begin(&core, *step, permit);
             }
