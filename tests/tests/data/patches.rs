@@ -210,6 +210,7 @@ fn stopped_node_checks_and_exports_its_patched_copies() {
     assert_eq!(cairnd(&["export", "state", "--out", "exported"]).expect(0).json()["version"], 2);
     files::same(&file, &cluster.scratch().join("exported"));
     cairnd(&["export", "state", "--out", "exported"]).expect(4);
+    cairnd(&["export", "state", "--out", "-"]).expect(2);
     cairnd(&["export", "state", "--version", "3", "--out", "absent"]).expect(3);
 
     files::flip(&stack_files(&cluster, "n2", ".patches")[0], PAGE + 9);

@@ -17,11 +17,16 @@ use tempfile::NamedTempFile;
 
 use crate::args::ExportArgs;
 use crate::data_dir::Folder;
-use crate::failure::{CONFLICT, CORRUPT, Failure, NOT_FOUND};
+use crate::failure::{CONFLICT, CORRUPT, Failure, NOT_FOUND, USAGE};
 use crate::output::{self, Format};
 
 pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<u8, Failure> {
     let out = &args.out;
+    if out == Path::new("-") {
+        return Err(Failure::new("an export cannot go to standard output")
+            .exit(USAGE)
+            .hint("name a file with --out"));
+    }
     if out.symlink_metadata().is_ok() {
         return Err(Failure::new(format!("{} already exists", out.display()))
             .exit(CONFLICT)
