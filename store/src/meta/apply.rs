@@ -144,7 +144,9 @@ impl State {
             Command::Access(command) => self.change_access(command),
             Command::Steer(command) => self.steer(command, now),
             Command::Measured { node, bytes } => self.record_measured(*node, *bytes),
-            Command::Uploading { segment, version, node } => self.uploading(*segment, *version, *node),
+            Command::Uploading { segment, version, node, is_renewal } => {
+                self.uploading(*segment, *version, *node, *is_renewal)
+            }
         }
     }
 }

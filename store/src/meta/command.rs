@@ -402,6 +402,8 @@ pub enum Command {
         version: Version,
         /// The member that uploads it.
         node: NodeId,
+        /// Whether the member continues its upload. A new attempt does not inherit the time of failed ones.
+        is_renewal: bool,
     },
 }
 

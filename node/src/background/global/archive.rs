@@ -89,7 +89,7 @@ async fn upload(core: &Core, step: Step) -> Result<(), GlobalError> {
     let Step { segment, version, size, .. } = step;
     let archived = archive(&core.transfers, segment, version, limits, &meter);
     if is_recorded(core, &step) {
-        record(core, segment, version).await;
+        record(core, segment, version, false).await;
         return tokio::select! {
             biased;
             ended = archived => ended,
@@ -102,7 +102,7 @@ async fn upload(core: &Core, step: Step) -> Result<(), GlobalError> {
         && size > BLOCK_BYTES as u64
         && core.transfers.may_patch(size)
     {
-        record(core, segment, newest.head).await;
+        record(core, segment, newest.head, false).await;
     }
     ended
 }
@@ -110,12 +110,12 @@ async fn upload(core: &Core, step: Step) -> Result<(), GlobalError> {
 async fn keep_recorded(core: &Core, segment: SegmentId, version: Version) -> Infallible {
     loop {
         core.env.clock.sleep(UPLOAD_TTL / 3).await;
-        record(core, segment, version).await;
+        record(core, segment, version, true).await;
     }
 }
 
-async fn record(core: &Core, segment: SegmentId, version: Version) {
-    let command = Command::Uploading { segment, version, node: core.me() };
+async fn record(core: &Core, segment: SegmentId, version: Version, is_renewal: bool) {
+    let command = Command::Uploading { segment, version, node: core.me(), is_renewal };
     // Without the record, the upload still succeeds if the version lasts.
     let _ = core.cluster.propose_and_see(command, core.env.clock.now() + core.limits.idle).await;
 }

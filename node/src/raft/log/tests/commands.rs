@@ -55,7 +55,7 @@ fn commands_since_0_3_0_match_their_fixture() {
     let all = vec![
         Command::Measured { node, bytes: None },
         Command::Measured { node, bytes: Some(3) },
-        Command::Uploading { segment, version: Version(4), node },
+        Command::Uploading { segment, version: Version(4), node, is_renewal: true },
     ];
     assert_written_as("log-commands-0.3.0.bin", all);
 }

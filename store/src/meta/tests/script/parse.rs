@@ -162,6 +162,7 @@ pub(super) fn command(
             segment: ids::segment(words.id("segment", 'S')),
             version: version(words.get("version")),
             node: ids::node(words.id("node", 'n')),
+            is_renewal: words.or("renewal", "no") == "yes",
         },
         "deposited" => Command::Deposited {
             segment: ids::segment(words.id("segment", 'S')),

@@ -3,7 +3,7 @@
 use super::super::ids::{self, short};
 use super::parse::{self, Words};
 use super::{clock, keys};
-use crate::archive::{Archive, Object, Reach};
+use crate::archive::{Archive, Object, Reach, Upload};
 use crate::digest::Digest;
 use crate::id::{CopyId, NodeId};
 use crate::lease::Lease;
@@ -106,6 +106,15 @@ impl Printer {
             "tiers" => {
                 let tier = state.tier().map_or_else(|| "none".into(), |tier| short(tier.0));
                 state.tiers.iter().map(reach).chain([format!("the cluster's is {tier}")]).collect()
+            }
+            "uploads" => {
+                let line = |(id, upload): (&crate::id::SegmentId, &Upload)| match *upload {
+                    Upload::Running { version, since, .. } => {
+                        format!("{} v{version} since {}", short(id.0), clock(since))
+                    }
+                    Upload::Resting { until } => format!("{} rests until {}", short(id.0), clock(until)),
+                };
+                state.uploads.iter().map(line).collect()
             }
             "members" => state.members.values().map(|m| member(m)).collect(),
             "usage" => {
