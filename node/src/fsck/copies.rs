@@ -1,12 +1,13 @@
-//! Verifies every block of every copy against its block table, and reports quarantined and missing copies.
+//! Verifies every block of every copy against its block table, and reports quarantined and missing copies. The
+//! copies of a stack share most of their bytes, which are read once.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
 use cairn_store::digest::{BLOCK_BYTES, block_count, block_len};
-use cairn_store::disk::{CopyInfo, Disk, Found, OpenCopy};
-use cairn_store::id::CopyId;
+use cairn_store::disk::{CopyInfo, Disk, Found, OpenCopy, Position};
+use cairn_store::id::{CopyId, StackId};
 use cairn_store::segment::Standing;
 
 use super::state::StoredState;
@@ -40,22 +41,25 @@ pub(super) fn check(
             false => report(finding),
         }
     };
-    let (mut copies, mut bytes) = (0, 0);
+    let mut all = Vec::new();
     disk.survey(&mut |found| {
         match found {
-            Found::Copy(info) => {
-                let foreign = known.identity.as_ref().is_some_and(|identity| identity.cluster != info.cluster);
-                if !foreign {
-                    copies += 1;
-                    bytes += info.size;
-                }
-                copy(disk, known, &info, foreign, report, moved)?;
-            }
+            Found::Copy(info) => all.push(info),
             Found::Unlisted(_, error) if ours(&error) => return Err(error),
             other => remains(disk, other).into_iter().for_each(&mut *report),
         }
         Ok(())
     })?;
+    all.sort_by_key(|info| info.position.map(|position| (position.stack, position.record)));
+    let (mut copies, mut bytes, mut verifier) = (0, 0, Verifier { disk, moved, passed: None, failed: None });
+    for info in all {
+        let foreign = known.identity.as_ref().is_some_and(|identity| identity.cluster != info.cluster);
+        if !foreign {
+            copies += 1;
+            bytes += info.size;
+        }
+        copy(&mut verifier, known, &info, foreign, report)?;
+    }
     let aside = quarantined(disk, report)?;
     quarantine(disk, known, &aside, report);
     known.for_each_expected(&mut |copy| {
@@ -71,18 +75,17 @@ pub(super) fn check(
 }
 
 fn copy(
-    disk: &Disk,
+    verifier: &mut Verifier<'_>,
     known: &StoredState,
     info: &CopyInfo,
     foreign: bool,
     report: &mut OnFinding<'_>,
-    moved: &mut dyn FnMut(u64),
 ) -> io::Result<()> {
-    let path = disk.path_of(info.copy);
+    let path = verifier.disk.path_of(info.copy);
     let standing = known.standing(info);
     let what = format!("version {} of {}", info.version, info.name);
     let elsewhere = if known.inherits() { INHERITED } else { FOREIGN };
-    if let Some(problem) = read_through(disk, info.copy, moved)? {
+    if let Some(problem) = verifier.verify(info)? {
         let will = match standing {
             _ if foreign => elsewhere,
             None => UNKNOWN,
@@ -116,32 +119,49 @@ fn fate(standing: Standing) -> &'static str {
     }
 }
 
-/// Verifies a copy and returns the problem, if any. Fails if the check itself cannot continue.
-fn read_through(disk: &Disk, copy: CopyId, moved: &mut dyn FnMut(u64)) -> io::Result<Option<String>> {
-    let OpenCopy { toc, content: source, .. } = match disk.open_to_verify(copy) {
-        Ok(opened) => opened,
-        Err(error) if ours(&error) => return Err(error),
-        Err(error) => return Ok(Some(error.to_string())),
-    };
-    source.forget_cached();
-    let size = toc.table.size();
-    if source.size() != size {
-        return Ok(Some(format!("it has {} bytes instead of {size}", source.size())));
-    }
-    let mut buffer = vec![0; BLOCK_BYTES.min(usize::try_from(size).unwrap_or(BLOCK_BYTES))];
-    for index in 0..block_count(size) {
-        let block = buffer.get_mut(..block_len(size, index)).unwrap_or_default();
-        match source.read_exact_at(block, index * BLOCK_BYTES as u64) {
-            Err(error) if ours(&error) => return Err(error),
-            Err(error) => return Ok(Some(format!("block {index} cannot be read: {error}"))),
-            Ok(()) => {}
+/// Verifies copies one after another, those of a stack in the order of their records.
+struct Verifier<'a> {
+    disk: &'a Disk,
+    moved: &'a mut dyn FnMut(u64),
+    /// The position of the copy that has passed last.
+    passed: Option<Position>,
+    /// The stack and the index of the block that has failed last. The next copy probably has the same damage.
+    failed: Option<(StackId, u64)>,
+}
+
+impl Verifier<'_> {
+    /// Verifies a copy and returns the problem, if any. Fails if the check itself cannot continue.
+    fn verify(&mut self, info: &CopyInfo) -> io::Result<Option<String>> {
+        let opened = self.disk.open_to_verify(info.copy);
+        let (blocks, OpenCopy { toc, content, .. }) =
+            match opened.and_then(|opened| Ok((opened.blocks_to_verify(self.passed)?, opened))) {
+                Ok(opened) => opened,
+                Err(error) if ours(&error) => return Err(error),
+                Err(error) => return Ok(Some(error.to_string())),
+            };
+        content.forget_cached();
+        let (size, stack) = (toc.table.size(), info.position.map(|position| position.stack));
+        if content.size() != size {
+            return Ok(Some(format!("it has {} bytes instead of {size}", content.size())));
         }
-        if let Err(mismatch) = toc.table.verify(index, block) {
-            return Ok(Some(mismatch.to_string()));
+        let suspect = self.failed.filter(|(of, index)| Some(*of) == stack && *index < block_count(size));
+        let mut buffer = vec![0; block_len(size, 0)];
+        for index in suspect.map(|(_, index)| index).into_iter().chain(blocks) {
+            let block = buffer.get_mut(..block_len(size, index)).unwrap_or_default();
+            let problem = match content.read_exact_at(block, index * BLOCK_BYTES as u64) {
+                Err(error) if ours(&error) => return Err(error),
+                Err(error) => Some(format!("block {index} cannot be read: {error}")),
+                Ok(()) => toc.table.verify(index, block).err().map(|mismatch| mismatch.to_string()),
+            };
+            if problem.is_some() {
+                self.failed = stack.map(|stack| (stack, index));
+                return Ok(problem);
+            }
+            (self.moved)(block.len() as u64);
         }
-        moved(block.len() as u64);
+        (self.passed, self.failed) = (info.position, None);
+        Ok(None)
     }
-    Ok(None)
 }
 
 /// Returns the finding for anything that is not a complete copy.

@@ -5,7 +5,6 @@ use std::io::{self, ErrorKind};
 use cairn_store::digest::{BLOCK_BYTES, block_count, block_len};
 use cairn_store::disk::{AlignedBuffer, OpenCopy, Position, is_unreadable};
 use cairn_store::id::CopyId;
-use cairn_store::patch::Edit;
 
 use crate::env::Disk;
 
@@ -44,15 +43,9 @@ impl Reading {
         })
     }
 
-    /// Skips the blocks that the copy shares with the version at `verified`, in the same stack.
+    /// Skips the blocks that the copy shares with the one at `verified`.
     pub(super) fn skip_shared(&mut self, verified: Position) -> io::Result<()> {
-        let Some((_, content)) = &self.copy.patched else { return Ok(()) };
-        let Some(patch) = content.changes_since_position(verified)? else { return Ok(()) };
-        let blocks =
-            |Edit { bytes, .. }: &Edit| bytes.start / BLOCK_BYTES as u64..bytes.end.div_ceil(BLOCK_BYTES as u64);
-        let mut changed: Vec<u64> = patch.edits().iter().flat_map(blocks).collect();
-        changed.dedup();
-        self.rest = changed.into_iter();
+        self.rest = self.copy.blocks_to_verify(Some(verified))?.into_iter();
         Ok(())
     }
 

@@ -61,8 +61,8 @@ pub async fn verify(storage: &Storage, copy: CopyId, meter: Arc<Meter>) -> Verdi
     storage.count_verdict(storage.env.on_disk(check).await.unwrap_or(Verdict::Unknown))
 }
 
-/// Like [`verify`], but reads at most `limits.rate_max` bytes per second. `verified` is the position of a copy in the
-/// same stack that has just passed, whose blocks are not read again.
+/// Like [`verify`], but reads at most `limits.rate_max` bytes per second. `verified` is the position of a copy that
+/// has just passed, whose blocks are not read again.
 pub async fn verify_slowly(
     storage: &Storage,
     copy: CopyId,
@@ -170,8 +170,7 @@ impl Storage {
         let mut passed = None::<Position>;
         for &copy in copies {
             let Ok(info) = self.env.on_disk(move |disk| disk.read_info(copy)).await else { continue };
-            let verified = passed.filter(|passed| info.position.is_some_and(|at| at.stack == passed.stack));
-            match verify_slowly(self, copy, verified, self.limits.payload(), &Meter::default()).await {
+            match verify_slowly(self, copy, passed, self.limits.payload(), &Meter::default()).await {
                 Verdict::Good => passed = info.position,
                 Verdict::Corrupt => return,
                 Verdict::Missing | Verdict::Unknown => {}

@@ -8,8 +8,9 @@ use rustix::io::Errno;
 
 use super::layout::{Disk, SPOOL_MARK, at};
 use super::{CopyInfo, PatchedCopy, Position, ReadAt, Space, Toc};
-use crate::digest::BlockTable;
+use crate::digest::{BLOCK_BYTES, BlockTable, block_count};
 use crate::id::CopyId;
+use crate::patch::Edit;
 use crate::record;
 
 /// Maximum length of a spool file's name, in bytes.
@@ -26,6 +27,24 @@ pub struct OpenCopy {
     pub content: Arc<dyn ReadAt>,
     /// Its place in a stack, and the same bytes with their history. `None` for a plain copy.
     pub patched: Option<(Position, PatchedCopy)>,
+}
+
+impl OpenCopy {
+    /// Returns the blocks that a verification must read, in order. If the copy at `verified` has just passed and is an
+    /// ancestor in the same stack, the blocks that the two share are left out.
+    pub fn blocks_to_verify(&self, verified: Option<Position>) -> io::Result<Vec<u64>> {
+        let changes = match (&self.patched, verified) {
+            (Some((own, content)), Some(verified)) if own.stack == verified.stack => {
+                content.changes_since_position(verified)?
+            }
+            _ => None,
+        };
+        let Some(changes) = changes else { return Ok((0..block_count(self.toc.table.size())).collect()) };
+        let blocks = |edit: &Edit| edit.bytes.start / BLOCK_BYTES as u64..block_count(edit.bytes.end);
+        let mut changed: Vec<u64> = changes.edits().iter().flat_map(blocks).collect();
+        changed.dedup();
+        Ok(changed)
+    }
 }
 
 impl Disk {

@@ -218,4 +218,13 @@ fn stopped_node_checks_and_exports_its_patched_copies() {
     cairnd(&["export", "state", "--out", "damaged"]).expect(6);
     assert!(!cluster.scratch().join("damaged").exists());
     cairnd(&["export", "state", "--version", "1", "--out", "first"]).expect(0);
+
+    let damaged = || {
+        let checked = cairnd(&["fsck"]).expect(6).json();
+        checked["findings"].as_array().unwrap().iter().filter(|finding| finding["bad"] == true).count()
+    };
+    assert_eq!(damaged(), 1);
+    files::flip(&stack_files(&cluster, "n2", ".patches")[0], PAGE + 9);
+    files::flip(&stack_files(&cluster, "n2", ".base")[0], 4 * BLOCK);
+    assert_eq!(damaged(), 2);
 }

@@ -101,10 +101,9 @@ impl Visit {
         };
         let info = core.env.on_disk(move |disk| disk.read_info(held.copy)).await;
         let position = info.ok().and_then(|info| info.position);
-        let verified = self.passed.filter(|passed| position.is_some_and(|position| position.stack == passed.stack));
         let (limits, read) =
             (PayloadLimits { rate_max: core.limits.scrub_rate, ..core.limits.payload() }, Meter::default());
-        let verdict = verify_slowly(&core.storage, held.copy, verified, limits, &read).await;
+        let verdict = verify_slowly(&core.storage, held.copy, self.passed, limits, &read).await;
         let counts = core.now().state.standing(held.segment, held.version, held.copy) == Standing::Referenced;
         if counts && verdict != Verdict::Good {
             tracing::warn!(copy = %held.copy, ?verdict, "the scrub could not verify a copy");

@@ -76,7 +76,7 @@ impl PatchedCopy {
 
     /// Like [`PatchedCopy::changes_since`], from the version at a position in the same stack. Two versions with the same
     /// digest may have their pages in different places.
-    pub fn changes_since_position(&self, since: Position) -> io::Result<Option<Patch>> {
+    pub(in crate::disk) fn changes_since_position(&self, since: Position) -> io::Result<Option<Patch>> {
         self.changes_after(|record, _| record == Some(since.record), EDITS_MAX)
     }
 

@@ -346,3 +346,16 @@ fn scan_removes_the_remains_of_interrupted_changes() {
     let disk = restart(&disk);
     assert_eq!((scanned(&disk).unwrap(), disk.stacks().unwrap()), (vec![], vec![]));
 }
+
+#[test]
+fn verification_skips_only_the_blocks_of_an_ancestor() {
+    let (_dir, disk) = disk();
+    let mut bytes = two_copies(&disk);
+    derive(&disk, (2, 3), &mut bytes, &one_page_at(2 * BLOCK)).unwrap();
+    let position = |number| disk.read_info(copy(number)).unwrap().position;
+    let blocks = |number, verified| disk.open_to_verify(copy(number)).unwrap().blocks_to_verify(verified).unwrap();
+    assert_eq!(blocks(3, position(2)), [2]);
+    assert_eq!(blocks(3, position(1)), [0, 2]);
+    assert_eq!(blocks(2, position(3)), [0, 1, 2]);
+    assert_eq!(blocks(3, position(2).map(|at| Position { stack: stack(9), ..at })), [0, 1, 2]);
+}
