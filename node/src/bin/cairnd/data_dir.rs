@@ -48,7 +48,7 @@ impl Folder {
             let hint = advice(error.kind()).unwrap_or("set node.dir to a directory that this user can write to");
             Failure::from(error).hint(hint)
         });
-        Self::lock(made?, |disk| disk.lock().map(Some))
+        Self::lock_to_write(made?)
     }
 
     /// Opens and locks a data directory, and reads the node's identity.
@@ -65,7 +65,7 @@ impl Folder {
             check_unused(dir)?;
             return Err(no_node());
         };
-        let folder = Self::lock(Disk::open(dir).map_err(damaged_dir)?, |disk| disk.lock().map(Some))?;
+        let folder = Self::lock_to_write(Disk::open(dir).map_err(damaged_dir)?)?;
         // Applications can write to the spool and may have damaged its marker, which they need to find their node's
         // spool.
         let mark = durable::read(&folder.disk.spool().join(SPOOL_MARK)).ok().flatten().unwrap_or_default();
@@ -102,10 +102,19 @@ impl Folder {
         if gone("node.toml") && !has_log(dir) {
             return Err(Failure::local(ErrorKind::NotFound, format!("{} holds no node", dir.display())).hint(hint));
         }
-        Self::lock(Disk::unchecked(dir), take)
+        Self::lock(Disk::unchecked(dir), take, "this command works only on a stopped node: stop it first")
     }
 
-    fn lock(disk: Disk, take: impl Fn(&Disk) -> io::Result<Option<File>>) -> Result<Self, Failure> {
+    fn lock_to_write(disk: Disk) -> Result<Self, Failure> {
+        Self::lock(
+            disk,
+            |disk| disk.lock().map(Some),
+            "stop the other daemon first, or give this node its own node.dir",
+        )
+    }
+
+    /// Takes the lock. `if_running` is the hint in case a daemon holds it.
+    fn lock(disk: Disk, take: impl Fn(&Disk) -> io::Result<Option<File>>, if_running: &str) -> Result<Self, Failure> {
         let mut tries = LOCK_TRIES;
         let mut backoff = LOCK_BACKOFF;
         loop {
@@ -119,9 +128,7 @@ impl Folder {
                     return Err(Failure::from(e).hint("try again when `cairnd fsck` has finished"));
                 }
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
-                    return Err(Failure::new(e.to_string())
-                        .exit(CONFLICT)
-                        .hint("stop the other daemon first, or give this node its own node.dir"));
+                    return Err(Failure::new(e.to_string()).exit(CONFLICT).hint(if_running));
                 }
                 Err(e) => return Err(damaged_dir(e)),
             }
