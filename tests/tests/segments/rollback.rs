@@ -140,6 +140,7 @@ fn time_selects_the_newest_version_that_was_saved_by_then() {
     let in_table = &last["created"].as_str().unwrap()[.."2026-01-31T12:00:00".len()];
     assert_eq!(load(&cluster, &format!("timed --at {in_table}Z")), "third");
     assert_refused(cairn(&cluster, "n2", "rollback timed --at 2001-01-01"), 3, "keeps no version that was saved by");
+    assert_refused(cairn(&cluster, "n2", "rollback timed --at 2999-01-01"), 2, "in the future");
     cairn(&cluster, "n2", &format!("rollback timed --at {at}")).expect(0);
     assert_eq!(load(&cluster, "timed"), "second");
 }

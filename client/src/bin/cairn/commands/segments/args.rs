@@ -17,6 +17,9 @@ use clap::ValueEnum;
 
 use crate::values::{lease, version};
 
+/// Time by which the cluster's clock may be ahead of this machine's.
+const CLOCK_SKEW_MILLIS_MAX: u64 = 5 * 60_000;
+
 /// The segments that a command acts on.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct NamesArgs {
@@ -206,8 +209,13 @@ fn when(text: &str) -> Result<WallTime, &'static str> {
         .ok_or("expected a duration such as 2h, a date, or a time such as 2026-01-31T12:00:00Z")
 }
 
-/// Works like [`when`], but includes the whole last second. Tables show times without their fraction.
+/// Works like [`when`], but includes the whole last second, because tables show times without their fraction. A time
+/// in the future is probably a local one, and would silently select the newest version.
 fn end_of(text: &str) -> Result<WallTime, &'static str> {
     let is_whole_second = text.contains(':') && !text.contains('.');
-    when(text).map(|time| WallTime(time.0.saturating_add(if is_whole_second { 999 } else { 0 })))
+    let WallTime(millis) = when(text)?;
+    if millis > views::wall_now().0.saturating_add(CLOCK_SKEW_MILLIS_MAX) {
+        return Err("this time is in the future; dates and times are in UTC");
+    }
+    Ok(WallTime(millis + if is_whole_second { 999 } else { 0 }))
 }
