@@ -119,6 +119,10 @@ fn save_with_a_base_sends_its_holder_only_the_changes() {
     assert_eq!(sent(other, "step-4", &["step-3"]), BLOCK);
     assert_eq!(sent("n1", "step-5", &["step-3", "--base-version", "2"]), SIZE);
     assert_eq!(sent("n1", "step-6", &["absent"]), SIZE);
+    for (base, is_noted) in [("absent", true), ("step-1", false)] {
+        let saved = Run::of(cluster.command("n1", ["save", "-o", "table", "--base", base, "noted"]).arg(&file));
+        assert_eq!(saved.expect(0).stderr.contains("does not exist"), is_noted);
+    }
 
     let client = Client::new([cluster.node("n1").endpoint]);
     let (base, mut bytes) = runtime.block_on(client.load_bytes("step-3", LoadOptions::new())).unwrap();

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use cairn_client::connection::Client;
-use cairn_client::protocol::api::Saved;
 use cairn_client::protocol::api::file::Base;
+use cairn_client::protocol::api::{Code, Saved};
 use cairn_client::protocol::request_id;
 use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
 use cairn_store::node::NodeName;
@@ -28,6 +28,10 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         let hint = "check the command before the pipe, or save an empty version with --allow-empty";
         return Err(Report::invalid("standard input is empty, so nothing was saved", hint));
     }
+    let base = args.base.clone().map(|name| Base { name, version: args.base_version });
+    if let Some(base) = base.as_ref().filter(|_| output.has_notes()) {
+        note_if_absent(client, base, output).await;
+    }
     let progress = ProgressLine::new();
     let options = SaveOptions {
         replicas: args.copies.replicas,
@@ -45,7 +49,7 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         keep_as_before: args.copies.keep_as_before,
         pin: args.pin,
         upload: args.upload,
-        base: args.base.map(|name| Base { name, version: args.base_version }),
+        base,
         ..SaveOptions::new(args.name, source)
     };
     let SaveOutcome { saved, under_replicated, down, warnings, .. } = client.save_version(options).await?;
@@ -59,6 +63,18 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
     }
     output.print(&views::Saved::new(&saved, under_replicated, start.elapsed()))?;
     Ok(0)
+}
+
+/// Prints a note if the base does not exist. The save ignores such a base, and reports all other errors itself.
+async fn note_if_absent(client: &Client, Base { name, version }: &Base, output: &Output) {
+    let is_absent = match client.show(name).await {
+        Ok(shown) => !shown.versions.iter().any(|kept| version.is_none_or(|version| kept.version == version)),
+        Err(error) => error.code == Code::NotFound,
+    };
+    if is_absent {
+        let base = version.map_or_else(|| name.to_string(), |version| format!("version {version} of {name}"));
+        output.note(format!("note: the base, {base}, does not exist; saving without it"));
+    }
 }
 
 /// Returns whether standard input is empty. A read error is ignored here, because the save reads again and reports
