@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use cairn_store::disk::open_regular;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-pub use fold::fold;
-pub(crate) use fold::{DatabaseFile, Folded, LogPosition, Sidecar};
+pub(crate) use fold::{DatabaseFile, Folded, Sidecar};
+pub use fold::{LogPosition, fold};
 
 /// Magic bytes of a database.
 const MAGIC: [u8; 16] = *b"SQLite format 3\0";

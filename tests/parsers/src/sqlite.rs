@@ -1,9 +1,9 @@
 //! Fuzz target for the rollback journal and the write-ahead log of an SQLite database.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 
-use cairn_client::files::sqlite::{JOURNAL_MAGIC, LOG_MAGIC_BIG_ENDIAN, LOG_MAGIC_LITTLE_ENDIAN, fold};
+use cairn_client::files::sqlite::{JOURNAL_MAGIC, LOG_MAGIC_BIG_ENDIAN, LOG_MAGIC_LITTLE_ENDIAN, LogPosition, fold};
 
 use crate::{named, scratch};
 
@@ -20,6 +20,7 @@ pub fn run(bytes: &[u8]) {
     check(bytes);
     if let Some(log) = with_checksums(bytes) {
         check(&log);
+        follow(&log);
     }
 }
 
@@ -36,6 +37,25 @@ fn check(bytes: &[u8]) {
     }
     assert!(length(&database) <= (DATABASE_BYTES + bytes.len() + GROWTH_BYTES_MAX) as u64);
     assert!(length(&database).is_multiple_of(PAGE_BYTES as u64));
+}
+
+/// Follows a log while it grows from two thirds of its length, as an agent does.
+fn follow(log: &[u8]) {
+    let dir = scratch();
+    let path = dir.path().join("state");
+    let mut database = File::create_new(&path).expect("a new file");
+    database.write_all(b"SQLite format 3\0").expect("the file is writable");
+    // The log of a small database is not followed.
+    database.set_len(16 * log.len() as u64).expect("the file is writable");
+    let read = |length: usize, earlier| {
+        fs::write(dir.path().join("state-wal"), &log[..length]).expect("the file is writable");
+        LogPosition::read(&path, &database, earlier)
+    };
+    let Some((earlier, _)) = read(log.len() - log.len() / 3, None) else { return };
+    let (_, written) = read(log.len(), Some(&earlier)).expect("a log stays readable while it grows");
+    for bytes in written.unwrap_or_default() {
+        assert!(bytes.start.is_multiple_of(PAGE_BYTES as u64) && bytes.end.is_multiple_of(PAGE_BYTES as u64));
+    }
 }
 
 /// Returns a log with correct checksums, or `None` if `bytes` does not begin like a log.

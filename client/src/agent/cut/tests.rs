@@ -393,3 +393,17 @@ fn single_database_is_one_complete_file_in_every_journal_mode() {
         assert_eq!(found, (2, "ok".into()), "{mode}");
     }
 }
+
+#[test]
+fn first_cut_becomes_a_patch_of_a_shorter_or_longer_version() {
+    for its_size in [5000, 20_000, 50_000] {
+        let mut world = World::new(Kind::File);
+        fs::write(world.at(""), [vec![1; 10_000], vec![2; 10_000]].concat()).unwrap();
+        world.cut().unwrap();
+        world.versions.advance(&mut world.mirror).unwrap();
+        world.saved = vec![1; its_size];
+        let differences = world.versions.differences(&world.mirror, &world.saved, 0).unwrap();
+        world.versions.set_parent(its_size as u64, differences.into_iter().collect());
+        assert!(world.save().edits().iter().all(|edit| edit.bytes.start >= 4096), "the first page is equal");
+    }
+}

@@ -18,7 +18,7 @@ use std::os::unix::fs::FileExt;
 use rangemap::RangeMap;
 
 use crate::files::parts;
-pub(crate) use log::position::LogPosition;
+pub use log::position::LogPosition;
 
 /// Range of page sizes, in bytes. A page size is a power of two.
 const PAGE_BYTES_MIN: u32 = 512;

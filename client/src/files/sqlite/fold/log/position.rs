@@ -25,7 +25,7 @@ const SIZE_RATIO_MIN: u64 = 4;
 
 /// The frames of a database's log at one time.
 #[derive(Debug)]
-pub(crate) struct LogPosition {
+pub struct LogPosition {
     salt: [u32; 2],
     page_bytes: u32,
     /// The numbers of their pages.
@@ -37,11 +37,7 @@ pub(crate) struct LogPosition {
 impl LogPosition {
     /// Reads the log of the `database` at `path`. Also returns the bytes that SQLite may have written to the database
     /// since an `earlier` position, if they are known. The database may be in use.
-    pub(crate) fn read(
-        path: &Path,
-        database: &File,
-        earlier: Option<&Self>,
-    ) -> Option<(Self, Option<RangeSet<u64>>)> {
+    pub fn read(path: &Path, database: &File, earlier: Option<&Self>) -> Option<(Self, Option<RangeSet<u64>>)> {
         let [_journal, log, _index] = sidecars(path);
         let file = open_regular(&log).ok().filter(|_| has_header(database))?;
         let file = (&file, file.metadata().ok()?.len());
