@@ -56,6 +56,7 @@ mod write;
 use std::any::Any;
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use rustix::fs::{Advice, fadvise};
@@ -101,6 +102,14 @@ pub trait ReadAt: Any + Send + Sync {
     /// Returns the holes.
     fn holes(&self) -> Holes {
         self.file().map_or_else(Holes::default, |file| Holes::of(file, self.size()))
+    }
+
+    /// Starts to read `bytes` into the page cache, and does not wait for them.
+    fn prefetch(&self, bytes: Range<u64>) {
+        if let (Some(file), Some(length)) = (self.file(), NonZeroU64::new(bytes.end.saturating_sub(bytes.start))) {
+            // The advice only makes later reads faster.
+            let _ = fadvise(file, bytes.start, Some(length), Advice::WillNeed);
+        }
     }
 
     /// Evicts the bytes from the page cache, so that the next reads come from the disk. Cached bytes would hide

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::layout::{Layout, Prehistory, Source};
 use super::record::{PatchRecord, offset_of};
 use super::{Position, damaged};
-use crate::digest::{BlockTable, Digest};
+use crate::digest::{BLOCK_BYTES, BlockTable, Digest};
 use crate::disk::layout::{Disk, at};
 use crate::disk::read::lost;
 use crate::disk::{CopyInfo, Holes, ReadAt};
@@ -20,6 +20,8 @@ const ANCESTORS_MAX: usize = 16 << 10;
 pub(super) const PREHISTORY_PATCHES: u32 = 16;
 /// Maximum number of ranges in those patches.
 const PREHISTORY_RUNS_MAX: usize = 8 << 10;
+/// Unit in which the file of patches is read ahead, in bytes.
+const PREFETCH_BYTES: u64 = 128 << 10;
 
 /// The content of a patched copy. It stays readable even if its stack is removed (R13).
 #[derive(Clone)]
@@ -127,6 +129,17 @@ impl PatchedCopy {
         Ok(None)
     }
 
+    /// Requests the patched pages among `bytes` all at once, together with their neighbours in the file of patches, which
+    /// belong to later blocks. Scattered pages would otherwise be read from the disk one after another.
+    fn prefetch_patches(&self, bytes: Range<u64>) {
+        for (bytes, source) in self.layout.extents(bytes) {
+            if let Source::Patches(offset) = source {
+                let end = offset + (bytes.end - bytes.start);
+                self.patches.prefetch(offset - offset % PREFETCH_BYTES..end.next_multiple_of(PREFETCH_BYTES));
+            }
+        }
+    }
+
     /// Returns the version's last patches, for its twin at `record` in a new stack.
     pub(super) fn prehistory(&self, record: u32) -> Prehistory {
         let read = |page| (page != 0).then(|| PatchRecord::read(self.patches.as_ref(), page).ok()).flatten();
@@ -153,7 +166,11 @@ impl ReadAt for PatchedCopy {
 
     fn read_exact_at(&self, mut buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let end = offset.checked_add(buffer.len() as u64).filter(|end| *end <= self.size());
-        for (bytes, source) in self.layout.extents(offset..end.ok_or(ErrorKind::UnexpectedEof)?) {
+        let wanted = offset..end.ok_or(ErrorKind::UnexpectedEof)?;
+        if buffer.len() >= BLOCK_BYTES {
+            self.prefetch_patches(wanted.clone());
+        }
+        for (bytes, source) in self.layout.extents(wanted) {
             let length = usize::try_from(bytes.end - bytes.start).unwrap_or(usize::MAX);
             let part = buffer.split_off_mut(..length).ok_or(ErrorKind::UnexpectedEof)?;
             match source {
