@@ -16,6 +16,7 @@ use crate::core::Core;
 
 /// Starts the background loops. They end at the latest when the node stops.
 pub(crate) fn start(core: &Arc<Core>) {
+    core.env.spawn(member::founding::found(core.clone()));
     core.env.spawn(leader::duties::lead(core.clone()));
     core.env.spawn(local::space::watch_space(core.clone()));
     core.env.spawn(local::adopt::adopt(core.clone()));

@@ -1,13 +1,11 @@
 //! Assembly, start-up and shutdown of a node.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_store::id::{ClusterId, CopyId};
 use cairn_store::level::Level;
-use cairn_store::meta::{AccessCommand, Command};
 use cairn_store::node::Profile;
 use futures::FutureExt;
 use futures::future::Shared;
@@ -27,7 +25,7 @@ use crate::core::Core;
 use crate::env::catalogue::Held;
 use crate::env::{Env, Listener, seeded};
 use crate::raft::machine::Machine;
-use crate::raft::types::{LogId, Peer, Vote};
+use crate::raft::types::{LogId, Vote};
 use crate::raft::{Raft, Types, View};
 use crate::service::http;
 use crate::service::listen::listen;
@@ -174,14 +172,13 @@ impl Node {
         let cluster = Cluster::new(env.clone(), limits, identity, settings.profile, raft, view, links);
         let core = Arc::new(Core::new(env, limits, settings.supports, cluster, foreign));
         for listener in services {
-            core.env.spawn(listen(core.clone(), listener, Port::Rpc));
+            core.env.spawn(serve(core.clone(), listener, Port::Rpc));
         }
-        core.env.spawn(listen(core.clone(), data, Port::Data));
+        core.env.spawn(serve(core.clone(), data, Port::Data));
         if let Some(http) = http {
             core.env.spawn(http::serve(core.clone(), http));
         }
         core.env.spawn(watch_raft(core.clone()));
-        core.env.spawn(found(core.clone()));
         background::start(&core);
         let RaftTimes { heartbeat, election_max, .. } = settings.raft;
         core.env.spawn(background::member::succession::watch_leader(core.clone(), heartbeat, election_max));
@@ -210,6 +207,12 @@ impl Node {
 
 async fn bind(env: &Env, address: &str) -> io::Result<Box<dyn Listener>> {
     env.net.listen(address).await.map_err(|e| io::Error::new(e.kind(), format!("cannot listen on {address}: {e}")))
+}
+
+/// Serves a port. Until the cluster exists, connections wait in the listener's queue.
+async fn serve(core: Arc<Core>, listener: Box<dyn Listener>, port: Port) {
+    background::member::founding::until_founded(&core).await;
+    listen(core, listener, port).await;
 }
 
 /// Checks that the snapshot covers all purged entries. Entries are purged only behind a durable snapshot, so a gap
@@ -326,58 +329,6 @@ async fn watch_raft(core: Arc<Core>) {
                 core.stop.fault("raft has stopped");
             }
             return;
-        }
-    }
-}
-
-/// Returns the command that closes the cluster before it exists, if the keyring asks for a closed one.
-fn begin_closed(core: &Core) -> Option<Command> {
-    let keys = core.cluster.links.keys.now();
-    let cluster_key = keys.served().filter(|_| keys.ring.is_closed)?;
-    Some(Command::Access(AccessCommand::Begin { keys: keys.public, cluster_key, invitation: keys.ring.invitation }))
-}
-
-/// Creates the cluster if this node is its first member. Every step can be repeated after a crash.
-async fn found(core: Arc<Core>) {
-    if !core.cluster.identity.founder {
-        return;
-    }
-    if matches!(core.cluster.raft.is_initialized().await, Ok(false)) {
-        let (rpc, data) = (core.cluster.profile.rpc.clone(), core.cluster.profile.data.clone());
-        let me = Peer { rpc, data, incarnation: Some(core.cluster.identity.incarnation) };
-        let first = BTreeMap::from([(core.me().0, me)]);
-        if let Err(e) = core.cluster.raft.initialize(first).await {
-            core.stop.fault(format!("cannot create the cluster: {e}"));
-            return;
-        }
-    }
-    while !core.stop.is_set() && core.now().state.cluster.is_none() {
-        // Raise the level before any node can join: a new cluster has no members on older releases.
-        let newest = Command::Raise { level: core.supports, members: BTreeMap::new() };
-        if core.supports > Level::FIRST
-            && let Err(e) = core.cluster.propose(newest, core.env.clock.now() + core.limits.idle).await
-        {
-            tracing::warn!(error = %e, "creating the cluster failed; retrying");
-            continue;
-        }
-        if let Some(begin) = begin_closed(&core)
-            && let Err(e) = core.cluster.propose(begin, core.env.clock.now() + core.limits.idle).await
-        {
-            tracing::warn!(error = %e, "creating the cluster failed; retrying");
-            continue;
-        }
-        let command = Command::Found {
-            cluster: core.cluster.id(),
-            incarnation: core.cluster.identity.incarnation,
-            profile: core.cluster.profile.clone(),
-        };
-        match core.cluster.propose(command, core.env.clock.now() + core.limits.idle).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(rejection)) => {
-                core.stop.fault(format!("cannot create a cluster with this node's settings: {rejection}"));
-                return;
-            }
-            Err(e) => tracing::warn!(error = %e, "creating the cluster failed; retrying"),
         }
     }
 }

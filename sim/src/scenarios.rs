@@ -1,5 +1,5 @@
-//! The fixed scenarios, one per file. Each starts with a healthy cluster and ends with [`Cluster::settle`]. `copies`
-//! and `tier` contain shared helpers.
+//! The fixed scenarios, one per file. All but `founding` start with a healthy cluster, and all end with
+//! [`Cluster::settle`]. `copies` and `tier` contain shared helpers.
 
 mod agents;
 mod blocks;
@@ -10,6 +10,7 @@ mod copies;
 mod corrupt;
 mod damaged_holder;
 mod expired_receipts;
+mod founding;
 mod full;
 mod global;
 mod keys;
@@ -65,6 +66,11 @@ macro_rules! play {
 
 /// All scenarios.
 pub static ALL: &[Play] = &[
+    Play {
+        name: "founding",
+        spec: Spec::default,
+        scenario: || Box::new(|cluster| founding::play(cluster).boxed_local()),
+    },
     play!(save_load, Spec::default()),
     play!(claim, Spec::default()),
     play!(power, Spec::default()),

@@ -33,6 +33,11 @@ fn every_scenario_has_a_test() {
 }
 
 #[test]
+fn first_node_serves_only_once_the_cluster_exists() {
+    play("founding");
+}
+
+#[test]
 fn rolling_upgrade_finishes_only_when_no_old_program_remains() {
     play("upgrade");
 }

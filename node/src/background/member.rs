@@ -1,5 +1,6 @@
 //! Loops that keep this node a working member of its cluster.
 //!
+//! - [`founding`]: creates the cluster if this node is its first member;
 //! - [`describe`]: registers this node's profile if it has changed;
 //! - [`usage`]: reports the space that this node's copies take;
 //! - [`keys`]: registers this node's keys, and fetches the secret of the cluster's key;
@@ -8,6 +9,7 @@
 //! - [`leave`]: stops the node after its removal.
 
 pub mod describe;
+pub mod founding;
 pub mod keys;
 pub mod leave;
 pub mod quorum;
