@@ -42,9 +42,9 @@ pub enum Port {
 }
 
 impl Port {
-    /// Adds a read buffer, because the TLS library reads only 4 KiB at a time.
+    /// Adds a read buffer, because the TLS library reads only 4 KiB at a time. A busy node has hundreds of them.
     fn buffered(self, stream: Box<dyn Stream>) -> BufReader<Socket> {
-        BufReader::with_capacity(if self == Self::Data { 128 << 10 } else { 8 << 10 }, Either::Left(stream))
+        BufReader::with_capacity(if self == Self::Data { 32 << 10 } else { 8 << 10 }, Either::Left(stream))
     }
 }
 

@@ -23,10 +23,6 @@ use crate::data_dir::local_keys;
 use crate::failure::Failure;
 use crate::output::Format;
 
-/// A request is allocated on one thread and freed on another, which is slow in the C library's allocator.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     let args = match args::parse() {
         Ok(args) => args,
