@@ -29,9 +29,13 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         return Err(Report::invalid("standard input is empty, so nothing was saved", hint));
     }
     let base = args.base.clone().map(|name| Base { name, version: args.base_version });
-    if let Some(base) = base.as_ref().filter(|_| output.has_notes()) {
-        note_if_absent(client, base, output).await;
-    }
+    // A cluster that does not answer must not cost two time-outs.
+    let note = async {
+        if let Some(base) = base.as_ref().filter(|_| output.has_notes()) {
+            note_if_absent(client, base, output).await;
+        }
+        Ok(())
+    };
     let progress = ProgressLine::new();
     let options = SaveOptions {
         replicas: args.copies.replicas,
@@ -49,10 +53,11 @@ pub(crate) async fn run(client: &Client, args: SaveArgs, output: &Output) -> Res
         keep_as_before: args.copies.keep_as_before,
         pin: args.pin,
         upload: args.upload,
-        base,
+        base: base.clone(),
         ..SaveOptions::new(args.name, source)
     };
-    let SaveOutcome { saved, under_replicated, down, warnings, .. } = client.save_version(options).await?;
+    let ((), SaveOutcome { saved, under_replicated, down, warnings, .. }) =
+        tokio::try_join!(note, client.save_version(options))?;
     drop(progress);
     for warning in warnings {
         // A failed write to stderr cannot be reported.
