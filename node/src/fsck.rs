@@ -9,9 +9,9 @@
 //!
 //! The catalogue is not checked, because a start never reads the previous one.
 //!
-//! The check needs as much memory as a start: the replicated state and one block. With global storage it also holds one
-//! backup. The findings describe the behaviour of `node::tidy`, `background::local::collect` and `storage::verify`,
-//! so update their texts when that changes.
+//! The check holds the replicated state, the description of every copy, and one block. With global storage it also holds
+//! one backup. The findings describe the behaviour of `node::tidy`, `background::local::collect` and
+//! `storage::verify`, so update their texts when that changes.
 
 #![allow(clippy::disallowed_methods, reason = "checks real files and never runs in the simulation")]
 
