@@ -39,7 +39,7 @@ fn check(bytes: &[u8]) {
     assert!(length(&database).is_multiple_of(PAGE_BYTES as u64));
 }
 
-/// Follows a log while it grows from two thirds of its length, as an agent does.
+/// Follows a log while it grows from three quarters of its length, as an agent does. No page of its round may be missed.
 fn follow(log: &[u8]) {
     let dir = scratch();
     let path = dir.path().join("state");
@@ -51,10 +51,14 @@ fn follow(log: &[u8]) {
         fs::write(dir.path().join("state-wal"), &log[..length]).expect("the file is writable");
         LogPosition::read(&path, &database, earlier)
     };
-    let Some((earlier, _)) = read(log.len() - log.len() / 3, None) else { return };
+    let Some((earlier, _)) = read(log.len() - log.len() / 4, None) else { return };
     let (_, written) = read(log.len(), Some(&earlier)).expect("a log stays readable while it grows");
-    for bytes in written.unwrap_or_default() {
-        assert!(bytes.start.is_multiple_of(PAGE_BYTES as u64) && bytes.end.is_multiple_of(PAGE_BYTES as u64));
+    let Some(written) = written else { return };
+    let number = |bytes: &[u8]| u64::from(u32::from_be_bytes(*bytes.first_chunk().expect("a header has four bytes")));
+    let (page_bytes, salt) = (number(&log[8..]), &log[16..24]);
+    let frames = log[LOG_HEADER_BYTES..].chunks_exact(FRAME_HEADER_BYTES + page_bytes as usize);
+    for page in frames.take_while(|frame| frame[8..16] == *salt).map(number).filter(|page| *page > 0) {
+        assert_eq!(written.gaps(&((page - 1) * page_bytes..page * page_bytes)).next(), None, "page {page}");
     }
 }
 
