@@ -52,6 +52,7 @@ mod tar_file;
 mod tests;
 mod toc;
 mod write;
+mod write_back;
 
 use std::any::Any;
 use std::fs::File;
@@ -77,6 +78,7 @@ pub use system::{Appender, FileSystem, Names, NewFile};
 pub use tar_file::open_object;
 pub use toc::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};
 pub use write::SegmentWriter;
+pub use write_back::check_write_back;
 
 /// Random read access to a spool file or a copy.
 ///

@@ -56,7 +56,7 @@ const IMPURE: [&str; 12] = [
 ];
 
 /// The only files that may contain `unsafe`.
-const UNSAFE: [&str; 1] = ["client/src/files/fcntl.rs"];
+const UNSAFE: [&str; 2] = ["client/src/files/fcntl.rs", "store/src/disk/write_back.rs"];
 
 /// Maximum number of lines in a source file, not counting its tests.
 const LINES_MAX: usize = 500;

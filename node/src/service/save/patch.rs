@@ -11,7 +11,7 @@ use std::sync::Arc;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::wire::patches::{EDITS_SENT_MAX, Predecessor};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, block_count, block_len};
-use cairn_store::disk::{Holes, OpenCopy, read_patch_file};
+use cairn_store::disk::{Holes, OpenCopy, check_write_back, read_patch_file};
 use cairn_store::id::CopyId;
 use cairn_store::level::Level;
 use cairn_store::meta::State;
@@ -163,6 +163,7 @@ impl Save {
                 patching.append(&buffer)?;
                 steps.tick(1);
             }
+            check_write_back(file.as_ref())?;
             patching.finish().map(|patched| Applied::Stacked(Box::new(patched)))
         };
         meter.while_ticking(&core.env, core.env.blocking(apply)).await?
@@ -189,7 +190,11 @@ impl Save {
                 return Ok(None);
             };
             let (version, meter) = (content.opened.clone(), meter.clone());
-            let copy = move || patching.copy_from(version.as_ref(), &meter).and_then(|()| patching.finish());
+            let copy = move || {
+                patching.copy_from(version.as_ref(), &meter)?;
+                check_write_back(version.as_ref())?;
+                patching.finish()
+            };
             core.env.blocking(copy).await?.map(Some)
         };
         // Without a patch, the file itself becomes the owner's copy.
