@@ -152,9 +152,9 @@ impl SourceFile {
     fn copy_bytes(&self, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
         let write = |error: io::Error| FileFault::new("write to", target_path, &error);
         let allocation = Allocation::Known(Holes::of(&self.file, self.size()));
-        let data_bytes = allocation.bytes(self.size());
-        check_room(target, data_bytes).map_err(write)?;
-        let out = SequentialFile::new(target.try_clone().map_err(write)?, data_bytes);
+        check_room(target, allocation.bytes(self.size())).map_err(write)?;
+        // No direct IO: a save's copy is read at once, and never has to reach the disk if only a patch is kept.
+        let out = SequentialFile::new(target.try_clone().map_err(write)?, 0);
         let mut out = out.with_holes(self.size(), allocation).map_err(write)?;
         let mut done = 0;
         self.read_all(|bytes| {
