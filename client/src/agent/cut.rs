@@ -7,7 +7,8 @@
 //!
 //! A [`Mirror`] is a private copy of the state: its entries, and the pages of its files with a hash of each. A scan
 //! rereads only files that may have changed, and copies only pages whose hash differs. Most of that happens before the
-//! pause. The caller pauses and resumes the program.
+//! pause. The caller pauses and resumes the program. In a large, quiet directory, the check follows the pause: see
+//! [`Mirror::cut_open_files`].
 //!
 //! - `handles`: the files that the program's processes have open or mapped.
 //! - `source`: the entries that make up a state. `stamp`: the metadata that shows a change.
@@ -29,7 +30,7 @@ mod tests;
 mod version;
 
 pub use handles::Handles;
-pub use mirror::{Dropped, Fingerprint, Limit, Mirror};
+pub use mirror::{Dropped, Fingerprint, Limit, Mirror, Unconfirmed};
 pub use source::Source;
 pub use survey::Survey;
 pub use version::Versions;

@@ -1,5 +1,7 @@
 //! The mirror of a state, and the scans that bring it up to date.
 
+mod quiet;
+
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -11,6 +13,7 @@ use cairn_store::segment::Kind;
 use rustix::fs::{FileType, Stat, fstat, stat};
 use rustix::time::{ClockId, clock_gettime};
 
+pub use self::quiet::Unconfirmed;
 use super::content::Content;
 use super::handles::{Handles, Use, WritingProcess};
 use super::pages::Store;
@@ -94,6 +97,8 @@ pub struct Mirror {
     accounts: Accounts,
     reader: Reader,
     scans: u64,
+    /// The time just before the last scan, since 1970.
+    scanned_at: Duration,
     /// The time after which an unchanged file is audited.
     pub(super) audit_after: Duration,
     /// The time up to which the audit has used its rate.
@@ -124,6 +129,7 @@ impl Mirror {
             accounts: Accounts::default(),
             reader: Reader::new(),
             scans: 0,
+            scanned_at: Duration::ZERO,
             audit_after: AUDIT_AFTER,
             audited_until: Instant::now(),
         })
@@ -159,7 +165,7 @@ impl Mirror {
     }
 
     fn scan(&mut self, scan: &mut Scan<'_>) -> Result<(), Dropped> {
-        self.scans += 1;
+        (self.scans, self.scanned_at) = (self.scans + 1, scan.handles.at);
         self.reader.is_urgent = scan.is_paused;
         self.entries.clear();
         self.survey = Survey::default();

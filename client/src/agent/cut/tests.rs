@@ -1,6 +1,7 @@
 //! Tests of the mirror. The test itself plays the program, and is "paused" while it takes a cut.
 
 mod checkpoints;
+mod quiet;
 
 use std::cell::Cell;
 use std::fs::{self, File};

@@ -149,6 +149,13 @@ impl CutRequest<'_> {
     }
 
     fn cut(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), CutFailure> {
+        if let Some(pauser) = self.pauser.filter(|_| self.pause && mirror.is_quiet()) {
+            let read = self.while_paused(pauser, paused, |handles, limit| mirror.cut_open_files(handles, limit));
+            match read.and_then(|read| mirror.confirm(&read, self.is_cancelled).map_err(CutFailure::Scan)) {
+                Err(CutFailure::Scan(Dropped::Changed(_) | Dropped::Unjournaled(_) | Dropped::Unread(_))) => {}
+                result => return result,
+            }
+        }
         let (mut backoff, mut tries) = (UNJOURNALED_BACKOFF, 1);
         loop {
             match self.cut_once(mirror, paused) {
@@ -165,10 +172,20 @@ impl CutRequest<'_> {
         let Some(pauser) = self.pauser.filter(|_| self.pause) else {
             return mirror.cut(&self.handles(), false, self.is_cancelled).map_err(CutFailure::Scan);
         };
+        self.while_paused(pauser, paused, |handles, limit| mirror.cut(handles, true, limit))
+    }
+
+    /// Pauses the command for a scan, and adds the time of the pause to `paused`.
+    fn while_paused<T>(
+        &self,
+        pauser: &Pauser,
+        paused: &mut Duration,
+        scan: impl FnOnce(&Handles, &Limit<'_>) -> Result<T, Dropped>,
+    ) -> Result<T, CutFailure> {
         let limit = self.setup.pause_max;
         let ends_at = Instant::now() + limit;
         let must_stop = || (self.is_cancelled)() || Instant::now() >= ends_at;
-        let scan = |processes: &[_]| mirror.cut(&Handles::of(processes), true, &must_stop);
+        let scan = |processes: &[_]| scan(&Handles::of(processes), &must_stop);
         let (result, length) = self.setup.paused.count(|| pauser.pause(limit, scan));
         *paused += length;
         result.map_err(CutFailure::Pause)?.map_err(CutFailure::Scan)
