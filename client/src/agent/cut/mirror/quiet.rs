@@ -1,4 +1,4 @@
-//! The cut of a large directory in which only open files change. Its pause does not grow with the number of entries.
+//! The cut of a large directory in which only open files change. Its pause needs no walk.
 //!
 //! ```text
 //! read ahead ──► pause ──► reread the open files ──► resume ──► confirm that nothing else has changed
@@ -7,13 +7,13 @@
 //! An entry with the same stamp before and after the pause was the same during the pause. For a directory, that includes
 //! its names, so even a file that existed only for a moment is noticed. If any stamp differs, there is no cut.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsStr;
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Stat, stat};
+use rustix::fs::{Stat, stat, statfs};
 
 use super::{Body, Dropped, Limit, Mirror, MirrorEntry, Scan, WALKED_TWICE_MAX, await_tick};
 use crate::agent::cut::handles::{Handles, WritingProcess};
@@ -22,6 +22,10 @@ use crate::files::tree::walk::walk_names;
 
 /// Time without a change after which an entry will probably not change around the next pause either.
 const QUIET_AFTER: Duration = Duration::from_secs(5);
+/// The `statfs` types of ext4, XFS, Btrfs, F2FS, ZFS, bcachefs, tmpfs and overlayfs. Network and FUSE file systems may
+/// report cached or constant times for a directory.
+const EXACT_FILE_SYSTEMS: [u32; 8] =
+    [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0xca45_1a4e, 0x0102_1994, 0x794c_7630];
 
 /// The positions of the entries that a pause has read again. It is a cut only after [`Mirror::confirm`].
 #[derive(Debug)]
@@ -29,7 +33,7 @@ const QUIET_AFTER: Duration = Duration::from_secs(5);
 pub struct Unconfirmed(BTreeSet<usize>);
 
 impl Mirror {
-    /// Returns whether [`Mirror::cut_open_files`] is worth trying. If it fails, the cut needs a second pause.
+    /// Returns whether [`Mirror::cut_open_files`] is safe, and worth trying. If it fails, the cut needs a second pause.
     pub fn is_quiet(&self) -> bool {
         let is_quiet = |entry: &MirrorEntry| {
             let stamp = FileStamp::of(&entry.stat);
@@ -41,7 +45,19 @@ impl Mirror {
         };
         let is_plain =
             |entry: &MirrorEntry| !entry.is_followed && FileStamp::of(&entry.stat).changed.subsec_nanos() > 0;
-        self.entries.len() > WALKED_TWICE_MAX && self.entries.iter().all(|entry| is_quiet(entry) && is_plain(entry))
+        self.entries.len() > WALKED_TWICE_MAX
+            && self.entries.iter().all(|entry| is_quiet(entry) && is_plain(entry))
+            && self.has_exact_times()
+    }
+
+    /// Returns whether every change of a directory's names shows in its times at once.
+    fn has_exact_times(&self) -> bool {
+        let mut devices = HashSet::new();
+        let folders = self.entries.iter().filter(|entry| matches!(entry.body, Body::Folder(_)));
+        folders.filter(|folder| devices.insert(folder.stat.st_dev)).all(|folder| {
+            statfs(self.path_of(&folder.path))
+                .is_ok_and(|system| EXACT_FILE_SYSTEMS.contains(&(system.f_type as u32)))
+        })
     }
 
     /// Rereads the files that the paused processes of `handles` have open, and those that the last scan has left in doubt.

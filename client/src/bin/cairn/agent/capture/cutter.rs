@@ -152,7 +152,9 @@ impl CutRequest<'_> {
         if let Some(pauser) = self.pauser.filter(|_| self.pause && mirror.is_quiet()) {
             let read = self.while_paused(pauser, paused, |handles, limit| mirror.cut_open_files(handles, limit));
             match read.and_then(|read| mirror.confirm(&read, self.is_cancelled).map_err(CutFailure::Scan)) {
-                Err(CutFailure::Scan(Dropped::Changed(_) | Dropped::Unjournaled(_) | Dropped::Unread(_))) => {}
+                Err(CutFailure::Scan(Dropped::Changed(_) | Dropped::Unjournaled(_) | Dropped::Unread(_))) => {
+                    self.read_ahead(mirror).map_err(CutFailure::Scan)?;
+                }
                 result => return result,
             }
         }
