@@ -33,7 +33,7 @@ use cairn_client::protocol::api::{self, Code, Error, Progress, SaveRequest, Save
 use cairn_client::protocol::wire::patches::Predecessor;
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
-use cairn_store::disk::Ticket;
+use cairn_store::disk::{Ticket, check_write_back};
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::state::REGISTRATION_TTL;
 use cairn_store::meta::{Command, Outcome, Scope, State};
@@ -250,7 +250,9 @@ impl Save {
         let (name, transfers) = (file.clone(), core.transfers.clone());
         let open = move |disk: &Disk| {
             let opened: Arc<dyn ReadAt> = disk.open_spool(&name)?.into();
-            let small = transfers.is_small(opened.size()).then(|| Small::read(opened.as_ref()));
+            let read =
+                || Small::read(opened.as_ref()).and_then(|small| check_write_back(opened.as_ref()).map(|()| small));
+            let small = transfers.is_small(opened.size()).then(read);
             Ok((opened, small, free_for_copies(disk)))
         };
         let (opened, small, free) = match core.env.on_disk(open).await {

@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 
 use super::ReadAt;
 
-/// Fails if earlier reads of a file may have returned other bytes than were written to it.
+/// Fails with `InvalidInput` if earlier reads of a file may have returned other bytes than were written to it.
 #[expect(unsafe_code, reason = "no safe crate offers sync_file_range")]
 pub fn check_write_back(source: &dyn ReadAt) -> io::Result<()> {
     let Some(file) = source.file() else { return Ok(()) };
@@ -23,5 +23,6 @@ pub fn check_write_back(source: &dyn ReadAt) -> io::Result<()> {
         error => Err(error),
     };
     // The kernel reports it only once, so no caller may take it for a full disk and continue with the file.
-    checked.map_err(|error| io::Error::other(format!("a spool file was not written to the disk: {error}")))
+    checked
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("the disk has not stored it: {error}")))
 }

@@ -208,6 +208,7 @@ impl Save {
             {
                 None
             }
+            Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(source_failed(&error.to_string())),
             Err(error) => return Err(core.storage.storage_failed(&error, "")),
         };
         let history = match &own {
@@ -255,6 +256,7 @@ fn apply_in_memory(disk: &Disk, parent: CopyId, patch: &Patch, file: &dyn ReadAt
     Reading::open(disk, parent)?.read(disk, 1, |block| bytes.write_all(block))?;
     bytes.resize(block_len(patch.size(), 0), 0);
     read_data(file, &mut data, data_at)?;
+    check_write_back(file)?;
     patch.apply(0, &mut bytes, &mut data.as_slice()).ok_or(ErrorKind::InvalidInput)?;
     Ok(Small { table: BlockTable::of(&bytes), bytes: bytes.into(), holes: Holes::default() })
 }
