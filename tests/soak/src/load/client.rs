@@ -25,6 +25,8 @@ use super::{Shared, Sink};
 const LARGE_MIN: u64 = 5 << 20;
 /// Size of the largest small segment, in bytes.
 const SMALL_MAX: u64 = 200_000;
+/// One in this number of saves changes every page. A large one then travels along a chain, and not as a patch.
+const REWRITTEN_EVERY: u64 = 8;
 
 /// One client.
 pub(super) struct Worker {
@@ -71,11 +73,13 @@ impl Worker {
                 let stamp = self.shared.stamp.fetch_add(1, Ordering::Relaxed);
                 let most = if slot.large { self.shared.base.len() as u64 } else { SMALL_MAX };
                 let size = self.chance.between(if slot.large { LARGE_MIN } else { 16 }, most);
-                let size = usize::try_from(size).expect("a size");
+                let is_chained = slot.large && stamp.is_multiple_of(REWRITTEN_EVERY);
+                let size = usize::try_from(if is_chained { most } else { size }).expect("a size");
+                let is_sparse = !is_chained && self.chance.percent(self.shared.workload.sparse_percent);
                 bytes = Some((stamp, size));
                 Ask::Save {
                     digest: Digest::of(&self.bytes(stamp, size)),
-                    replicas: if self.chance.percent(self.shared.workload.sparse_percent) { 1 } else { 2 },
+                    replicas: if is_sparse { 1 } else { 2 },
                     ack: *self.chance.one(&[Ack::All, Ack::All, Ack::All, Ack::Quorum, Ack::One]),
                     keep: if slot.large { KEEP_LARGE } else { KEEP_SMALL },
                     if_version: slot.head.filter(|_| self.chance.percent(15)),
@@ -171,6 +175,7 @@ impl Worker {
     /// Returns the contents for a save, which `stamp` makes unique.
     fn bytes(&self, stamp: u64, size: usize) -> Vec<u8> {
         let mut bytes = self.shared.base[..size].to_vec();
+        bytes.rotate_left(usize::from(stamp.is_multiple_of(REWRITTEN_EVERY)));
         bytes[..8].copy_from_slice(&stamp.to_le_bytes());
         let end = size - 8;
         bytes[end..].copy_from_slice(&stamp.to_be_bytes());
