@@ -1,6 +1,6 @@
 //! Outgoing connections to other members: dialling, handshake and reuse.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -87,6 +87,8 @@ pub struct Links {
     moved: Mutex<BTreeMap<NodeId, Peer>>,
     /// Set when a member reports that this node was removed from both the cluster and Raft's membership.
     removed: AtomicBool,
+    /// The nodes that have reported that, but may be former members themselves.
+    doubted: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Links {
@@ -111,6 +113,7 @@ impl Links {
             contacts: Contacts::default(),
             moved: Mutex::default(),
             removed: AtomicBool::default(),
+            doubted: Mutex::default(),
         })
     }
 
@@ -268,7 +271,7 @@ impl Links {
             first.send(&mut stream).await.map_err(|e| LinkError::Wire(id, e))?;
             let Welcome(welcome) = wire::receive(&mut stream).await.map_err(|e| LinkError::Wire(id, e))?;
             welcome.map_err(|e| {
-                if e.code == RefusalCode::Removed && !self.may_be_former_member(id) {
+                if e.code == RefusalCode::Removed && self.believes_removal(id) {
                     self.removed.store(true, Ordering::Relaxed);
                 }
                 LinkError::Refused(id, e)
@@ -276,6 +279,18 @@ impl Links {
             Ok(stream)
         };
         self.env.timeout(self.handshake, greeted).await.unwrap_or(Err(LinkError::Timeout(id)))
+    }
+
+    /// Notes that `node` reports this node's removal, and returns whether to believe it. A node that is removed before it
+    /// has caught up never learns of its own join, so it believes a majority of the members that it knows, but no single one.
+    fn believes_removal(&self, node: NodeId) -> bool {
+        if !self.may_be_former_member(node) {
+            return true;
+        }
+        let known = self.view.borrow().state.members.len();
+        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
+        doubted.insert(node);
+        doubted.len() > (known / 2).max(1)
     }
 
     /// Whether this node knows the key of `node` only from a state before its own join.
