@@ -239,6 +239,17 @@ impl MemDisk {
         self.open(&self.disk.base(self.position(copy).ok_or(io::ErrorKind::NotFound)?.stack))?.flip(offset)
     }
 
+    /// Returns the copies whose file or base is a hard link to the corrupt one of `copy`, as a rollback makes them.
+    pub fn corrupt_links(&self, copy: CopyId) -> Vec<CopyId> {
+        let file = |copy| match self.position(copy) {
+            Some(position) => self.open(&self.disk.base(position.stack)),
+            None => self.file(copy, Part::Bytes),
+        };
+        let Ok(own) = file(copy) else { return Vec::new() };
+        let is_linked = |other: &CopyId| file(*other).is_ok_and(|other| own.shares_damage_with(&other));
+        self.copies().into_iter().filter(is_linked).collect()
+    }
+
     /// Whether a copy is in a stack.
     pub fn is_patched(&self, copy: CopyId) -> bool {
         self.position(copy).is_some()

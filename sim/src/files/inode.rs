@@ -28,6 +28,8 @@ pub(super) struct Contents {
     reserved: usize,
     /// Number of hard links.
     links: usize,
+    /// Whether a fault has inverted a byte.
+    is_flipped: bool,
 }
 
 /// The effect of a crash on a file.
@@ -102,7 +104,13 @@ impl File {
         let mut contents = self.lock();
         let byte = contents.bytes.get_mut(offset).ok_or(ErrorKind::UnexpectedEof)?;
         *byte = !*byte;
+        contents.is_flipped = true;
         Ok(())
+    }
+
+    /// Whether both are links to one file in which a byte was inverted.
+    pub fn shares_damage_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) && self.lock().is_flipped
     }
 
     /// Returns the space that the file occupies while it is linked, in bytes.

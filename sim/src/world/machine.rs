@@ -352,7 +352,9 @@ impl Machine {
 
     /// Records that a fault may have damaged or deleted a copy, which exempts it from the checks.
     pub fn damage(&self, copy: CopyId) {
-        self.damaged.borrow_mut().insert(copy, turmoil::sim_elapsed().unwrap_or_default());
+        let now = turmoil::sim_elapsed().unwrap_or_default();
+        let copies = self.disk.corrupt_links(copy).into_iter().chain([copy]);
+        self.damaged.borrow_mut().extend(copies.map(|copy| (copy, now)));
     }
 
     /// Whether a fault may have damaged or deleted the copy, or another one in its stack.
