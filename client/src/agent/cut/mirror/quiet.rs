@@ -97,7 +97,7 @@ impl Mirror {
         self.entries.get(at).map_or(Ok(()), |gone| Err(Dropped::Changed(self.path_of(&gone.path))))
     }
 
-    /// Returns whether an entry is a file whose stamp may not tell its content or its use.
+    /// Returns whether an entry is a file whose content or use may differ although its stamp does not.
     fn is_in_doubt(&self, entry: &MirrorEntry, handles: &Handles) -> bool {
         let stamp = FileStamp::of(&entry.stat);
         let content = self.contents.get(&stamp.inode);
