@@ -38,6 +38,8 @@ impl Level {
     pub const TRIMMING: Self = Self(4);
     /// The level from which the cluster knows its applications.
     pub const APPLICATIONS: Self = Self(4);
+    /// The level from which the metadata that named keys can add is limited.
+    pub const METADATA_LIMIT: Self = Self(4);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(4);
 

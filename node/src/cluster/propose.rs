@@ -72,18 +72,23 @@ impl Cluster {
         Ok(reply)
     }
 
-    /// Refuses a key's new name from `limits.metadata` on. Existing names may grow by half of that limit, because a
-    /// running application needs further versions for its pins, and while a node is down.
+    /// Refuses a named key's new name from `limits.metadata` on. Existing names may grow by half of that limit, because
+    /// a running application needs further versions for its pins, and while a node is down.
     fn check_metadata(&self, command: &Command) -> Result<(), Error> {
         let bytes = self.metadata_bytes.load(Ordering::Relaxed);
         let limit = self.limits.metadata;
         let (who, inner) = command.unwrapped();
         let ceiling = if matches!(inner, Command::Register { .. }) { limit } else { limit.saturating_add(limit / 2) };
-        let is_limited = matches!(who, Who::Key(_) | Who::Application(_));
-        if bytes < ceiling || !is_limited || !footprint::enlarges(&self.now().state, command, self.env.clock.wall()) {
+        if bytes < ceiling || !matches!(who, Who::Key(_)) {
             return Ok(());
         }
-        let message = format!("the cluster's metadata takes about {bytes} bytes, and limits.metadata is {limit}");
+        let state = self.now().state;
+        let Some(added) = footprint::counted(&state, bytes) else { return Ok(()) };
+        if added < ceiling || !footprint::enlarges(&state, command, self.env.clock.wall()) {
+            return Ok(());
+        }
+        let message =
+            format!("the cluster's metadata has grown by about {added} bytes, and limits.metadata is {limit}");
         Err(Error::new(Code::Durability, message)
             .hint("remove segments or versions, or raise limits.metadata on all nodes"))
     }

@@ -60,7 +60,7 @@ pub const KEYS: &[ConfigKey] = &[
     key("limits.transfers", Some("64"), "the maximum number of concurrent transfers in each direction"),
     key("limits.connections", Some("4096"), "the maximum number of connections per port; about 40 KiB each"),
     key("limits.reserve", Some("64MiB"), "the disk space that saves leave free, in bytes"),
-    key("limits.metadata", Some("1GiB"), "the memory of the metadata up to which keys can add names, in bytes"),
+    key("limits.metadata", Some("1GiB"), "the growth of the metadata that stops named keys, in bytes"),
     key("limits.idle", Some("15s"), "the time without progress after which a transfer is aborted"),
     key("limits.handshake", Some("5s"), "the time-out for connecting, including the handshake"),
     key("limits.down_after", Some("3s"), "the time without a heartbeat reply before a node is marked down"),

@@ -36,7 +36,7 @@ pub struct Limits {
     pub uses_patches: bool,
     /// Disk space that saves leave free, in bytes (R17).
     pub reserve: u64,
-    /// Memory of the metadata from which only `operator.key` can register names, in bytes.
+    /// Growth of the metadata from which only local keys can register names, in bytes.
     pub metadata: u64,
     /// Time without a heartbeat reply after which the leader marks a node down.
     pub down_after: Duration,

@@ -145,8 +145,15 @@ impl Backup {
 
     /// Returns the state with at most this level, and without the records of level 4, which no restore uses.
     fn lowered_to(&self, level: Level) -> State {
-        let (uploads, measured, applications) = Default::default();
-        State { level: self.state.level.min(level), uploads, measured, applications, ..self.state.clone() }
+        let (uploads, measured, applications, inherited_mib) = Default::default();
+        State {
+            level: self.state.level.min(level),
+            uploads,
+            measured,
+            applications,
+            inherited_mib,
+            ..self.state.clone()
+        }
     }
 
     /// Returns whether [`Backup::at_first_level`] keeps everything that a restore uses.

@@ -1,13 +1,14 @@
 //! Estimates the memory of the tables that callers can enlarge: segments, with their labels, attributes and rules.
 //!
-//! The estimate is not replicated, so its constants may change. Successive states share the structure of their maps,
-//! and a comparison costs no more than their difference.
+//! `apply` records the estimate at an upgrade and at a restore, so its constants change only with a level. Successive
+//! states share the structure of their maps, and a comparison costs no more than their difference.
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use crate::level::Level;
 use crate::meta::apply::Position;
 use crate::meta::command::{Command, Entry, Stamp};
 use crate::meta::state::State;
@@ -25,6 +26,22 @@ const COPY_BYTES: usize = 32;
 const MAP_BYTES: usize = 512;
 /// Unit in which texts count, in bytes. A label that counts up thus rarely enlarges the estimate.
 const TEXT_UNIT_BYTES: usize = 128;
+
+const MIB: u64 = 1 << 20;
+
+impl State {
+    /// Exempts the present metadata from the limit. It may come from a release that had none.
+    pub(super) fn inherit_footprint(&mut self) {
+        if self.level >= Level::METADATA_LIMIT {
+            self.inherited_mib = growth(&Self::default(), self).unsigned_abs() / MIB;
+        }
+    }
+}
+
+/// Returns the part of the state's `bytes` that counts towards the limit. `None` if the cluster's level has no limit.
+pub fn counted(state: &State, bytes: u64) -> Option<u64> {
+    (state.level >= Level::METADATA_LIMIT).then(|| bytes.saturating_sub(state.inherited_mib.saturating_mul(MIB)))
+}
 
 /// Returns the bytes by which `after` is larger than `before`.
 pub fn growth(before: &State, after: &State) -> i64 {
@@ -71,4 +88,27 @@ fn of_steering(steering: &Steering) -> usize {
 
 fn of_text(bytes: usize) -> usize {
     bytes.next_multiple_of(TEXT_UNIT_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{ClusterId, SegmentId};
+    use crate::segment::Version;
+
+    #[test]
+    fn metadata_from_before_the_upgrade_does_not_count_even_after_a_restart() {
+        let id = uuid::Uuid::nil();
+        let mut state = State { cluster: Some(ClusterId(id)), level: Level::SECOND, ..State::default() };
+        let labels = Arc::new(Labels::from([("k".to_owned(), "v".repeat(511))]));
+        state.labels.extend((1..=2048).map(|number| ((SegmentId(id), Version(number)), labels.clone())));
+        assert_eq!(counted(&state, 2 * MIB), None);
+
+        let command = Command::Raise { level: Level::METADATA_LIMIT, members: [].into() };
+        let entry = Entry { stamp: Stamp::default(), at: WallTime(0), command };
+        state.apply(Position { term: 0, index: 1 }, &entry).unwrap();
+        let snapshot: Vec<u8> = state.records().flat_map(Result::unwrap).collect();
+        let restarted = State::read(&mut snapshot.as_slice()).unwrap();
+        assert_eq!([MIB, 3 * MIB].map(|bytes| counted(&restarted, bytes)), [Some(0), Some(MIB)]);
+    }
 }

@@ -90,6 +90,8 @@ enum Item {
     Upload(SegmentId, Upload),
     /// Since level 4.
     Application(SegmentId, Arc<Application>),
+    /// Since level 4.
+    Inherited(u64),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -126,7 +128,9 @@ impl State {
         let floor = (floor != Epoch::default()).then_some(floor);
         let (kind, level) = if level > Level::FIRST { (SNAPSHOT_KIND, Some(level)) } else { (FIRST_KIND, None) };
         let Access { is_closed, cluster_key, is_key_exposed, nodes: node_keys, grants } = self.access.clone();
-        let single = [origin.is_some(), floor.is_some(), level.is_some(), cluster_key.is_some()].map(usize::from);
+        let inherited = Some(self.inherited_mib).filter(|mib| *mib > 0);
+        let single = [inherited.is_some(), origin.is_some(), floor.is_some(), level.is_some(), cluster_key.is_some()]
+            .map(usize::from);
         let keys = node_keys.len() + grants.len() + usize::from(is_key_exposed);
         let items = 1 + single.iter().sum::<usize>() + nodes + keys + names + beside + answers.len();
         let end = Item::End { items: items as u64 };
@@ -151,6 +155,7 @@ impl State {
             .chain(measured.into_iter().map(|(id, bytes)| Item::Measured(id, bytes)))
             .chain(uploads.into_iter().map(|(id, upload)| Item::Upload(id, upload)))
             .chain(applications.into_iter().map(|(id, application)| Item::Application(id, application)))
+            .chain(inherited.map(Item::Inherited))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
             .chain(answers.into_iter().map(|(id, answer)| Item::Answer(id, Answer::clone(&answer))))
@@ -236,6 +241,7 @@ impl Loader {
             Item::Measured(id, bytes) => drop(self.state.measured.insert(id, bytes)),
             Item::Upload(id, upload) => drop(self.state.uploads.insert(id, upload)),
             Item::Application(id, application) => drop(self.state.applications.insert(id, application)),
+            Item::Inherited(mib) => self.state.inherited_mib = mib,
             Item::Origin(origin) => self.state.origin = Some(Arc::new(origin)),
             Item::Floor(floor) => self.state.floor = floor,
             Item::Level(level) if level > Level::NEWEST => return Err(SnapshotError::Level(level)),
@@ -272,6 +278,7 @@ impl Loader {
         let State { members, down, removed, origin, segments, leases, archives, tiers, names, epochs, gone, .. } =
             &self.state;
         match item {
+            Item::Inherited(_) => self.state.inherited_mib > 0,
             Item::Origin(_) => origin.is_some(),
             Item::Floor(_) => self.state.floor != Epoch::default(),
             Item::Level(_) => self.state.level != Level::FIRST,

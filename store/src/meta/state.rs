@@ -99,6 +99,9 @@ pub struct State {
     pub uploads: OrdMap<SegmentId, Upload>,
     /// The bytes that the referenced copies take on each member with patched copies, as it last reported them.
     pub measured: OrdMap<NodeId, u64>,
+    /// The [footprint](super::footprint) with which the cluster has finished its upgrade to level 4 or its restore,
+    /// in MiB.
+    pub inherited_mib: u64,
     /// The registered segments by name. Derived from `segments`.
     pub names: OrdMap<Name, SegmentId>,
     /// The last epochs of names that are free again.

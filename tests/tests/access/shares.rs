@@ -96,6 +96,27 @@ async fn introduce(user: &User, node: &Machine) -> Box<dyn Stream> {
 }
 
 #[test]
+fn key_at_its_upload_limit_leaves_room_for_another() {
+    let n1 = Machine::new("n1", &[("limits.idle", "10m"), ("limits.handshake", "10m")]).found();
+    let [greedy, modest] = ["greedy", "modest"].map(|name| User::issued(n1.cairn(&format!("key new {name}"))));
+    let begin = |user: &User| {
+        block_on(async {
+            let mut stream = user.connect(&n1.rpc).await.unwrap();
+            First::Introduction(Introduction::uploader()).send(&mut stream).await.unwrap();
+            let welcome = wire::receive::<Welcome>(&mut stream).await.unwrap();
+            welcome.0.map(|()| stream)
+        })
+    };
+    let mut held: Vec<_> = (0..128).map(|_| begin(&greedy).unwrap()).collect();
+    let refusal = begin(&greedy).map(drop).unwrap_err();
+    assert!(refusal.code == RefusalCode::Busy && refusal.message.contains("128 concurrent uploads"), "{refusal}");
+    begin(&modest).unwrap();
+    greedy.run(&n1.rpc, "ls").expect(0);
+    held.pop();
+    until("the key can upload again", || begin(&greedy).ok());
+}
+
+#[test]
 fn unfinished_requests_use_up_only_the_share_of_their_own_key() {
     let n1 = Machine::new("n1", &[("limits.idle", "10m")]).found();
     let [greedy, modest] = ["greedy", "modest"].map(|name| User::issued(n1.cairn(&format!("key new {name}"))));

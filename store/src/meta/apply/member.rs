@@ -160,7 +160,9 @@ impl State {
         if !members.eq(asked) {
             return Err(Rejection::MembersChanged);
         }
-        self.level = level;
+        if std::mem::replace(&mut self.level, level) < Level::METADATA_LIMIT {
+            self.inherit_footprint();
+        }
         Ok(Outcome::Done)
     }
 

@@ -101,7 +101,11 @@ impl State {
         if let Some(origin) = &self.origin
             && origin.phase < phase
         {
+            let was_loading = origin.phase == Phase::Loading;
             self.origin = Some(Arc::new(Origin { phase, ..Origin::clone(origin) }));
+            if was_loading {
+                self.inherit_footprint();
+            }
         }
         Ok(Outcome::Done)
     }
