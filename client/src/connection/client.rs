@@ -11,7 +11,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::dial::{CONNECT_MAX, Connect, DialError, SocketConnect, unreached};
-use super::resident::Residence;
+use super::resident::{ONE_CLUSTER, Residence};
 use super::retry::Failure;
 use super::session::Session;
 use crate::files::tree::Owner;
@@ -54,6 +54,8 @@ struct State {
 pub struct Client {
     connect: Arc<dyn Connect>,
     endpoints: Arc<[String]>,
+    /// The endpoints that were learned from the cluster. They are tried after the configured ones.
+    spares: Arc<Mutex<Vec<String>>>,
     timeout: Duration,
     state: Arc<Mutex<State>>,
     contact: Option<OnContact>,
@@ -81,6 +83,7 @@ impl Client {
         Self {
             connect,
             endpoints: endpoints.into(),
+            spares: Arc::default(),
             timeout,
             state: Arc::default(),
             contact: None,
@@ -97,7 +100,7 @@ impl Client {
     /// Creates a client with another time-out that opens its own connections in the same way.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        self.with_endpoints(self.endpoints.to_vec(), timeout)
+        Self { spares: Arc::clone(&self.spares), ..self.with_endpoints(self.endpoints.to_vec(), timeout) }
     }
 
     /// Creates a client for other endpoints of the same cluster that opens its own connections in the same way.
@@ -128,8 +131,7 @@ impl Client {
             if !residence.accept(endpoint, other) {
                 let message =
                     format!("the endpoints belong to different clusters: {endpoint} is in {other}, not in {cluster}");
-                return Err(Error::new(Code::Invalid, message)
-                    .hint("list only the nodes of one cluster in --endpoint or CAIRN_ENDPOINTS"));
+                return Err(Error::new(Code::Invalid, message).hint(ONE_CLUSTER));
             }
         }
         Ok(Self { residence: Some(Arc::new(Mutex::new(residence))), ..self.with_timeout(self.timeout) })
@@ -204,13 +206,16 @@ impl Client {
             return Ok(session);
         }
         let first = self.state().first;
+        let endpoints: Vec<String> = self.endpoints.iter().chain(self.spares().iter()).cloned().collect();
         let (mut causes, deadline) = (Vec::new(), Instant::now() + left);
-        for turn in 0..self.endpoints.len() {
-            let index = (first + turn) % self.endpoints.len();
-            let Some(endpoint) = self.endpoints.get(index) else { continue };
+        for turn in 0..endpoints.len() {
+            let index = (first + turn) % endpoints.len();
+            let Some(endpoint) = endpoints.get(index) else { continue };
             // Split the time evenly among the remaining endpoints: a powered-off machine uses up its whole share.
             let left = deadline.saturating_duration_since(Instant::now());
-            let remaining = u32::try_from(self.endpoints.len() - turn).unwrap_or(u32::MAX);
+            // Spare endpoints take no time from the configured ones.
+            let sharing = if index < self.endpoints.len() { self.endpoints.len() } else { endpoints.len() };
+            let remaining = u32::try_from(sharing.saturating_sub(turn).max(1)).unwrap_or(u32::MAX);
             self.notify(Contact::Asking(endpoint));
             match self.open(endpoint, (left / remaining).min(CONNECT_MAX)).await {
                 Ok(session) => {
@@ -222,7 +227,7 @@ impl Client {
                 Err(error) => causes.push((endpoint.as_str(), error)),
             }
         }
-        self.state().first = (first + 1) % self.endpoints.len().max(1);
+        self.state().first = (first + 1) % endpoints.len().max(1);
         let mut error = unreached(&causes);
         if error.code == Code::Denied {
             error.retryable |= self.awaits_key(causes.iter().any(|(_, cause)| cause.has_key_ended()));
@@ -232,7 +237,7 @@ impl Client {
     }
 
     /// Connects within `limit`. A resident client also checks the node's cluster.
-    async fn open(&self, endpoint: &str, limit: Duration) -> Result<Session, DialError> {
+    pub(super) async fn open(&self, endpoint: &str, limit: Duration) -> Result<Session, DialError> {
         let begun = Instant::now();
         let session = Session::open(&self.connect, endpoint, limit).await?;
         if self.is_resident() {
@@ -262,7 +267,7 @@ impl Client {
     pub(crate) fn leave_for(&self, session: &Session, index: Option<usize>) {
         let mut state = self.state();
         if state.session.as_ref().is_some_and(|current| current.is(session)) {
-            state.first = index.unwrap_or(state.first + 1) % self.endpoints.len().max(1);
+            state.first = index.unwrap_or(state.first + 1) % self.endpoint_count().max(1);
             state.session = None;
         }
     }
@@ -274,8 +279,17 @@ impl Client {
 
     /// Returns one endpoint's share of the time-out.
     pub(crate) fn share(&self) -> Duration {
-        let endpoints = u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX).max(1);
+        let endpoints = u32::try_from(self.endpoint_count()).unwrap_or(u32::MAX).max(1);
         (self.timeout / endpoints).max(SHARE_MIN).min(self.timeout)
+    }
+
+    /// Returns the number of configured and spare endpoints.
+    pub(super) fn endpoint_count(&self) -> usize {
+        self.endpoints.len() + self.spares().len()
+    }
+
+    pub(super) fn spares(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {

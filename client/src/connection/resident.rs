@@ -12,7 +12,10 @@ use tokio::time::Instant;
 /// Time for which a refused key may still be replaced. `cairn key renew` ends the old key before the new file exists.
 const NEW_KEY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The knowledge that all clients of the program share.
+/// Hint for endpoints of different clusters.
+pub(super) const ONE_CLUSTER: &str = "list only the nodes of one cluster in --endpoint or CAIRN_ENDPOINTS";
+
+/// The knowledge that all clients of the program share. Other programs have one for the attempts of each request.
 #[derive(Debug)]
 pub(super) struct Residence {
     cluster: ClusterId,

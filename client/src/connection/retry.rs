@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_store::id::Incarnation;
+use cairn_store::id::{ClusterId, Incarnation};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::backoff::Backoff;
+use crate::connection::resident::Residence;
 use crate::protocol::api::{Code, Error, Outcome, WAIT_MAX};
 use crate::protocol::fault::Fault;
 
@@ -121,6 +122,8 @@ pub(crate) struct Retry {
     deadline: Instant,
     backoff: Backoff,
     mutating: bool,
+    /// The cluster of the first attempt.
+    residence: Option<Residence>,
     /// The node of the current attempt, if the request's effect depends on the node.
     node: Option<Incarnation>,
     /// The nodes on which an attempt may have taken effect.
@@ -145,6 +148,7 @@ impl Retry {
             deadline,
             backoff: BACKOFF,
             mutating,
+            residence: None,
             node: None,
             maybe: BTreeSet::new(),
             begun: Instant::now(),
@@ -172,6 +176,11 @@ impl Retry {
     /// Records the node of the following attempts, for a request whose effect depends on the node.
     pub(crate) fn at(&mut self, node: Incarnation) {
         self.node = Some(node);
+    }
+
+    /// Records the cluster of the next attempt, and returns whether the request may be sent there.
+    pub(super) fn accept(&mut self, endpoint: &str, cluster: ClusterId) -> bool {
+        self.residence.get_or_insert_with(|| Residence::new(cluster, None)).accept(endpoint, cluster)
     }
 
     /// Returns the time until the deadline.

@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use super::client::{Client, Contact};
 use super::dial::{dial, format_millis};
+use super::resident::ONE_CLUSTER;
 use super::retry::{Attempt, Failure, Retry};
 use super::session::{Exchanged, Session};
 use crate::protocol::api::call::Call;
@@ -47,9 +48,9 @@ impl<T, F: Future<Output = Exchanged<T>>, X: Fn(&Session) -> F> Attempt for Repe
 
     async fn attempt(&mut self, retry: &mut Retry) -> Result<T, Failure> {
         let Self { client, limit, exchange, too_old } = self;
-        let has_others = client.endpoints().len() > 1;
+        let has_others = client.endpoint_count() > 1;
         loop {
-            let session = client.session(retry.left()).await?;
+            let session = client.session_for(retry).await?;
             let failure = match client.attempt(&session, retry.left().min(*limit), exchange(&session)).await {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
@@ -102,6 +103,28 @@ impl Client {
     ) -> Result<T, Error> {
         let mut repeated = Repeated { client: self, limit, exchange, too_old: BTreeSet::new() };
         Retry::new(self.timeout(), is_mutating).run(&mut repeated).await
+    }
+
+    /// Returns the connection for the next attempt of a request. All its attempts stay in one cluster.
+    pub(crate) async fn session_for(&self, retry: &mut Retry) -> Result<Session, Failure> {
+        let session = self.session(retry.left()).await?;
+        // A resident client has checked the cluster when it connected.
+        if self.endpoints().len() == 1 || self.is_resident() {
+            return Ok(session);
+        }
+        let cluster = if let Some(cluster) = session.cluster().get() {
+            *cluster
+        } else {
+            let hello = self.ask(&session, ANSWER_MAX.min(self.share()).min(retry.left()), &Greet {}).await;
+            let hello = hello.map_err(|failure| Failure::unreached(failure.error))?;
+            *session.cluster().get_or_init(|| hello.cluster)
+        };
+        if retry.accept(&session.endpoint, cluster) {
+            return Ok(session);
+        }
+        self.leave(&session);
+        let message = format!("{} belongs to another cluster than the node that was asked first", session.endpoint);
+        Err(Failure::unreached(Error::unavailable(message).hint(ONE_CLUSTER)))
     }
 
     /// Returns the identity of the node at the other end of this connection.

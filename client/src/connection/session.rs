@@ -13,9 +13,10 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use cairn_store::id::ClusterId;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::Value;
@@ -36,6 +37,12 @@ use crate::protocol::wire::WireError;
 /// The words with which release 0.2.0 rejects the name of a request.
 const UNKNOWN_REQUEST: &str = "which does not know the request";
 
+/// Returns whether `error` says that the node's release lacks the request.
+pub(crate) fn is_unknown_request(error: &Error) -> bool {
+    error.code == Code::Invalid
+        && [UNKNOWN_REQUEST, v0_1::UNSUPPORTED_REQUEST].iter().any(|words| error.message.contains(words))
+}
+
 /// A node's reply, or the reason why there is none.
 pub(crate) type Exchanged<T> = Result<Result<T, Error>, RpcError>;
 
@@ -52,6 +59,7 @@ pub(crate) struct Session {
 struct Link {
     connect: Arc<dyn Connect>,
     service: Service,
+    cluster: OnceLock<ClusterId>,
     old: Mutex<OldService>,
     /// Whether any request has had a reply.
     has_replied: AtomicBool,
@@ -114,8 +122,21 @@ impl Session {
         let (service, old) = timeout(limit, opened).await.unwrap_or(Err(DialError::Timeout(limit)))?;
         let old = Mutex::new(OldService { channel: Arc::new(OnceCell::new_with(old)), names: BTreeSet::new() });
         let (has_replied, is_spent) = (false.into(), false.into());
-        let link = Link { connect: Arc::clone(connect), service, old, has_replied, is_spent, key_file };
+        let link = Link {
+            connect: Arc::clone(connect),
+            service,
+            cluster: OnceLock::new(),
+            old,
+            has_replied,
+            is_spent,
+            key_file,
+        };
         Ok(Self { endpoint: endpoint.into(), link: Arc::new(link) })
+    }
+
+    /// Returns the node's cluster, which is unset until a request has needed it.
+    pub(super) fn cluster(&self) -> &OnceLock<ClusterId> {
+        &self.link.cluster
     }
 
     /// Returns whether both are clones of one session.
@@ -185,7 +206,7 @@ impl Session {
             Service::Json(rpc) => match self.old_form_if_known(name, &body) {
                 Some(request) => request,
                 None => match rpc.call(context(), name.into(), body.clone()).await? {
-                    Err(error) if error.code == Code::Invalid && error.message.contains(UNKNOWN_REQUEST) => {
+                    Err(error) if is_unknown_request(&error) => {
                         self.old().names.insert(name);
                         let Some(request) = v0_1::request(name, body, false) else { return Ok(Err(error)) };
                         request

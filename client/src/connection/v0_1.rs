@@ -18,6 +18,9 @@ use crate::protocol::api::{
     WatchRequest,
 };
 
+/// The last words of [`too_old`].
+pub(super) const UNSUPPORTED_REQUEST: &str = "which does not support this request";
+
 /// Returns the old form of a request, or `None` if it has none.
 ///
 /// With `is_first_release`, the node runs 0.1.0. Its cluster is then open and records no attributes, so a save and a
@@ -115,7 +118,7 @@ pub(super) fn implied_reply(name: &str) -> Option<Value> {
 
 /// Returns the error for a request that a node of release 0.1.0 lacks.
 pub(crate) fn too_old(hello: &Hello) -> Error {
-    let message = format!("node {} runs cairnd {}, which does not support this request", hello.node, hello.version);
+    let message = format!("node {} runs cairnd {}, {UNSUPPORTED_REQUEST}", hello.node, hello.version);
     Error::new(Code::Invalid, message).hint("use --endpoint HOST:PORT to select a node with a newer version")
 }
 

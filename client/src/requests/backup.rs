@@ -68,7 +68,7 @@ impl Client {
 
     /// Makes one attempt to download the backup into `part`.
     async fn receive_backup(&self, retry: &mut Retry, of: BackupOf, part: &AtomicFile) -> Result<(), AttemptEnd> {
-        let session = self.session(retry.left()).await?;
+        let session = self.session_for(retry).await?;
         let hello = self.greet(&session, retry).await?;
         let broke = |error: String| {
             Failure::unanswered(Error::unavailable(format!("cannot get a backup from {}: {error}", hello.node)))

@@ -68,7 +68,7 @@ impl Attempt for Claiming<'_> {
 
     async fn attempt(&mut self, retry: &mut Retry) -> Result<Claimed, Failure> {
         let client = self.client;
-        let session = client.session(retry.left()).await?;
+        let session = client.session_for(retry).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
         let ClaimOptions { name, lease, if_epoch, create, request } = self.options.clone();

@@ -264,7 +264,7 @@ impl Attempt for Loading<'_> {
 
     async fn attempt(&mut self, retry: &mut Retry) -> Result<Loaded, AttemptEnd> {
         let Self { client, request, details, anywhere, observer } = *self;
-        let session = client.session(retry.left()).await?;
+        let session = client.session_for(retry).await?;
         let mut request = request.clone();
         if request.claim {
             // A claim that the client has abandoned must not take ownership from another node later.

@@ -211,7 +211,7 @@ impl Attempt for SpoolSearch<'_> {
     type Error = AttemptEnd;
 
     async fn attempt(&mut self, retry: &mut Retry) -> Result<Spool, AttemptEnd> {
-        let session = self.0.session(retry.left()).await?;
+        let session = self.0.session_for(retry).await?;
         let hello = self.0.greet(&session, retry).await?;
         Ok(Spool::of(&hello, &session.endpoint)?.ok_or_else(|| elsewhere(&hello))?)
     }

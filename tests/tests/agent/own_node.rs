@@ -7,10 +7,9 @@ use cairn_tests::lines::{cairn, start};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run};
 
-/// Starts the counter on n1, with the endpoints of all nodes, and a standby on n2.
+/// Starts the counter on n1, with only that endpoint, and a standby on n2.
 fn owner_and_standby(cluster: &Cluster, more: &[&str]) -> (Agent, Agent) {
-    let endpoints = ["n1", "n2", "n3"].map(|node| cluster.node(node).endpoint).join(",");
-    let flags = ["--endpoint", &endpoints, "--lease", "30s", "--hand-over-after", "1s"];
+    let flags = ["--lease", "30s", "--hand-over-after", "1s"];
     let mut owner = start(cluster, "n1", "app", &[&flags, more].concat(), COUNTER);
     owner.until("saved");
     (owner, start(cluster, "n2", "app", &[], COUNTER))

@@ -11,9 +11,9 @@ use cairn_store::segment::{Epoch, Version};
 
 use crate::agent::host::{Hook, Host};
 use crate::agent::machine::{Mark, Note, Print, Settings, Topic};
-use crate::connection::Client;
+use crate::connection::{Client, is_unknown_request};
+use crate::protocol::api::Error;
 use crate::protocol::api::agent::{SendReport, ShowSituation, Situation};
-use crate::protocol::api::{Code, Error};
 
 /// Longest time-out of one request. When it expires, the user is informed that the cluster does not reply.
 pub const REQUEST_MAX: Duration = Duration::from_secs(10);
@@ -141,5 +141,5 @@ impl<'a, H: Host> Agent<'a, H> {
 
 /// Supplies the reply of a node whose release does not know the request.
 fn default_if_unknown<T: Default>(error: Error) -> Result<T, Error> {
-    if error.code == Code::Invalid { Ok(T::default()) } else { Err(error) }
+    if is_unknown_request(&error) { Ok(T::default()) } else { Err(error) }
 }

@@ -11,7 +11,9 @@ use tarpc::server::{BaseChannel, Channel, serve};
 
 use super::*;
 use crate::connection::dial::{Connect, Stream};
+use crate::connection::is_unknown_request;
 use crate::protocol::api::access::IsClosed;
+use crate::protocol::api::agent::ShowSituation;
 use crate::protocol::api::call::{CairnJsonRequest, CairnJsonResponse};
 use crate::protocol::api::upgrade::ShowUpgrade;
 use crate::protocol::api::{CairnRequest, CairnResponse};
@@ -20,7 +22,7 @@ use crate::protocol::introduction::First;
 use crate::protocol::wire::Welcome;
 
 /// Nodes whose endpoint is their release with a port. `proxy:1` is a program of 0.1.0 in front of a new node.
-/// `flaky:1` is a new node that drops its first connection.
+/// `flaky:1` is a new node that drops its first connection. `foreign:1` is in another cluster, which has no leader.
 #[derive(Default)]
 struct Network {
     connections: AtomicUsize,
@@ -50,7 +52,7 @@ fn hello_of(release: &str) -> Hello {
     Hello {
         node: "n1".parse().unwrap(),
         id: NodeId(1),
-        cluster: ClusterId(Uuid::nil()),
+        cluster: ClusterId(Uuid::from_u128((release == "foreign").into())),
         incarnation: Incarnation(Uuid::nil()),
         process: Uuid::nil(),
         role: Role::Executor,
@@ -74,6 +76,7 @@ async fn answer(release: String, mut stream: tokio::io::DuplexStream) {
     }
     let new = move |_: Context, CairnJsonRequest::Call { name, .. }| async move {
         Ok(CairnJsonResponse::Call(match name.as_str() {
+            ShowUpgrade::NAME if release == "foreign" => Err(Error::unavailable("no leader")),
             ShowUpgrade::NAME => Ok(json!({ "level": 3, "newest": 3, "nodes": [] })),
             Greet::NAME if release != "0.2.0" => Ok(json!(hello)),
             _ => Err(Error::new(Code::Invalid, format!("n1 runs {release}, which does not know the request {name}"))),
@@ -126,4 +129,19 @@ async fn node_that_drops_one_connection_is_not_taken_for_an_old_one() {
 async fn invalid_endpoint_fails_a_request_only_if_there_is_no_other() {
     assert!(client(&["mistyped", "refused:1", "0.3.0:1"]).0.upgrade().await.unwrap().is_finished());
     assert_eq!(client(&["mistyped"]).0.upgrade().await.unwrap_err().code, Code::Invalid);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_is_not_retried_in_another_cluster() {
+    let error = client(&["foreign:1", "0.3.0:1"]).0.upgrade().await.unwrap_err();
+    assert_eq!(error.message, "no leader (gave up after 5s)");
+}
+
+#[tokio::test]
+async fn unknown_request_differs_from_an_invalid_one() {
+    let request = ShowSituation { name: "app".parse().unwrap(), wait: Duration::ZERO };
+    for (endpoint, is_unknown) in [("0.1.0:1", true), ("0.2.0:1", true), ("mistyped", false)] {
+        let error = client(&[endpoint]).0.send(&request).await.unwrap_err();
+        assert_eq!((error.code, is_unknown_request(&error)), (Code::Invalid, is_unknown), "{error}");
+    }
 }

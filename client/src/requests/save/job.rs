@@ -204,7 +204,7 @@ impl SaveJob {
     }
 
     async fn attempt(&mut self, client: &Client, retry: &mut Retry) -> Result<Saved, AttemptEnd> {
-        let session = client.session(retry.left()).await?;
+        let session = client.session_for(retry).await?;
         let hello = client.greet(&session, retry).await?;
         retry.at(hello.incarnation);
         if self.details.parent.is_some() && !hello.knows_patches() {

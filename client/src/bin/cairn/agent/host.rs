@@ -108,9 +108,11 @@ pub(super) async fn run_agent(
         program,
         owner,
     };
+    let is_managed = config.settings.managed;
     let exit = tokio::select! {
         exit = driver::run(&host, config, orders) => Some(exit),
         () = host.until_standby_without_node() => None,
+        never = host.client.learn_endpoints(&home.node), if !is_managed => match never {},
     };
     // A patch that ended with this process would leave the path torn.
     host.output.until_idle().await;
