@@ -29,6 +29,10 @@ pub struct Application {
     pub started_from: Option<Version>,
     /// The last such version from which it ran well.
     pub proven: Option<Version>,
+    /// The time after which all work comes from runs that have failed, or have not yet run well.
+    pub worked_until: Option<WallTime>,
+    /// The epoch of the last report of an owner.
+    pub reported_epoch: Epoch,
     /// The failures since the command last ran well.
     pub failing: Option<Failing>,
     /// The last step back to an older version, for as long as the abandoned version is pinned.
@@ -50,6 +54,12 @@ impl Application {
         // A failing command may still need a version from before its failures.
         let may_be_needed = self.failing.as_ref().is_some_and(|failing| version <= failing.head);
         !is_abandoned && !may_be_needed && (self.pins.contains(&version) || self.earlier_pins.contains(&version))
+    }
+
+    /// Records that the command has run well, or has ended on purpose.
+    pub(crate) fn end_failures(&mut self) {
+        self.failing = None;
+        self.worked_until = None;
     }
 
     /// Records a failure of the command on `node`.
@@ -89,6 +99,15 @@ pub struct FellBack {
     pub to: Version,
     /// The time of the step.
     pub at: WallTime,
+    /// The newest version at that time.
+    pub head: Version,
+}
+
+impl FellBack {
+    /// Returns whether the command has worked with the older state. An agent saves no version before that.
+    pub fn has_worked(&self, head: Version) -> bool {
+        head > self.head
+    }
 }
 
 /// An event that an agent records in its [`Application`].

@@ -8,6 +8,7 @@
 //! - [`collect`]: whether a copy on disk may be deleted;
 //! - [`adopt`]: whether a copy from a former cluster belongs to a restored version;
 //! - [`archive`]: which versions await upload to global storage, and which member uploads each;
+//! - [`deputy`]: the node through which an agent saves while its own node is down;
 //! - [`drain`]: which copies still depend on a node that is drained or removed;
 //! - [`handover`]: the successor of a leader that is out of space or leaving;
 //! - [`lag`]: whether saves outpace replication;
@@ -19,6 +20,7 @@
 pub mod adopt;
 pub mod archive;
 pub mod collect;
+pub mod deputy;
 pub mod drain;
 pub mod enough;
 pub mod handover;

@@ -125,6 +125,9 @@ struct VersionView<'a> {
     digest: String,
     created: Option<String>,
     pinned: bool,
+    pinned_by_agent: bool,
+    /// The older version from which an agent has continued instead.
+    abandoned_for: Option<Version>,
     labels: Labels,
     holders: Vec<Holder<'a>>,
     global: Option<Object<'a>>,
@@ -188,6 +191,8 @@ impl<'a> Detail<'a> {
             digest: v.digest.to_string(),
             created: time(v.created),
             pinned: v.pinned,
+            pinned_by_agent: false,
+            abandoned_for: None,
             labels: Labels::new(),
             holders: holders(v),
             global: v.object.as_ref().map(|o| Object { key: &o.key, state: o.state, published: o.published }),
@@ -219,11 +224,14 @@ impl<'a> Detail<'a> {
         }
     }
 
-    /// Adds the segment's rules and the labels of its versions.
+    /// Adds the segment's rules, the labels of its versions, and the decisions of its agents.
     #[must_use]
     pub fn steered(mut self, steered: &Steered) -> Self {
         self.rules = Rules::new(&steered.rules);
+        let step = steered.fell_back.filter(|step| step.has_worked(self.head.unwrap_or_default()));
         for version in &mut self.versions {
+            version.pinned_by_agent = steered.agent_pins.contains(&version.version);
+            version.abandoned_for = step.filter(|step| step.from == version.version).map(|step| step.to);
             version.labels = steered.labels.get(&version.version).cloned().unwrap_or_default();
         }
         self
@@ -243,7 +251,9 @@ impl<'a> Detail<'a> {
         let used = render(&|_| String::new()).find("COPIES").unwrap_or_default();
         let rows = render(&|version| {
             let labels = (!version.labels.is_empty()).then(|| format!("labels {}", labels_text(&version.labels)));
-            let lines = [version.copies_text()].into_iter().chain(labels);
+            let pin = version.pinned_by_agent.then(|| "pinned by an agent".to_owned());
+            let step = version.abandoned_for.map(|older| format!("abandoned for version {older}"));
+            let lines = [version.copies_text()].into_iter().chain(labels).chain(pin).chain(step);
             lines.map(|line| wrapped(&line, LINE_WIDTH.saturating_sub(used))).collect::<Vec<_>>().join("\n")
         });
         if self.versions.iter().any(|v| v.pinned) { format!("{rows}\n\n* pinned") } else { rows }
@@ -371,9 +381,9 @@ pub struct Pinned<'a> {
 
 impl View for Pinned<'_> {
     fn table(&self) -> String {
-        let what = self.version.map_or_else(|| "no version".to_owned(), |v| format!("version {v}"));
-        let not = if self.pinned || self.version.is_none() { "" } else { " not" };
-        format!("{what} of {} is{not} pinned", self.name)
+        let what = self.version.map_or_else(|| "every version".to_owned(), |v| format!("version {v}"));
+        let name = self.name;
+        if self.pinned { format!("{what} of {name} is pinned") } else { format!("unpinned {what} of {name}") }
     }
 }
 

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_store::application::FellBack;
 use cairn_store::archive::Policy;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, SegmentId};
@@ -155,6 +156,7 @@ fn show_prints_every_key_and_history_its_versions() {
     let detail = detail();
     let version = json!({
         "version": 3, "size": 5, "digest": hex(), "created": "2026-01-01T00:00:00.123Z", "pinned": false,
+        "pinned_by_agent": false, "abandoned_for": null,
         "labels": {}, "holders": [{"node": "n2", "state": "durable"}],
         "global": {"key": "k", "state": "durable", "published": true},
     });
@@ -175,6 +177,20 @@ fn show_prints_every_key_and_history_its_versions() {
     let leased = api::SegmentDetail { lease: Some(Duration::from_millis(1500)), ..detail };
     assert_eq!(json(&Detail::new(&leased, &[]))["lease"], json!({"owner": "n1", "remaining_ms": 1500}));
     assert!(Detail::new(&leased, &[]).table().contains("for 1s 500ms"));
+}
+
+#[test]
+fn history_shows_the_pin_of_an_agent_and_a_step_back_that_has_worked() {
+    let mut detail = detail();
+    let step = FellBack { from: Version(3), to: Version(2), at: detail.versions[0].created, head: Version(3) };
+    let steered =
+        api::steer::Steered { agent_pins: [Version(3)].into(), fell_back: Some(step), ..Default::default() };
+    for (head, has_worked) in [(3, false), (4, true)] {
+        detail.summary.head = Some(Version(head));
+        let table = History::new(Detail::new(&detail, &[]).steered(&steered), None).table();
+        assert!(table.contains("pinned by an agent"), "{table}");
+        assert_eq!(table.contains("abandoned for version 2"), has_worked, "{table}");
+    }
 }
 
 #[test]
@@ -218,10 +234,10 @@ fn ownership_and_removal_print_every_key() {
     let pinned = Pinned { name: &name, version: Some(Version(3)), pinned: true };
     assert_eq!(json(&pinned), json!({"name": "db/main", "version": 3, "pinned": true}));
     assert_eq!(pinned.table(), "version 3 of db/main is pinned");
-    assert_eq!(Pinned { pinned: false, ..pinned }.table(), "version 3 of db/main is not pinned");
+    assert_eq!(Pinned { pinned: false, ..pinned }.table(), "unpinned version 3 of db/main");
     let none = Pinned { name: &name, version: None, pinned: false };
     assert_eq!(json(&none), json!({"name": "db/main", "version": null, "pinned": false}));
-    assert_eq!(none.table(), "no version of db/main is pinned");
+    assert_eq!(none.table(), "unpinned every version of db/main");
 }
 
 #[test]

@@ -319,6 +319,8 @@ fn failing_command_is_restarted_up_to_the_limit() {
     let shown = cluster.show("n2", "app/state");
     assert_eq!((&shown["owner"], &shown["lease"]), (&Value::Null, &Value::Null));
 
+    start(&cluster, "n1", &["--restarts", "0", "--failure-code", "42"], "exit 2").end().expect(42);
+
     // A command that daemonises is an error, because it would keep running unsupervised.
     let away =
         start(&cluster, "n1", &["--every", "never"], r#"setsid sh -c 'echo "away $$"; exec sleep 1000' & sleep 0.3"#);

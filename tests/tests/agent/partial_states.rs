@@ -84,6 +84,9 @@ fn command_that_fails_on_half_a_checkpoint_falls_back_to_the_closed_one() {
         .collect::<Vec<_>>();
     assert_eq!(begun, [" of 0", "half of 2", "tw of 2", "one of 1"]);
     assert_eq!(fs::read_to_string(path.with_extension("replaced")).unwrap(), "half");
+    assert!(!path.with_extension("replaced-2").exists(), "the unchanged version 2 needs no copy");
+    let versions = cluster.show("n1", "app")["versions"].take();
+    assert!(versions.as_array().unwrap().iter().any(|kept| kept["version"] == 2 && kept["pinned_by_agent"] == true));
     agent.signal(Signal::TERM);
     agent.end().expect(0);
     // The skipped version is kept, because the failure may have had another cause.

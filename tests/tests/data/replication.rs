@@ -198,7 +198,18 @@ fn json_output_has_exactly_the_documented_keys() {
     same_document(&shown, &of_show);
     same_keys(
         &shown["versions"][0],
-        &["version", "size", "digest", "created", "pinned", "labels", "holders", "global"],
+        &[
+            "version",
+            "size",
+            "digest",
+            "created",
+            "pinned",
+            "pinned_by_agent",
+            "abandoned_for",
+            "labels",
+            "holders",
+            "global",
+        ],
     );
     assert_eq!(shown["labels"], serde_json::json!({"team": "blue"}));
 

@@ -166,7 +166,10 @@ fn ls_show_and_history_print_their_keys() {
         let shown = success(cluster.cairn("n3", [command, "keys/show"]));
         assert_document(&shown, SHOW);
         let version = first(&shown, "versions");
-        assert_keys(version, "version size digest created pinned labels holders global");
+        assert_keys(
+            version,
+            "version size digest created pinned pinned_by_agent abandoned_for labels holders global",
+        );
         assert_keys(first(version, "holders"), "node state");
         assert_keys(first(&shown, "holders"), "node state");
         assert_utc(&version["created"]);

@@ -27,7 +27,7 @@ pub(super) async fn review<H: Host>(agent: &Agent<'_, H>) -> Event {
     history.await.map_or_else(Event::Failed, Event::Reviewed)
 }
 
-/// Moves the failing command's state aside, and loads this `older` version, or else the newest, to the path.
+/// Loads this `older` version, or else the newest, to the path. A state that no version has is moved aside.
 pub(super) async fn go_back<H: Host>(agent: &Agent<'_, H>, epoch: Epoch, older: Option<Version>) -> Event {
     if let Some(version) = older
         && let Err(error) = agent.report(&agent.client, Report::Owner(epoch, OwnerReport::FellBack(version))).await
@@ -40,8 +40,13 @@ pub(super) async fn go_back<H: Host>(agent: &Agent<'_, H>, epoch: Epoch, older: 
 }
 
 async fn replace<H: Host>(agent: &Agent<'_, H>, older: Option<Version>) -> Result<(Version, Print), Fault> {
-    // Move the state aside instead of deleting it, in case the load fails.
-    let aside = agent.host.put_aside(false)?;
+    let saved = agent.mark().and_then(|mark| mark.left);
+    let aside = if agent.host.print().await.zip(saved).is_some_and(|(now, saved)| now.content == saved.content) {
+        agent.host.give_up_saved()?;
+        None
+    } else {
+        agent.host.put_aside(false)?
+    };
     let options = LoadOptions {
         version: older,
         output: Some(output(agent)),

@@ -44,7 +44,7 @@ pub(super) struct Reach {
     pub(super) below: Version,
     /// Whether only a pinned version is worth trying.
     pub(super) only_pinned: bool,
-    /// Most time between the version and the newest one.
+    /// Most good work to give up. The work of the failing runs does not count.
     pub(super) span: Duration,
 }
 
@@ -66,7 +66,8 @@ impl History {
         let below = first_failed.map_or(reach.below, |first| first.next().min(reach.below));
         let older = self.newest(|kept| kept.version < below && (kept.pinned || !reach.only_pinned));
         let older = older.ok_or("no older version is left")?;
-        let lost = Duration::from_millis(head.created.0.abs_diff(older.created.0));
+        let worked = self.situation.worked_until.map_or(u64::MAX, |until| until.0.saturating_sub(older.created.0));
+        let lost = Duration::from_millis(head.created.0.abs_diff(older.created.0).min(worked));
         if lost < reach.span { Ok(older.version) } else { Err("no older version is within --fall-back") }
     }
 
@@ -126,6 +127,13 @@ mod tests {
         let tried = Situation { has_failed_elsewhere: true, ..untried.clone() };
         let chosen = [failing(59), failing(60), untried, tried].map(|situation| choose(&versions, &situation));
         assert_eq!(chosen, [None, Some(4), None, Some(4)]);
+    }
+
+    #[test]
+    fn saves_of_failing_runs_do_not_use_up_the_span() {
+        let until = |minute: u64| Situation { worked_until: Some(WallTime(minute * 60_000)), ..failing(60) };
+        let chosen = [3, 13, 15].map(|minute| choose(&[(4, CUT), (90, CUT)], &until(minute)));
+        assert_eq!(chosen, [Some(4), Some(4), None]);
     }
 
     #[test]

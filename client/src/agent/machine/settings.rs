@@ -62,7 +62,7 @@ pub struct Settings {
     pub health_failures: u32,
     /// Time after a start for which failed health checks do not count, unless one has succeeded.
     pub health_start: Duration,
-    /// Most time by which a failing command's state may be set back. Zero allows only skipping half a checkpoint.
+    /// Most good work that a failing command may give up. Zero allows only skipping half a checkpoint.
     pub fall_back: Duration,
     /// Time for which the agent's node may be down before the agent hands the name over. `None`: it never does.
     pub hand_over_after: Option<Duration>,

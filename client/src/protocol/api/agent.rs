@@ -7,6 +7,7 @@ use cairn_store::id::{NodeId, RequestId};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
+use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 /// A request to record an event of an agent. The reply is false if the cluster's level has no such records.
@@ -42,6 +43,8 @@ pub struct Situation {
     pub failing_for: Duration,
     /// The newest version at the first of these failures.
     pub first_failed: Option<Version>,
+    /// The time after which all work comes from the failing runs.
+    pub worked_until: Option<WallTime>,
     /// Whether one of these failures was on another node than the owner.
     pub has_failed_elsewhere: bool,
     /// The last version from which the command has started and run well.

@@ -1,9 +1,10 @@
 //! The requests that steer a segment: its rules, the orders to its agent, and
 //! rollbacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cairn_store::application::FellBack;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::{Kept, Source};
 use cairn_store::name::Name;
@@ -28,6 +29,12 @@ pub struct Steered {
     pub rules: Rules,
     /// The labels of each version that has some.
     pub labels: BTreeMap<Version, Labels>,
+    /// The versions that only agents have pinned.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub agent_pins: BTreeSet<Version>,
+    /// An agent's last step back, for as long as the abandoned version is pinned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fell_back: Option<FellBack>,
 }
 
 /// A request to replace one of a segment's rules. The reply has all of them.

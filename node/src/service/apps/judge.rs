@@ -325,10 +325,14 @@ impl Case<'_> {
 
     fn fell_back(&self) -> Option<String> {
         let name = self.name;
-        let FellBack { from, to, .. } = self.record?.fell_back?;
-        Some(format!(
-            "{name} went back from version {from} to the older version {to}; accept that with `cairn unpin {name} --version {from}`"
-        ))
+        let step @ FellBack { from, to, .. } = self.record?.fell_back?;
+        Some(if step.has_worked(self.segment?.head) {
+            format!(
+                "{name} went back from version {from} to the older version {to}; accept that with `cairn unpin {name} --version {from}`"
+            )
+        } else {
+            format!("{name} has failed with version {from}, and no older version has worked yet; see its agent's log")
+        })
     }
 
     fn no_standby(&self, gap: Duration) -> Option<String> {

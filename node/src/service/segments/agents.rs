@@ -8,7 +8,7 @@ use cairn_store::application::Report;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
 use cairn_store::meta::{Command, State};
-use cairn_store::plan::place::{Wish, place};
+use cairn_store::plan::deputy::deputy;
 use cairn_store::segment::Segment;
 
 use crate::cluster::planning::candidates;
@@ -44,13 +44,19 @@ impl Service {
         let application = state.applications.get(&segment.id);
         let failing = application.and_then(|application| application.failing.as_ref());
         let mut failed_on = failing.iter().flat_map(|failing| &failing.nodes);
+        let newest = segment.versions.get(&segment.head);
+        let holders = newest.iter().flat_map(|newest| newest.durable()).map(|copy| copy.node).collect();
+        let size = newest.map_or(0, |newest| newest.size);
+        let chosen = segment.owner.and_then(|owner| deputy(&candidates(&state), owner, &standbys, holders, size));
+        let member = chosen.and_then(|node| state.members.get(&node));
         Ok(Situation {
             failing_for: failing.map(|failing| failing.span).unwrap_or_default(),
             first_failed: failing.map(|failing| failing.head),
+            worked_until: application.and_then(|application| application.worked_until),
             has_failed_elsewhere: failed_on.any(|node| segment.owner != Some(*node)),
             proven: application.and_then(|application| application.proven),
             has_standby: !standbys.is_empty(),
-            deputy: deputy(&state, segment, &standbys),
+            deputy: member.map(|member| Deputy { node: member.id, endpoint: member.profile.rpc.clone() }),
         })
     }
 
@@ -64,19 +70,4 @@ impl Service {
             .filter(|node| state.name_of(*node).is_some_and(|name| ready.contains(name)))
             .collect()
     }
-}
-
-/// Returns a standby's node that has room for another version, if the owner is down.
-fn deputy(state: &State, segment: &Segment, standbys: &BTreeSet<NodeId>) -> Option<Deputy> {
-    segment.owner.filter(|owner| !state.is_up(*owner))?;
-    let newest = segment.versions.get(&segment.head);
-    let wish = Wish {
-        count: 1,
-        size: newest.map_or(0, |newest| newest.size),
-        holders: newest.iter().flat_map(|newest| newest.durable()).map(|copy| copy.node).collect(),
-        without: state.members.keys().copied().filter(|node| !standbys.contains(node)).collect(),
-        ..Wish::default()
-    };
-    let member = state.members.get(place(&candidates(state), &wish).first()?)?;
-    Some(Deputy { node: member.id, endpoint: member.profile.rpc.clone() })
 }

@@ -42,7 +42,13 @@ impl Service {
             bytes += labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
             bytes <= SHOWN_LABEL_BYTES_MAX
         });
-        Ok(Steered { rules: rules_of(&state, segment.id), labels: labels.collect() })
+        let application = state.applications.get(&segment.id);
+        Ok(Steered {
+            rules: rules_of(&state, segment.id),
+            labels: labels.collect(),
+            agent_pins: application.map(|application| application.pins.clone()).unwrap_or_default(),
+            fell_back: application.and_then(|application| application.fell_back),
+        })
     }
 
     pub(crate) async fn set_rule(&self, SetRule { request, name, rule, wait }: SetRule) -> Result<Rules, Error> {

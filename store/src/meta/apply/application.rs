@@ -48,26 +48,37 @@ impl State {
         }
         application.agents.insert(node);
         application.is_stopped = report == OwnerReport::Stopped;
+        if std::mem::replace(&mut application.reported_epoch, epoch).next() < epoch {
+            // An owner in between has sent no reports, and may have run well.
+            application.worked_until = None;
+        }
         match report {
             OwnerReport::Started(version) => {
+                if application.failing.is_none() || application.worked_until.is_none() {
+                    let newest = self.segment(id)?.versions.get(&head).filter(|_| version.is_some());
+                    application.worked_until = Some(newest.map_or(now, |record| record.created));
+                }
                 application.started_from = version;
                 application.fell_back.take_if(|step| Some(step.from) == version);
             }
             OwnerReport::Steady(needed) => {
-                application.failing = None;
+                application.end_failures();
                 application.proven = application.started_from.or(application.proven);
                 for version in application.pins.range(..needed).copied().collect::<Vec<_>>() {
                     self.unpin_for_agent(id, application, version)?;
                 }
             }
-            OwnerReport::Failed => application.add_failure(node, head, self.time),
-            OwnerReport::Stopped => application.failing = None,
+            OwnerReport::Failed => {
+                application.worked_until.get_or_insert(now);
+                application.add_failure(node, head, self.time);
+            }
+            OwnerReport::Stopped => application.end_failures(),
             OwnerReport::FellBack(to) => {
                 // After a first step back, the newest version may have an older state than the abandoned one.
                 let is_repeated = application.failing.as_ref().is_some_and(|failing| failing.has_fallen_back);
                 let from = application.fell_back.filter(|_| is_repeated).map_or(head, |step| step.from);
                 self.pin_for_agent(id, application, from)?;
-                application.fell_back = Some(FellBack { from, to, at: now });
+                application.fell_back = Some(FellBack { from, to, at: now, head });
                 application.failing.iter_mut().for_each(|failing| failing.has_fallen_back = true);
             }
             OwnerReport::Deputy(deputy) => {

@@ -28,6 +28,9 @@ impl Running {
                 self.older = Some(version).filter(|_| from != From::Newest);
                 self.own.saves.on_trial = self.older;
                 self.own.saves.set_saved(Some(print));
+                if self.older.is_some() {
+                    self.mark_saved(context);
+                }
                 self.launch(context, Some(version));
             }
             Event::Failed(fault) if self.may_be_empty() => return self.stalled(context, from, &fault),
@@ -54,7 +57,7 @@ impl Running {
             Ok(version) => {
                 self.own.saves.good.skip(head);
                 context.memory.set_outdated(self.own.epoch);
-                context.write();
+                self.mark_saved(context);
                 self.command = CommandState::GoingBack(from);
                 context.act(Action::GoBack(Some(version)));
             }
@@ -65,7 +68,16 @@ impl Running {
         }
     }
 
+    /// Writes the mark with the fingerprint of the last saved or loaded state. That state is replaced without a copy.
+    fn mark_saved(&self, context: &mut Context<'_>) {
+        if let Some(print) = self.own.saves.saved_files() {
+            context.memory.set_left(self.own.epoch, print);
+        }
+        context.write();
+    }
+
     fn load_newest(&mut self, context: &mut Context<'_>) {
+        self.mark_saved(context);
         self.command = CommandState::GoingBack(From::Newest);
         context.act(Action::GoBack(None));
     }

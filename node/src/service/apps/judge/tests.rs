@@ -132,7 +132,7 @@ fn application_without_agents_runs_nowhere_unless_it_was_stopped() {
     scene.record().agents.clear();
     scene.record().maintenance_since = Some(LogTime(0));
     assert_eq!((scene.after(600).active.len(), scene.after(600).inactive), (0, 1));
-    scene.record().fell_back = Some(FellBack { from: Version(2), to: Version(1), at: CLOCK });
+    scene.record().fell_back = Some(FellBack { from: Version(2), to: Version(1), at: CLOCK, head: Version(2) });
     scene.check(0, Stopped, &[AlarmKind::FellBack]);
 }
 
@@ -285,4 +285,14 @@ fn health_names_three_applications_of_each_kind() {
     let app = assessment.active.values().next().unwrap().clone();
     assessment.active.extend(["a", "b", "c", "d"].map(|name| (name.parse().unwrap(), app.clone())));
     assert_eq!(reasons(&assessment, true)[3..], ["applications that run nowhere: 2 more"]);
+}
+
+#[test]
+fn step_back_names_the_older_version_only_after_a_save() {
+    let mut scene = Scene::new();
+    scene.record().fell_back = Some(FellBack { from: Version(5), to: Version(4), at: CLOCK, head: Version(5) });
+    for (head, text) in [(5, "no older version has worked yet"), (6, "to the older version 4")] {
+        Arc::make_mut(scene.state.segments.get_mut(&ID).unwrap()).head = Version(head);
+        assert!(scene.check(0, Running, &[AlarmKind::FellBack]).alarms[0].message.contains(text), "{text}");
+    }
 }

@@ -47,6 +47,8 @@ pub(super) fn show(state: &State) -> Vec<String> {
         lines.extend(application.failing.iter().map(|failing| {
             format!("  failing since v{} for {:?} on {} nodes", failing.head, failing.span, failing.nodes.len())
         }));
+        let worked_until = application.failing.as_ref().and(application.worked_until);
+        lines.extend(worked_until.map(|until| format!("  worked until {} ms", until.0)));
         lines.extend(application.fell_back.map(|step| format!("  went back from v{} to v{}", step.from, step.to)));
         lines.extend(application.maintenance_since.map(|since| format!("  maintenance since {} ms", since.0)));
     }
