@@ -10,10 +10,13 @@
 //! pause. The caller pauses and resumes the program. In a large, quiet directory, the check follows the pause: see
 //! [`Mirror::cut_open_files`].
 //!
+//! Below a mount, a [`Tracker`] receives every change, so a cut needs neither a mirror nor a scan.
+//!
 //! - `handles`: the files that the program's processes have open or mapped.
 //! - `source`: the entries that make up a state. `stamp`: the metadata that shows a change.
 //! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
 //! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes. `reader`: updates them.
+//! - `tracker`: the changes below a mount, and their cuts.
 //! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
 
 mod content;
@@ -27,13 +30,16 @@ mod stamp;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod tracker;
 mod version;
 
 pub use handles::Handles;
 pub use mirror::{Dropped, Fingerprint, Limit, Mirror, Unconfirmed};
 pub use source::Source;
+pub use stamp::Inode;
 pub use survey::Survey;
-pub use version::Versions;
+pub use tracker::{Change, Changing, Frozen, Listing, Tracker};
+pub use version::{CutFiles, Versions};
 
 /// Writes a directory that nobody changes as an image, for tests of its readers.
 #[doc(hidden)]

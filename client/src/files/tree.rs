@@ -64,7 +64,7 @@ pub use remove::remove;
 pub use selection::{Pattern, Selection};
 pub(crate) use stream::TarStream;
 pub use unpack::{unpack, unpack_as};
-pub use walk::{Found, Unread, walk_selected};
+pub use walk::{Found, Unread, open_root, walk_selected};
 pub(crate) use warnings::Warnings;
 
 /// Maximum nesting depth of directories. Each level needs an open descriptor.

@@ -13,6 +13,7 @@ use super::reader::{Reader, Unread};
 use super::stamp::FileStamp;
 use crate::files::sqlite::LogPosition;
 use crate::files::tree::extent::{self, Extent};
+use crate::files::tree::image::PAGE;
 use crate::files::tree::{Attributes, Extended};
 
 /// Number of bytes that a pause copies of one file in about a hundredth of a second.
@@ -132,6 +133,11 @@ impl Content {
 /// Returns the bytes of a file that are not holes.
 pub(super) fn data_in(extents: &[Extent]) -> impl Iterator<Item = Range<u64>> {
     extents.iter().filter(|extent| extent.length > 0).map(|extent| extent.offset..extent.offset + extent.length)
+}
+
+/// Returns the numbers of the pages that are not holes.
+pub(super) fn pages_in(extents: &[Extent]) -> RangeSet<u64> {
+    data_in(extents).map(|bytes| bytes.start / PAGE..bytes.end.div_ceil(PAGE)).collect()
 }
 
 fn bytes_of(extents: &[Extent]) -> u64 {

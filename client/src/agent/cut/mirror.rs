@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use cairn_store::segment::Kind;
 use rustix::fs::{FileType, Stat, fstat, stat};
-use rustix::time::{ClockId, clock_gettime};
 
 pub use self::quiet::Unconfirmed;
 use super::content::Content;
@@ -19,7 +18,7 @@ use super::handles::{Handles, Use, WritingProcess};
 use super::pages::Store;
 use super::reader::{Reader, Unread};
 use super::source::{ENTRIES_MAX, Source};
-use super::stamp::{self, FileStamp, Inode};
+use super::stamp::{self, FileStamp, Inode, await_tick};
 use super::survey::Survey;
 use crate::files::sqlite::{LogPosition, is_database, is_in_unjournaled_write};
 use crate::files::tree::walk::open_root;
@@ -33,9 +32,6 @@ const AUDIT_BYTES_PER_SECOND: u64 = 4 << 20;
 const AUDIT_BURST: Duration = Duration::from_secs(60);
 /// Maximum number of entries in a state that every pause walks twice.
 const WALKED_TWICE_MAX: usize = 512;
-/// Longest wait for the clock of file times to advance, and the interval at which it is read.
-const TICK_MAX: Duration = Duration::from_millis(20);
-const TICK_POLL: Duration = Duration::from_micros(200);
 
 /// The reason why a scan has not produced a cut.
 #[derive(Debug)]
@@ -412,14 +408,4 @@ impl Mirror {
 
 fn has_stamp(file: &File, stamp: FileStamp) -> bool {
     fstat(file).is_ok_and(|now| FileStamp::of(&now) == stamp)
-}
-
-/// Waits until the coarse clock that file times come from has passed `at`. Every later write is then recognisable.
-fn await_tick(at: Duration) {
-    let start = Instant::now();
-    while Duration::try_from(clock_gettime(ClockId::RealtimeCoarse)).is_ok_and(|now| now <= at)
-        && start.elapsed() < TICK_MAX
-    {
-        std::thread::sleep(TICK_POLL);
-    }
 }

@@ -1,8 +1,9 @@
 //! The metadata that shows whether a file has changed, and when it can be trusted to.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use rustix::fs::Stat;
+use rustix::time::{ClockId, clock_gettime};
 
 /// Allowance for the file system's coarse clock. A file that was changed more recently can be changed again without
 /// new times.
@@ -10,9 +11,12 @@ const TICK: Duration = Duration::from_millis(50);
 /// The allowance for a file system that counts whole seconds, and for an open file. A write sets the times when it
 /// begins, and an asynchronous one may land much later.
 const LONG_TICK: Duration = Duration::from_secs(2);
+/// Longest wait for the clock of file times to advance, and the interval at which it is read.
+const TICK_MAX: Duration = Duration::from_millis(20);
+const TICK_POLL: Duration = Duration::from_micros(200);
 
 /// The device and the number of an inode.
-pub(super) type Inode = (u64, u64);
+pub type Inode = (u64, u64);
 
 pub(super) fn inode(stat: &Stat) -> Inode {
     (stat.st_dev, stat.st_ino)
@@ -21,6 +25,16 @@ pub(super) fn inode(stat: &Stat) -> Inode {
 /// Returns the time since 1970.
 pub(super) fn now() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Waits until the coarse clock that file times come from has passed `at`. Every later write is then recognisable.
+pub(super) fn await_tick(at: Duration) {
+    let start = Instant::now();
+    while Duration::try_from(clock_gettime(ClockId::RealtimeCoarse)).is_ok_and(|now| now <= at)
+        && start.elapsed() < TICK_MAX
+    {
+        std::thread::sleep(TICK_POLL);
+    }
 }
 
 /// The identity, size and times of a file.

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod quiet;
+mod tracked;
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -403,7 +404,7 @@ fn first_cut_becomes_a_patch_of_a_shorter_or_longer_version() {
         world.cut().unwrap();
         world.versions.advance(&mut world.mirror).unwrap();
         world.saved = vec![1; its_size];
-        let differences = world.versions.differences(&world.mirror, &world.saved, 0).unwrap();
+        let differences = world.versions.differences(&world.mirror, &world.saved, 0);
         world.versions.set_parent(its_size as u64, differences.into_iter().collect());
         assert!(world.save().edits().iter().all(|edit| edit.bytes.start >= 4096), "the first page is equal");
     }

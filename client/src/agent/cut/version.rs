@@ -1,8 +1,10 @@
-//! The cuts of a mirror as a series of versions, each of which can be written whole or as a patch.
+//! Cuts as a series of versions, each of which can be written whole or as a patch.
 //!
-//! A version is never assembled. It is a map from its bytes to their sources: a file in the mirror, or the index of an
+//! A version is never assembled. It is a map from its bytes to their sources: a file of the cut, or the index of an
 //! image. Bytes have changed if the map gives them another source than before, or if their source has changed. That
 //! one rule covers a plain file, an SQLite database with its log folded in, and a directory.
+
+mod image;
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -15,13 +17,14 @@ use cairn_store::patch::{EDITS_MAX, Edit, PAGE_BYTES, Patch, PatchBuilder};
 use cairn_store::segment::Kind;
 use rangemap::{RangeMap, RangeSet};
 
+pub(super) use self::image::FileKey;
 use super::content::{Content, data_in};
 use super::mirror::{Limit, Mirror};
 use super::output::check_needed;
 use super::pages::Store;
 use super::stamp::Inode;
 use crate::files::sqlite::{DatabaseFile, Folded, Sidecar};
-use crate::files::tree::image::{FileData, Index, Layout, PAGE, Run};
+use crate::files::tree::image::{Index, Layout, PAGE};
 use crate::files::{BUFFER_BYTES, parts};
 
 /// The source of a range of a version.
@@ -36,14 +39,36 @@ struct Origin {
 /// Bytes without an origin are holes.
 type Origins = RangeMap<u64, Origin>;
 
+/// The changed bytes of each source.
+type SourceChanges = HashMap<Option<Inode>, RangeSet<u64>>;
+
+/// The content of the files of a cut.
+pub trait CutFiles {
+    /// Fills `buffer` from this offset of a file.
+    fn read(&self, file: Inode, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+}
+
+impl CutFiles for Mirror {
+    fn read(&self, file: Inode, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.contents.get(&file).ok_or(ErrorKind::NotFound)?.pages.read(&self.store, buffer, offset)
+    }
+}
+
+/// Bytes of a file that a spool file needs.
+pub(super) struct Piece {
+    pub(super) file: Inode,
+    pub(super) bytes: Range<u64>,
+    /// The offset in the spool file.
+    pub(super) at: u64,
+}
+
 /// The version of the last cut, and its changes since the last one that was saved.
 #[derive(Debug)]
 pub struct Versions {
     size: u64,
     origins: Origins,
     unsaved: RangeSet<u64>,
-    /// A file is identified by its inode, and by the number of earlier entries that have followed a link to it.
-    layout: Layout<(Inode, u32)>,
+    layout: Layout<FileKey>,
     /// The hashes of the pages that come from the sidecars of a database. Most of them later move to the database.
     in_sidecars: Vec<(Range<u64>, u128)>,
 }
@@ -63,25 +88,15 @@ impl Versions {
 
     /// Makes the cut in `mirror` the next version. After an error, later versions must not be saved as patches.
     pub fn advance(&mut self, mirror: &mut Mirror) -> io::Result<()> {
-        let index = self.layout.index().to_vec();
-        let (size, origins) = match mirror.source.kind {
-            Kind::Tree => self.map_image(mirror)?,
-            Kind::File => map_file(mirror)?,
-        };
-        let mut changes: HashMap<Option<Inode>, RangeSet<u64>> = HashMap::new();
-        for (inode, content) in &mut mirror.contents {
-            content
-                .pages
-                .take_changes()
-                .into_iter()
-                .for_each(|bytes| changes.entry(Some(*inode)).or_default().insert(bytes));
+        let changes = mirror.contents.iter_mut().map(|(inode, content)| (Some(*inode), content.pages.take_changes()));
+        let changes: SourceChanges = changes.map(|(file, bytes)| (file, bytes.into_iter().collect())).collect();
+        if mirror.source.kind == Kind::Tree {
+            return self.lay_out(image::entries_of(mirror)?, changes);
         }
-        changes.insert(None, differing_pages(&index, self.layout.index()).collect());
+        let (size, origins) = map_file(mirror)?;
         let mut changed = compare(&self.origins, &origins, &changes);
         (self.size, self.origins) = (size, origins);
-        if mirror.source.kind == Kind::File {
-            self.skip_moved_pages(mirror, &mut changed)?;
-        }
+        self.skip_moved_pages(mirror, &mut changed)?;
         self.unsaved.extend(changed);
         Ok(())
     }
@@ -91,14 +106,17 @@ impl Versions {
         self.unsaved.clear();
     }
 
-    /// Returns the pages in which this version differs from another one that has `bytes` at `offset`.
-    pub fn differences(&self, mirror: &Mirror, bytes: &[u8], offset: u64) -> io::Result<Vec<Range<u64>>> {
-        let (mut own, end) = (Vec::new(), self.size.clamp(offset, offset + bytes.len() as u64));
-        if end == offset {
-            return Ok(Vec::new());
+    /// Returns the pages in which this version may differ from another one that has `bytes` at `offset`.
+    pub fn differences(&self, files: &dyn CutFiles, bytes: &[u8], offset: u64) -> Vec<Range<u64>> {
+        let (mut own, compared) = (Vec::new(), offset..self.size.clamp(offset, offset + bytes.len() as u64));
+        if compared.is_empty() {
+            return Vec::new();
         }
-        self.read(mirror, &(offset..end), &mut own)?;
-        Ok(differing_pages(bytes, &own).map(|page| shifted(&page, offset)).collect())
+        match self.read(files, &compared, &mut own) {
+            Ok(()) => differing_pages(bytes, &own).map(|page| shifted(&page, offset)).collect(),
+            // The program has renamed or shortened a file below the mount.
+            Err(_) => vec![compared],
+        }
     }
 
     /// Lets the next patch apply to another version, which has `size` bytes and these [`Versions::differences`].
@@ -142,10 +160,46 @@ impl Versions {
         self.copy(mirror, data.into_iter(), must_stop, |bytes, offset| target.write_all_at(bytes, offset))
     }
 
+    /// Returns the content of the spool file of a patch, or else of the whole version.
+    pub fn to_bytes(&self, files: &dyn CutFiles, patch: Option<&Patch>) -> io::Result<Vec<u8>> {
+        let (mut bytes, ranges) = self.outline(patch)?;
+        self.copy(files, ranges.into_iter(), &|| false, |part, _| bytes.write_all(part))?;
+        Ok(bytes)
+    }
+
+    /// Writes that spool file without the bytes of the state's files, and returns the places of those.
+    pub(super) fn write_outline(&self, patch: Option<&Patch>, target: &File) -> io::Result<Vec<Piece>> {
+        let (header, ranges) = self.outline(patch)?;
+        target.write_all_at(&header, 0)?;
+        let (mut pieces, mut length) = (Vec::new(), header.len() as u64);
+        for range in ranges {
+            for (part, Origin { file, shift }) in self.origins.overlapping(&range) {
+                let part = common(part, &range);
+                let at = length + (part.start - range.start);
+                let index = || self.layout.index().get(part.start as usize..part.end as usize).unwrap_or_default();
+                match *file {
+                    Some(file) => pieces.push(Piece { file, bytes: shifted(&part, *shift), at }),
+                    None => target.write_all_at(index(), at)?,
+                }
+            }
+            length += range.end - range.start;
+        }
+        target.set_len(length)?;
+        Ok(pieces)
+    }
+
+    /// Returns the start of a spool file, and the bytes of the version that follow it.
+    fn outline(&self, patch: Option<&Patch>) -> io::Result<(Vec<u8>, Vec<Range<u64>>)> {
+        Ok(match patch {
+            Some(patch) => (patch_file_header(patch)?, patch.data().collect()),
+            None => (Vec::new(), std::iter::once(0..self.size).collect()),
+        })
+    }
+
     /// Passes the bytes of `ranges` to `take`, in parts and with their offsets.
     fn copy(
         &self,
-        mirror: &Mirror,
+        files: &dyn CutFiles,
         ranges: impl Iterator<Item = Range<u64>>,
         must_stop: &Limit<'_>,
         mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
@@ -153,50 +207,26 @@ impl Versions {
         let mut buffer = Vec::new();
         for bytes in ranges.flat_map(parts) {
             check_needed(must_stop)?;
-            self.read(mirror, &bytes, &mut buffer)?;
+            self.read(files, &bytes, &mut buffer)?;
             take(&buffer, bytes.start)?;
         }
         Ok(())
     }
 
     /// Replaces the content of `buffer` with `bytes` of the version.
-    fn read(&self, mirror: &Mirror, bytes: &Range<u64>, buffer: &mut Vec<u8>) -> io::Result<()> {
+    fn read(&self, files: &dyn CutFiles, bytes: &Range<u64>, buffer: &mut Vec<u8>) -> io::Result<()> {
         buffer.clear();
         buffer.resize((bytes.end - bytes.start) as usize, 0);
         for (part, Origin { file, shift }) in self.origins.overlapping(bytes) {
             let part = common(part, bytes);
             let place = buffer.get_mut((part.start - bytes.start) as usize..(part.end - bytes.start) as usize);
             let (place, offset) = (place.unwrap_or_default(), part.start.wrapping_add(*shift));
-            match file.map(|file| mirror.contents.get(&file).ok_or(ErrorKind::NotFound)).transpose()? {
-                Some(content) => content.pages.read(&mirror.store, place, offset)?,
+            match file {
+                Some(file) => files.read(*file, place, offset)?,
                 None => self.layout.index().get(offset as usize..).unwrap_or_default().read_exact(place)?,
             }
         }
         Ok(())
-    }
-
-    /// Lays out the directory, and returns the size and the origins of its image.
-    fn map_image(&mut self, mirror: &mut Mirror) -> io::Result<(u64, Origins)> {
-        let mut names: HashMap<Inode, u32> = HashMap::new();
-        let mut entries = Vec::new();
-        for (entry, inode) in mirror.list()? {
-            let file = entry.file().and(mirror.contents.get(&inode)).map(|content| {
-                let earlier = *names.entry(inode).and_modify(|earlier| *earlier += 1).or_default();
-                let pages =
-                    data_in(&content.extents).map(|bytes| bytes.start / PAGE..bytes.end.div_ceil(PAGE)).collect();
-                FileData { key: (inode, earlier), pages }
-            });
-            entries.push((entry, file));
-        }
-        self.layout.update(&mut entries)?;
-        let mut origins = Origins::new();
-        origins.insert(0..self.layout.index().len() as u64, Origin { file: None, shift: 0 });
-        for (entry, file) in &entries {
-            let ((size, runs), file) = (entry.file().unwrap_or_default(), file.as_ref().map(|file| file.key.0));
-            let origin = |run: &Run| Origin { file, shift: (run.page * PAGE).wrapping_sub(run.at * PAGE) };
-            origins.extend(runs.iter().map(|run| (run.place(size), origin(run))));
-        }
-        Ok((self.layout.size(), origins))
     }
 
     /// Takes those pages out of `changed` that have only moved out of a sidecar, and hashes those that are now in one.
@@ -237,8 +267,8 @@ fn map_file(mirror: &Mirror) -> io::Result<(u64, Origins)> {
     Ok((folded.size, origins))
 }
 
-/// Returns the bytes that may differ between two versions. `changes` has the changed bytes of each source.
-fn compare(old: &Origins, new: &Origins, changes: &HashMap<Option<Inode>, RangeSet<u64>>) -> RangeSet<u64> {
+/// Returns the bytes that may differ between two versions.
+fn compare(old: &Origins, new: &Origins, changes: &SourceChanges) -> RangeSet<u64> {
     let mut changed: RangeSet<u64> = old.iter().flat_map(|(bytes, _)| new.gaps(bytes)).collect();
     for (bytes, origin) in new.iter() {
         let moved = old.overlapping(bytes).filter(|(_, before)| *before != origin);

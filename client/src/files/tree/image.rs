@@ -29,7 +29,7 @@ use cairn_store::patch::PAGE_BYTES;
 
 pub use index::Index;
 pub(crate) use index::{Body, Entry, Run};
-pub(crate) use layout::{FileData, Layout};
+pub(crate) use layout::{FileData, Layout, Placed};
 pub(crate) use update::Update;
 
 use super::extent::Extent;

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use super::DEPTH_MAX;
 use super::entry::shown;
 use super::selection::Selection;
+use super::unpack::split;
 use crate::protocol::fault::{Cause, Fault, FileFault};
 
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -182,7 +183,43 @@ pub fn walk_selected(
     selection: &Selection,
     visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow<()>,
 ) -> Result<(), Unread> {
-    let mut levels = vec![OpenDirectory::new(open_root(root), b"", 0)?];
+    descend(OpenDirectory::new(open_root(root), b"", 0)?, selection, visit)
+}
+
+/// Works like [`walk_selected`] for the entry at `path` of an open tree, if there is one, and for those below it. The
+/// empty path stands for all entries.
+pub(crate) fn walk_at(
+    root: &File,
+    path: &[u8],
+    selection: &Selection,
+    visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow<()>,
+) -> Result<(), Unread> {
+    if path.is_empty() {
+        return descend(OpenDirectory::new(root.try_clone(), b"", 0)?, selection, visit);
+    }
+    let (parent, name) = split(path);
+    let folder = open_below(root, shown(parent)).map_err(|error| Unread::new(parent, error))?;
+    let names = Vec::from_iter(CString::new(name)).into_iter();
+    let depth = shown(parent).iter().count();
+    descend(OpenDirectory { folder, inode: (0, 0), path: parent.to_vec(), names, depth }, selection, visit)
+}
+
+/// Opens the file or directory at `path` of an open tree for reading. Neither follows a link nor blocks.
+pub(crate) fn open_below(root: &File, path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let mut opened: Option<File> = None;
+    for name in path {
+        opened = Some(openat(opened.as_ref().unwrap_or(root), name, flags, Mode::empty())?.into());
+    }
+    opened.map_or_else(|| root.try_clone(), Ok)
+}
+
+fn descend(
+    first: OpenDirectory,
+    selection: &Selection,
+    visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow<()>,
+) -> Result<(), Unread> {
+    let mut levels = vec![first];
     let mut followed = 0;
     while let Some(level) = levels.last_mut() {
         let Some(name) = level.names.next() else {
@@ -226,7 +263,7 @@ pub(crate) fn walk_names<'a>(
 
 /// Checks that the walk may enter `next`. `followed` counts the links to directories that it has followed.
 fn check_bounds(levels: &[OpenDirectory], next: &OpenDirectory, followed: usize) -> Result<(), Unread> {
-    if levels.len() == DEPTH_MAX {
+    if levels.len().max(next.depth) >= DEPTH_MAX {
         let why = format!("is nested more than {DEPTH_MAX} directories deep");
         return Err(Unread::refused(&next.path, why, "save a subdirectory, or a tar file of the directory"));
     }
@@ -244,7 +281,7 @@ fn check_bounds(levels: &[OpenDirectory], next: &OpenDirectory, followed: usize)
 
 /// Opens the root of a tree. A symbolic link is followed only if the path ends with a slash: the user of an application
 /// could otherwise replace its state by a link to any directory that the agent can read.
-pub(crate) fn open_root(root: &Path) -> io::Result<File> {
+pub fn open_root(root: &Path) -> io::Result<File> {
     Ok(openat(CWD, root, FOLDER | OFlags::NOFOLLOW, Mode::empty())?.into())
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 const NAMED_MAX: usize = 10;
 
 /// The entries whose saved form may surprise the user.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Warnings {
     /// Links that lead out of the tree.
     pub(crate) outside: Paths,
@@ -14,6 +14,10 @@ pub(crate) struct Warnings {
     pub(crate) appended: Paths,
     /// Named pipes that a cut leaves out.
     pub(crate) pipes: Paths,
+    /// Devices that a cut below a mount leaves out.
+    pub(crate) devices: Paths,
+    /// Files that were written below a mount, and not through it.
+    pub(crate) bypassed: Paths,
 }
 
 impl Warnings {
@@ -29,12 +33,19 @@ impl Warnings {
             format!("files in {root} grew while they were saved, and the appended bytes are left out: {list}")
         });
         let pipes = self.pipes.list().map(|list| format!("the named pipes in {root} are not saved: {list}"));
-        outside.into_iter().chain(appended).chain(pipes).collect()
+        let devices = self.devices.list().map(|list| format!("the devices in {root} are not saved: {list}"));
+        let bypassed = self.bypassed.list().map(|list| {
+            format!(
+                "files in {root} were written without passing its mount, so they are saved late: {list}; start their \
+                 writer as part of the command"
+            )
+        });
+        [outside, appended, pipes, devices, bypassed].into_iter().flatten().collect()
     }
 }
 
 /// The first paths of a series, and the number of the others.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Paths {
     named: Vec<PathBuf>,
     more: u64,

@@ -246,7 +246,7 @@ impl Index {
         walked.is_ok() && is_same && entries.next().is_none()
     }
 
-    pub(super) fn entries(&self) -> &[Entry] {
+    pub(crate) fn entries(&self) -> &[Entry] {
         &self.entries
     }
 

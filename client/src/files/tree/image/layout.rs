@@ -28,10 +28,15 @@ pub(crate) struct FileData<K> {
     pub(crate) pages: RangeSet<u64>,
 }
 
+/// An entry, with its data if it is a regular file.
+pub(crate) type Placed<K> = (Entry, Option<FileData<K>>);
+
 /// The places in an image. Files are identified by keys of the type `K`.
 #[derive(Debug)]
 pub(crate) struct Layout<K> {
     index: Vec<u8>,
+    /// The bytes of the index that have changed since [`Layout::take_changes`].
+    changed: RangeSet<u64>,
     /// The cells of the record of each path.
     records: HashMap<Vec<u8>, Range<u64>>,
     cells: Space,
@@ -142,8 +147,8 @@ impl Placement {
 impl<K: Copy + Eq + Hash> Layout<K> {
     /// Creates the layout of an image without entries.
     pub(crate) fn new() -> Self {
-        let (records, files, inherited) = Default::default();
-        Self { index: Vec::new(), records, cells: Space::from(1), files, inherited, pages: Space::from(0) }
+        let (changed, records, files, inherited) = Default::default();
+        Self { index: Vec::new(), changed, records, cells: Space::from(1), files, inherited, pages: Space::from(0) }
     }
 
     /// Continues the layout of an existing image.
@@ -166,34 +171,44 @@ impl<K: Copy + Eq + Hash> Layout<K> {
         &self.index
     }
 
-    /// Returns the size of the image, in bytes.
-    pub(crate) fn size(&self) -> u64 {
-        let ends = self.files.values().flat_map(Placement::runs).map(|run| (run.at + run.count) * PAGE);
-        ends.fold(self.index.len() as u64, u64::max)
+    /// Returns the bytes of the index that have changed since the last call.
+    pub(crate) fn take_changes(&mut self) -> RangeSet<u64> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Returns the runs of a file.
+    pub(crate) fn runs(&self, file: K) -> impl Iterator<Item = Run> {
+        self.files.get(&file).into_iter().flat_map(Placement::runs)
     }
 
     /// Lays out these entries in place of the previous ones, and fills in the runs of the files. No two files may have
     /// the same key. Fails if the index would be too long, and leaves a layout that the next call completes.
-    pub(crate) fn update(&mut self, entries: &mut [(Entry, Option<FileData<K>>)]) -> io::Result<()> {
-        self.shrink_files(entries);
+    pub(crate) fn update(&mut self, entries: &mut [Placed<K>]) -> io::Result<()> {
         let mut length = if self.index.is_empty() { entries.len() * RECORD_BYTES } else { self.index.len() };
         loop {
             self.grow_index(length)?;
-            self.grow_files(entries);
-            let records = entries.iter().map(|(entry, _)| Ok((entry.path.as_slice(), entry.encode()?)));
-            let records = records.collect::<io::Result<Vec<_>>>()?;
-            self.place_records(&records);
-            length = self.cells.end() as usize * CELL_BYTES;
-            if length <= self.index.len() {
-                self.write_index(&records);
+            let paths: Vec<Vec<u8>> = self.records.keys().cloned().collect();
+            let files: Vec<K> = self.files.keys().copied().collect();
+            if self.replace(&paths, &files, entries)? {
                 return Ok(());
             }
+            length = self.cells.end() as usize * CELL_BYTES;
         }
     }
 
-    /// Releases the pages that no file has any more.
-    fn shrink_files(&mut self, entries: &[(Entry, Option<FileData<K>>)]) {
-        let mut gone = std::mem::take(&mut self.files);
+    /// Works like [`Layout::update`], but replaces only these `paths` and `files`. They must include those of `entries`.
+    /// Returns false if the index must grow, which takes an update.
+    pub(crate) fn replace(&mut self, paths: &[Vec<u8>], files: &[K], entries: &mut [Placed<K>]) -> io::Result<bool> {
+        self.shrink_files(files, entries);
+        self.grow_files(entries);
+        let records = entries.iter().map(|(entry, _)| Ok((entry.path.as_slice(), entry.encode()?)));
+        self.place_records(paths, &records.collect::<io::Result<Vec<_>>>()?);
+        Ok(self.cells.end() as usize * CELL_BYTES <= self.index.len())
+    }
+
+    /// Releases the pages of `files` that no entry has any more.
+    fn shrink_files(&mut self, files: &[K], entries: &[Placed<K>]) {
+        let mut gone: HashMap<K, Placement> = files.iter().filter_map(|key| self.files.remove_entry(key)).collect();
         for (entry, file) in entries {
             let Some(FileData { key, pages }) = file else { continue };
             let mut placement = gone.remove(key).or_else(|| self.inherited.remove(&entry.path)).unwrap_or_default();
@@ -205,7 +220,7 @@ impl<K: Copy + Eq + Hash> Layout<K> {
         }
     }
 
-    fn grow_files(&mut self, entries: &mut [(Entry, Option<FileData<K>>)]) {
+    fn grow_files(&mut self, entries: &mut [Placed<K>]) {
         for (entry, file) in entries {
             if let (Body::File { runs, .. }, Some(FileData { key, pages })) = (&mut entry.body, file) {
                 let placement = self.files.entry(*key).or_default();
@@ -225,34 +240,42 @@ impl<K: Copy + Eq + Hash> Layout<K> {
             let limit = self.index.len() as u64 / PAGE;
             self.files.values_mut().for_each(|placement| placement.vacate(limit));
             self.pages.claim(0..limit);
+            self.write(0, &Index::header(self.index.len()));
         }
         Ok(())
     }
 
-    /// Keeps the cells of each record that still has their number, and gives new ones to the others.
-    fn place_records(&mut self, records: &[(&[u8], Vec<u8>)]) {
+    /// Writes `records` in place of those of `paths`. A record keeps its cells if it still has their number.
+    fn place_records(&mut self, paths: &[Vec<u8>], records: &[(&[u8], Vec<u8>)]) {
         let count = |record: &[u8]| (record.len() / CELL_BYTES) as u64;
-        let mut gone = std::mem::take(&mut self.records);
+        let mut gone: HashMap<_, _> = paths.iter().filter_map(|path| self.records.remove_entry(path)).collect();
         let mut homeless = Vec::new();
         for (path, record) in records {
-            match gone.get(*path).is_some_and(|cells| cells.end - cells.start == count(record)) {
-                true => self.records.extend(gone.remove_entry(*path)),
-                false => homeless.push((path, count(record))),
+            match gone.get(*path).filter(|cells| cells.end - cells.start == count(record)) {
+                Some(cells) => {
+                    self.write(cells.start, record);
+                    self.records.extend(gone.remove_entry(*path));
+                }
+                None => homeless.push((path, record)),
             }
         }
-        gone.into_values().for_each(|cells| self.cells.release(cells));
-        self.records.extend(homeless.into_iter().map(|(path, count)| (path.to_vec(), self.cells.take(count))));
+        for cells in gone.into_values() {
+            cells.clone().for_each(|cell| self.write(cell, &[0; CELL_BYTES]));
+            self.cells.release(cells);
+        }
+        for (path, record) in homeless {
+            let cells = self.cells.take(count(record));
+            self.write(cells.start, record);
+            self.records.insert(path.to_vec(), cells);
+        }
     }
 
-    fn write_index(&mut self, records: &[(&[u8], Vec<u8>)]) {
-        self.index.fill(0);
-        let header = Index::header(self.index.len());
-        let placed = records.iter().filter_map(|(path, record)| Some((self.records.get(*path)?.start, record)));
-        for (cell, bytes) in placed.chain([(0, &header)]) {
-            let start = cell as usize * CELL_BYTES;
-            if let Some(place) = self.index.get_mut(start..start + bytes.len()) {
-                place.copy_from_slice(bytes);
-            }
+    /// Writes to the index from this cell on, unless the index is too short.
+    fn write(&mut self, cell: u64, bytes: &[u8]) {
+        let start = cell as usize * CELL_BYTES;
+        if let Some(place) = self.index.get_mut(start..start + bytes.len()).filter(|place| *place != bytes) {
+            place.copy_from_slice(bytes);
+            self.changed.insert(start as u64 / PAGE * PAGE..((start + bytes.len()) as u64).next_multiple_of(PAGE));
         }
     }
 }

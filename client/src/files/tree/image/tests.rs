@@ -57,7 +57,11 @@ fn lay_out(layout: &mut Layout<u32>, files: impl Iterator<Item = (u32, u64)>) ->
     let files = files.map(|(key, pages)| (file(&format!("{key:05}"), pages, &[]), data(key, pages)));
     let mut entries: Vec<_> = [(entry("", Body::Folder), None)].into_iter().chain(files).collect();
     layout.update(&mut entries).unwrap();
-    Index::parse(layout.index().to_vec(), layout.size()).unwrap()
+    Index::parse(layout.index().to_vec(), u64::MAX).unwrap()
+}
+
+fn size(index: &Index) -> u64 {
+    index.places(0..u64::MAX).last().unwrap().bytes.end
 }
 
 #[test]
@@ -65,7 +69,7 @@ fn logs_that_grow_in_turn_have_few_runs() {
     let mut layout = Layout::new();
     let index = (1..=1000).map(|pages| lay_out(&mut layout, [(1, pages), (2, pages)].into_iter())).last().unwrap();
     assert!(index.entries().iter().filter_map(Entry::file).all(|(_, runs)| runs.len() < 30));
-    assert!(layout.size() < 2600 * PAGE);
+    assert!(size(&index) < 2600 * PAGE);
 }
 
 #[test]
@@ -82,6 +86,6 @@ fn growing_index_moves_only_the_pages_in_its_way() {
 fn freed_pages_are_reused_and_another_writer_continues_the_layout() {
     let mut layout = Layout::new();
     let index = (0..100).map(|first| lay_out(&mut layout, (first..first + 3).map(|key| (key, 10)))).last().unwrap();
-    assert_eq!(layout.size(), 31 * PAGE);
+    assert_eq!(size(&index), 31 * PAGE);
     assert_eq!(lay_out(&mut Layout::of(&index), (99..102).map(|key| (key, 10))).bytes(), index.bytes());
 }

@@ -160,7 +160,7 @@ async fn compare_with(
     }
     let (mut differences, mut differing) = (RangeSet::new(), 0);
     let compare = |bytes: &[u8], offset| {
-        for page in versions.differences(mirror, bytes, offset)? {
+        for page in versions.differences(mirror, bytes, offset) {
             differing += page.end - page.start;
             differences.insert(page);
         }

@@ -1,0 +1,162 @@
+//! Cuts of a directory below a mount, whose file system reports each change before it makes it.
+//!
+//! ```text
+//! file system ──► changes ──freeze──► listing ──► version ──thaw──► copy its bytes into the spool
+//!      └──────────────────── before it overwrites them ─────────────────►─┘
+//! ```
+//!
+//! - `changes`: the pages, names and attributes that have changed since the last cut.
+//! - `listing`: the directory's entries. A cut reads only the changed ones again.
+//! - `copying`: the bytes of a cut that are still only in the program's files.
+
+mod changes;
+mod copying;
+mod listing;
+
+use std::fs::File;
+use std::io;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+use cairn_store::patch::Patch;
+
+use super::mirror::Limit;
+use super::output::check_needed;
+use super::version::Versions;
+use crate::protocol::fault::Fault;
+use changes::Changes;
+use copying::Copying;
+
+pub use changes::Change;
+pub use listing::Listing;
+pub(super) use listing::Revision;
+
+/// Number of bytes that the program may change during one save before its writes are slowed.
+const BACKLOG_BYTES_MAX: u64 = 256 << 20;
+/// Longest delay of one such write.
+const WRITE_DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// Collects the changes to a directory.
+#[derive(Debug, Default)]
+pub struct Tracker {
+    /// Shared by the changes in progress, and exclusive for a cut.
+    gate: RwLock<()>,
+    backlog: Mutex<Backlog>,
+    save_ended: Condvar,
+    copying: Mutex<Option<Copying>>,
+}
+
+#[derive(Debug, Default)]
+struct Backlog {
+    changes: Changes,
+    /// The number of changes that were ever recorded.
+    count: u64,
+    is_saving: bool,
+}
+
+/// An operation that changes the directory. A cut has all of it or nothing.
+#[derive(Debug)]
+pub struct Changing<'a> {
+    tracker: &'a Tracker,
+    _gate: RwLockReadGuard<'a, ()>,
+}
+
+/// The instant of a cut. No operation changes the directory until this is dropped.
+#[derive(Debug)]
+pub struct Frozen<'a> {
+    tracker: &'a Tracker,
+    _gate: RwLockWriteGuard<'a, ()>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Tracker {
+    /// Begins an operation, once no cut is being taken.
+    pub fn begin(&self) -> Changing<'_> {
+        Changing { tracker: self, _gate: self.gate.read().unwrap_or_else(PoisonError::into_inner) }
+    }
+
+    /// Delays a write while the program is far ahead of the save in progress.
+    pub fn throttle(&self) {
+        let is_ahead = |backlog: &mut Backlog| backlog.is_saving && backlog.changes.written > BACKLOG_BYTES_MAX;
+        drop(self.save_ended.wait_timeout_while(lock(&self.backlog), WRITE_DELAY_MAX, is_ahead));
+    }
+
+    /// Records whether a save is in progress.
+    pub fn set_saving(&self, is_saving: bool) {
+        let mut backlog = lock(&self.backlog);
+        backlog.is_saving = is_saving;
+        if backlog.changes.written > BACKLOG_BYTES_MAX {
+            self.save_ended.notify_all();
+        }
+    }
+
+    /// Returns a number that grows with each change.
+    pub fn change_count(&self) -> u64 {
+        lock(&self.backlog).count
+    }
+
+    /// Waits for the operations in progress, holds up new ones, and brings `listing` up to date.
+    pub fn freeze(&self, listing: &mut Listing) -> Result<Frozen<'_>, Fault> {
+        let frozen = Frozen { tracker: self, _gate: self.gate.write().unwrap_or_else(PoisonError::into_inner) };
+        let changes = std::mem::take(&mut lock(&self.backlog).changes);
+        listing.update(changes)?;
+        Ok(frozen)
+    }
+
+    /// Checks some entries for changes that have bypassed the mount. The next cut has those.
+    pub fn audit(&self, listing: &mut Listing) {
+        if listing.audit(|inode| lock(&self.backlog).changes.has(inode)) {
+            lock(&self.backlog).count += 1;
+        }
+    }
+
+    /// Completes the file of [`Frozen::begin_copy`], while the program runs.
+    pub fn finish_copy(&self, must_stop: &Limit<'_>) -> io::Result<()> {
+        let copy = || loop {
+            check_needed(must_stop)?;
+            let part = lock(&self.copying).as_mut().ok_or(io::ErrorKind::NotFound)?.read_next()?;
+            // The program's writes get the lock meanwhile.
+            let Some(part) = part else { return Ok(()) };
+            part.write()?;
+        };
+        let copied = copy();
+        self.cancel_copy();
+        copied
+    }
+
+    /// Abandons that file.
+    pub fn cancel_copy(&self) {
+        lock(&self.copying).take();
+    }
+}
+
+impl Changing<'_> {
+    /// Records a change. The caller makes it afterwards.
+    pub fn record(&self, change: Change<'_>) {
+        if let Some(copying) = lock(&self.tracker.copying).as_mut() {
+            copying.preserve(&change);
+        }
+        let mut backlog = lock(&self.tracker.backlog);
+        backlog.count += 1;
+        backlog.changes.add(change);
+    }
+}
+
+impl Frozen<'_> {
+    /// Begins to write the spool file of a patch, or else of the whole version. `versions` must have followed `listing`
+    /// during this freeze.
+    pub fn begin_copy(
+        self,
+        listing: &Listing,
+        versions: &Versions,
+        patch: Option<&Patch>,
+        target: &File,
+    ) -> io::Result<()> {
+        let copying = Copying::new(listing, versions.write_outline(patch, target)?, target)?;
+        *lock(&self.tracker.copying) = Some(copying);
+        Ok(())
+    }
+}

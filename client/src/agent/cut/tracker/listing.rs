@@ -1,0 +1,340 @@
+//! The entries of a tracked directory as of its last cut. Their bytes stay in the program's files.
+//!
+//! An update forgets each *stale* path with all that is below it, and then looks it up again. Files are identified by
+//! their inodes, so a rename changes no bytes. A file whose times have changed without a recorded change counts as
+//! rewritten. That rule finds the writes that have bypassed the mount, or were made while there was none.
+
+mod node;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::{Bound, ControlFlow};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use rangemap::RangeSet;
+use rustix::fs::{AtFlags, FileType, fstat, statat, syncfs};
+
+use super::changes::{Changes, WHOLE};
+use crate::agent::cut::source::{ENTRIES_MAX, Source};
+use crate::agent::cut::stamp::{self, FileStamp, Inode, await_tick};
+use crate::agent::cut::version::{CutFiles, FileKey};
+use crate::files::sync::SYNCED_ALONE_MAX;
+use crate::files::tree::image::{Body, Placed};
+use crate::files::tree::walk::{open_below, walk_at};
+use crate::files::tree::{Accounts, Found, Warnings};
+use crate::protocol::fault::{Fault, FileFault};
+use node::Node;
+
+/// Number of entries that one audit checks. They take about a millisecond.
+const AUDITED_MAX: usize = 512;
+
+/// The entries of a directory.
+#[derive(Debug)]
+pub struct Listing {
+    source: Source,
+    /// The directory below the mount.
+    root: File,
+    /// Relative paths, in the order of a walk. That of the root is empty.
+    paths: BTreeMap<PathBuf, Inode>,
+    nodes: HashMap<Inode, Node>,
+    stale: BTreeSet<PathBuf>,
+    /// The inodes with recorded changes that have not been read again yet.
+    recorded: HashSet<Inode>,
+    revision: Revision,
+    /// The inodes that have changed since [`Listing::sync`], up to one more than are synced alone.
+    unsynced: HashSet<Inode>,
+    /// The first path of the next audit.
+    audit_from: PathBuf,
+    accounts: Accounts,
+    warnings: Warnings,
+}
+
+/// The differences between two states of a listing.
+#[derive(Debug, Default)]
+pub(in crate::agent::cut) struct Revision {
+    /// Whether any entry may differ.
+    pub(in crate::agent::cut) is_whole: bool,
+    /// The paths that may be gone.
+    pub(in crate::agent::cut) paths: HashSet<Vec<u8>>,
+    /// The inodes that are new, gone or changed.
+    pub(in crate::agent::cut) inodes: BTreeSet<Inode>,
+    pub(in crate::agent::cut) bytes: HashMap<Inode, RangeSet<u64>>,
+}
+
+impl Listing {
+    /// Creates an empty listing of `source`, which is open as `root`. Its first update scans the directory.
+    pub fn new(source: Source, root: File) -> Self {
+        Self {
+            source,
+            root,
+            paths: BTreeMap::new(),
+            nodes: HashMap::new(),
+            stale: [PathBuf::new()].into(),
+            recorded: HashSet::new(),
+            revision: Revision { is_whole: true, ..Revision::default() },
+            unsynced: HashSet::new(),
+            audit_from: PathBuf::new(),
+            accounts: Accounts::default(),
+            warnings: Warnings::default(),
+        }
+    }
+
+    /// Makes the next update scan the whole directory, which is now open as `root`.
+    pub fn rescan(&mut self, root: File) {
+        self.root = root;
+        self.stale.insert(PathBuf::new());
+    }
+
+    /// Returns the first path of an inode, relative to the root.
+    pub fn path_of(&self, inode: Inode) -> Option<&Path> {
+        Some(self.nodes.get(&inode)?.paths.first()?)
+    }
+
+    pub(in crate::agent::cut) fn inode_at(&self, path: &Path) -> Option<Inode> {
+        self.paths.get(path).copied()
+    }
+
+    pub(super) fn root(&self) -> &File {
+        &self.root
+    }
+
+    /// Takes the warnings about the entries that were found since the last call.
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings).messages(&self.source.path)
+    }
+
+    /// Returns the differences since the last call.
+    pub(in crate::agent::cut) fn take_revision(&mut self) -> Revision {
+        std::mem::take(&mut self.revision)
+    }
+
+    /// Records that the files are durable, and have the bytes of the newest version.
+    pub(in crate::agent::cut) fn set_bytes_saved(&mut self) {
+        self.revision.bytes.clear();
+        self.unsynced.clear();
+    }
+
+    pub(in crate::agent::cut) fn entries(&self) -> Vec<Placed<FileKey>> {
+        self.paths.iter().filter_map(|(path, inode)| Some(self.nodes.get(inode)?.entry(path))).collect()
+    }
+
+    pub(in crate::agent::cut) fn entries_of(&self, inodes: &BTreeSet<Inode>) -> Vec<Placed<FileKey>> {
+        let nodes = inodes.iter().filter_map(|inode| self.nodes.get(inode));
+        nodes.flat_map(|node| node.paths.iter().map(|path| node.entry(path))).collect()
+    }
+
+    /// Reads the changed entries again. The directory must hold still. After an error, the next update scans it.
+    pub(super) fn update(&mut self, changes: Changes) -> Result<(), Fault> {
+        self.mark_stale(changes);
+        let mut stale = Vec::from_iter(std::mem::take(&mut self.stale));
+        stale.dedup_by(|path, earlier| path.starts_with(earlier));
+        stale.iter().for_each(|path| self.forget(path));
+        let read = stale.iter().try_for_each(|path| self.look_up(path)).and_then(|()| self.read_recorded());
+        if read.is_err() {
+            self.stale.insert(PathBuf::new());
+            return read;
+        }
+        for inode in &self.revision.inodes {
+            if self.nodes.get(inode).is_some_and(|node| node.paths.is_empty()) {
+                self.nodes.remove(inode);
+                self.revision.bytes.remove(inode);
+            }
+        }
+        if self.revision.paths.len() > ENTRIES_MAX {
+            self.revision = Revision { is_whole: true, bytes: self.take_revision().bytes, ..Revision::default() };
+        }
+        Ok(())
+    }
+
+    /// Turns the changes into stale paths. A change to an unknown inode is below such a path, or is excluded.
+    fn mark_stale(&mut self, changes: Changes) {
+        if changes.has_overflowed {
+            self.nodes.clear();
+            self.stale.insert(PathBuf::new());
+        }
+        for (folder, name) in changes.names {
+            let Some(path) = self.path_of(folder).map(|folder| folder.join(name)) else { continue };
+            // The times of an inode also change when it loses or gains a name.
+            let now = statat(&self.root, &path, AtFlags::SYMLINK_NOFOLLOW).ok().map(|stat| stamp::inode(&stat));
+            self.recorded.extend(self.inode_at(&path).into_iter().chain(now));
+            self.stale.insert(path);
+        }
+        for (inode, bytes) in changes.inodes {
+            let Some(node) = self.nodes.get(&inode) else { continue };
+            self.recorded.insert(inode);
+            self.revision.bytes.entry(inode).or_default().extend(bytes);
+            self.stale.extend(node.paths.first().filter(|_| node.body != Body::Folder).cloned());
+        }
+    }
+
+    fn forget(&mut self, stale: &Path) {
+        for path in subtree(&self.paths, stale) {
+            let Some(inode) = self.paths.remove(&path) else { continue };
+            self.nodes.entry(inode).and_modify(|node| node.remove_path(&path));
+            self.revision.inodes.insert(inode);
+            self.revision.paths.insert(path.into_os_string().into_vec());
+        }
+    }
+
+    /// Adds the entry at `path`, if there is one, and those below it.
+    fn look_up(&mut self, path: &Path) -> Result<(), Fault> {
+        let is_root = path.as_os_str().is_empty();
+        if is_root {
+            self.read_folder(path)?;
+        }
+        let root = self.root.try_clone().map_err(|error| self.failed(path, &error))?;
+        let mut added = Ok(());
+        let walked = walk_at(&root, path.as_os_str().as_bytes(), &self.source.selection.clone(), &mut |found| {
+            added = self.add(found).map_err(|error| self.failed(found.relative(), &error));
+            if added.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        walked.map_err(|unread| unread.into_fault(&self.source.path))?;
+        if is_root {
+            // A later write must get other times than the scan has found.
+            await_tick(stamp::now());
+        }
+        added
+    }
+
+    fn add(&mut self, found: &Found<'_>) -> io::Result<()> {
+        let (path, stamp) = (found.relative(), FileStamp::of(&found.stat));
+        if self.paths.len() >= ENTRIES_MAX {
+            return Err(io::Error::other(format!("the state has more than {ENTRIES_MAX} entries")));
+        }
+        match found.kind() {
+            FileType::RegularFile | FileType::Directory | FileType::Symlink => {}
+            kind => {
+                if kind == FileType::Fifo { &mut self.warnings.pipes } else { &mut self.warnings.devices }.add(path);
+                return Ok(());
+            }
+        }
+        let known = self.nodes.get(&stamp.inode).map(|node| node.stamp);
+        let is_recorded = known.is_some() && self.recorded.contains(&stamp.inode);
+        if is_recorded || known != Some(stamp) {
+            let node = Node::read(found, &mut self.accounts)?;
+            match &node.body {
+                Body::Symlink(target) if found.leads_out(target) => self.warnings.outside.add(path),
+                Body::File { .. } if !is_recorded => {
+                    self.revision.bytes.entry(stamp.inode).or_default().insert(WHOLE)
+                }
+                _ => {}
+            }
+            self.set_node(node);
+        }
+        self.add_path(stamp.inode, path);
+        Ok(())
+    }
+
+    /// Reads the remaining inodes with recorded changes: directories, and files that have lost one of several names.
+    fn read_recorded(&mut self) -> Result<(), Fault> {
+        for inode in Vec::from_iter(self.recorded.iter().copied()) {
+            let node = self.nodes.get(&inode);
+            match node.and_then(|node| Some((node.paths.first()?.clone(), node.body == Body::Folder))) {
+                Some((path, true)) => self.read_folder(&path)?,
+                Some((path, false)) => {
+                    self.forget(&path);
+                    self.look_up(&path)?;
+                }
+                None => {}
+            }
+        }
+        self.recorded = HashSet::new();
+        Ok(())
+    }
+
+    fn read_folder(&mut self, path: &Path) -> Result<(), Fault> {
+        let node = self.open(path).and_then(|folder| Node::of_folder(&folder, &mut self.accounts));
+        let node = node.map_err(|error| self.failed(path, &error))?;
+        let inode = node.stamp.inode;
+        self.set_node(node);
+        self.add_path(inode, path);
+        Ok(())
+    }
+
+    fn set_node(&mut self, node: Node) {
+        let inode = node.stamp.inode;
+        let paths = self.nodes.remove(&inode).map(|node| node.paths).unwrap_or_default();
+        self.nodes.insert(inode, Node { paths, ..node });
+        self.recorded.remove(&inode);
+        if self.unsynced.len() <= SYNCED_ALONE_MAX {
+            self.unsynced.insert(inode);
+        }
+    }
+
+    fn add_path(&mut self, inode: Inode, path: &Path) {
+        self.paths.insert(path.to_owned(), inode);
+        self.nodes.entry(inode).and_modify(|node| node.add_path(path));
+        self.revision.inodes.insert(inode);
+    }
+
+    /// Compares the next entries with the disk, and returns whether one differs although no change `is_pending` for it.
+    pub(super) fn audit(&mut self, is_pending: impl Fn(Inode) -> bool) -> bool {
+        let mut entries = self.paths.range(std::mem::take(&mut self.audit_from)..);
+        for (path, inode) in entries.by_ref().take(AUDITED_MAX) {
+            let stat = statat(&self.root, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH);
+            // A missing or replaced entry is a change of its directory.
+            let now = stat.ok().map(|stat| FileStamp::of(&stat)).filter(|now| now.inode == *inode);
+            let Some((now, node)) = now.zip(self.nodes.get(inode)) else { continue };
+            if now != node.stamp && !is_pending(*inode) {
+                self.stale.insert(path.clone());
+                if now.modified != node.stamp.modified && matches!(node.body, Body::File { .. }) {
+                    self.warnings.bypassed.add(path);
+                    self.revision.bytes.entry(*inode).or_default().insert(WHOLE);
+                }
+            }
+        }
+        self.audit_from = entries.next().map(|(path, _)| path.clone()).unwrap_or_default();
+        !self.stale.is_empty()
+    }
+
+    /// Makes the entries durable that have changed since the last call.
+    pub fn sync(&mut self) -> io::Result<()> {
+        let mut is_complete = self.unsynced.len() <= SYNCED_ALONE_MAX;
+        let nodes = self.unsynced.iter().filter_map(|inode| self.nodes.get(inode));
+        for path in nodes.filter(|node| !matches!(node.body, Body::Symlink(_))).filter_map(|node| node.paths.first())
+        {
+            match is_complete.then(|| self.open(path).map(|file| file.sync_all())) {
+                // Some file systems cannot sync a directory.
+                Some(Ok(Err(error))) if error.kind() != ErrorKind::InvalidInput => return Err(error),
+                Some(Ok(_)) => {}
+                // The program has renamed or removed the entry since the cut.
+                _ => is_complete = false,
+            }
+        }
+        if !is_complete {
+            syncfs(&self.root)?;
+        }
+        self.unsynced.clear();
+        Ok(())
+    }
+
+    /// Opens an entry, unless another inode has replaced the listed one.
+    fn open(&self, path: &Path) -> io::Result<File> {
+        let file = open_below(&self.root, path)?;
+        let opened = stamp::inode(&fstat(&file)?);
+        if self.inode_at(path).is_none_or(|listed| listed == opened) {
+            Ok(file)
+        } else {
+            Err(ErrorKind::NotFound.into())
+        }
+    }
+
+    fn failed(&self, path: &Path, error: &io::Error) -> Fault {
+        FileFault::new("read", &self.source.path.join(path), error).into()
+    }
+}
+
+impl CutFiles for Listing {
+    fn read(&self, file: Inode, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.open(self.path_of(file).ok_or(ErrorKind::NotFound)?)?.read_exact_at(buffer, offset)
+    }
+}
+
+/// Returns `top` and the paths below it, as far as they are in `map`.
+pub(super) fn subtree<T>(map: &BTreeMap<PathBuf, T>, top: &Path) -> Vec<PathBuf> {
+    let later = map.range::<Path, _>((Bound::Included(top), Bound::Unbounded)).map(|(path, _)| path);
+    later.take_while(|path| path.starts_with(top)).cloned().collect()
+}

@@ -1,0 +1,79 @@
+//! One inode in a listing.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FileType, Stat, Timespec, fstat};
+
+use crate::agent::cut::content::pages_in;
+use crate::agent::cut::stamp::FileStamp;
+use crate::agent::cut::version::FileKey;
+use crate::files::tree::extent::{self, Extent};
+use crate::files::tree::image::{Body, Entry, FileData, Placed};
+use crate::files::tree::{Accounts, Attributes, Found, modified};
+
+/// A directory, regular file or symbolic link.
+#[derive(Debug)]
+pub(super) struct Node {
+    /// Its names, in the order of a walk.
+    pub(super) paths: Vec<PathBuf>,
+    pub(super) stamp: FileStamp,
+    pub(super) modified: Timespec,
+    pub(super) attributes: Attributes,
+    /// A file has no runs here.
+    pub(super) body: Body,
+    pub(super) extents: Vec<Extent>,
+}
+
+impl Node {
+    pub(super) fn read(found: &Found<'_>, accounts: &mut Accounts) -> io::Result<Self> {
+        let stat = &found.stat;
+        if found.kind() == FileType::Symlink {
+            return Ok(Self::new(stat, Attributes::of(stat, accounts), Body::Symlink(found.target()?)));
+        }
+        let file = found.open()?;
+        let node = Self::new(stat, Attributes::read(&file, accounts)?, Body::Folder);
+        let size = node.stamp.size;
+        Ok(match found.kind() {
+            FileType::Directory => node,
+            _ => Self { body: Body::File { size, runs: Vec::new() }, extents: extent::of(&file, size)?, ..node },
+        })
+    }
+
+    pub(super) fn of_folder(folder: &File, accounts: &mut Accounts) -> io::Result<Self> {
+        Ok(Self::new(&fstat(folder)?, Attributes::read(folder, accounts)?, Body::Folder))
+    }
+
+    fn new(stat: &Stat, attributes: Attributes, body: Body) -> Self {
+        let (stamp, modified) = (FileStamp::of(stat), modified(stat));
+        Self { paths: Vec::new(), stamp, modified, attributes, body, extents: Vec::new() }
+    }
+
+    pub(super) fn add_path(&mut self, path: &Path) {
+        if let Err(at) = self.find(path) {
+            self.paths.insert(at, path.to_owned());
+        }
+    }
+
+    pub(super) fn remove_path(&mut self, path: &Path) {
+        if let Ok(at) = self.find(path) {
+            self.paths.remove(at);
+        }
+    }
+
+    fn find(&self, path: &Path) -> Result<usize, usize> {
+        self.paths.binary_search_by(|known| known.as_path().cmp(path))
+    }
+
+    /// Returns the entry for one of its paths. All but the first are hard links.
+    pub(super) fn entry(&self, path: &Path) -> Placed<FileKey> {
+        let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
+        let first = self.paths.first().filter(|first| *first != path && self.body != Body::Folder);
+        let body = first.map_or_else(|| self.body.clone(), |first| Body::Link(bytes(first)));
+        let entry = Entry { path: bytes(path), modified: self.modified, attributes: self.attributes.clone(), body };
+        let data = entry.file().map(|_| FileData { key: (self.stamp.inode, 0), pages: pages_in(&self.extents) });
+        (entry, data)
+    }
+}
