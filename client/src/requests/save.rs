@@ -75,12 +75,14 @@ impl fmt::Debug for Source {
     }
 }
 
-/// Content that is saved without this process's files or threads, as in a simulation.
+/// Content in memory. It is saved without this process's files or threads.
 #[derive(Clone, Debug)]
 pub struct InMemory {
-    /// The content of a single file.
+    /// The kind of the version.
+    pub kind: Kind,
+    /// The content, or with [`SaveOptions::parent`] the patch.
     pub bytes: Arc<[u8]>,
-    /// The file in the node's spool to which the caller has written the bytes. With `None`, they are uploaded.
+    /// The file in the node's spool to which the caller has written the bytes. With `None`, they are sent to the node.
     pub spool_file: Option<String>,
 }
 
@@ -113,6 +115,8 @@ pub struct SaveOptions<S = Source> {
     pub observer: Option<Observer>,
     /// Accept fewer replicas while a node is down or the cluster has too few members.
     pub may_degrade: bool,
+    /// With `may_degrade`, still fail unless another node has a durable copy.
+    pub needs_replica: bool,
     /// The entries to save if the source is a directory.
     pub selection: Selection,
     /// Keep as many versions as before. `keep` then applies only to a new name, or if the node runs
@@ -148,6 +152,7 @@ impl<S> SaveOptions<S> {
             repeats: false,
             observer: None,
             may_degrade: false,
+            needs_replica: false,
             selection: Selection::default(),
             keep_as_before: false,
             attributes: None,
@@ -174,6 +179,7 @@ impl<S> SaveOptions<S> {
             repeats: self.repeats,
             observer: self.observer,
             may_degrade: self.may_degrade,
+            needs_replica: self.needs_replica,
             selection: self.selection,
             keep_as_before: self.keep_as_before,
             attributes: self.attributes,
@@ -231,6 +237,7 @@ impl SaveOptions<()> {
             is_uploaded: false,
             is_private: false,
             may_degrade: self.may_degrade,
+            needs_replica: self.needs_replica,
             parent: self.parent,
             base: self.base.clone(),
         };

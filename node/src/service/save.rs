@@ -250,7 +250,8 @@ impl Save {
     fn ack(&self, state: &State) -> Ack {
         let SaveRequest { ack, replicas, .. } = *self.request;
         let others = state.members.values().filter(|member| member.id != self.core.me() && !member.draining);
-        if self.details.may_degrade { attainable(ack, replicas, others.count()) } else { ack }
+        let others = others.count().max(self.details.needs_replica.into());
+        if self.details.may_degrade { attainable(ack, replicas, others) } else { ack }
     }
 
     /// Returns a deadline that grants the client's full time-out from now.

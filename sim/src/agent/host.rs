@@ -314,7 +314,11 @@ impl StateCapture for SimHost {
         let is_local = !options.upload;
         let options = options.map_source(|staged| {
             let staged = spooled.insert(staged);
-            InMemory { bytes: staged.bytes.clone(), spool_file: is_local.then(|| staged.file.clone()) }
+            InMemory {
+                kind: cairn_store::segment::Kind::File,
+                bytes: staged.bytes.clone(),
+                spool_file: is_local.then(|| staged.file.clone()),
+            }
         });
         client.save_from_memory(options).await
     }

@@ -160,7 +160,11 @@ async fn save_everywhere(desk: &Rc<Desk>) -> anyhow::Result<()> {
         let request = desk.cluster.new_request();
         let bytes = request.0.into_bytes();
         machine.disk.write_spool(&file_of(request), &bytes)?;
-        let content = InMemory { bytes: bytes.into(), spool_file: Some(file_of(request)) };
+        let content = InMemory {
+            kind: cairn_store::segment::Kind::File,
+            bytes: bytes.into(),
+            spool_file: Some(file_of(request)),
+        };
         desk.contents.borrow_mut().insert(request, (content, None));
         let ask = Ask::Save {
             digest: Digest::of(&bytes),

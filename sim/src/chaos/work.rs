@@ -135,7 +135,10 @@ impl Worker<'_> {
             if_version: Some(known.head).filter(|_| parent.is_some() || guarded && self.rng.below(2) == 0),
             epoch: Some(known.epoch).filter(|epoch| guarded && *epoch != Epoch::default()),
         };
-        self.desk.contents.borrow_mut().insert(request, (InMemory { bytes: bytes.into(), spool_file }, parent));
+        self.desk.contents.borrow_mut().insert(
+            request,
+            (InMemory { kind: cairn_store::segment::Kind::File, bytes: bytes.into(), spool_file }, parent),
+        );
         let reply = self.repeat(&machine, request, name, ask).await?;
         self.desk.contents.borrow_mut().remove(&request);
         if reply != Reply::Unknown {

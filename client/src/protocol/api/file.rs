@@ -54,6 +54,9 @@ pub struct SaveDetails {
     /// catching up with a large state.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_degrade: bool,
+    /// With `may_degrade`, still wait for one replica.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_replica: bool,
     /// The digest of the base or else of the newest version, if the file is a [patch](cairn_store::disk::read_patch_file)
     /// of it.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -137,6 +137,7 @@ impl SaveJob {
         let (options, memory) = options.with_source(());
         let mut job = Self::new(SaveOptions { upload: true, ..options });
         job.request.file = memory.spool_file.clone().unwrap_or_default();
+        job.request.kind = memory.kind;
         job.memory = Some(memory);
         job
     }
