@@ -4,11 +4,11 @@
 #   tests/apps-bench.sh DIRECTORY-OF-PROGRAMS
 #
 # Starts a closed cluster of three nodes in TMPDIR, which needs 2 GiB. The default is /dev/shm, where the names are
-# saved fastest and the processors limit the saves. Needs curl and jq. These variables set the scale:
+# saved fastest and the processors limit the saves. Needs curl 7.84 and jq. These variables set the scale:
 : "${NAMES:=100000}"    # names without an agent, each with one version and one copy
 : "${AGENTS:=100}"      # half of them run a command, and the others stand by
-: "${ROUNDS:=8}"        # pairs of runs of saves, with and without scrapes
-: "${VERSIONS:=30}"     # saves of each of 96 names in one run
+: "${PAIRS:=80}"        # pairs of slices of about a second, with and without scrapes; at least 2
+: "${SCRAPES:=10}"      # scrapes in one slice
 set -euo pipefail
 shopt -s inherit_errexit
 export LC_ALL=C
@@ -66,13 +66,25 @@ time_reports() {
     time_of "/metrics$1" get "$url/metrics"
 }
 
-# Prints the saves per second while this route is requested once a second. /livez has the same cost for curl.
-saves_beside() {
-    (while :; do get "$url/$1" & sleep 1; done) > /dev/null &
-    local scraper=$! code=0
-    cairn bench fill busy/ --segments 96 --versions "$VERSIONS" | jq .saves_per_second || code=$?
-    kill "$scraper"
-    return "$code"
+count_saves() { cairn ls busy/ | awk '/"head":/ { sum += $2 } END { print sum + 0 }'; }
+# Requests a route SCRAPES times, and prints the saves and the seconds since the previous slice.
+slice() {
+    local saves_before=$saves begun=$counted
+    get --rate "$SCRAPES/s" "$url/$1?[1-$SCRAPES]" > /dev/null
+    saves=$(count_saves) counted=$EPOCHREALTIME
+    echo "$((saves - saves_before)) $((${counted/./} - ${begun/./}))e-6"
+}
+rates() { awk '{ print $1 / $2 }' "$1.slices"; }
+# Prints the share of the saves that one scrape a second costs, with its 95 % confidence interval. Each pair gives the
+# saves that were lost per scrape. The factor approximates Student's t.
+slowdown() {
+    paste livez.slices metrics.slices | awk -v scrapes="$SCRAPES" '
+        { lost = ($1 / $2 * $4 - $3) / scrapes; sum += lost; squares += lost ^ 2; saves += $1; seconds += $2 }
+        END {
+            mean = sum / NR; percent = 100 * seconds / saves; df = NR - 1
+            margin = (1.96 + 2.4 / df + 8.4 / df ^ 3) * sqrt((squares - NR * mean ^ 2) / df / NR)
+            printf "%.2f (%.2f to %.2f)", mean * percent, (mean - margin) * percent, (mean + margin) * percent
+        }'
 }
 node_ticks() { for pid in $(node '' pid); do cat "/proc/$pid/stat"; done | awk '{ sum += $14 + $15 } END { print sum }'; }
 
@@ -95,14 +107,23 @@ ticks=$(node_ticks)
 get "$url/metrics?[1-200]" > /dev/null
 row "CPU of all nodes for a scrape, ms" "$(jq -n "($(node_ticks) - $ticks) * 1000 / $(getconf CLK_TCK) / 200")"
 
-saves_beside livez > /dev/null
-for ((round = 0; round < ROUNDS; round++)); do
-    if ((round % 2)); then routes="livez metrics"; else routes="metrics livez"; fi
-    for route in $routes; do saves_beside "$route" >> "$route.rates"; done
+# The rate of saves drifts by far more than a scrape costs, so short slices alternate within one load. The other route,
+# /livez, has about the same cost for curl. The order is random, so that no periodic work of the nodes favours a route.
+"$programs/cairn" bench fill busy/ --segments 96 --versions 1000000000 > /dev/null &
+load=$!
+others+=("$load")
+await has '[.segments[] | select(.head > 2)] | length == 96' ls busy/
+saves=$(count_saves) counted=$EPOCHREALTIME
+for ((pair = 0; pair < PAIRS; pair++)); do
+    if ((RANDOM % 2)); then routes="livez metrics"; else routes="metrics livez"; fi
+    for route in $routes; do slice "$route" >> "$route.slices"; done
 done
-row "saves per second" "$(spread < livez.rates)"
-row "... with a scrape every second" "$(spread < metrics.rates)"
-row "... ratio within each pair" "$(paste metrics.rates livez.rates | awk '{ print $1 / $2 }' | spread)"
+# This fails if the load has ended early.
+kill -KILL "$load"
+wait "$load" 2> /dev/null || unset 'others[-1]'
+row "saves per second" "$(rates livez | spread)"
+row "... with $SCRAPES scrapes in each slice" "$(rates metrics | spread)"
+row "slowdown by a scrape a second, % (95 % interval)" "$(slowdown)"
 
 kill -KILL "$(node 2 pid)"
 await has '.nodes[2].state == "down"' node ls
