@@ -1,0 +1,253 @@
+//! The FUSE file system of `--capture mount`. It covers the state directory while the command runs, passes every
+//! operation to the plain files below, and reports each change to the [`Tracker`].
+//!
+//! Writes reach the files below before they return, so those files are always as `kill -9` would leave them. Only
+//! stores into memory maps stay in the kernel, until [`flush`]. The kernel also checks permissions, handles locks,
+//! and caches data, attributes and names: nothing else may change the files below while they are covered.
+//!
+//! Threads of the agent serve the mount, so the agent itself must never access it. After a SIGKILL, the accessing
+//! thread would wait forever for the serving threads, and keep the connection open.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `attach`, `mountinfo` | mount, find, abort and unmount |
+//! | `requests`, `replies` | translate between FUSE and `passthrough` |
+//! | `gate` | admits requests until the mount is closed |
+//! | `passthrough` | records and performs the changes |
+//! | `inodes`, `nodes`, `descriptors` | find the file below for a request |
+//! | `reads`, `listings` | read files and directories |
+//! | `caller` | gives a serving thread the identity of the calling process |
+//! | `fsyncs`, `disk_syncs` | fsync with and without `--sync` |
+
+mod attach;
+mod caller;
+mod descriptors;
+mod disk_syncs;
+mod fsyncs;
+mod gate;
+mod inodes;
+mod listings;
+mod mountinfo;
+mod nodes;
+mod passthrough;
+mod reads;
+mod replies;
+mod requests;
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use cairn_client::agent::cut::{Inode, Tracker};
+use cairn_client::protocol::fault::FileFault;
+use fuser::{Config, Session, SessionACL};
+use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
+use rustix::fs::{CWD, OFlags};
+use rustix::io::Errno;
+
+use self::attach::Attachment;
+pub(crate) use self::attach::{abort, check, clear_stale};
+use self::descriptors::{open_entry, reopen};
+pub(crate) use self::fsyncs::Fsyncs;
+use self::gate::Gate;
+use self::inodes::Inodes;
+use self::passthrough::Passthrough;
+use self::requests::Requests;
+
+/// Number of serving threads. Two remain for other requests while the disk is slow to sync. `fuser` allocates a
+/// buffer of 16 MiB for each.
+const THREADS: usize = disk_syncs::RUNNING_MAX + 2;
+/// Interval at which the threads that wait for a commit are checked for SIGKILL.
+const KILL_CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 40_000_000 };
+/// Longest wait at closing for the kernel to write back and release mapped files.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time without writeback after which a file that is still open is taken to belong to an outside process.
+const RELEASE_IDLE_MAX: Duration = Duration::from_millis(500);
+/// Interval at which [`wait_until`] checks its condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A mounted file system. Dropping it closes it.
+pub(crate) struct Mount {
+    attachment: Attachment,
+    gate: Arc<Gate>,
+    inodes: Arc<Inodes>,
+    fsyncs: Option<Arc<Fsyncs>>,
+    /// Event that ends the watching thread.
+    stop: Arc<OwnedFd>,
+    closed: Once,
+}
+
+impl Mount {
+    /// Covers the directory `below`, which was opened at `path`. With `fsyncs`, an fsync waits there and does not
+    /// reach the disk.
+    pub(crate) fn new(
+        path: &Path,
+        below: File,
+        tracker: Arc<Tracker>,
+        fsyncs: Option<Arc<Fsyncs>>,
+    ) -> Result<Self, FileFault> {
+        let fault = |error: io::Error| FileFault::new("mount", path, &error);
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+        let below = Arc::new(below);
+        let inodes = Arc::new(Inodes::new(below.clone(), limit).map_err(fault)?);
+        let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC).map_err(|error| fault(error.into()))?);
+        let (attachment, device) = Attachment::new(path, &below)?;
+        let mount = Self { attachment, gate: Arc::default(), inodes, fsyncs, stop, closed: Once::new() };
+        mount.serve(device, tracker).and_then(|()| mount.watch()).map_err(fault)?;
+        Ok(mount)
+    }
+
+    fn serve(&self, device: OwnedFd, tracker: Arc<Tracker>) -> io::Result<()> {
+        let files = Passthrough::new(self.inodes.clone(), tracker);
+        let requests = Requests::new(self.gate.clone(), self.inodes.clone(), files, self.fsyncs.clone());
+        let mut config = Config::default();
+        config.n_threads = Some(THREADS);
+        // The kernel decides which users have access.
+        let session = Session::from_fd(requests, device, SessionACL::All, config)?;
+        let gate = self.gate.clone();
+        thread::Builder::new().name("mount".into()).spawn(move || {
+            if let Err(error) = session.run() {
+                tracing::warn!(%error, "serving the mount failed");
+            }
+            gate.set_broken();
+        })?;
+        Ok(())
+    }
+
+    /// Starts the thread that detects two events for which the kernel sends no request: a lazy unmount, and SIGKILL
+    /// for a thread that has already been interrupted by another signal.
+    fn watch(&self) -> io::Result<()> {
+        let table = File::open(mountinfo::PATH)?;
+        let attachment = self.attachment.clone();
+        let gate = self.gate.clone();
+        let fsyncs = self.fsyncs.clone();
+        let stop = self.stop.clone();
+        thread::Builder::new().name("mount-watch".into()).spawn(move || {
+            loop {
+                let mut events = [PollFd::new(&stop, PollFlags::IN), PollFd::new(&table, PollFlags::PRI)];
+                let _ = poll(&mut events, fsyncs.is_some().then_some(&KILL_CHECK_INTERVAL));
+                let [stopped, table_changed] = events.map(|event| !event.revents().is_empty());
+                if stopped {
+                    return;
+                }
+                if table_changed && attachment.is_unmounted() {
+                    gate.set_broken();
+                }
+                if let Some(fsyncs) = &fsyncs {
+                    fsyncs.fail_killed(caller::is_being_killed);
+                }
+            }
+        })?;
+        Ok(())
+    }
+
+    /// Returns the files that are open for reading and writing. Only those can have a shared writable map.
+    pub(crate) fn mappable(&self) -> Vec<Inode> {
+        self.inodes.mappable()
+    }
+
+    /// Waits until a serving thread has panicked, or the mount has been aborted, unmounted or closed.
+    pub(crate) async fn until_broken(&self) {
+        self.gate.until_broken().await;
+    }
+
+    /// Uncovers the plain files, which then hold every write of the processes that have exited. A process that still
+    /// uses the mount can no longer change them. Blocks.
+    pub(crate) fn close(&self) {
+        self.closed.call_once(|| {
+            let fail_fsyncs = || self.fsyncs.iter().for_each(|fsyncs| fsyncs.fail_all());
+            fail_fsyncs();
+            self.wait_for_releases();
+            self.gate.close();
+            fail_fsyncs();
+            let _ = rustix::io::write(&self.stop, &1u64.to_ne_bytes());
+            if let Err(error) = self.attachment.remove() {
+                tracing::warn!(%error, "cannot unmount the state directory");
+            }
+            self.inodes.close_descriptors();
+            self.gate.set_broken();
+        });
+    }
+
+    /// Waits for the mapped pages of exited processes. Older kernels write them back after the exit, and release the
+    /// file afterwards.
+    fn wait_for_releases(&self) {
+        let mut active_at = Instant::now();
+        wait_until(RELEASE_TIMEOUT, || {
+            if self.gate.take_writeback() {
+                active_at = Instant::now();
+            }
+            self.mappable().is_empty() || active_at.elapsed() > RELEASE_IDLE_MAX
+        });
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Writes the dirty mapped pages of `file`, a path in the mount, to the file below. Does nothing unless the path
+/// names a regular file. The agent's process must not call this.
+///
+/// This requests no commit. On older kernels it does wait for a pending fsync of the same file.
+pub(crate) fn flush(file: &Path) -> io::Result<()> {
+    let entry = match open_entry(CWD, file.as_os_str()) {
+        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
+        entry => entry?,
+    };
+    if !entry.metadata()?.is_file() {
+        return Ok(());
+    }
+    let open = |access| reopen(&entry, access | requests::FLUSH_ON_CLOSE);
+    let opened = open(OFlags::RDONLY).or_else(|_| open(OFlags::WRONLY))?;
+    Ok(nix::unistd::close(opened)?)
+}
+
+/// Locks `mutex` even after a panic, because a broken mount must still be closed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns whether `condition` became true within `timeout`.
+fn wait_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    let start = Instant::now();
+    while !condition() {
+        if start.elapsed() > timeout {
+            return false;
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flush_accepts_a_file_that_has_vanished_or_changed_its_type() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("file"), "x").unwrap();
+        std::os::unix::fs::symlink("link", dir.path().join("link")).unwrap();
+        rustix::fs::mkfifoat(CWD, dir.path().join("fifo"), rustix::fs::Mode::RWXU).unwrap();
+        for name in ["file", "file/inside", "link", "link/inside", "fifo", "missing"] {
+            assert!(flush(&dir.path().join(name)).is_ok(), "{name}");
+        }
+    }
+
+    #[test]
+    fn plain_and_missing_directories_have_no_mount_to_clear_or_abort() {
+        let dir = tempfile::tempdir().unwrap();
+        for path in [dir.path(), &dir.path().join("missing")] {
+            assert_eq!(clear_stale(path), Ok(false));
+            assert!(!abort(path));
+        }
+    }
+}
