@@ -15,6 +15,7 @@
 //! | J | a command of `cairn run` runs [`alone`], has [`continued`] from the saved state, and a [`whole`] version is kept | the simulated agents' actions |
 //! | R19 | no entry changes the state for a caller without the [`rights`] to it | every applied entry |
 //! | R20 | a segment is [`steered`] only as its rules and its pending order allow | every applied entry, and the agents' actions |
+//! | R23 | an fsync that has returned is [`synced`]: every later command starts with it | the simulated applications' states |
 //!
 //! Each check is a pure function over plain data that returns the violations as text. The tests with real processes
 //! use the same checks, except [`archived`], which reads the objects directly, [`rights`] and [`steered`], which need
@@ -35,4 +36,5 @@ pub mod replicated;
 pub mod request;
 pub mod rights;
 pub mod steered;
+pub mod synced;
 pub mod whole;

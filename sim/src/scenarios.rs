@@ -37,6 +37,7 @@ mod slow_first_save;
 mod snapshot_catch_up;
 mod storage;
 mod surplus;
+mod synced;
 mod thirty_nodes;
 mod tier;
 mod upgrade;
@@ -113,6 +114,7 @@ pub static ALL: &[Play] = &[
     play!(keys, Spec { executors: 5, late: 2, step: Duration::from_millis(2), ..Spec::default() }),
     play!(storage, Spec { executors: 2, storage: 2, ..Spec::default() }),
     play!(agents, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
+    play!(synced, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(decisions, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     // At least one of any three machines has global storage, so every version with two replicas can be archived.
     play!(global, Spec { executors: 4, storage: 1, ..tiered(Tiered::AllBut(2)) }),

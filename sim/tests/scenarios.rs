@@ -218,6 +218,11 @@ fn agents_wait_for_a_port_leave_a_dead_node_and_give_up_only_a_bad_state() {
 }
 
 #[test]
+fn fsync_that_has_returned_is_in_every_later_state() {
+    play("synced");
+}
+
+#[test]
 fn thirty_nodes_replace_their_voters() {
     play("thirty_nodes");
 }

@@ -7,9 +7,11 @@
 //! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease;
 //! - `saver`: saves the state; `task`: moves and rollbacks that operators order;
 //! - `versions`: pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
+//! - `fsyncs`: commits the writes for which the command waits;
 //! - `outage`: finds a deputy when the agent's own node is down.
 
 mod agent;
+mod fsyncs;
 mod name;
 mod outage;
 mod renewal;
@@ -27,11 +29,12 @@ use cairn_store::segment::{Epoch, Version};
 use tokio::time::timeout;
 
 use super::host::{Clock, GuardMessage, GuardedCommand, Hook, Host, MachineStep};
-use super::machine::{Action, Ended, Event, Exit, Look, Machine, Order, Task, Topic};
+use super::machine::{Action, Capture, Ended, Event, Exit, Look, Machine, Order, Task, Topic};
 use crate::connection::Client;
 use crate::protocol::fault::Fault;
 use crate::protocol::lease::Moment;
 use agent::Agent;
+use fsyncs::Commits;
 use name::{Claim, Follower};
 use outage::Outage;
 use renewal::Keeper;
@@ -69,6 +72,8 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut impl Order
         machine,
         asking: Slot::default(),
         saving: Slot::default(),
+        syncing: Slot::default(),
+        mount: Slot::default(),
         checking: Slot::default(),
         tasks: Slot::default(),
         order: None,
@@ -85,6 +90,7 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut impl Order
     };
     driver.unhook().await;
     let exit = driver.drive(actions, orders).await.unwrap_or_else(Exit::Fault);
+    driver.end_run().await;
     driver.unhook().await;
     if driver.is_asked_to_end || exit == Exit::Done {
         driver.reports.leave();
@@ -103,6 +109,9 @@ struct Driver<'a, H: Host> {
     machine: Machine,
     asking: Slot<'a, Claim>,
     saving: Slot<'a, Event>,
+    syncing: Slot<'a, (Commits, Event)>,
+    /// The wait for a failure of the mount.
+    mount: Slot<'a, ()>,
     checking: Slot<'a, Event>,
     /// The wait for an operator's order, and the id of the last one.
     tasks: Slot<'a, (RequestId, Task)>,
@@ -161,6 +170,7 @@ impl<'a, H: Host> Driver<'a, H> {
     /// since it last ran.
     async fn unhook(&mut self) {
         self.saving.cancel();
+        self.syncing.cancel();
         self.saver.after_save(None).await;
         if let Some(epoch) = self.hooked.take() {
             self.agent.run_hook_or_warn(Hook::OnRelease(epoch)).await;
@@ -234,8 +244,8 @@ impl<'a, H: Host> Driver<'a, H> {
                 Event::Cut(cut, paused)
             }),
             Action::Save { ack, cut, origin } => {
-                if let Some(look) = self.look {
-                    self.saving.begin(saver.save(SaveOrder { epoch, ack, cut, origin, look, live: self.live }));
+                if let Some(Look { writer, .. }) = self.look {
+                    self.saving.begin(saver.save(SaveOrder { epoch, ack, cut, origin, writer, live: self.live }));
                 }
             }
             Action::AfterSave(version) => self.saving.begin(async move {
@@ -280,13 +290,33 @@ impl<'a, H: Host> Driver<'a, H> {
             self.replies.push_back(Event::NotStarted(why));
             return Ok(());
         }
+        if self.agent.config.settings.capture.is_mounted() {
+            // A hook may have changed the loaded files.
+            self.agent.check_delivered(host.print().await).await;
+        }
+        if let Err(fault) = host.mount().await {
+            host.unmount().await;
+            let hint = fault.hint().map(|hint| format!(" ({hint})")).unwrap_or_default();
+            self.replies.push_back(Event::NotStarted(format!("{fault}{hint}")));
+            return Ok(());
+        }
         self.follower.set_used().await;
         self.saver.begin_run(version).await;
         // If the lease is already lost, the keeper reports that as the next event.
-        if let Some(terms) = self.keeper.as_ref().and_then(Keeper::terms) {
-            self.command = Some(host.start(epoch, version, terms).await?);
-        }
+        let Some(terms) = self.keeper.as_ref().and_then(Keeper::terms) else {
+            host.unmount().await;
+            return Ok(());
+        };
+        self.command = Some(host.start(epoch, version, terms).await?);
+        self.mount.begin(host.until_mount_breaks());
+        self.serve_fsyncs(Commits::new(epoch));
         Ok(())
+    }
+
+    fn serve_fsyncs(&mut self, commits: Commits) {
+        if self.agent.config.settings.capture == Capture::Sync {
+            self.syncing.begin(commits.serve(self.agent.host, self.saver));
+        }
     }
 
     /// Waits for the next event.
@@ -309,6 +339,17 @@ impl<'a, H: Host> Driver<'a, H> {
                 }
                 event
             }
+            (commits, event) = self.syncing.next() => {
+                self.serve_fsyncs(commits);
+                event
+            }
+            () = self.mount.next() => {
+                self.agent.say(Topic::Stopping, self.epoch(), None, "the mount has failed: killing the command".into());
+                if let Some(command) = &self.command {
+                    command.kill().await;
+                }
+                Event::Tick
+            }
             event = self.checking.next() => event,
             (order, task) = self.tasks.next() => {
                 self.order = Some(order);
@@ -317,6 +358,8 @@ impl<'a, H: Host> Driver<'a, H> {
             deputy = self.deputy.next() => {
                 self.agent.deputy.replace(Some(deputy));
                 self.order = None;
+                // The command cannot stop while its fsync waits for the local node.
+                self.serve_fsyncs(Commits::new(self.epoch().unwrap_or_default()));
                 Event::Order(Order::Execute(Task::Evacuate))
             }
             event = self.reports.serve() => event,
@@ -335,6 +378,8 @@ impl<'a, H: Host> Driver<'a, H> {
             Event::Received { version, digest, .. } => (version, digest),
             _ => return event,
         };
+        // No command runs now, and a late commit would hold the saver.
+        self.syncing.cancel();
         self.saver.begin(version, digest, self.follower.labels().await).await;
         event
     }
@@ -344,21 +389,24 @@ impl<'a, H: Host> Driver<'a, H> {
             GuardMessage::Started { pid } => Event::Started(pid),
             GuardMessage::Stopping => Event::Late,
             GuardMessage::Failed(why) => {
-                self.drop_command();
+                self.end_run().await;
                 Event::NotStarted(why)
             }
             GuardMessage::Ended(ended) => {
                 if let Some(failure) = self.command.as_ref().and_then(GuardedCommand::guard_failure) {
                     self.agent.say(Topic::Stopping, self.epoch(), None, format!("{failure}: killed the command"));
                 }
-                self.drop_command();
+                self.end_run().await;
                 Event::Ended(ended, self.agent.host.print().await)
             }
         }
     }
 
-    fn drop_command(&mut self) {
+    /// Drops the command and its mount. A commit in progress continues, so that the next save can be a patch of it.
+    async fn end_run(&mut self) {
         self.command = None;
         self.checking.cancel();
+        self.mount.cancel();
+        self.agent.host.unmount().await;
     }
 }

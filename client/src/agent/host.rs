@@ -27,7 +27,7 @@ use crate::requests::load::LoadOptions;
 use crate::requests::save::{SaveOptions, SaveOutcome};
 
 /// Everything that an agent needs apart from the cluster.
-pub trait Host: Processes + StateFiles + StateCapture {
+pub trait Host: Processes + StateFiles + StateCapture + StateMount {
     /// The machine's clock.
     type Clock: Clock;
 
@@ -218,6 +218,7 @@ pub trait StateCapture {
     fn last_cut(&self) -> Option<Fingerprint>;
 
     /// Stages the cut that was just taken for the node of `client`, and makes the state at the path at least as durable.
+    /// With `--sync`, takes a new cut instead, and leaves a mounted state [volatile](StateMount::is_volatile).
     async fn stage_cut(&self, client: &Client) -> Result<Self::Staged, Fault>;
 
     /// Stages a copy of the state. Fails if the state changes meanwhile or, unless it `may_be_open`, has a writer.
@@ -235,6 +236,31 @@ pub trait StateCapture {
     /// Records that the files of the last look or cut are those of the newest version. Open files count only if they
     /// `are_in_use`: a version with half a checkpoint must not end the wait for later ones.
     fn set_saved(&self, are_in_use: bool);
+}
+
+/// The file system over the state, through which the command writes with `--capture mount` and `--sync`.
+pub trait StateMount {
+    /// Prepares the state for a run of the command: mounts the file system, if the settings ask for it.
+    async fn mount(&self) -> Result<(), Fault>;
+
+    /// Removes the mount, if there is one, and makes a volatile state durable. Waiting fsyncs fail.
+    async fn unmount(&self);
+
+    /// Waits until a mount no longer serves the command. Cancel-safe.
+    async fn until_mount_breaks(&self);
+
+    /// Returns whether a command has run on the state with `--sync`, and was not followed by an unmount. Its fsyncs went
+    /// to the cluster instead of the disk, so the files may lack acknowledged writes after a power failure.
+    fn is_volatile(&self) -> bool;
+
+    /// Waits until an fsync of the command is waiting. Cancel-safe.
+    async fn until_fsync(&self);
+
+    /// Returns the number of fsyncs that have arrived so far.
+    fn fsyncs(&self) -> u64;
+
+    /// Lets the first `count` fsyncs succeed.
+    fn complete_fsyncs(&self, count: u64);
 }
 
 /// The bytes of the next version.

@@ -164,7 +164,7 @@ impl<S> SaveOptions<S> {
     }
 
     /// Returns the same options with another source, and the previous source.
-    fn with_source<T>(self, source: T) -> (SaveOptions<T>, S) {
+    pub fn with_source<T>(self, source: T) -> (SaveOptions<T>, S) {
         let options = SaveOptions {
             name: self.name,
             source,

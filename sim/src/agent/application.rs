@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::content::{Content, step_bytes};
+use super::mount::Acknowledgements;
 use super::site::Site;
 
 /// Exit code of an application that cannot use or write its state.
@@ -46,8 +47,9 @@ pub(super) enum WriteMode {
 pub(super) struct Behaviour {
     /// Write mode. `None` picks a random mode at each start.
     pub(super) mode: Option<WriteMode>,
-    /// Whether the applications sync their writes.
+    /// Whether the applications sync their writes to the disk. With `--sync`, their fsyncs go to the agent instead.
     pub(super) synced: bool,
+    pub(super) acknowledgements: Acknowledgements,
     /// Once set, newly started applications do not crash, hang or exit on their own.
     pub(super) calm: Cell<bool>,
     pub(super) obstacle: Cell<Option<Obstacle>>,
@@ -101,6 +103,8 @@ enum OnSignal {
 /// A running application.
 pub(super) struct Application {
     site: Rc<Site>,
+    /// The number of this run among those on all machines.
+    run: usize,
     mode: WriteMode,
     fate: Fate,
     on_signal: OnSignal,
@@ -128,7 +132,7 @@ impl Application {
         let fate = if calm { Fate::Lasts } else { fate };
         let on_signal = if calm { OnSignal::Finishes } else { on_signal };
         tracing::info!(?mode, ?fate, ?on_signal, "application starting");
-        Self { site, mode, fate, on_signal }
+        Self { run: behaviour.acknowledgements.began(&site), site, mode, fate, on_signal }
     }
 
     /// Runs until the application exits or a signal terminates it. Dropping the future kills it.
@@ -191,6 +195,9 @@ impl Application {
                 std::future::pending::<()>().await;
             }
             self.write(&mut content).await?;
+            if self.site.has_sync() {
+                self.commit(&mut content).await?;
+            }
             if rng.below(REQUEST_EVERY) == 0 {
                 self.site.order(Order::Save);
             }
@@ -199,6 +206,23 @@ impl Application {
             }
         }
         Ok(())
+    }
+
+    /// Syncs the last step. Sometimes a second thread writes and syncs another step meanwhile.
+    async fn commit(&self, content: &mut Content) -> io::Result<()> {
+        let fsync = async |step: Option<u64>| {
+            self.site.fsyncs.wait().await;
+            self.site.behaviour.acknowledgements.returned(&self.site, (step.unwrap_or_default(), self.run));
+        };
+        let first = fsync(content.steps.last().copied());
+        let second = async {
+            if self.site.rng.below(2) == 0 {
+                self.write(content).await?;
+                fsync(content.steps.last().copied()).await;
+            }
+            Ok(())
+        };
+        futures::join!(first, second).1
     }
 
     async fn write(&self, content: &mut Content) -> io::Result<()> {

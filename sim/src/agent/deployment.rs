@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::application::{Behaviour, Obstacle, WriteMode};
 use super::ledger::Ledger;
+use super::mount::Acknowledgements;
 use super::operator::Operator;
 use super::site::Site;
 use super::supervisor;
@@ -47,7 +48,23 @@ impl Deployment {
     pub fn start(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
         use WriteMode::{InPlace, Journal, KeepsOpen, Renames};
         let mode = rng.one_of([None, Some(Renames), Some(InPlace), Some(KeepsOpen), Some(Journal), Some(Journal)]);
-        Self::start_as(cluster, rng, mode, false)
+        let capture = match mode {
+            Some(Journal | Renames) => {
+                rng.one_of([Capture::Auto, Capture::Auto, Capture::Pause, Capture::Mount, Capture::Sync])
+            }
+            // These applications do not survive a kill in the middle of a write.
+            Some(InPlace | KeepsOpen) | None => Capture::Closed,
+        };
+        Self::start_as(cluster, rng, (mode, capture), false)
+    }
+
+    /// Like [`Deployment::start`], with `--sync`.
+    ///
+    /// # Errors
+    /// A machine cannot take the first state.
+    pub fn start_synced(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
+        let mode = rng.one_of([WriteMode::Renames, WriteMode::Journal]);
+        Self::start_as(cluster, rng, (Some(mode), Capture::Sync), false)
     }
 
     /// Like [`Deployment::start`], for an application that survives `kill -9` and fails only at an [`Obstacle`].
@@ -56,15 +73,27 @@ impl Deployment {
     /// A machine cannot take the first state.
     pub fn start_calm(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
         let mode = rng.one_of([WriteMode::Renames, WriteMode::Journal]);
-        Self::start_as(cluster, rng, Some(mode), true)
+        let capture = rng.one_of([Capture::Auto, Capture::Auto, Capture::Pause]);
+        Self::start_as(cluster, rng, (Some(mode), capture), true)
     }
 
-    fn start_as(cluster: &Cluster, rng: SplitMix, mode: Option<WriteMode>, calm: bool) -> anyhow::Result<Self> {
+    fn start_as(
+        cluster: &Cluster,
+        rng: SplitMix,
+        (mode, capture): (Option<WriteMode>, Capture),
+        calm: bool,
+    ) -> anyhow::Result<Self> {
         let name: Name = "app/state".parse()?;
         let ledger = Rc::new(Ledger::new(cluster, name.clone()));
-        let synced = rng.below(4) > 0;
-        let behaviour = Rc::new(Behaviour { mode, synced, calm: Cell::new(calm), obstacle: Cell::default() });
-        let mut config = config(name, mode, &rng);
+        let synced = rng.below(4) > 0 && capture != Capture::Sync;
+        let behaviour = Rc::new(Behaviour {
+            mode,
+            synced,
+            acknowledgements: Acknowledgements::default(),
+            calm: Cell::new(calm),
+            obstacle: Cell::default(),
+        });
+        let mut config = config(name, capture, &rng);
         if calm {
             // The lease outlasts an election.
             config.lease = Some(STEADY);
@@ -150,6 +179,11 @@ impl Deployment {
         self.ledger.had_cut()
     }
 
+    /// Returns the number of fsyncs that have returned under `--sync`.
+    pub fn fsyncs(&self) -> usize {
+        self.behaviour.acknowledgements.count()
+    }
+
     /// Waits until a complete state has been saved.
     ///
     /// # Errors
@@ -192,13 +226,8 @@ impl Deployment {
     }
 }
 
-fn config(name: Name, mode: Option<WriteMode>, rng: &SplitMix) -> AgentConfig {
+fn config(name: Name, capture: Capture, rng: &SplitMix) -> AgentConfig {
     let seconds = |most: u64| Duration::from_millis(1_000 + rng.below(most * 1_000));
-    let capture = match mode {
-        Some(WriteMode::Journal | WriteMode::Renames) => rng.one_of([Capture::Auto, Capture::Auto, Capture::Pause]),
-        // These applications do not survive a kill in the middle of a write.
-        Some(WriteMode::InPlace | WriteMode::KeepsOpen) | None => Capture::Closed,
-    };
     let has_hooks = rng.below(4) == 0;
     let settings = Settings {
         state: "/srv/state".into(),

@@ -22,6 +22,7 @@ const ASIDE: &str = "home/state.replaced";
 const MARK: &str = "home/.state.cairn";
 /// Temporary file that is renamed to `MARK`.
 const MARK_DRAFT: &str = "home/.state.cairn-new";
+const VOLATILE: &str = "home/.state.cairn-volatile";
 /// Timestamp granularity: a second write within this time may leave the modification time unchanged.
 const TICK: Duration = Duration::from_millis(50);
 
@@ -128,6 +129,22 @@ impl Home {
                 files.sync_folder(FOLDER);
             }
         });
+    }
+
+    /// Marks the state durably as volatile.
+    pub(super) fn set_volatile(&self) -> Result<(), Fault> {
+        let written = self.disk.with_files(|files| put(files, MARK_DRAFT, VOLATILE, &[], true));
+        written.map_err(|error| fault("write", VOLATILE, &error))
+    }
+
+    /// Syncs the state, and removes that marker.
+    pub(super) fn end_volatile(&self) {
+        self.sync();
+        self.disk.with_files(|files| files.remove(VOLATILE));
+    }
+
+    pub(super) fn is_volatile(&self) -> bool {
+        self.disk.with_files(|files| files.exists(VOLATILE))
     }
 
     /// Moves the state aside, and returns its new path.

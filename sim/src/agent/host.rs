@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_client::agent::cut::Fingerprint;
 use cairn_client::agent::host::{Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
-use cairn_client::agent::machine::{Action, Cut, Event, Look, Mark, Note, Order, Print, Task, Topic, Writer};
+use cairn_client::agent::machine::{Action, Cut, Event, Look, Mark, Note, Open, Order, Print, Task, Topic, Writer};
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Error, Loaded};
 use cairn_client::protocol::fault::{Fault, FileFault};
@@ -35,7 +35,9 @@ const IDLE_TICKS_MAX: u32 = 20;
 
 /// The host of one agent, from its start to its exit.
 pub(super) struct SimHost {
-    site: Rc<Site>,
+    pub(super) site: Rc<Site>,
+    /// Whether the command runs with `--sync` just now.
+    pub(super) is_mounted: Cell<bool>,
     node: NodeName,
     /// The bytes of the cut that was just taken.
     cut: RefCell<Option<Vec<u8>>>,
@@ -55,6 +57,7 @@ impl SimHost {
         Ok(Self {
             site: site.clone(),
             node: site.machine.node_name()?,
+            is_mounted: Cell::default(),
             cut: RefCell::default(),
             is_going_back: Cell::default(),
             was_open: Cell::default(),
@@ -123,6 +126,7 @@ impl Host for SimHost {
                 ledger.stayed(name);
             }
             Event::Inspected(look) => self.was_open.set(look.is_some_and(|look| look.writer == Writer::Open)),
+            Event::Synced(Ok(version)) => ledger.reported(Some(*version), false),
             Event::RolledBack(_) => self.was_open.set(false),
             Event::WentBack(_) => self.is_going_back.set(false),
             _ => {}
@@ -277,6 +281,9 @@ impl StateCapture for SimHost {
 
     async fn cut(&self, pause: bool) -> (Cut, Duration) {
         self.cut.take();
+        if self.site.has_sync() {
+            return (Cut::Taken(capture::look(&self.site).map_or(Open::Nothing, |look| look.open)), Duration::ZERO);
+        }
         let (cut, paused) = capture::cut(&self.site, pause).await;
         let cut = cut.map(|(bytes, open)| {
             self.cut.replace(Some(bytes));
@@ -291,8 +298,11 @@ impl StateCapture for SimHost {
     }
 
     async fn stage_cut(&self, _client: &Client) -> Result<Spooled, Fault> {
-        let bytes = self.cut.borrow().clone().ok_or_else(|| FileFault::other("there is no cut to save"))?;
-        self.site.home.sync();
+        let bytes = if self.site.has_sync() { self.site.home.read() } else { self.cut.borrow().clone() };
+        let bytes = bytes.ok_or_else(|| FileFault::other("there is no cut to save"))?;
+        if !self.is_mounted.get() {
+            self.site.home.sync();
+        }
         Spooled::write(&self.site, bytes)
     }
 
@@ -311,7 +321,7 @@ impl StateCapture for SimHost {
 
     async fn save(&self, client: &Client, options: SaveOptions<Spooled>) -> Result<SaveOutcome, Fault> {
         let mut spooled = None;
-        let is_local = !options.upload;
+        let is_local = !options.upload && !self.site.has_sync();
         let options = options.map_source(|staged| {
             let staged = spooled.insert(staged);
             InMemory {

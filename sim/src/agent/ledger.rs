@@ -20,6 +20,7 @@ use super::content::Content;
 use crate::cluster::Cluster;
 use crate::invariants::bounded::{self, Bound};
 use crate::invariants::continued::{self, Beginning};
+use crate::invariants::synced::Fsync;
 use crate::invariants::{steered, whole};
 
 /// Most pins on a name: seven by each of three agents. A former owner keeps its pins until the next has run steadily.
@@ -269,6 +270,12 @@ impl Ledger {
     fn last_rollback(&self) -> Option<(u64, Vec<u64>)> {
         let (revision, digest) = self.cluster.oracle.borrow().chronicle.rollbacks(&self.name).last()?;
         Some((revision, self.contents.borrow().get(&digest)?.steps.clone()))
+    }
+
+    /// Returns the fsyncs of the commands that have started since the last rollback.
+    pub(super) fn since_rollback(&self, fsyncs: &[Fsync]) -> Vec<Fsync> {
+        let (rollback, steps) = (self.last_rollback().map(|(revision, _)| revision), self.steps.borrow());
+        fsyncs.iter().copied().filter(|(step, _)| steps.get(step).copied() >= rollback).collect()
     }
 
     /// Whether a rollback has discarded the state of the machine's last command.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_client::agent::driver::AgentConfig;
 use cairn_client::agent::host::Clock;
-use cairn_client::agent::machine::Order;
+use cairn_client::agent::machine::{Capture, Order};
 use cairn_client::agent::status_file::AgentStatus;
 use cairn_client::connection::Client;
 use cairn_client::protocol::lease::Moment;
@@ -23,6 +23,7 @@ use super::application::Behaviour;
 use super::content::Content;
 use super::home::Home;
 use super::ledger::Ledger;
+use super::mount::Fsyncs;
 use super::pause::Pause;
 use crate::clock::Skew;
 use crate::cluster::Cluster;
@@ -89,6 +90,7 @@ pub struct Site {
     pub(super) config: AgentConfig,
     pub(super) behaviour: Rc<Behaviour>,
     pub(super) home: Home,
+    pub(super) fsyncs: Fsyncs,
     pub(super) ledger: Rc<Ledger>,
     pub(super) rng: SplitMix,
     /// The running command, if any.
@@ -130,6 +132,7 @@ impl Site {
             config,
             behaviour: behaviour.clone(),
             home: Home::new(machine.disk.clone()),
+            fsyncs: Fsyncs::default(),
             ledger: ledger.clone(),
             rng: SplitMix::of(seed, "site", 0),
             connect: Arc::new(Keyed::new(cluster.key(), seed)),
@@ -163,6 +166,11 @@ impl Site {
         self.home.reboot();
         // A power failure may have changed the state that the last command left.
         self.ledger.left(&self.machine.name, self.content());
+    }
+
+    /// Returns whether the agent runs with `--sync`.
+    pub(super) fn has_sync(&self) -> bool {
+        self.config.settings.capture == Capture::Sync
     }
 
     /// Returns the state as the application reads it.

@@ -55,6 +55,9 @@ async fn supervise(site: Rc<Site>) {
 async fn run_agent(site: &Rc<Site>, mut signals: Signals) {
     // As in `cairn run`, the state must not be touched while the command of an earlier agent exists.
     drop(site.guard.lock().await);
+    if site.home.is_volatile() {
+        site.ledger.outdated(&site.machine.name);
+    }
     let host = match SimHost::new(site) {
         Ok(host) => host,
         Err(error) => return site.ledger.add_violation(error.to_string()),

@@ -32,11 +32,15 @@ const COMMANDS: usize = 10;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let deployment = Deployment::start(&cluster, SplitMix::new(cluster.rng.below(u64::MAX)))?;
+    endure(&cluster, &deployment).await
+}
+
+pub(super) async fn endure(cluster: &Cluster, deployment: &Deployment) -> anyhow::Result<()> {
     let script = async {
         deployment.until_saved().await?;
         let sequences = (0..SEQUENCES).map(|number| {
             let rng = SplitMix::of(cluster.rng.below(u64::MAX), "faults", number as u64);
-            inject_faults(&cluster, &deployment.sites, rng)
+            inject_faults(cluster, &deployment.sites, rng)
         });
         let operator = async {
             for _ in 0..COMMANDS {
@@ -46,7 +50,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         };
         futures::join!(join_all(sequences), operator).1?;
         deployment.sites.iter().for_each(|site| site.spool.set(SpoolSpace::Free));
-        calm(&cluster).await;
+        calm(cluster).await;
         deployment.until_recovered().await?;
         deployment.end().await?;
         deployment.check_end()

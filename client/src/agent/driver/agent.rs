@@ -127,6 +127,13 @@ impl<'a, H: Host> Agent<'a, H> {
         self.hashed.set(print.zip(digest));
     }
 
+    /// Makes the host forget the loaded version, unless the state with this fingerprint is still exactly that.
+    pub(super) async fn check_delivered(&self, print: Option<Print>) {
+        if print.map(|print| print.content) != self.delivered.get() {
+            self.host.forget_delivered().await;
+        }
+    }
+
     /// Runs a hook whose failure changes nothing.
     pub(super) async fn run_hook_or_warn(&self, hook: Hook) {
         if let Err(why) = self.host.run_hook(hook).await {

@@ -7,11 +7,12 @@ use cairn_store::digest::Digest;
 use cairn_store::segment::{Epoch, Kind, Version};
 use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
 
 use super::agent::Agent;
 use super::renewal::Keeper;
 use crate::agent::host::{Clock, Host};
-use crate::agent::machine::{Event, Found, Held, Here, Mark, Print, Seen, Topic};
+use crate::agent::machine::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
 use crate::protocol::api::Code;
 use crate::protocol::fault::Fault;
 use crate::protocol::lease::Term;
@@ -21,6 +22,10 @@ use crate::requests::standby::{Standby, Standing};
 
 /// Time-out for releasing the name.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
+/// Rest of a standby between two loads of a name that gets a version for each fsync, and the interval at which it checks
+/// the lease meanwhile.
+const SYNCED_REST: Duration = Duration::from_secs(1);
+const SYNCED_POLL: Duration = Duration::from_millis(200);
 
 /// Follows the agent's name in the cluster.
 pub(super) struct Follower<'a, H> {
@@ -42,11 +47,16 @@ impl<'a, H: Host> Follower<'a, H> {
     /// Looks up the name. With `wait`, first waits for it to change. With `path`, also classifies the local state.
     pub(super) async fn look(&self, wait: bool, path: bool) -> Event {
         let mut standby = self.standby.lock().await;
+        let rested_at = Instant::now() + SYNCED_REST;
         let looked = async {
             if wait {
                 standby.changed().await?;
             }
             standby.look().await?;
+            while wait && Instant::now() < rested_at && is_syncing(&standby) {
+                sleep(SYNCED_POLL).await;
+                standby.look().await?;
+            }
             Ok::<_, Fault>(())
         };
         if let Err(fault) = looked.await {
@@ -86,6 +96,11 @@ impl<'a, H: Host> Follower<'a, H> {
     }
 }
 
+/// Returns whether an agent with `--sync` holds the lease.
+fn is_syncing(standby: &Standby) -> bool {
+    Origin::of(standby.labels()) == Origin::Synced && standby.known().is_some_and(|known| known.lease.is_some())
+}
+
 pub(super) fn output<H>(agent: &Agent<'_, H>) -> Output {
     Output::File { path: agent.config.settings.state.clone(), force: true, link: false }
 }
@@ -117,9 +132,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
                 agent.host.give_up_saved()?;
             }
             // A patch would keep a change that leaves the state a copy, such as a new owner or hard link.
-            if print.map(|print| print.content) != agent.delivered.get() {
-                agent.host.forget_delivered().await;
-            }
+            agent.check_delivered(print).await;
             make_way(agent, here, &known)?;
         } else if known.received.is_some() {
             return Ok(Event::Received { version: known.head, digest: known.digest, print });
@@ -178,6 +191,9 @@ async fn classify<H: Host>(
     let can_be = has_copy || host.size().is_none_or(|here| Some(here) == size);
     let digest = if newest.is_some() && can_be && !host.has_log() { agent.digest(print).await } else { None };
     let here = Mark::judge(mark.as_ref(), Found::State { digest, print }, seen, newest);
+    if matches!(here, Here::Ours { .. }) && newest.is_some() && host.is_volatile() {
+        return (Here::Outdated, Some(print));
+    }
     // A loaded directory does not pack to the digest of its version if its owners differ from the saved ones.
     let is_copy = here == Here::Outdated && has_copy && host.is_as_loaded().await;
     (if is_copy { Here::Copy } else { here }, Some(print))

@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use super::agent::Agent;
 use crate::agent::cut::Fingerprint;
 use crate::agent::host::{Hook, Host, StagedState};
-use crate::agent::machine::{Event, Look, Origin, Print, Unsaved, Writer};
+use crate::agent::machine::{Capture, Event, Look, Origin, Print, Unsaved, Writer};
 use crate::protocol::api::{Code, Error, SegmentDetail};
 use crate::protocol::fault::{Fault, FileFault};
 use crate::requests::save::{SaveOptions, SaveOutcome};
@@ -46,8 +46,8 @@ pub(super) struct SaveOrder {
     pub(super) ack: Option<Ack>,
     pub(super) cut: bool,
     pub(super) origin: Origin,
-    /// The result of the inspection, and whether the application was running then.
-    pub(super) look: Look,
+    /// The writer that the inspection has found, and whether the application was running then.
+    pub(super) writer: Writer,
     pub(super) live: bool,
 }
 
@@ -75,6 +75,9 @@ impl<'a, H: Host> Saver<'a, H> {
         let Ok(mut newest) = self.newest.try_lock() else { return };
         if newest.version < version {
             *newest = Newest { version, labels: newest.labels.clone(), ..Newest::default() };
+        }
+        if newest.origin() == Origin::Synced && self.agent.config.settings.capture != Capture::Sync {
+            tracing::warn!("the newest version was saved with --sync, and this agent runs without it");
         }
         self.agent.host.begin_run(version.is_some() && !newest.is_cut()).await;
     }
@@ -117,29 +120,39 @@ impl<'a, H: Host> Saver<'a, H> {
     /// Saves the cut that was just taken, the state at the path, or the output of the snapshot command.
     pub(super) async fn save(&self, save: SaveOrder) -> Event {
         self.is_hook_due.set(true);
-        let saved = self.try_save(save).await;
+        let saved = self.try_save(save, &mut *self.newest.lock().await).await;
         if saved.is_ok() {
             self.agent.host.set_saved(self.takes_snapshot(save) || save.origin.cut_after().is_some());
         }
         saved.unwrap_or_else(Event::NotSaved)
     }
 
+    /// Saves a cut that has the writes of all waiting fsyncs, and then lets them succeed (R23).
+    pub(super) async fn commit_fsyncs(&self, epoch: Epoch) -> Result<Version, Unsaved> {
+        let mut newest = self.newest.lock().await;
+        let before_cut = self.agent.host.fsyncs();
+        let save =
+            SaveOrder { epoch, ack: None, cut: true, origin: Origin::Synced, writer: Writer::Open, live: true };
+        self.try_save(save, &mut newest).await?;
+        self.agent.host.complete_fsyncs(before_cut);
+        Ok(newest.version.unwrap_or_default())
+    }
+
     fn takes_snapshot(&self, save: SaveOrder) -> bool {
         save.live && self.agent.config.settings.live_snapshot
     }
 
-    async fn try_save(&self, save: SaveOrder) -> Result<Event, Unsaved> {
+    async fn try_save(&self, save: SaveOrder, newest: &mut Newest) -> Result<Event, Unsaved> {
         let agent = self.agent;
-        let mut newest = self.newest.lock().await;
-        let cut = agent.host.last_cut().filter(|_| save.cut);
+        let cut = agent.host.last_cut().filter(|_| save.cut && save.origin != Origin::Synced);
         for _ in 0..TRIES {
             let needs_version = save.origin.needs_version(newest.version.unwrap_or_default(), newest.origin());
             if !needs_version && cut.is_some() && cut == newest.cut && !newest.is_behind(agent).await? {
                 return Ok(newest.unchanged());
             }
-            let staged = self.stage(save, &mut newest).await?;
+            let staged = self.stage(save, newest).await?;
             let is_new = needs_version || cut.zip(newest.cut).is_some_and(|(cut, last)| cut != last);
-            if !is_new && is_version(&staged, &newest).await && !newest.is_behind(agent).await? {
+            if !is_new && is_version(&staged, newest).await && !newest.is_behind(agent).await? {
                 newest.cut = cut;
                 return Ok(newest.unchanged());
             }
@@ -180,7 +193,7 @@ impl<'a, H: Host> Saver<'a, H> {
             newest.snapshot_kind = Some(staged.kind());
             return Ok(staged);
         }
-        let staged = host.stage_copy(save.look.writer == Writer::Open).await.map_err(Unsaved::NotCopied)?;
+        let staged = host.stage_copy(save.writer == Writer::Open).await.map_err(Unsaved::NotCopied)?;
         // After a power cut, the agent resumes from the local state if no other node has owned the name. That state must
         // therefore not be older than the saved version.
         host.sync().await.map_err(Unsaved::Failed)?;
@@ -224,6 +237,7 @@ impl Newest {
             if_version: Some(self.version.unwrap_or(Version::NONE)),
             labels: labels.clone(),
             may_degrade: terms.may_degrade && save.ack.is_none(),
+            needs_replica: save.origin == Origin::Synced,
             keep_as_before: terms.keep_as_before,
             attributes: attributes.clone(),
             upload: agent.deputy.borrow().is_some(),

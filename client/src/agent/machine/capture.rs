@@ -7,7 +7,7 @@
 //!
 //! A *cut* has all files as of one instant, like the state after `kill -9`. The command is paused for it, unless no
 //! file is open. An SQLite database always takes a cut, because a copy would have to lock it. So does a state whose
-//! cuts are saved as patches.
+//! cuts are saved as patches. A mounted state is never copied.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub(super) struct Cuts {
 impl Cuts {
     /// Records that a command starts while `head` is the newest version.
     pub(super) fn start_run(&mut self, settings: &Settings, head: Option<Version>) {
-        self.captured = settings.capture == Capture::Pause;
+        self.captured = settings.capture.always_cuts();
         self.started_after = head.unwrap_or_default();
         self.run_after.get_or_insert(self.started_after);
     }
@@ -96,7 +96,7 @@ impl Cuts {
     pub(super) fn observe(&mut self, settings: &Settings, look: &Look) {
         self.captured = match (settings.capture, look.open) {
             (Capture::Closed, _) => false,
-            (Capture::Pause, _) | (Capture::Auto, Open::Files) => true,
+            (Capture::Pause | Capture::Mount | Capture::Sync, _) | (Capture::Auto, Open::Files) => true,
             (Capture::Auto, Open::Checkpoint) => !waits(settings),
             (Capture::Auto, Open::Nothing) => look.has_database,
         };
@@ -136,6 +136,7 @@ impl Cuts {
         self.rest_until = context.now + pause * (REST_PER_PAUSE << self.dropped.min(REST_DOUBLINGS_MAX));
         self.dropped = self.dropped.saturating_add(1);
         let instead = match look.has_database {
+            _ if context.settings.capture.is_mounted() => "nothing is saved",
             true => {
                 "SQLite databases are copied read-only, under a read lock, and other files only while they hold still"
             }
@@ -159,11 +160,22 @@ pub(super) fn waits(settings: &Settings) -> bool {
     settings.capture == Capture::Auto && !settings.before_save
 }
 
-/// Returns the next method to try, or `None` if all have failed. `may_pause` states whether there is a command to
-/// pause, and whether it has rested since the last pause.
-pub(super) fn choose(capture: Capture, look: &Look, may_pause: bool, failed: &Failed) -> Option<Method> {
+/// Returns the next method to try, or `None` if all have failed. `is_live` states whether there is a command to
+/// pause, and `has_rested` whether it has run for long enough since the last pause.
+pub(super) fn choose(
+    capture: Capture,
+    look: &Look,
+    is_live: bool,
+    has_rested: bool,
+    failed: &Failed,
+) -> Option<Method> {
     use Method::{Copy, Cut, PausedCut};
+    let may_pause = is_live && has_rested;
     let order: &[Method] = match (capture, look.open, look.has_database || look.prefers_cut) {
+        (Capture::Mount, ..) if may_pause => &[PausedCut],
+        (Capture::Mount, ..) if is_live => &[],
+        // A command that waits in an fsync cannot be paused.
+        (Capture::Mount | Capture::Sync, ..) => &[Cut],
         (Capture::Closed, _, true) => &[Cut, Copy],
         (Capture::Closed, _, false) => &[Copy],
         (_, Open::Nothing, false) if !may_pause => &[Copy, Cut],

@@ -50,7 +50,7 @@ impl Claimed {
 
     /// Starts again from `head` or from newer local state, after an operator's task.
     pub(super) fn resume(context: &mut Context<'_>, mut own: Own, head: Option<Version>, here: Here) -> Next<Self> {
-        *own.saves = Saves::new(head, Good::new(context.memory.mark.as_ref()), context.settings.every);
+        *own.saves = Saves::new(head, Good::new(context), context.settings.every);
         Self::with(context, own, here)
     }
 

@@ -92,6 +92,8 @@ pub enum Event {
     },
     /// Reply to `Inspect` or `Save`: the action failed.
     NotSaved(Unsaved),
+    /// The result of a commit for the command's fsyncs. The driver reports each failure, and some of the successes.
+    Synced(Result<Version, Unsaved>),
     /// Reply to `Pin`: the version is pinned, by this agent (`true`) or earlier by another user.
     Pinned(Version, bool),
     /// Reply to `Unpin`.

@@ -79,8 +79,13 @@ impl History {
         (kept.origin.cut_after().is_none() && Some(kept.version) > floor).then_some(kept.version)
     }
 
+    /// Returns the newest accepted version that lacks no write which an agent with `--sync` has acknowledged.
     fn newest(&self, accepts: impl Fn(&Kept) -> bool) -> Option<&Kept> {
-        self.versions.iter().filter(|kept| accepts(kept)).max_by_key(|kept| kept.version)
+        let synced = self.versions.iter().filter(|kept| kept.origin == Origin::Synced).map(|kept| kept.version).max();
+        self.versions
+            .iter()
+            .filter(|kept| Some(kept.version) >= synced && accepts(kept))
+            .max_by_key(|kept| kept.version)
     }
 }
 
@@ -118,6 +123,12 @@ mod tests {
         assert_eq!(choose(&[(3, PLAIN), (4, HALF)], &now), None);
         assert_eq!(choose(&[(4, PLAIN), (5, CUT), (6, HALF)], &now), None);
         assert_eq!(choose(&[(4, PLAIN), (5, HALF)], &Situation { proven: Some(Version(5)), ..now }), None);
+    }
+
+    #[test]
+    fn synced_version_is_never_abandoned() {
+        assert_eq!(choose(&[(4, PLAIN), (5, Origin::Synced)], &failing(60)), None);
+        assert_eq!(choose(&[(4, Origin::Synced), (5, CUT)], &failing(60)), Some(4));
     }
 
     #[test]

@@ -7,6 +7,8 @@ use cairn_store::steering::Labels;
 const CUT_AFTER: &str = "cut-after";
 /// Label of a version that may have half a checkpoint.
 const HALF_WRITTEN: (&str, &str) = ("half-written", "maybe");
+/// Label of the versions of `--sync`.
+const SYNCED: (&str, &str) = ("synced", "yes");
 /// Label of the last snapshot before a move.
 const SNAPSHOT: (&str, &str) = ("snapshot-before", "move");
 
@@ -28,6 +30,8 @@ pub enum Origin {
     Stop(Version),
     /// The snapshot that was taken just before the command was stopped for a move.
     LastSnapshot,
+    /// A cut that may have acknowledged writes. It has a copy on another node, and no agent abandons it.
+    Synced,
 }
 
 impl Origin {
@@ -35,6 +39,7 @@ impl Origin {
     pub fn of(labels: &Labels) -> Self {
         let has = |(key, value): (&str, &str)| labels.get(key).is_some_and(|found| found == value);
         match labels.get(CUT_AFTER).and_then(|after| after.parse().ok()) {
+            Some(_) if has(SYNCED) => Self::Synced,
             Some(after) if has(HALF_WRITTEN) => Self::HalfCut(Version(after)),
             Some(after) => Self::Cut(Version(after)),
             None if has(HALF_WRITTEN) => Self::HalfCopy,
@@ -57,6 +62,7 @@ impl Origin {
             Self::Plain | Self::Cut(_) | Self::HalfCopy | Self::HalfCut(_) => false,
             Self::Stop(_) => !matches!(of_head, Self::Cut(after) if after.0.saturating_add(1) >= head.0),
             Self::LastSnapshot => true,
+            Self::Synced => of_head != self,
         }
     }
 
@@ -64,6 +70,7 @@ impl Origin {
     pub fn cut_after(self) -> Option<Version> {
         match self {
             Self::Cut(after) | Self::HalfCut(after) | Self::Stop(after) => Some(after),
+            Self::Synced => Some(Version::NONE),
             Self::Plain | Self::HalfCopy | Self::LastSnapshot => None,
         }
     }
@@ -75,7 +82,11 @@ impl Origin {
 
     fn labels(self) -> impl Iterator<Item = (String, String)> {
         let cut = self.cut_after().map(|after| (CUT_AFTER.into(), after.to_string()));
-        let fixed = [self.may_be_half().then_some(HALF_WRITTEN), (self == Self::LastSnapshot).then_some(SNAPSHOT)];
+        let fixed = [
+            self.may_be_half().then_some(HALF_WRITTEN),
+            (self == Self::LastSnapshot).then_some(SNAPSHOT),
+            (self == Self::Synced).then_some(SYNCED),
+        ];
         fixed.into_iter().flatten().map(|(key, value)| (key.into(), value.into())).chain(cut)
     }
 }
@@ -92,6 +103,7 @@ mod tests {
             Origin::Cut(Version(0)),
             Origin::HalfCut(Version(7)),
             Origin::LastSnapshot,
+            Origin::Synced,
         ];
         for (before, origin) in origins.into_iter().flat_map(|before| origins.map(|origin| (before, origin))) {
             let mut segment = before.labels_after(Origin::Plain);

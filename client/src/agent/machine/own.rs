@@ -22,7 +22,7 @@ impl Own {
     pub(super) fn start(context: &mut Context<'_>, epoch: Epoch, head: Option<Version>) -> Self {
         context.epoch = Some(epoch);
         context.say(Topic::Claimed, head, format!("this node owns the name, in epoch {epoch}"));
-        let saves = Saves::new(head, Good::new(context.memory.mark.as_ref()), context.settings.every);
+        let saves = Saves::new(head, Good::new(context), context.settings.every);
         Self { epoch, lease: None, saves: Box::new(saves) }
     }
 }

@@ -17,7 +17,8 @@ use std::time::Duration;
 use cairn_store::segment::Version;
 
 use super::action::Action;
-use super::mark::Mark;
+use super::context::Context;
+use super::settings::Capture;
 
 /// Run time after which a command counts as stable: its version is good, and earlier failures are forgotten.
 pub(super) const STEADY: Duration = Duration::from_secs(60);
@@ -28,6 +29,8 @@ const INHERITED_MAX: usize = 2;
 /// The versions that should be pinned, and those that are.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Good {
+    /// Whether the agent never goes back, and so pins nothing.
+    needs_none: bool,
     proven: Option<Version>,
     nominee: Option<Version>,
     base: Option<Version>,
@@ -50,11 +53,12 @@ pub(super) struct Good {
 }
 
 impl Good {
-    /// Restores the pins recorded in a mark.
-    pub(super) fn new(mark: Option<&Mark>) -> Self {
+    /// Restores the pins recorded in the mark.
+    pub(super) fn new(context: &Context<'_>) -> Self {
+        let mark = context.memory.mark.as_ref();
         let (proven, asked) = mark.map(|mark| (mark.good, mark.pins.clone())).unwrap_or_default();
         let inherited = asked.iter().take(INHERITED_MAX).copied().collect();
-        Self { proven, inherited, asked, ..Self::default() }
+        Self { proven, inherited, asked, needs_none: context.settings.capture == Capture::Sync, ..Self::default() }
     }
 
     /// Returns the newest pinned version that is known to be good, for the mark.
@@ -180,7 +184,7 @@ impl Good {
     fn wanted(&self) -> BTreeSet<Version> {
         let whole = self.whole.filter(|_| self.unfinished);
         let present = [self.proven, self.base, self.before_crash, self.skipped, whole].into_iter().flatten();
-        present.chain(self.nominee).chain(self.inherited.iter().copied()).collect()
+        present.chain(self.nominee).chain(self.inherited.iter().copied()).filter(|_| !self.needs_none).collect()
     }
 
     /// Returns a pin that a non-owner can remove because another node has pinned a newer version. The newer version

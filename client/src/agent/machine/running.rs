@@ -18,7 +18,7 @@ use rustix::process::Signal;
 
 use super::action::{Action, Exit, Topic};
 use super::context::{Context, RETRY_BACKOFF};
-use super::event::{Ended, Event, Lease, Order, Print, Task};
+use super::event::{Ended, Event, Lease, Order, Print, Task, Unsaved};
 use super::mark::Held;
 use super::own::Own;
 use super::restarts::{From, Restarts};
@@ -165,6 +165,17 @@ impl Running {
                 return self.tick(context);
             }
             (_, Event::LeaseLost(fault)) => return self.lost(context, fault.to_string()),
+            (_, Event::Synced(Err(Unsaved::Lost(fault)))) => return self.lost(context, fault.to_string()),
+            (
+                _,
+                Event::Synced(Err(Unsaved::Failed(fault) | Unsaved::NotCopied(fault) | Unsaved::Overtaken(fault))),
+            ) => {
+                self.own.saves.report_failure(context, "an fsync is waiting", &fault);
+            }
+            (_, Event::Synced(Ok(version))) => {
+                self.own.saves.version = self.own.saves.version.max(Some(version));
+                self.own.saves.unsaved.clear(context.now);
+            }
             (CommandState::Up(up), Event::Started(pid)) => {
                 up.since = context.now;
                 context.say(Topic::Started, self.own.saves.version, format!("the command started as process {pid}"));

@@ -451,6 +451,12 @@ impl Saves {
         }
     }
 
+    pub(super) fn report_failure(&mut self, context: &mut Context<'_>, what: &str, fault: &Fault) {
+        self.unsaved.fail(context, fault);
+        let hint = fault.hint().map(|hint| format!(" ({hint})")).unwrap_or_default();
+        context.say_once(Topic::SaveFailed, self.version, format!("{what}: {fault}{hint}"));
+    }
+
     /// Schedules the next save, and records since when a change has been unsaved.
     fn note(&mut self, context: &mut Context<'_>, progress: &SaveProgress, tidied: bool) {
         if !tidied {
@@ -474,9 +480,7 @@ impl Saves {
             }
             SaveProgress::Failed(fault) => {
                 self.due = Some((context.now + self.backoff.next_delay()).max(self.cuts.next_at()));
-                self.unsaved.fail(context, fault);
-                let hint = fault.hint().map(|hint| format!(" ({hint})")).unwrap_or_default();
-                context.say_once(Topic::SaveFailed, self.version, format!("a save failed: {fault}{hint}"));
+                self.report_failure(context, "a save failed", fault);
             }
             SaveProgress::Pending | SaveProgress::Lost(_) => {}
         }

@@ -10,6 +10,7 @@ use super::context::Context;
 use super::event::{Event, Order, Task};
 use super::own::Own;
 use super::saves::{Goal, SIDE_FILE, SaveProgress};
+use super::settings::Capture;
 use super::transition::{Departure, LastSave, Next, Transition};
 use crate::connection::backoff::Backoff;
 use crate::protocol::api::Code;
@@ -115,8 +116,9 @@ impl Saving {
     fn accept_fewer_copies(&mut self, context: &Context<'_>, fault: &Fault) -> bool {
         let fewer = match self.own.saves.ack.unwrap_or(context.settings.ack) {
             Ack::All | Ack::Quorum => Ack::One,
-            Ack::One => Ack::Local,
-            Ack::Local | Ack::Global => return false,
+            // A standby could not start from a version without a replica, and must not start from an older one.
+            Ack::One if context.settings.capture != Capture::Sync => Ack::Local,
+            Ack::One | Ack::Local | Ack::Global => return false,
         };
         let too_few = matches!(fault, Fault::Request(error) if error.code == Code::Durability);
         if too_few {

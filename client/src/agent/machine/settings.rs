@@ -16,6 +16,22 @@ pub enum Capture {
     Pause,
     /// Never pause the command. Save an open file only once it has held still for an interval.
     Closed,
+    /// Track the command's writes through a file system over its state. A pause then does not grow with the state.
+    Mount,
+    /// Like `Mount`, but each fsync of the command waits for a version, and the command is never paused.
+    Sync,
+}
+
+impl Capture {
+    /// Returns whether the command runs on a mount.
+    pub fn is_mounted(self) -> bool {
+        matches!(self, Self::Mount | Self::Sync)
+    }
+
+    /// Returns whether every save of the running command is a cut.
+    pub(super) fn always_cuts(self) -> bool {
+        self == Self::Pause || self.is_mounted()
+    }
 }
 
 /// The settings of an agent.

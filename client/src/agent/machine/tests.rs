@@ -138,6 +138,8 @@ impl Words<'_> {
             capture: match self.get("capture") {
                 Some("auto") => Capture::Auto,
                 Some("pause") => Capture::Pause,
+                Some("mount") => Capture::Mount,
+                Some("sync") => Capture::Sync,
                 _ => Capture::Closed,
             },
             before_save: self.has("before-save"),
@@ -323,6 +325,7 @@ impl Words<'_> {
                 new: (!self.has("known")).then_some(10),
                 under_replicated: self.has("under-replicated"),
             },
+            "synced" => Event::Synced(self.version("version").ok_or_else(|| Unsaved::Failed(self.fault()))),
             "not-saved" => Event::NotSaved(Unsaved::Failed(self.fault())),
             "save-lost" => Event::NotSaved(Unsaved::Lost(self.fault())),
             "pinned" => Event::Pinned(self.version("version").unwrap(), !self.has("before")),

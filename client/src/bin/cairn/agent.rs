@@ -5,6 +5,7 @@
 //!   socket;
 //! - `process`: runs, pauses and stops the command; `hook`: user-supplied commands;
 //! - `state`: the state path and its marker file; `capture`: reads the state into `staging`;
+//! - `mount`: the file system over the state; `volatile`: marks a state whose fsyncs have not reached its disk;
 //! - `local_node`: the local node; `lock`: allows one agent per name on that node; `nested`: protects the state
 //!   of another agent;
 //! - `note`, `status`: reports to the user and the node.
@@ -16,6 +17,7 @@ mod host;
 mod local_node;
 mod lock;
 pub(crate) mod managed;
+mod mount;
 mod nested;
 mod note;
 mod process;
@@ -23,6 +25,7 @@ mod signals;
 mod staging;
 mod state;
 mod status;
+mod volatile;
 
 use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt;
@@ -35,6 +38,7 @@ use cairn_client::connection::backoff::Backoff;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::fault::Fault;
 use cairn_store::name::Name;
+use cairn_store::segment::Kind;
 use rustix::process::Signal;
 use tokio::time::{Duration, Instant, sleep};
 
@@ -54,6 +58,7 @@ use state::StatePath;
 
 pub(crate) use capture::sqlite::{DatabaseArgs, run as take_snapshot};
 pub(crate) use managed::{attend, order};
+pub(crate) use process::flusher::run as flush;
 pub(crate) use process::guard::{become_ward, run as guard};
 
 /// Delays before retrying a node that does not reply.
@@ -65,7 +70,11 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
     check_program(args.command.first().map(OsStr::new).unwrap_or_default())?;
     // Record the working directory now: loading a version may replace it or one of its parents.
     let folder = std::env::current_dir().unwrap_or_else(|_| "/".into());
+    let capture = args.capture()?;
     let state = StatePath::open(&args.state)?.selecting(args.selection.into());
+    if capture.is_mounted() {
+        check_mountable(&state)?;
+    }
     if !args.force {
         check_name(&state, &args.name)?;
     }
@@ -80,7 +89,7 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         state: state.path().into(),
         ack: args.copies.ack.into(),
         every: args.every.0,
-        capture: args.capture.into(),
+        capture,
         before_save: hooks.before_save.is_some(),
         after_save: hooks.after_save.is_some(),
         stop_signal: args.stop_signal,
@@ -100,7 +109,8 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
     };
     let config = AgentConfig { name: args.name, settings, lease: Some(args.lease), terms: save_terms(&args.copies) };
     let stop_signal = args.stop_signal.unwrap_or(Signal::TERM.as_raw());
-    let program = Program { command: args.command, folder, stop_signal };
+    let mount = capture.is_mounted().then(|| state.path().into());
+    let program = Program { command: args.command, folder, stop_signal, mount };
     let application = Application { program, hooks, pause_max: args.pause_max, owner };
     let mut endpoints = globals.endpoints();
     let mut candidates = endpoints.clone();
@@ -147,6 +157,15 @@ async fn run_on_node(
 fn save_terms(copies: &CopiesArgs) -> SaveTerms {
     let CopiesArgs { replicas, keep, keep_as_before, archive, .. } = *copies;
     SaveTerms { replicas, may_degrade: !copies.is_typed, keep, keep_as_before, archive }
+}
+
+/// Checks that a file system can be mounted over the state, so that a lack shows before the name is claimed.
+fn check_mountable(state: &StatePath) -> Result<(), Report> {
+    if state.kind() != Some(Kind::Tree) {
+        let message = format!("--sync and --capture mount need a directory, and {} is none", state.path().display());
+        return Err(Report::invalid(message, "keep the state in a directory of its own, and name it: --state DIR/"));
+    }
+    Ok(mount::check(state.path()).map_err(Fault::from)?)
 }
 
 /// Rejects a state that belongs to another name.

@@ -115,6 +115,9 @@ pub(crate) enum Command {
     /// Execute the command of a guard.
     #[command(hide = true)]
     Ward(WardArgs),
+    /// Write the mapped pages of files through an agent's mount.
+    #[command(hide = true)]
+    Flush,
     /// Run the failover agent under a cluster manager, which decides when it owns the name.
     #[command(hide = true)]
     Attend(Box<AttendArgs>),

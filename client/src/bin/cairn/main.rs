@@ -50,6 +50,7 @@ fn main() -> ExitCode {
         // These helper processes must run without the async runtime.
         Command::Guard(guard) => return agent::guard(guard),
         Command::Ward(ward) => return agent::become_ward(ward),
+        Command::Flush => return agent::flush(),
         Command::Database(database) => return agent::take_snapshot(&database),
         command => Args { command, ..args },
     };
@@ -155,7 +156,7 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Order(args) => agent::order(&globals, args, output).await,
         Command::Follow(args) => follow::run(&client, &globals, args, output, waiting).await,
         // Handled in `main`.
-        Command::Guard(_) | Command::Ward(_) => Ok(0),
+        Command::Guard(_) | Command::Ward(_) | Command::Flush => Ok(0),
         Command::Database(_) => Ok(0),
         Command::Node { command: NodeCommand::Ls(args) } => nodes::ls(&client, args, output).await,
         Command::Node { command: NodeCommand::Show(args) } => nodes::show(&client, args, output).await,

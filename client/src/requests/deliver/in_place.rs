@@ -97,6 +97,13 @@ impl InPlace {
         self.take();
     }
 
+    /// Works like [`InPlace::forget`]. If the output has an image, returns its index, digest and size.
+    pub async fn take_image(&self) -> Option<(Index, Digest, u64)> {
+        self.until_idle().await;
+        let Applied { table, form: Form::Image(index), .. } = self.take()? else { return None };
+        Some((index, table.table().digest(), table.table().size()))
+    }
+
     /// Moves the output aside if its last patch was not completed. Returns whether it was not.
     pub fn put_torn_aside(&self) -> Result<bool, FileFault> {
         if !self.is_torn() {

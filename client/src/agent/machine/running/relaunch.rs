@@ -10,6 +10,7 @@ use crate::agent::machine::context::{Context, STALLED_MAX};
 use crate::agent::machine::event::Event;
 use crate::agent::machine::fall_back::{History, Reach};
 use crate::agent::machine::restarts::From;
+use crate::agent::machine::settings::Capture;
 use crate::agent::machine::transition::Next;
 use crate::protocol::fault::Fault;
 
@@ -43,6 +44,7 @@ impl Running {
     fn choose_state(&mut self, context: &mut Context<'_>, from: From) {
         let saves = &self.own.saves;
         match from {
+            _ if context.settings.capture == Capture::Sync => self.keep_state(context),
             _ if saves.version.is_none() || !saves.may_go_back(from != From::Newest) => self.keep_state(context),
             From::Here => self.keep_state(context),
             From::Newest => self.load_newest(context),

@@ -118,7 +118,7 @@ impl Saves {
         let left = self.doubtful?;
         let rewritten = look.print.file != left.file;
         let finished = goal == Goal::Finished && look.print.content != left.content;
-        let recovers = look.follows_cut || look.has_database || context.settings.capture == Capture::Pause;
+        let recovers = look.follows_cut || look.has_database || context.settings.capture.always_cuts();
         if rewritten || finished || is_captured && recovers {
             self.doubtful = None;
         } else if context.settings.capture == Capture::Auto && goal.is_live() && look.print.content != left.content {
@@ -172,8 +172,7 @@ impl Saves {
 
     fn next_method(&self, context: &Context<'_>, attempt: &Attempt) -> Option<Method> {
         let is_resting = attempt.goal == Goal::Interval && self.cuts.is_resting(context.now);
-        let may_pause = attempt.goal.is_live() && !is_resting;
-        capture::choose(context.settings.capture, &attempt.look, may_pause, &attempt.failed)
+        capture::choose(context.settings.capture, &attempt.look, attempt.goal.is_live(), !is_resting, &attempt.failed)
     }
 
     /// Returns whether a periodic save without a pause must wait, because an open file has changed in this interval.
@@ -269,6 +268,7 @@ impl Saves {
             _ if attempt.is_snapshot(context) => {
                 return if self.is_moving { Origin::LastSnapshot } else { Origin::Plain };
             }
+            _ if context.settings.capture == Capture::Sync => return Origin::Synced,
             _ if context.settings.capture == Capture::Closed => false,
             _ if self.is_left_by_a_stop(attempt) => return Origin::Stop(self.version.unwrap_or_default()),
             (Goal::Killed, _) => self.cuts.is_captured(),

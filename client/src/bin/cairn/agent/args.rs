@@ -8,9 +8,11 @@ use std::time::Duration;
 use cairn_client::agent::machine::Capture;
 use cairn_client::files::tree::Owner;
 use cairn_store::name::Name;
+use cairn_store::segment::Ack;
 use rustix::process::Signal;
 
 use crate::commands::save::args::{CopiesArgs, SelectionArgs};
+use crate::terminal::report::Report;
 use crate::values::lease;
 
 /// Bounds of the interval between saves.
@@ -48,6 +50,10 @@ pub(crate) struct RunArgs {
     /// How to read files that the command is writing.
     #[arg(long, value_name = "MODE", value_enum, default_value_t = CaptureArg::Auto)]
     pub(crate) capture: CaptureArg,
+    /// Return from each fsync of the command only when its data has a committed copy on another node. Implies --capture
+    /// mount.
+    #[arg(long)]
+    pub(crate) sync: bool,
     /// Longest pause of the command for one cut: 1ms to 1h. A cut that needs longer is dropped.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = pause_max, allow_hyphen_values = true)]
     pub(crate) pause_max: Duration,
@@ -132,6 +138,29 @@ pub(crate) struct RunArgs {
     pub(crate) command: Vec<OsString>,
 }
 
+impl RunArgs {
+    /// Returns the way in which the state is read, or refuses flags that contradict it.
+    pub(super) fn capture(&self) -> Result<Capture, Report> {
+        let (capture, flag) =
+            if self.sync { (Capture::Sync, "--sync") } else { (self.capture.into(), "--capture mount") };
+        let has_replica = self.copies.replicas > 0 && !matches!(self.copies.ack.into(), Ack::Local | Ack::Global);
+        let (why, hint) = match self.capture {
+            _ if !capture.is_mounted() => return Ok(capture),
+            CaptureArg::Pause | CaptureArg::Closed => ("implies --capture mount", "omit --capture"),
+            _ if self.snapshot.is_some() => ("saves the command's own files", "omit --snapshot"),
+            _ if self.selection.dereference => (
+                "cannot track files outside the state",
+                "omit --dereference, and move the targets of links into the state",
+            ),
+            _ if self.sync && !has_replica => {
+                ("needs a copy on another node", "use --ack all, quorum or one, with --replicas 1 or more")
+            }
+            _ => return Ok(capture),
+        };
+        Err(Report::invalid(format!("{flag} {why}"), hint))
+    }
+}
+
 /// The values of `--capture`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum CaptureArg {
@@ -141,6 +170,8 @@ pub(crate) enum CaptureArg {
     Pause,
     /// Never pause the command. Save an open file only once it has held still for an interval.
     Closed,
+    /// Track the command's writes with a FUSE file system over the state directory, so that pauses stay short at any size.
+    Mount,
 }
 
 impl From<CaptureArg> for Capture {
@@ -149,6 +180,7 @@ impl From<CaptureArg> for Capture {
             CaptureArg::Auto => Self::Auto,
             CaptureArg::Pause => Self::Pause,
             CaptureArg::Closed => Self::Closed,
+            CaptureArg::Mount => Self::Mount,
         }
     }
 }
@@ -159,6 +191,15 @@ pub(crate) struct GuardArgs {
     /// File to lock, so that each node runs at most one guard per name.
     #[arg(long)]
     pub(crate) lock: PathBuf,
+    /// Working directory of the command.
+    #[arg(long)]
+    pub(crate) folder: Option<PathBuf>,
+    /// The agent's mount, which is aborted if it keeps killed processes from exiting.
+    #[arg(long)]
+    pub(crate) mount: Option<PathBuf>,
+    /// Process id of the agent, which is killed if its mount cannot be aborted.
+    #[arg(long)]
+    pub(crate) agent: Option<i32>,
     /// Number of the signal that asks the command to stop.
     #[arg(long, default_value_t = Signal::TERM.as_raw())]
     pub(crate) stop_signal: i32,
@@ -173,6 +214,9 @@ pub(crate) struct WardArgs {
     /// Process id of the guard. The command is killed when this process exits.
     #[arg(long)]
     pub(crate) parent: i32,
+    /// Working directory of the command.
+    #[arg(long)]
+    pub(crate) folder: Option<PathBuf>,
     /// Command to run.
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,

@@ -1,13 +1,16 @@
 //! Reads the state for the machine: looks at it, and takes cuts. The work runs on blocking threads.
 //!
 //! - `cutter`: takes cuts; `series`: writes them into the spool; `side_file`: finds a file of the state that is not saved;
+//! - `mounted`: takes the cuts of `--capture mount` and `--sync` instead; `staged`: a version that is ready to be saved;
 //! - `copy`: copies the state into the spool without a cut; `sqlite`: snapshots of databases for such a copy.
 
 pub(crate) mod copy;
 pub(crate) mod cutter;
+pub(crate) mod mounted;
 mod series;
 pub(crate) mod side_file;
 pub(crate) mod sqlite;
+pub(crate) mod staged;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,15 +25,15 @@ use cairn_client::connection::Client;
 use cairn_client::files::tree::image::Index;
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::requests::load::NewestVersion;
-use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
+use cairn_client::requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
 use cairn_store::segment::Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::process::pauser::{CurrentPauser, Pauser};
-use copy::Staged;
-use cutter::{CaptureSetup, CutRequest, Cutter, Uncut};
+use cutter::{CaptureSetup, CutRequest, Cutter};
 use series::{Series, Staging};
 use side_file::SideFiles;
+use staged::{Content, Staged};
 
 /// Interval at which the mirror of a state that seems unchanged gets the chance to audit it.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
@@ -39,7 +42,7 @@ const WARNINGS_MAX: usize = 64;
 
 /// The agent's knowledge of the files of its state.
 #[derive(Debug)]
-pub(super) struct StateReader {
+pub(crate) struct StateReader {
     setup: CaptureSetup,
     pauser: CurrentPauser,
     known: Mutex<KnownFiles>,
@@ -110,6 +113,9 @@ impl StateReader {
 
     /// Changes the series, once a cut that is being staged has noticed that it is no longer needed.
     async fn with_series(self: &Arc<Self>, change: impl FnOnce(&mut Series) + Send + 'static) {
+        if let Ok(mut series) = self.series.try_lock() {
+            return change(&mut series);
+        }
         let reader = Arc::clone(self);
         // A change that is lost costs one failed save: the node refuses a patch of another version than the newest.
         let _ = blocking(move |_| change(&mut lock(&reader.series))).await;
@@ -118,7 +124,8 @@ impl StateReader {
     /// Records the files from which a command starts as those of the newest version. If that is a cut, it is unknown
     /// which of them were open.
     pub(super) async fn begin_run(&self, has_closed_version: bool) {
-        let source = self.setup.state.source().filter(|_| has_closed_version && self.setup.capture == Capture::Auto);
+        let source =
+            (has_closed_version && self.setup.capture == Capture::Auto).then(|| self.setup.state.source()).flatten();
         let surveyed = blocking(|_| source.map(|source| Survey::of(&source, &Handles::of(&[])).closed())).await;
         lock(&self.known).newest = Arc::new(surveyed.ok().flatten().unwrap_or_default());
     }
@@ -202,8 +209,7 @@ impl StateReader {
                     known.inspected = Arc::new(survey);
                     Cut::Taken(known.inspected.open(&known.newest))
                 }
-                Err(Uncut::Dropped(why)) => Cut::Dropped(why),
-                Err(Uncut::Interrupted) => Cut::Interrupted,
+                Err(uncut) => uncut.into(),
             };
             (cut, paused)
         });
@@ -222,8 +228,7 @@ impl StateReader {
         node: &Client,
         newest: impl Future<Output = Option<NewestVersion>> + Send + 'static,
     ) -> Result<Staged, Fault> {
-        let takes_patches = self.takes_patches.load(Ordering::Relaxed) || node.takes_patches().await;
-        self.takes_patches.store(takes_patches, Ordering::Relaxed);
+        let takes_patches = self.takes_patches(node).await;
         let reader = Arc::clone(self);
         let staged = blocking(move |is_cancelled| {
             let (setup, mut cutter) = (&reader.setup, lock(&reader.cutter));
@@ -234,16 +239,28 @@ impl StateReader {
         staged.await?.inspect(|staged| self.warn(&staged.warnings))
     }
 
+    async fn takes_patches(&self, node: &Client) -> bool {
+        let takes_patches = self.takes_patches.load(Ordering::Relaxed) || node.takes_patches().await;
+        self.takes_patches.store(takes_patches, Ordering::Relaxed);
+        takes_patches
+    }
+
     /// Saves a staged state, and records whether the next cut can be a patch of it.
     pub(super) async fn save(
         self: &Arc<Self>,
         client: &Client,
         options: SaveOptions<Staged>,
     ) -> Result<SaveOutcome, Fault> {
-        let Staged { parent, number, .. } = options.source;
-        let options =
-            SaveOptions { parent, ..options.map_source(|staged| Source::Spooled(staged.spooled.private())) };
-        let saved = client.save_version(options).await;
+        let (options, Staged { content, kind, parent, number, .. }) = options.with_source(());
+        let options = SaveOptions { parent, ..options };
+        let saved = match content {
+            Content::Spooled(file) => {
+                client.save_version(options.map_source(|()| Source::Spooled(file.private()))).await
+            }
+            Content::Memory(bytes) => {
+                client.save_from_memory(options.map_source(|()| InMemory { kind, bytes, spool_file: None })).await
+            }
+        };
         let result = saved.as_ref().map(|outcome| outcome.saved.digest).map_err(Fault::clone);
         self.with_series(move |series| series.record(number, &result)).await;
         saved

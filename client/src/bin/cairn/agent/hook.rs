@@ -59,6 +59,8 @@ pub(super) struct Hooks {
     commands: HookCommands,
     variables: Vec<(&'static str, OsString)>,
     state: StatePath,
+    /// The working directory, if it is in the state. A load or a mount then gives its path to another directory.
+    folder: Option<PathBuf>,
     /// The application's pauses, which do not count against a time-out.
     paused: Arc<PausedTime>,
 }
@@ -68,6 +70,7 @@ impl Hooks {
         commands: HookCommands,
         name: &Name,
         state: &StatePath,
+        folder: &Path,
         endpoints: &[String],
         paused: Arc<PausedTime>,
     ) -> Self {
@@ -76,7 +79,8 @@ impl Hooks {
             ("CAIRN_STATE", state.path().into()),
             ("CAIRN_ENDPOINTS", endpoints.join(",").into()),
         ];
-        Self { commands, variables, state: state.clone(), paused }
+        let is_inside = state.path().canonicalize().is_ok_and(|state| folder.starts_with(state));
+        Self { commands, variables, state: state.clone(), folder: is_inside.then(|| folder.into()), paused }
     }
 
     /// Returns the environment variables that the application and every hook get.
@@ -182,6 +186,10 @@ async fn run(
     limit: Duration,
 ) -> Result<(), String> {
     let mut shell = Command::new("sh");
+    if let Some(folder) = &hooks.folder {
+        // The shell changes the directory, because this process must not wait for its own mount.
+        shell.args(["-c", r#"cd -P "$0" 2>/dev/null; exec sh "$@""#]).arg(folder);
+    }
     shell.args(["-c", command]).envs(hooks.variables.iter().cloned()).envs(variable);
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
     let mut child = shell.spawn().map_err(|error| error.to_string())?;

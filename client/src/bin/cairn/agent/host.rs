@@ -1,14 +1,15 @@
 //! The [`Host`] of `cairn run` and `cairn attend`: this machine's processes, files and clock.
 
+mod cuts;
+
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::cut::Fingerprint;
 use cairn_client::agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
-use cairn_client::agent::host::{Clock, Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
-use cairn_client::agent::machine::{Cut, Exit, Look, Machine, Mark, Note, Print, Topic};
+use cairn_client::agent::host::{Clock, Hook, Host, MachineStep, Processes, StateFiles};
+use cairn_client::agent::machine::{Exit, Machine, Mark, Note, Print, Topic};
 use cairn_client::connection::Client;
 use cairn_client::files::replaced::{self, Replaced};
 use cairn_client::files::tree::Owner;
@@ -16,8 +17,7 @@ use cairn_client::protocol::api::{Code, Error, Loaded};
 use cairn_client::protocol::fault::{Cause, Fault};
 use cairn_client::protocol::lease::{Alarm, Moment, Term};
 use cairn_client::requests::deliver::InPlace;
-use cairn_client::requests::load::{LoadOptions, NewestVersion};
-use cairn_client::requests::save::{SaveOptions, SaveOutcome};
+use cairn_client::requests::load::LoadOptions;
 use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -26,11 +26,11 @@ use futures::future::BoxFuture;
 use sd_notify::NotifyState;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::capture::StateReader;
-use super::capture::copy::Staged;
 use super::capture::cutter::CaptureSetup;
+use super::capture::mounted::MountedState;
 use super::capture::side_file;
 use super::hook::{HookCommands, Hooks};
 use super::local_node::{Home, guard_lock};
@@ -41,10 +41,9 @@ use super::process::pauser::PausedTime;
 use super::staging::StagingArea;
 use super::state::StatePath;
 use super::status::StatusReporter;
+use super::volatile::VolatileMarker;
 use crate::terminal::report::Report;
 
-/// Longest time for which the first save waits for the node to have the newest version.
-const NEWEST_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a standby checks whether its node was replaced.
 const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -91,9 +90,12 @@ pub(super) async fn run_agent(
     if output.put_torn_aside().map_err(Fault::from)? {
         state.create_folder().map_err(Fault::from)?;
     }
+    let reader = Arc::new(StateReader::new(setup));
     let host = LinuxHost {
-        hooks: Hooks::new(hooks, &config.name, &state, &home.endpoints, paused),
-        reader: Arc::new(StateReader::new(setup)),
+        hooks: Hooks::new(hooks, &config.name, &state, &program.folder, &home.endpoints, paused),
+        mounted: config.settings.capture.is_mounted().then(|| Arc::new(MountedState::new(&reader))),
+        volatile: VolatileMarker::new(&state),
+        reader,
         staging,
         status: StatusReporter::new(home.spool.dir(), &config.name, config.settings.every),
         is_standby: config.settings.standby,
@@ -137,6 +139,9 @@ struct LinuxHost<'a> {
     name: Name,
     owner: Owner,
     reader: Arc<StateReader>,
+    /// `None` unless the command runs on a mount.
+    mounted: Option<Arc<MountedState>>,
+    volatile: VolatileMarker,
     program: Program,
     staging: Arc<StagingArea>,
     hooks: Hooks,
@@ -148,11 +153,6 @@ struct LinuxHost<'a> {
 }
 
 impl LinuxHost<'_> {
-    fn open_newest(&self) -> impl Future<Output = Option<NewestVersion>> + Send + 'static {
-        let (node, name, output) = (self.local_client(NEWEST_WAIT_MAX), self.name.clone(), self.output.clone());
-        async move { node.open_newest(&name, &output).await }
-    }
-
     async fn until_standby_without_node(&self) {
         while !self.is_standby || self.phase.get() != "standby" || self.has_node() {
             sleep(NODE_CHECK_INTERVAL).await;
@@ -345,63 +345,5 @@ impl StateFiles for LinuxHost<'_> {
             self.reader.end_series().await;
         }
         client.clone().loading_as(self.owner).load_in_place(options, &self.replaced, &self.output).await
-    }
-}
-
-impl StateCapture for LinuxHost<'_> {
-    type Staged = Staged;
-
-    async fn begin_run(&self, has_closed_version: bool) {
-        self.output.forget().await;
-        self.reader.begin_run(has_closed_version).await;
-    }
-
-    fn end_ownership(&self) {
-        self.reader.end_ownership();
-    }
-
-    fn check(&self) -> Result<(), Fault> {
-        Ok(self.state.check()?)
-    }
-
-    async fn look(&self, is_for_save: bool) -> Option<Look> {
-        if is_for_save && self.reader.seeks_layout() {
-            let index = timeout(NEWEST_WAIT_MAX, async { self.open_newest().await?.index().await }).await;
-            self.reader.inherit(index.ok().flatten()).await;
-        }
-        self.reader.look(is_for_save).await
-    }
-
-    async fn cut(&self, pause: bool) -> (Cut, Duration) {
-        self.reader.cut(pause).await
-    }
-
-    fn last_cut(&self) -> Option<Fingerprint> {
-        self.reader.last_cut()
-    }
-
-    async fn stage_cut(&self, client: &Client) -> Result<Staged, Fault> {
-        self.reader.stage_cut(client, self.open_newest()).await
-    }
-
-    async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
-        self.reader.stage_copy(may_be_open).await
-    }
-
-    async fn stage_snapshot(&self) -> Result<(Staged, bool), Fault> {
-        let snapshot = self.hooks.snapshot().await?;
-        self.reader.stage_snapshot(snapshot.path()).await
-    }
-
-    async fn sync(&self) -> Result<(), Fault> {
-        Ok(self.state.sync().await?)
-    }
-
-    async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
-        self.reader.save(client, options).await
-    }
-
-    fn set_saved(&self, are_in_use: bool) {
-        self.reader.set_saved(are_in_use);
     }
 }

@@ -25,6 +25,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 
 use super::capture::copy::sidecars;
+use super::mount;
 use crate::destination::around_working_dir;
 use crate::terminal::report::Report;
 
@@ -71,6 +72,9 @@ impl StatePath {
             Err(error) => {
                 return Err(failed("use", folder, &error, "create the directory first, or choose another path"));
             }
+        }
+        if mount::clear_stale(&path).map_err(Fault::from)? {
+            tracing::warn!("removed the stale mount that a killed agent left at {}", path.display());
         }
         let is_folder = given.as_os_str().as_bytes().ends_with(b"/");
         match fs::symlink_metadata(&path) {

@@ -12,97 +12,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_client::agent::cut::{Handles, Source, Survey};
-use cairn_client::agent::host::StagedState;
 use cairn_client::agent::machine::Writer;
 use cairn_client::files::source::SourceFile;
 use cairn_client::files::sqlite::{self, is_database};
 use cairn_client::files::tree::{Selection, describe_file, pack_with};
 use cairn_client::protocol::fault::{Fault, FileFault};
-use cairn_client::requests::spool::{Spool, SpoolFile, Spooled};
-use cairn_store::attributes::Attributes;
-use cairn_store::digest::Digest;
-use cairn_store::disk::open_regular;
+use cairn_client::requests::spool::{Spool, SpoolFile};
 use cairn_store::segment::Kind;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-/// A version of the state in the spool.
-#[derive(Debug)]
-pub(crate) struct Staged {
-    /// The file, for [`Source::Spooled`](cairn_client::requests::save::Source::Spooled). It is removed on drop.
-    pub(crate) spooled: Spooled,
-    /// The size of the version, in bytes.
-    pub(crate) size: u64,
-    pub(crate) kind: Kind,
-    /// The attributes of a single file.
-    pub(crate) attributes: Option<Attributes>,
-    /// Warnings about what is not saved.
-    pub(crate) warnings: Vec<String>,
-    /// The digest of the newest version, if the file is a patch of it.
-    pub(crate) parent: Option<Digest>,
-    /// Whether that patch changes nothing.
-    pub(crate) is_unchanged: bool,
-    /// The number of the cut in its series, if a patch can follow it.
-    pub(crate) number: Option<u64>,
-}
-
-impl Staged {
-    pub(crate) fn new(
-        file: SpoolFile,
-        kind: Kind,
-        attributes: Option<Attributes>,
-        warnings: Vec<String>,
-    ) -> Result<Self, Fault> {
-        let size = file.file().metadata().map_err(|error| FileFault::new("read", file.path(), &error))?.len();
-        let spooled = if kind == Kind::Tree { file.commit_tree() } else { file.commit() };
-        Ok(Self::whole(spooled, size, kind, attributes, warnings))
-    }
-
-    fn whole(spooled: Spooled, size: u64, kind: Kind, attributes: Option<Attributes>, warnings: Vec<String>) -> Self {
-        Self { spooled, size, kind, attributes, warnings, parent: None, is_unchanged: false, number: None }
-    }
-
-    /// Gives the copy of a single file the attributes of the file at `path`, if there is one. A snapshot command
-    /// creates its output with another mode and owner than the application needs.
-    pub(crate) async fn with_attributes_of(mut self, path: &Path) -> Result<Self, Fault> {
-        let path = path.to_owned();
-        let replaced = spawn_blocking(move || {
-            if let (Kind::File, Ok(original)) = (self.kind, SourceFile::open_no_follow(&path)) {
-                self.attributes = Some(describe_file(original.file(), &path, &mut self.warnings)?);
-            }
-            Ok(self)
-        });
-        replaced.await.unwrap_or_else(|error| Err(FileFault::other(format!("cannot read the state: {error}")).into()))
-    }
-}
-
-impl StagedState for Staged {
-    fn kind(&self) -> Kind {
-        self.kind
-    }
-
-    fn size(&self) -> u64 {
-        self.size
-    }
-
-    fn attributes(&self) -> Option<&Attributes> {
-        self.attributes.as_ref()
-    }
-
-    async fn digest(&self) -> Option<Digest> {
-        if self.parent.is_some() {
-            return self.parent.filter(|_| self.is_unchanged);
-        }
-        let path = self.spooled.path().to_owned();
-        let hashed = spawn_blocking(move || {
-            let mut hasher = blake3::Hasher::new();
-            hasher.update_reader(open_regular(&path).ok()?).ok()?;
-            Some(Digest(hasher.finalize().into()))
-        });
-        hashed.await.ok()?
-    }
-}
+use super::staged::{Content, Staged};
 
 /// Copies the state at `path` into the spool. Dropping the future removes the copy and kills any helper process.
 /// Unless `may_be_open`, it fails if a process has a file other than a database open for writing.
@@ -166,7 +87,7 @@ impl Stager {
             return Staged::new(snapshot, Kind::File, attributes, warnings);
         }
         let spooled = self.spool.copy(&source, &mut |_| self.check_cancelled())?;
-        Ok(Staged::whole(spooled, source.size(), Kind::File, attributes, warnings))
+        Ok(Staged::whole(Content::Spooled(spooled), source.size(), Kind::File, attributes, warnings))
     }
 
     fn folder(&self, path: &Path) -> Result<Staged, Fault> {

@@ -6,9 +6,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairn_client::agent::cut::{Dropped, Fingerprint, Handles, Limit, Mirror, Source, Survey};
-use cairn_client::agent::machine::Capture;
+use cairn_client::agent::machine::{Capture, Cut};
 use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::fault::{Cause, FileFault};
+use cairn_client::protocol::fault::{Cause, Fault, FileFault};
 use cairn_client::requests::spool::Spool;
 use rustix::fs::statvfs;
 use rustix::io::Errno;
@@ -65,6 +65,36 @@ pub(crate) enum Uncut {
     Interrupted,
 }
 
+impl Uncut {
+    /// Returns the reason for a pause that has ended before its cut.
+    pub(super) fn of_pause(end: PauseEnd, setup: &CaptureSetup) -> Self {
+        let instead = if setup.capture.is_mounted() { "" } else { ", or use --capture mount" };
+        match end {
+            PauseEnd::Expired => Self::Dropped(format!(
+                "the pause reached --pause-max ({}) before the state was read; raise that limit{instead}",
+                humantime::format_duration(setup.pause_max)
+            )),
+            PauseEnd::Failed(why) => Self::Dropped(why),
+            PauseEnd::Interrupted | PauseEnd::Resumed => Self::Interrupted,
+        }
+    }
+}
+
+impl From<Fault> for Uncut {
+    fn from(fault: Fault) -> Self {
+        Self::Dropped(fault.to_string())
+    }
+}
+
+impl From<Uncut> for Cut {
+    fn from(uncut: Uncut) -> Self {
+        match uncut {
+            Uncut::Dropped(why) => Self::Dropped(why),
+            Uncut::Interrupted => Self::Interrupted,
+        }
+    }
+}
+
 /// The circumstances of one cut.
 pub(crate) struct CutRequest<'a> {
     pub(crate) setup: &'a CaptureSetup,
@@ -110,9 +140,7 @@ impl Cutter {
             Ok(()) => Ok(survey),
             Err(_) if is_cancelled() => Err(Uncut::Interrupted),
             Err(CutFailure::Scan(dropped)) => Err(request.explain(dropped)),
-            Err(CutFailure::Pause(PauseEnd::Expired)) => Err(request.explain(Dropped::Stopped)),
-            Err(CutFailure::Pause(PauseEnd::Failed(why))) => Err(Uncut::Dropped(why)),
-            Err(CutFailure::Pause(PauseEnd::Interrupted | PauseEnd::Resumed)) => Err(Uncut::Interrupted),
+            Err(CutFailure::Pause(end)) => Err(Uncut::of_pause(end, setup)),
         }
     }
 
@@ -209,10 +237,7 @@ impl CutRequest<'_> {
             Dropped::Unjournaled(path) => {
                 format!("{} has no journal, and was always in the middle of a write", path.display())
             }
-            Dropped::Stopped => format!(
-                "the pause reached --pause-max ({}) before the state was read; raise that limit",
-                humantime::format_duration(self.setup.pause_max)
-            ),
+            Dropped::Stopped => return Uncut::of_pause(PauseEnd::Expired, self.setup),
             Dropped::Store(error) => format!(
                 "the spool {} cannot take two copies of the state: {}; free some disk space",
                 self.setup.spool.get().dir().display(),

@@ -7,7 +7,7 @@
 
 use std::io;
 
-use cairn_client::agent::cut::{Limit, Mirror, Source, Versions};
+use cairn_client::agent::cut::{CutFiles, Limit, Listing, Mirror, Source, Tracker, Versions};
 use cairn_client::files::replaced::sync_folder_of;
 use cairn_client::files::tree::image::Index;
 use cairn_client::protocol::api::Code;
@@ -15,15 +15,19 @@ use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::requests::load::NewestVersion;
 use cairn_client::requests::spool::{Spool, SpoolFile};
 use cairn_store::digest::{BLOCK_BYTES, Digest};
+use cairn_store::patch::Patch;
 use cairn_store::plan::patch::is_worthwhile;
 use cairn_store::segment::Kind;
 use rangemap::RangeSet;
 use tokio::runtime::Handle;
 
-use super::copy::Staged;
+use super::staged::{Content, Staged};
+use crate::agent::staging::StagingArea;
 
 /// Number of patches in a row that may fail before the state is saved whole, in case no node has their parent.
 const FAILURES_MAX: u32 = 8;
+/// Maximum number of bytes of a tracked cut that are read at its instant, and saved from memory.
+const IN_MEMORY_BYTES_MAX: u64 = 512 << 10;
 
 /// The versions that an agent has made of its cuts.
 #[derive(Debug, Default)]
@@ -60,6 +64,12 @@ pub(super) struct Staging<'a> {
 }
 
 impl Series {
+    /// Continues from the image with this index, digest and size, whose unchanged files are in `listing`.
+    pub(super) fn of_loaded((index, digest, size): &(Index, Digest, u64), listing: &mut Listing) -> Option<Self> {
+        let versions = Some(Versions::of_loaded(index, listing)?);
+        Some(Self { versions, parent: Parent::Known(*digest, *size), has_inherited: true, ..Self::default() })
+    }
+
     /// Continues the layout of the newest version, if that is an image with this index.
     pub(super) fn inherit(&mut self, index: Option<&Index>) {
         self.has_inherited = true;
@@ -96,12 +106,64 @@ impl Series {
             number: (!is_tar).then_some(self.staged),
             ..Staged::new(target, kind, attributes, mirror.take_warnings())?
         };
-        Ok(match patched {
-            Some(Patched { parent, size, is_empty }) => {
-                Staged { parent: Some(parent), size, is_unchanged: is_empty, ..whole }
-            }
-            None => whole,
-        })
+        Ok(self.as_patch(whole, patched.as_ref()))
+    }
+
+    /// Finds the parent of the next tracked cut, if that is unknown. The program may write meanwhile, because that cut
+    /// has all its changes in any case.
+    pub(super) fn find_parent(
+        &mut self,
+        tracker: &Tracker,
+        listing: &mut Listing,
+        newest: impl Future<Output = Option<NewestVersion>>,
+        is_cancelled: &Limit<'_>,
+    ) -> Result<(), Fault> {
+        if matches!(self.parent, Parent::Unread) {
+            drop(tracker.freeze(listing)?);
+            let compared = compare_with(newest, self.follow(listing)?, (&*listing, Kind::Tree), is_cancelled);
+            self.parent = Handle::current().block_on(compared).unwrap_or(Parent::Unread);
+        }
+        Ok(())
+    }
+
+    /// Takes a cut of a tracked directory. If its content is in the spool, [`Tracker::finish_copy`] must complete it.
+    pub(super) fn cut(
+        &mut self,
+        tracker: &Tracker,
+        listing: &mut Listing,
+        area: &StagingArea,
+    ) -> Result<Staged, Fault> {
+        let frozen = tracker.freeze(listing)?;
+        let parent = self.parent;
+        let versions = self.follow(listing)?;
+        let (size, patch) = (versions.size(), patch_of(versions, parent));
+        let content = if patch.as_ref().map_or(size, Patch::data_bytes) <= IN_MEMORY_BYTES_MAX
+            && let Ok(bytes) = versions.to_bytes(listing, patch.as_ref())
+            && bytes.len() <= BLOCK_BYTES
+        {
+            Content::Memory(bytes.into())
+        } else {
+            let target = area.get().writer()?;
+            let begun = frozen.begin_copy(listing, versions, patch.as_ref(), target.file());
+            begun.map_err(|error| FileFault::new("write to", target.path(), &error))?;
+            Content::Spooled(target.commit_tree())
+        };
+        let whole = Staged::whole(content, size, Kind::Tree, None, listing.take_warnings());
+        Ok(self.as_patch(Staged { number: Some(self.staged), ..whole }, patch.as_ref()))
+    }
+
+    fn follow(&mut self, listing: &mut Listing) -> Result<&mut Versions, FileFault> {
+        self.staged += 1;
+        let versions = self.versions.get_or_insert_with(|| Versions::new(None));
+        let followed = versions.follow(listing).inspect_err(|_| self.parent = Parent::None);
+        followed.map(|()| versions).map_err(|error| FileFault::other(error.to_string()))
+    }
+
+    /// Describes a staged state whose content is this patch, if there is one.
+    fn as_patch(&self, whole: Staged, patch: Option<&Patch>) -> Staged {
+        let (Some(patch), Parent::Known(parent, its_size)) = (patch, self.parent) else { return whole };
+        let is_unchanged = patch.edits().is_empty() && patch.size() == its_size;
+        Staged { parent: Some(parent), size: patch.size(), is_unchanged, ..whole }
     }
 
     /// Writes the next version. Returns `None` if it is whole.
@@ -111,56 +173,64 @@ impl Series {
         target: &SpoolFile,
         staging: &Staging<'_>,
         newest: impl Future<Output = Option<NewestVersion>>,
-    ) -> io::Result<Option<Patched>> {
+    ) -> io::Result<Option<Patch>> {
         let versions = self.versions.get_or_insert_with(|| Versions::new(None));
         versions.advance(mirror).inspect_err(|_| self.parent = Parent::None)?;
         let size = versions.size();
         let may_patch = staging.takes_patches && size > BLOCK_BYTES as u64;
         if may_patch && matches!(self.parent, Parent::Unread) {
-            let compared = compare_with(newest, versions, mirror, staging.is_cancelled);
+            let compared = compare_with(newest, versions, (&*mirror, mirror.source().kind), staging.is_cancelled);
             self.parent = Handle::current().block_on(compared).unwrap_or(Parent::Unread);
         }
-        let patch = versions.patch();
-        match self.parent {
-            Parent::Known(parent, its_size) if may_patch && is_worthwhile(patch.data_bytes(), size) => {
-                versions.write_patch(mirror, &patch, target.file(), staging.is_cancelled)?;
-                Ok(Some(Patched { parent, size, is_empty: patch.edits().is_empty() && size == its_size }))
-            }
-            _ => versions.write_whole(mirror, target.file(), staging.is_cancelled).map(|()| None),
+        let patch = patch_of(versions, self.parent).filter(|_| may_patch);
+        match &patch {
+            Some(patch) => versions.write_patch(mirror, patch, target.file(), staging.is_cancelled)?,
+            None => versions.write_whole(mirror, target.file(), staging.is_cancelled)?,
         }
+        Ok(patch)
     }
 
     /// Records the result of saving the staged state with this number.
     pub(super) fn record(&mut self, number: Option<u64>, result: &Result<Digest, Fault>) {
-        let may_pass = |fault: &Fault| matches!(fault, Fault::Request(error) if matches!(error.code, Code::Unavailable | Code::Durability));
         match (self.versions.as_mut().filter(|_| number == Some(self.staged)), result) {
             (Some(versions), Ok(digest)) => {
                 versions.set_saved();
                 (self.parent, self.failures) = (Parent::Known(*digest, versions.size()), 0);
             }
-            (_, Err(fault)) if may_pass(fault) && self.failures < FAILURES_MAX => self.failures += 1,
+            (_, Err(Fault::Request(error))) if error.code == Code::Durability => {}
+            (_, Err(Fault::Request(error))) if error.code == Code::Unavailable && self.failures < FAILURES_MAX => {
+                self.failures += 1;
+            }
+            // An earlier save may have been committed although its reply was lost.
+            (_, Err(Fault::Request(error))) if error.code == Code::Conflict => self.parent = Parent::Unread,
             (_, Err(_)) => self.parent = Parent::None,
             (None, Ok(_)) => self.parent = Parent::Unread,
         }
     }
 }
 
+/// Returns the patch from `parent`, if that costs less than the whole version.
+fn patch_of(versions: &Versions, parent: Parent) -> Option<Patch> {
+    let patch = matches!(parent, Parent::Known(..)).then(|| versions.patch());
+    patch.filter(|patch| is_worthwhile(patch.data_bytes(), patch.size()))
+}
+
 /// Makes the newest version the parent of `versions`. Returns `None` if it cannot be read, or differs too much.
 async fn compare_with(
     newest: impl Future<Output = Option<NewestVersion>>,
     versions: &mut Versions,
-    mirror: &Mirror,
+    (files, kind): (&dyn CutFiles, Kind),
     is_cancelled: &Limit<'_>,
 ) -> Option<Parent> {
     let size = versions.size();
-    let newest = newest.await.filter(|newest| newest.kind == mirror.source().kind)?;
+    let newest = newest.await.filter(|newest| newest.kind == kind)?;
     let (digest, its_size) = (newest.digest, newest.size);
     if !is_worthwhile(size.abs_diff(its_size), size) {
         return None;
     }
     let (mut differences, mut differing) = (RangeSet::new(), 0);
     let compare = |bytes: &[u8], offset| {
-        for page in versions.differences(mirror, bytes, offset) {
+        for page in versions.differences(files, bytes, offset) {
             differing += page.end - page.start;
             differences.insert(page);
         }
@@ -173,12 +243,4 @@ async fn compare_with(
     compared.inspect_err(|error| tracing::debug!("the cut is not saved as a patch: {error}")).ok()?;
     versions.set_parent(its_size, differences);
     Some(Parent::Known(digest, its_size))
-}
-
-/// A patch in the spool.
-struct Patched {
-    parent: Digest,
-    /// The size of its version, in bytes.
-    size: u64,
-    is_empty: bool,
 }

@@ -1,10 +1,8 @@
 //! The agent's handle to the command, which it controls through the guard.
 
 use std::ffi::OsString;
-use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -23,6 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use super::descendants;
+use super::guard::MOUNT_EXIT_MAX;
 use super::messages::{AgentMessage, GuardChannel, Line, PauseReport};
 use super::pauser::{CurrentPauser, Pauser};
 
@@ -37,6 +36,8 @@ pub(crate) struct Program {
     pub(crate) folder: PathBuf,
     /// The signal with which the guard stops the command when the lease runs out.
     pub(crate) stop_signal: i32,
+    /// The state's path, if the command runs on a mount.
+    pub(crate) mount: Option<PathBuf>,
 }
 
 /// A running command. Dropping this kills it and all its descendants.
@@ -46,6 +47,7 @@ pub(crate) struct GuardedChild {
     orders: GuardChannel,
     pauser: CurrentPauser,
     guard: Child,
+    has_mount: bool,
     /// Fires when the guard should already have killed the command.
     late: Arc<Alarm>,
     /// The reason why this process had to kill the command in place of the guard.
@@ -69,6 +71,9 @@ impl GuardedChild {
             .arg0("cairn")
             .args(["guard", "--lock"])
             .arg(lock)
+            .args([Path::new("--folder"), &program.folder])
+            .args(program.mount.iter().flat_map(|mount| [Path::new("--mount"), mount]))
+            .args(["--agent", &std::process::id().to_string()])
             .args(["--stop-signal", &program.stop_signal.to_string(), "--"])
             .args(&program.command)
             .envs(variables.iter().map(|(key, value)| (key, value)))
@@ -77,9 +82,6 @@ impl GuardedChild {
             .env_remove("WATCHDOG_USEC")
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .process_group(0);
-        if let Some(folder) = replacement_dir(&program.folder) {
-            guard.current_dir(folder);
-        }
         let guard = guard.spawn()?;
         let (lines, orders) = UnixStream::from_std(own)?.into_split();
         let orders = GuardChannel::new(orders);
@@ -91,14 +93,27 @@ impl GuardedChild {
         let sorter = tokio::spawn(sort(lines, about_command, about_pauses)).abort_handle();
         let pid = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         pauser.set(Some(Pauser::new(pid, orders.clone(), pause_reports)));
-        Ok(Self { reports, tasks: [sorter, extender], orders, pauser, guard, late, guard_failure: None })
+        Ok(Self {
+            reports,
+            tasks: [sorter, extender],
+            orders,
+            pauser,
+            guard,
+            has_mount: program.mount.is_some(),
+            late,
+            guard_failure: None,
+        })
     }
 
     /// Kills the guard, the command and all descendants. Used when the guard has failed to do so.
     async fn destroy(&mut self) -> Ended {
         let _ = self.guard.start_kill();
         let _ = self.guard.wait().await;
-        descendants::end(|_, _| {}).await;
+        tokio::select! {
+            () = descendants::end(|_, _| {}) => {}
+            // A killed process that waits for an asynchronous fsync exits with the unmount, which follows.
+            () = tokio::time::sleep(MOUNT_EXIT_MAX), if self.has_mount => {}
+        }
         Ended { code: None, signal: Some(rustix::process::Signal::KILL.as_raw()), left: 0 }
     }
 }
@@ -168,13 +183,4 @@ async fn sort(
             Line::Pause(number, report) => drop(about_pauses.try_send((number, report))),
         }
     }
-}
-
-/// Returns the directory to start in if the working directory is no longer at `path`: `path` itself, or its nearest
-/// existing ancestor. Otherwise returns `None`, so that the working directory is inherited even by a user who may not
-/// enter it.
-fn replacement_dir(path: &Path) -> Option<&Path> {
-    let at = |path: &Path| fs::metadata(path).ok().map(|there| (there.dev(), there.ino()));
-    let here = at(Path::new("."))?;
-    if at(path) == Some(here) { None } else { path.ancestors().find(|there| there.is_dir()) }
 }

@@ -13,10 +13,13 @@
 
 mod pause;
 
+use std::fs;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -34,12 +37,13 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::descendants::{self, Reaped};
 use super::messages::{AgentMessage, Line, PauseEnd, PauseReport};
 use crate::agent::args::{GuardArgs, WardArgs};
 use crate::agent::lock::Lock;
+use crate::agent::mount;
 use pause::{Pause, PauseEvent};
 
 /// Longest wait for a previous guard to kill the processes of a killed agent.
@@ -48,6 +52,8 @@ const PREVIOUS_GUARD_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time that leftover processes get to exit by themselves, such as a `tee` that is flushing the command's output.
 const LEFTOVER_GRACE: Duration = Duration::from_millis(300);
+/// Time that killed processes get to leave the mount, after the lease has ended.
+pub(super) const MOUNT_EXIT_MAX: Duration = Duration::from_secs(1);
 /// A shell's exit codes for a missing program, and for one that cannot be run.
 const NOT_FOUND: u8 = 127;
 const NOT_RUNNABLE: u8 = 126;
@@ -91,9 +97,22 @@ pub(crate) fn become_ward(args: WardArgs) -> ExitCode {
         print_error(format_args!("cairn: cannot prevent the command from gaining privileges: {error}"));
         return ExitCode::FAILURE;
     }
-    let error = Command::new(program).args(arguments).exec();
+    let mut command = Command::new(program);
+    if let Some(folder) = args.folder.as_deref().and_then(replacement_dir) {
+        command.current_dir(folder);
+    }
+    let error = command.args(arguments).exec();
     print_error(format_args!("cairn: cannot run {}: {}", program.display(), Cause(&error)));
     ExitCode::from(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
+}
+
+/// Returns the directory to start in if the working directory is no longer at `path`: `path` itself, or its nearest
+/// existing ancestor. Otherwise returns `None`, so that the working directory is inherited even by a user who may not
+/// enter it.
+fn replacement_dir(path: &Path) -> Option<&Path> {
+    let at = |path: &Path| fs::metadata(path).ok().map(|there| (there.dev(), there.ino()));
+    let here = at(Path::new("."))?;
+    if at(path) == Some(here) { None } else { path.ancestors().find(|there| there.is_dir()) }
 }
 
 fn print_error(what: std::fmt::Arguments<'_>) {
@@ -115,6 +134,9 @@ async fn guard(args: GuardArgs) -> io::Result<()> {
         alarms,
         children,
         stop_signal: args.stop_signal,
+        agent: args.agent.and_then(Pid::from_raw),
+        mount: args.mount.clone(),
+        kill_at: kill,
         pause: None,
         skips_pause: false,
     };
@@ -183,6 +205,9 @@ struct Guard {
     alarms: Alarms,
     children: tokio::signal::unix::Signal,
     stop_signal: i32,
+    agent: Option<Pid>,
+    mount: Option<PathBuf>,
+    kill_at: Moment,
     pause: Option<Pause>,
     /// Whether to refuse the next pause. Its cut may have been begun before the command was asked to stop.
     skips_pause: bool,
@@ -193,7 +218,11 @@ impl Guard {
     fn start(&mut self, args: &GuardArgs) -> io::Result<Pid> {
         let own = getpid().as_raw_nonzero().get().to_string();
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("cairn").args(["ward", "--parent", &own, "--"]).args(&args.command);
+        command.arg0("cairn").args(["ward", "--parent", &own]);
+        command
+            .args(args.folder.iter().flat_map(|folder| [Path::new("--folder"), folder]))
+            .arg("--")
+            .args(&args.command);
         let child = command.stdin(Stdio::null()).process_group(0).spawn()?;
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| io::Error::other("the command has no process id"))?;
@@ -217,6 +246,7 @@ impl Guard {
                     Some(AgentMessage::Until { stop, kill }) => {
                         self.alarms.stop.set(stop)?;
                         self.alarms.kill.set(kill)?;
+                        self.kill_at = kill;
                     }
                     Some(AgentMessage::Signal(number)) => self.pass(agent, number).await,
                     Some(AgentMessage::Pause { number, limit }) => {
@@ -307,7 +337,19 @@ impl Guard {
         }
     }
 
+    /// Kills all descendants. A process that waits for the mount of a hung agent exits only once that mount has ended.
     async fn kill(&mut self) {
+        if let Some(path) = self.mount.clone() {
+            let limit = self.kill_at.left() + MOUNT_EXIT_MAX;
+            let is_stuck = timeout(limit, descendants::end(|pid, status| self.note(pid, status))).await.is_err();
+            if is_stuck
+                && !mount::abort(&path)
+                && let Some(agent) = self.agent.filter(|agent| getppid() == Some(*agent))
+            {
+                print_error(format_args!("cairn guard: killing the agent, because its mount hangs"));
+                let _ = kill_process(agent, Signal::KILL);
+            }
+        }
         descendants::end(|pid, status| self.note(pid, status)).await;
     }
 

@@ -70,7 +70,7 @@ pub(crate) struct SelectionArgs {
     exclude: Vec<Pattern>,
     /// Save the targets of symbolic links that are absolute or lead out of the directory, in place of these links.
     #[arg(long)]
-    dereference: bool,
+    pub(crate) dereference: bool,
 }
 
 impl From<SelectionArgs> for Selection {

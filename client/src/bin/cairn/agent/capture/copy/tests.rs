@@ -58,6 +58,11 @@ impl World {
     }
 }
 
+fn file_of(staged: &Staged) -> &Path {
+    let Content::Spooled(spooled) = &staged.content else { panic!("a copy is in the spool") };
+    spooled.path()
+}
+
 #[tokio::test]
 async fn open_file_is_copied_only_if_it_may_be_open() {
     let world = World::new();
@@ -66,7 +71,7 @@ async fn open_file_is_copied_only_if_it_may_be_open() {
     assert!(world.stage().await.is_err());
     let staged = stage(&world.spool, &world.state(), &Selection::default(), true).await.unwrap();
     assert_eq!((staged.size, staged.kind), (10, Kind::File));
-    assert_eq!(fs::read(staged.spooled.path()).unwrap(), b"ten bytes.");
+    assert_eq!(fs::read(file_of(&staged)).unwrap(), b"ten bytes.");
     drop((writer, staged));
     assert_eq!(world.spooled(), 0);
     assert_eq!(world.stage_closed().await.size, 10);
@@ -79,7 +84,7 @@ async fn directory_is_staged_as_a_tree() {
     fs::write(world.state().join("a"), "a").unwrap();
     let staged = world.stage_closed().await;
     assert_eq!(staged.kind, Kind::Tree);
-    let packed = fs::read(staged.spooled.path()).unwrap();
+    let packed = fs::read(file_of(&staged)).unwrap();
     assert_eq!(packed.len() as u64, staged.size);
     let writer = File::create(world.state().join("b")).unwrap();
     assert!(world.stage().await.is_err());

@@ -19,8 +19,8 @@ async fn database_is_staged_as_a_snapshot() {
     let committed = writer.committed();
     let staged = world.stage().await.unwrap();
     assert_eq!(staged.kind, Kind::File);
-    assert_eq!(staged.size, staged.spooled.path().metadata().unwrap().len());
-    assert!(last_of(staged.spooled.path()) >= committed);
+    assert_eq!(staged.size, file_of(&staged).metadata().unwrap().len());
+    assert!(last_of(file_of(&staged)) >= committed);
     let [journal, log] = ["state-journal", "state-wal"].map(|name| world.state().with_file_name(name));
     assert_eq!(sidecars(&world.state()), [journal, log]);
     assert!(sidecars(&world.state().with_file_name("state-wal")).is_empty());
@@ -34,7 +34,7 @@ async fn database_without_a_commit_is_staged_empty() {
     for first in ["", "begin; create table entry (number integer)"] {
         database.execute_batch(first).unwrap();
         let staged = stage(&world.spool, &world.state(), &Selection::default(), true).await.unwrap();
-        let copy = rusqlite::Connection::open(staged.spooled.path()).unwrap();
+        let copy = rusqlite::Connection::open(file_of(&staged)).unwrap();
         let tables: u64 = copy.query_row("select count(*) from sqlite_schema", [], |row| row.get(0)).unwrap();
         assert_eq!(tables, 0);
     }
@@ -53,7 +53,7 @@ async fn databases_in_a_directory_are_replaced_by_snapshots() {
 
     let restored = tempfile::tempdir().unwrap();
     let root = OwnedFd::from(File::open(restored.path()).unwrap());
-    unpack(&mut File::open(staged.spooled.path()).unwrap(), &root, restored.path()).unwrap();
+    unpack(&mut File::open(file_of(&staged)).unwrap(), &root, restored.path()).unwrap();
     let names = |folder: &Path| {
         let mut names: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
@@ -76,7 +76,7 @@ async fn directory_with_closed_databases_is_staged_identically_twice() {
         database.pragma_update(None, "journal_mode", mode).unwrap();
         database.execute_batch("create table entry (number integer)").unwrap();
         drop(database);
-        let bytes = |staged: Staged| fs::read(staged.spooled.path()).unwrap();
+        let bytes = |staged: Staged| fs::read(file_of(&staged)).unwrap();
         let first = bytes(world.stage().await.unwrap());
         assert!(first == bytes(world.stage().await.unwrap()), "{mode}");
     }

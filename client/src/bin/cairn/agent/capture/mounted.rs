@@ -1,0 +1,262 @@
+//! Takes the cuts of `--capture mount` and `--sync`, and keeps the mount for as long as the command runs.
+//!
+//! This process serves the mount, so it must not use the state's path meanwhile: a thread that waits for the mount would
+//! outlast even SIGKILL. It reads the files below through a descriptor. Between two runs, each cut scans the directory.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cairn_client::agent::cut::{Limit, Listing, Source, Tracker};
+use cairn_client::agent::machine::{Capture, Cut, Look, Open, Print, Writer};
+use cairn_client::connection::Client;
+use cairn_client::files::tree::image::Index;
+use cairn_client::files::tree::open_root;
+use cairn_client::protocol::api::Error;
+use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::requests::load::NewestVersion;
+use cairn_client::requests::save::{SaveOptions, SaveOutcome};
+use cairn_store::digest::Digest;
+use cairn_store::segment::Kind;
+
+use super::cutter::Uncut;
+use super::series::Series;
+use super::staged::{Content, Staged};
+use super::{StateReader, blocking, lock};
+use crate::agent::mount::{Fsyncs, Mount};
+use crate::agent::process::flusher::Flusher;
+
+/// A state whose command runs on a mount.
+pub(crate) struct MountedState {
+    reader: Arc<StateReader>,
+    tracker: Arc<Tracker>,
+    /// `None` without `--sync`.
+    pub(crate) fsyncs: Option<Arc<Fsyncs>>,
+    /// `None` between two runs. It changes only while `cuts` is locked.
+    mount: Mutex<Option<Arc<Mount>>>,
+    /// Locked before the reader's series.
+    cuts: Mutex<Cuts>,
+    flusher: Mutex<Flusher>,
+    /// Whether the last save has failed. The command is not slowed for a cluster that does not reply.
+    has_failed: AtomicBool,
+}
+
+#[derive(Default)]
+struct Cuts {
+    listing: Option<Listing>,
+    /// The cut of the last pause, until it is staged.
+    taken: Option<Staged>,
+}
+
+/// A save for which the command may be slowed, until this is dropped.
+struct Saving<'a>(&'a Tracker);
+
+impl Drop for Saving<'_> {
+    fn drop(&mut self) {
+        self.0.set_saving(false);
+    }
+}
+
+impl MountedState {
+    pub(crate) fn new(reader: &Arc<StateReader>) -> Self {
+        Self {
+            reader: Arc::clone(reader),
+            tracker: Arc::default(),
+            fsyncs: (reader.setup.capture == Capture::Sync).then(Arc::default),
+            mount: Mutex::default(),
+            cuts: Mutex::default(),
+            flusher: Mutex::default(),
+            has_failed: AtomicBool::default(),
+        }
+    }
+
+    /// Returns the mount, if the command is running.
+    pub(crate) fn active(&self) -> Option<Arc<Mount>> {
+        lock(&self.mount).clone()
+    }
+
+    /// Mounts the file system. `loaded` is the image from which the unchanged state was loaded, if it was.
+    pub(crate) async fn mount(
+        self: &Arc<Self>,
+        node: &Client,
+        loaded: Option<(Index, Digest, u64)>,
+    ) -> Result<(), Fault> {
+        self.check_level(node).await?;
+        let state = Arc::clone(self);
+        let mounted = blocking(move |_| {
+            let mut cuts = lock(&state.cuts);
+            let listing = state.listing(&mut cuts)?;
+            drop(state.tracker.freeze(listing)?);
+            if let Some(series) = loaded.and_then(|loaded| Series::of_loaded(&loaded, listing)) {
+                *lock(&state.reader.series) = series;
+            }
+            let path = state.reader.setup.state.path();
+            let mount = Mount::new(path, state.open()?, Arc::clone(&state.tracker), state.fsyncs.clone())?;
+            *lock(&state.mount) = Some(Arc::new(mount));
+            Ok(())
+        });
+        mounted.await?
+    }
+
+    /// Removes the mount. Returns whether there was one.
+    pub(crate) async fn unmount(self: &Arc<Self>) -> bool {
+        let (state, Some(mount)) = (Arc::clone(self), self.active()) else { return false };
+        let unmounted = blocking(move |_| {
+            // A copy in progress must end first: nothing would preserve its bytes afterwards.
+            let mut cuts = lock(&state.cuts);
+            mount.close();
+            *lock(&state.mount) = None;
+            state.discard_cut(&mut cuts);
+            // The recorded changes must not excuse later ones. Without a listing, all files count as changed.
+            cuts.listing.take_if(|listing| state.tracker.freeze(listing).is_err());
+        });
+        unmounted.await.is_ok()
+    }
+
+    /// Looks at the state of the running command.
+    pub(crate) async fn look(self: &Arc<Self>) -> Look {
+        let state = Arc::clone(self);
+        let flushed = blocking(move |_| {
+            lock(&state.cuts).listing.iter_mut().for_each(|listing| state.tracker.audit(listing));
+            state.flush().inspect_err(|fault| state.reader.warn(&[fault.to_string()]))
+        });
+        let sure = matches!(flushed.await, Ok(Ok(())));
+        Look::new(Print { file: 0, content: self.tracker.change_count(), sure }, Writer::Open)
+    }
+
+    /// Takes a cut during a pause. Without a pause, the cut is left to [`MountedState::stage`].
+    pub(crate) async fn cut(
+        self: &Arc<Self>,
+        pause: bool,
+        newest: impl Future<Output = Option<NewestVersion>> + Send + 'static,
+    ) -> (Cut, Duration) {
+        if !pause {
+            return (Cut::Taken(if self.active().is_some() { Open::Files } else { Open::Nothing }), Duration::ZERO);
+        }
+        let state = Arc::clone(self);
+        let cut = blocking(move |is_cancelled| {
+            let mut paused = Duration::ZERO;
+            let found = state.find_parent(&mut lock(&state.cuts), newest, is_cancelled).map_err(Uncut::from);
+            let taken = found.and_then(|()| state.cut_paused(&mut paused));
+            (taken.map_or_else(Cut::from, |()| Cut::Taken(Open::Files)), paused)
+        });
+        cut.await.unwrap_or_else(|fault| (Cut::Dropped(fault.to_string()), Duration::ZERO))
+    }
+
+    fn cut_paused(&self, paused: &mut Duration) -> Result<(), Uncut> {
+        let (setup, pauser) = (&self.reader.setup, self.reader.pauser.get().ok_or(Uncut::Interrupted)?);
+        let cut = |_: &[_]| {
+            self.flush()?;
+            let mut cuts = lock(&self.cuts);
+            // If the command has ended, its last save may have begun.
+            self.active().ok_or(Uncut::Interrupted)?;
+            cuts.taken = Some(self.take_cut(&mut cuts)?);
+            Ok(())
+        };
+        let (taken, length) = setup.paused.count(|| pauser.pause(setup.pause_max, cut));
+        *paused = length;
+        taken.map_err(|end| Uncut::of_pause(end, setup)).inspect_err(|_| self.discard_cut(&mut lock(&self.cuts)))?
+    }
+
+    /// Stages the cut of the last pause, or else takes one now.
+    pub(crate) async fn stage(
+        self: &Arc<Self>,
+        node: &Client,
+        newest: impl Future<Output = Option<NewestVersion>> + Send + 'static,
+    ) -> Result<Staged, Fault> {
+        self.check_level(node).await?;
+        let (state, _saving) = (Arc::clone(self), self.begin_save());
+        let staged = blocking(move |is_cancelled| {
+            let (mut cuts, path) = (lock(&state.cuts), state.reader.setup.state.path());
+            let staged = match cuts.taken.take() {
+                Some(staged) => staged,
+                None => {
+                    state.find_parent(&mut cuts, newest, is_cancelled).and_then(|()| state.take_cut(&mut cuts))?
+                }
+            };
+            if matches!(staged.content, Content::Spooled(_)) {
+                state.tracker.finish_copy(is_cancelled).map_err(|error| FileFault::new("copy", path, &error))?;
+            }
+            let is_volatile = state.fsyncs.is_some() && state.active().is_some();
+            if let Some(listing) = cuts.listing.as_mut().filter(|_| !is_volatile) {
+                listing.sync().map_err(|error| FileFault::new("sync", path, &error))?;
+            }
+            state.reader.warn(&staged.warnings);
+            Ok(staged)
+        });
+        staged.await?
+    }
+
+    pub(crate) async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
+        let _saving = self.begin_save();
+        let saved = self.reader.save(client, options).await;
+        self.has_failed.store(saved.is_err(), Ordering::Relaxed);
+        saved
+    }
+
+    fn begin_save(&self) -> Saving<'_> {
+        self.tracker.set_saving(!self.has_failed.load(Ordering::Relaxed));
+        Saving(&self.tracker)
+    }
+
+    async fn check_level(&self, node: &Client) -> Result<(), Error> {
+        if self.reader.takes_patches(node).await {
+            return Ok(());
+        }
+        Err(Error::unavailable("a mount needs a cluster that stores patches, and the node has not confirmed that")
+            .hint("upgrade all nodes, and run `cairn cluster upgrade`"))
+    }
+
+    fn find_parent(
+        &self,
+        cuts: &mut Cuts,
+        newest: impl Future<Output = Option<NewestVersion>>,
+        is_cancelled: &Limit<'_>,
+    ) -> Result<(), Fault> {
+        lock(&self.reader.series).find_parent(&self.tracker, self.listing(cuts)?, newest, is_cancelled)
+    }
+
+    fn take_cut(&self, cuts: &mut Cuts) -> Result<Staged, Fault> {
+        self.discard_cut(cuts);
+        lock(&self.reader.series).cut(&self.tracker, self.listing(cuts)?, &self.reader.setup.spool)
+    }
+
+    fn discard_cut(&self, cuts: &mut Cuts) {
+        cuts.taken = None;
+        self.tracker.cancel_copy();
+    }
+
+    /// Makes the kernel write the pages that the command has changed through memory maps.
+    fn flush(&self) -> Result<(), Fault> {
+        let root = self.reader.setup.state.path();
+        let mappable = self.active().map(|mount| mount.mappable()).unwrap_or_default();
+        let files: Vec<PathBuf> = {
+            let mut cuts = lock(&self.cuts);
+            let listing = self.listing(&mut cuts)?;
+            drop(self.tracker.freeze(listing)?);
+            mappable.into_iter().filter_map(|file| Some(root.join(listing.path_of(file)?))).collect()
+        };
+        Ok(lock(&self.flusher).flush(&files).map_err(|error| FileFault::new("flush the files in", root, &error))?)
+    }
+
+    /// Returns the listing. Without a mount, its next update scans the directory.
+    fn listing<'a>(&self, cuts: &'a mut Cuts) -> Result<&'a mut Listing, FileFault> {
+        let state = &self.reader.setup.state;
+        let source = || Source { path: state.path().into(), kind: Kind::Tree, selection: state.selection().clone() };
+        let mut listing = match cuts.listing.take() {
+            Some(listing) => listing,
+            None => Listing::new(source(), self.open()?),
+        };
+        if self.active().is_none() {
+            listing.rescan(self.open()?);
+        }
+        Ok(cuts.listing.insert(listing))
+    }
+
+    fn open(&self) -> Result<File, FileFault> {
+        let path = self.reader.setup.state.path();
+        open_root(path).map_err(|error| FileFault::new("open the directory", path, &error))
+    }
+}

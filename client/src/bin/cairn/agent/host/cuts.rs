@@ -1,0 +1,167 @@
+//! The host's saves. Cuts come from the mirror of the `reader`, or from the `mounted` state if there is one.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::agent::cut::Fingerprint;
+use cairn_client::agent::driver::REQUEST_MAX;
+use cairn_client::agent::host::{Host, StateCapture, StateMount};
+use cairn_client::agent::machine::{Cut, Look};
+use cairn_client::connection::Client;
+use cairn_client::protocol::fault::Fault;
+use cairn_client::requests::load::NewestVersion;
+use cairn_client::requests::save::{SaveOptions, SaveOutcome};
+use tokio::time::timeout;
+
+use super::LinuxHost;
+use crate::agent::capture::mounted::MountedState;
+use crate::agent::capture::staged::Staged;
+use crate::agent::mount::Fsyncs;
+
+/// Longest time for which the first save waits for the node to have the newest version.
+const NEWEST_WAIT_MAX: Duration = Duration::from_secs(5);
+
+impl LinuxHost<'_> {
+    fn open_newest(&self) -> impl Future<Output = Option<NewestVersion>> + Send + 'static {
+        let (node, name, output) = (self.local_client(NEWEST_WAIT_MAX), self.name.clone(), self.output.clone());
+        async move { node.open_newest(&name, &output).await }
+    }
+
+    /// Lets the first version of a directory continue the layout of the newest one.
+    async fn inherit_layout(&self) {
+        if self.reader.seeks_layout() {
+            let index = timeout(NEWEST_WAIT_MAX, async { self.open_newest().await?.index().await }).await;
+            self.reader.inherit(index.ok().flatten()).await;
+        }
+    }
+
+    /// Returns the mounted state while its mount hides the path.
+    fn on_mount(&self) -> Option<&Arc<MountedState>> {
+        self.mounted.as_ref().filter(|mounted| mounted.active().is_some())
+    }
+
+    fn waiting(&self) -> Option<&Fsyncs> {
+        self.mounted.as_ref()?.fsyncs.as_deref()
+    }
+}
+
+impl StateCapture for LinuxHost<'_> {
+    type Staged = Staged;
+
+    async fn begin_run(&self, has_closed_version: bool) {
+        self.output.forget().await;
+        self.reader.begin_run(has_closed_version).await;
+    }
+
+    fn end_ownership(&self) {
+        self.reader.end_ownership();
+    }
+
+    fn check(&self) -> Result<(), Fault> {
+        if self.on_mount().is_some() { Ok(()) } else { Ok(self.state.check()?) }
+    }
+
+    async fn look(&self, is_for_save: bool) -> Option<Look> {
+        if let Some(mounted) = self.on_mount() {
+            return Some(mounted.look().await);
+        }
+        if is_for_save {
+            self.inherit_layout().await;
+        }
+        self.reader.look(is_for_save).await
+    }
+
+    async fn cut(&self, pause: bool) -> (Cut, Duration) {
+        match &self.mounted {
+            Some(mounted) => mounted.cut(pause, self.open_newest()).await,
+            None => self.reader.cut(pause).await,
+        }
+    }
+
+    fn last_cut(&self) -> Option<Fingerprint> {
+        self.reader.last_cut()
+    }
+
+    async fn stage_cut(&self, client: &Client) -> Result<Staged, Fault> {
+        match &self.mounted {
+            Some(mounted) => mounted.stage(client, self.open_newest()).await,
+            None => self.reader.stage_cut(client, self.open_newest()).await,
+        }
+    }
+
+    async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
+        self.reader.stage_copy(may_be_open).await
+    }
+
+    async fn stage_snapshot(&self) -> Result<(Staged, bool), Fault> {
+        let snapshot = self.hooks.snapshot().await?;
+        self.reader.stage_snapshot(snapshot.path()).await
+    }
+
+    async fn sync(&self) -> Result<(), Fault> {
+        Ok(self.state.sync().await?)
+    }
+
+    async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
+        match &self.mounted {
+            Some(mounted) => mounted.save(client, options).await,
+            None => self.reader.save(client, options).await,
+        }
+    }
+
+    fn set_saved(&self, are_in_use: bool) {
+        self.reader.set_saved(are_in_use);
+    }
+}
+
+impl StateMount for LinuxHost<'_> {
+    async fn mount(&self) -> Result<(), Fault> {
+        if let Some(mounted) = &self.mounted {
+            let loaded = self.output.take_image().await;
+            if loaded.is_none() {
+                self.inherit_layout().await;
+            }
+            mounted.mount(&self.any_client(REQUEST_MAX), loaded).await?;
+        }
+        Ok(self.volatile.set(self.waiting().is_some())?)
+    }
+
+    async fn unmount(&self) {
+        if let Some(mounted) = &self.mounted
+            && mounted.unmount().await
+            && self.is_volatile()
+            && let Err(fault) = self.state.sync().await.and_then(|()| self.volatile.set(false))
+        {
+            tracing::warn!("{fault}: the next agent here starts from the newest version");
+        }
+    }
+
+    async fn until_mount_breaks(&self) {
+        match self.mounted.as_ref().and_then(|mounted| mounted.active()) {
+            Some(mount) => mount.until_broken().await,
+            None => pending().await,
+        }
+    }
+
+    fn is_volatile(&self) -> bool {
+        self.volatile.exists()
+    }
+
+    async fn until_fsync(&self) {
+        match self.waiting() {
+            Some(fsyncs) => fsyncs.until_waiting().await,
+            None => pending().await,
+        }
+    }
+
+    fn fsyncs(&self) -> u64 {
+        self.waiting().map_or(0, Fsyncs::ticket)
+    }
+
+    fn complete_fsyncs(&self, count: u64) {
+        if let Some(fsyncs) = self.waiting() {
+            fsyncs.complete(count);
+        }
+    }
+}
