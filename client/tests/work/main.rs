@@ -204,8 +204,8 @@ async fn moving_a_hard_linked_file_copies_it_and_removes_only_that_link() {
 async fn refusal_after_failover_keeps_the_outcome_unknown() {
     let refused = Error::new(Code::Conflict, "n1 owns it");
     for (sent, outcome) in [(true, Outcome::Unknown), (false, Outcome::None)] {
-        // The first node dies either during the save or earlier, at the hello.
-        let break_after = Some(usize::from(sent));
+        // The first node dies either during the save or earlier, at the hello. Its first reply names its cluster.
+        let break_after = Some(1 + usize::from(sent));
         let first = Fake::start(Script { break_after, ..Script::default() }).await;
         let second = Fake::start(Script { saves: vec![Err(refused.clone())], ..Script::default() }).await;
         let path = first.dir().join("state");
@@ -364,7 +364,7 @@ async fn watch_resumes_at_its_revision_on_the_next_node() {
     let quiet = answer(vec![], 5, false);
     let first = Script {
         watches: vec![quiet, answer(vec![event(7), event(7)], 8, false)],
-        break_after: Some(2),
+        break_after: Some(3),
         ..Script::default()
     };
     let second =
