@@ -105,7 +105,7 @@ async fn moved_file_is_removed_once_it_is_saved() {
 #[tokio::test]
 async fn save_fails_over_to_the_next_node_with_the_same_request_id() {
     let running = Ok(Progress::Running { done: 1, total: 2, steps: 1 });
-    let first = Fake::start(Script { saves: vec![running], break_after: Some(2), ..Script::default() }).await;
+    let first = Fake::start(Script { saves: vec![running], break_after: Some(3), ..Script::default() }).await;
     let second = Fake::start(Script { saves: vec![Ok(Progress::Done(saved()))], ..Script::default() }).await;
     let path = first.dir().join("state");
     fs::write(&path, "state").unwrap();
@@ -339,7 +339,7 @@ async fn read_fails_over_to_a_node_that_replies() {
 
 #[tokio::test]
 async fn claim_uses_a_different_request_id_on_each_node() {
-    let first = Fake::start(Script { break_after: Some(1), ..Script::default() }).await;
+    let first = Fake::start(Script { break_after: Some(2), ..Script::default() }).await;
     let second = Fake::start(Script::default()).await;
     let request = request_id::new_id();
     client(&[&first, &second]).claim(ClaimOptions { request, ..ClaimOptions::new(name()) }).await.unwrap();
