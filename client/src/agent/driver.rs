@@ -376,6 +376,11 @@ impl<'a, H: Host> Driver<'a, H> {
         let (version, digest) = match event {
             Event::Claimed { head, .. } => (head, self.follower.digest_of(head).await),
             Event::Received { version, digest, .. } => (version, digest),
+            // Otherwise an unchanged half checkpoint could be saved again, without its label.
+            Event::WentBack(Some((version, _))) => match self.follower.digest_of(Some(version)).await {
+                Some(digest) => (Some(version), Some(digest)),
+                None => return event,
+            },
             _ => return event,
         };
         // No command runs now, and a late commit would hold the saver.
