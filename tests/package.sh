@@ -156,6 +156,21 @@ END
     exits 1 systemctl is-failed cairn-run@app-logs
 }
 
+mount_needs_its_drop_in() {
+    [ -c /dev/fuse ] || mknod -m 0666 /dev/fuse c 10 229
+    sed 's/app-logs/app-mounted/; s/--replicas/--capture mount &/' /etc/cairn/run/app/logs.env > /etc/cairn/run/app/mounted.env
+    exits 1 systemctl start cairn-run@app-mounted
+    systemctl stop cairn-run@app-mounted
+    eventually journalctl --grep mount.conf
+    install -D -m 0644 -t /etc/systemd/system/cairn-run@app-mounted.service.d /usr/share/cairn/mount.conf
+    systemctl daemon-reload
+    systemctl start cairn-run@app-mounted
+    eventually has_whole_cut app/mounted
+    systemctl stop cairn-run@app-mounted
+    exits 1 systemctl is-failed cairn-run@app-mounted
+    rm -r /etc/systemd/system/cairn-run@app-mounted.service.d
+}
+
 deb_update_keeps_everything_and_restarts_nothing() {
     sed -i 's/^#zone = .*/zone = "edited"/' /etc/cairn/cairnd.toml
     { fingerprint; pid_of cairn-run@app-starts; } > before
@@ -278,7 +293,7 @@ for release in 1 2; do
     debian_packages "$debian/plain/srv/$release" ${programs:+--programs "$programs"} --release $release
 done
 debian_copy plain h1
-check h1 install_packages systemd
+check h1 install_packages systemd fuse3
 debian_copy h1 h2
 check h2 install_packages rpm
 debian_connect h1 h2
@@ -291,6 +306,7 @@ check h1 two_commands_start_a_node
 check h1 root_and_the_group_save_and_load_but_others_cannot
 check h1 application_runs_in_its_sandbox_and_reload_saves
 check h1 open_files_are_cut_in_the_sandbox
+if [ -c /dev/fuse ]; then check h1 mount_needs_its_drop_in; else echo "SKIPPED: a mount needs /dev/fuse"; fi
 check h1 deb_update_keeps_everything_and_restarts_nothing
 debian_kill h1
 debian_boot h1

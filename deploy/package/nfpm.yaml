@@ -22,6 +22,8 @@ contents:
   - { src: deploy/systemd/*.service, dst: /usr/lib/systemd/system/ }
   - { src: deploy/systemd/cairn.preset, dst: /usr/lib/systemd/system-preset/80-cairn.preset }
   - { src: deploy/systemd/sysusers.conf, dst: /usr/lib/sysusers.d/cairn.conf }
+  - { dst: /usr/share/cairn, type: dir }
+  - { src: deploy/systemd/mount.conf, dst: /usr/share/cairn/ }
   - { src: deploy/ocf/cairn, dst: /usr/lib/ocf/resource.d/cairn/ }
   - { dst: /usr/lib/ocf/resource.d/cairn, type: dir }
   - { dst: /etc/cairn, type: dir }
@@ -46,8 +48,8 @@ scripts:
   preremove: deploy/package/preremove
   postremove: deploy/package/postremove
 
-# For global storage in an object store.
-recommends: [ca-certificates]
+# For global storage in an object store, and for the mount of `cairn run --sync`.
+recommends: [ca-certificates, fuse3]
 overrides:
   deb:
     depends:
