@@ -17,8 +17,11 @@
 //! | `inodes`, `nodes`, `descriptors` | find the file below for a request |
 //! | `reads`, `listings` | read files and directories |
 //! | `caller` | gives a serving thread the identity of the calling process |
+//! | `allocator` | keeps unused buffers out of memory |
 //! | `fsyncs`, `disk_syncs` | fsync with and without `--sync` |
 
+#[cfg(target_env = "gnu")]
+mod allocator;
 mod attach;
 mod caller;
 mod descriptors;
@@ -103,6 +106,8 @@ impl Mount {
     }
 
     fn serve(&self, device: OwnedFd, tracker: Arc<Tracker>) -> io::Result<()> {
+        #[cfg(target_env = "gnu")]
+        allocator::map_large_buffers();
         let files = Passthrough::new(self.inodes.clone(), tracker);
         let requests = Requests::new(self.gate.clone(), self.inodes.clone(), files, self.fsyncs.clone());
         let mut config = Config::default();
