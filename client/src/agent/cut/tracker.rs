@@ -33,8 +33,8 @@ pub(super) use listing::Revision;
 
 /// Number of bytes that the program may change during one save before its writes are slowed.
 const BACKLOG_BYTES_MAX: u64 = 256 << 20;
-/// Longest delay of one such write.
-const WRITE_DELAY_MAX: Duration = Duration::from_millis(100);
+/// Longest delay of such a write, for each byte. A writer then gets at least 10 MB/s.
+const DELAY_PER_BYTE: Duration = Duration::from_nanos(100);
 
 /// Collects the changes to a directory.
 #[derive(Debug, Default)]
@@ -78,10 +78,11 @@ impl Tracker {
         Changing { tracker: self, _gate: self.gate.read().unwrap_or_else(PoisonError::into_inner) }
     }
 
-    /// Delays a write while the program is far ahead of the save in progress.
-    pub fn throttle(&self) {
+    /// Delays a write of this many bytes while the program is far ahead of the save in progress.
+    pub fn throttle(&self, bytes: usize) {
+        let delay = DELAY_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         let is_ahead = |backlog: &mut Backlog| backlog.is_saving && backlog.changes.written > BACKLOG_BYTES_MAX;
-        drop(self.save_ended.wait_timeout_while(lock(&self.backlog), WRITE_DELAY_MAX, is_ahead));
+        drop(self.save_ended.wait_timeout_while(lock(&self.backlog), delay, is_ahead));
     }
 
     /// Records whether a save is in progress.

@@ -14,6 +14,8 @@ pub(crate) struct Warnings {
     pub(crate) appended: Paths,
     /// Named pipes that a cut leaves out.
     pub(crate) pipes: Paths,
+    /// Links that lead out of a mount.
+    pub(crate) untracked: Paths,
     /// Devices that a cut below a mount leaves out.
     pub(crate) devices: Paths,
     /// Files that were written below a mount, and not through it.
@@ -33,6 +35,9 @@ impl Warnings {
             format!("files in {root} grew while they were saved, and the appended bytes are left out: {list}")
         });
         let pipes = self.pipes.list().map(|list| format!("the named pipes in {root} are not saved: {list}"));
+        let untracked = self.untracked.list().map(|list| {
+            format!("writes through links that lead out of {root} are lost with this machine: {list}; move their targets into it")
+        });
         let devices = self.devices.list().map(|list| format!("the devices in {root} are not saved: {list}"));
         let bypassed = self.bypassed.list().map(|list| {
             format!(
@@ -40,7 +45,7 @@ impl Warnings {
                  writer as part of the command"
             )
         });
-        [outside, appended, pipes, devices, bypassed].into_iter().flatten().collect()
+        [outside, appended, pipes, untracked, devices, bypassed].into_iter().flatten().collect()
     }
 }
 

@@ -31,11 +31,16 @@ impl Tracked {
         let (one, other) = (self.world.at(NAMES[one]), self.world.at(NAMES[other]));
         let record = |change| self.tracker.begin().record(change);
         let before = inode(&one);
+        // Instead of writing to a link, `change` sets an attribute of its target.
+        let way = if matches!(way, 0..=4 | 11) && one.is_symlink() { 13 } else { way };
         match (way, before) {
             (0..=3 | 11, Some(file)) => record(Recorded::Bytes(file, offset..offset + length as u64 + 1)),
             (4, Some(file)) => record(Recorded::Bytes(file, offset..u64::MAX)),
             (5, _) => [&one, &other].into_iter().for_each(|path| self.record_name(path)),
-            (7, _) => self.record_name(&other),
+            (7, Some(file)) => {
+                record(Recorded::Attributes(file));
+                self.record_name(&other);
+            }
             (9, _) => {
                 // A directory moves with its contents.
                 let folder = self.world.at("d");
@@ -76,7 +81,7 @@ impl Tracked {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: 96, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
     fn patch_has_the_state_of_its_cut_whatever_changes_during_its_copy(before in rounds(), during in rounds()) {

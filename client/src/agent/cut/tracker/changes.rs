@@ -22,7 +22,7 @@ pub(super) const WHOLE: Range<u64> = 0..u64::MAX;
 pub enum Change<'a> {
     /// These bytes of a file are written or cleared. A truncation changes all bytes from the new end on.
     Bytes(Inode, Range<u64>),
-    /// The mode, owner, times, extended attributes or allocation of an inode are set.
+    /// The mode, owner, times, extended attributes or allocation of an inode are set, or it gets a further name.
     Attributes(Inode),
     /// This name in this directory is created, removed or renamed.
     Name(Inode, &'a OsStr),

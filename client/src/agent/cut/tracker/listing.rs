@@ -135,18 +135,22 @@ impl Listing {
         let read = stale.iter().try_for_each(|path| self.look_up(path)).and_then(|()| self.read_recorded());
         if read.is_err() {
             self.stale.insert(PathBuf::new());
-            return read;
         }
+        if self.revision.paths.len() > ENTRIES_MAX {
+            self.drop_nameless();
+            self.revision = Revision { is_whole: true, bytes: self.take_revision().bytes, ..Revision::default() };
+        }
+        // After an error, the scan may find the nameless inodes again.
+        read.inspect(|()| self.drop_nameless())
+    }
+
+    fn drop_nameless(&mut self) {
         for inode in &self.revision.inodes {
             if self.nodes.get(inode).is_some_and(|node| node.paths.is_empty()) {
                 self.nodes.remove(inode);
                 self.revision.bytes.remove(inode);
             }
         }
-        if self.revision.paths.len() > ENTRIES_MAX {
-            self.revision = Revision { is_whole: true, bytes: self.take_revision().bytes, ..Revision::default() };
-        }
-        Ok(())
     }
 
     /// Turns the changes into stale paths. A change to an unknown inode is below such a path, or is excluded.
@@ -157,9 +161,8 @@ impl Listing {
         }
         for (folder, name) in changes.names {
             let Some(path) = self.path_of(folder).map(|folder| folder.join(name)) else { continue };
-            // The times of an inode also change when it loses or gains a name.
-            let now = statat(&self.root, &path, AtFlags::SYMLINK_NOFOLLOW).ok().map(|stat| stamp::inode(&stat));
-            self.recorded.extend(self.inode_at(&path).into_iter().chain(now));
+            // The times of an inode also change when it loses a name.
+            self.recorded.extend(self.inode_at(&path));
             self.stale.insert(path);
         }
         for (inode, bytes) in changes.inodes {
@@ -216,7 +219,7 @@ impl Listing {
         if is_recorded || known != Some(stamp) {
             let node = Node::read(found, &mut self.accounts)?;
             match &node.body {
-                Body::Symlink(target) if found.leads_out(target) => self.warnings.outside.add(path),
+                Body::Symlink(target) if found.leads_out(target) => self.warnings.untracked.add(path),
                 Body::File { .. } if !is_recorded => {
                     self.revision.bytes.entry(stamp.inode).or_default().insert(WHOLE)
                 }
@@ -278,9 +281,9 @@ impl Listing {
             // A missing or replaced entry is a change of its directory.
             let now = stat.ok().map(|stat| FileStamp::of(&stat)).filter(|now| now.inode == *inode);
             let Some((now, node)) = now.zip(self.nodes.get(inode)) else { continue };
-            if now != node.stamp && !is_pending(*inode) {
+            if (now.modified, now.size) != (node.stamp.modified, node.stamp.size) && !is_pending(*inode) {
                 self.stale.insert(path.clone());
-                if now.modified != node.stamp.modified && matches!(node.body, Body::File { .. }) {
+                if matches!(node.body, Body::File { .. }) {
                     self.warnings.bypassed.add(path);
                     self.revision.bytes.entry(*inode).or_default().insert(WHOLE);
                 }

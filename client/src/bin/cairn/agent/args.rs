@@ -152,9 +152,7 @@ impl RunArgs {
                 "cannot track files outside the state",
                 "omit --dereference, and move the targets of links into the state",
             ),
-            _ if self.sync && !has_replica => {
-                ("needs a copy on another node", "use --ack all, quorum or one, with --replicas 1 or more")
-            }
+            _ if self.sync && !has_replica => ("needs a copy on another node", "omit --ack and --replicas"),
             _ => return Ok(capture),
         };
         Err(Report::invalid(format!("{flag} {why}"), hint))

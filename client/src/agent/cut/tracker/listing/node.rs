@@ -33,7 +33,15 @@ impl Node {
         if found.kind() == FileType::Symlink {
             return Ok(Self::new(stat, Attributes::of(stat, accounts), Body::Symlink(found.target()?)));
         }
-        let file = found.open()?;
+        let file = match found.open() {
+            // Some lock files have the mode 0.
+            Err(error)
+                if error.kind() == io::ErrorKind::PermissionDenied && found.kind().is_file() && stat.st_size == 0 =>
+            {
+                return Ok(Self::new(stat, Attributes::of(stat, accounts), Body::File { size: 0, runs: Vec::new() }));
+            }
+            opened => opened?,
+        };
         let node = Self::new(stat, Attributes::read(&file, accounts)?, Body::Folder);
         let size = node.stamp.size;
         Ok(match found.kind() {

@@ -41,6 +41,8 @@ pub(crate) struct MountedState {
     flusher: Mutex<Flusher>,
     /// Whether the last save has failed. The command is not slowed for a cluster that does not reply.
     has_failed: AtomicBool,
+    /// Whether an unmount is waiting for `cuts`.
+    is_closing: AtomicBool,
 }
 
 #[derive(Default)]
@@ -69,6 +71,7 @@ impl MountedState {
             cuts: Mutex::default(),
             flusher: Mutex::default(),
             has_failed: AtomicBool::default(),
+            is_closing: AtomicBool::default(),
         }
     }
 
@@ -105,7 +108,9 @@ impl MountedState {
         let (state, Some(mount)) = (Arc::clone(self), self.active()) else { return false };
         let unmounted = blocking(move |_| {
             // A copy in progress must end first: nothing would preserve its bytes afterwards.
+            state.is_closing.store(true, Ordering::Relaxed);
             let mut cuts = lock(&state.cuts);
+            state.is_closing.store(false, Ordering::Relaxed);
             mount.close();
             *lock(&state.mount) = None;
             state.discard_cut(&mut cuts);
@@ -177,7 +182,10 @@ impl MountedState {
                 }
             };
             if matches!(staged.content, Content::Spooled(_)) {
-                state.tracker.finish_copy(is_cancelled).map_err(|error| FileFault::new("copy", path, &error))?;
+                state
+                    .tracker
+                    .finish_copy(&|| state.must_stop(is_cancelled))
+                    .map_err(|error| FileFault::new("copy", path, &error))?;
             }
             let is_volatile = state.fsyncs.is_some() && state.active().is_some();
             if let Some(listing) = cuts.listing.as_mut().filter(|_| !is_volatile) {
@@ -215,7 +223,12 @@ impl MountedState {
         newest: impl Future<Output = Option<NewestVersion>>,
         is_cancelled: &Limit<'_>,
     ) -> Result<(), Fault> {
-        lock(&self.reader.series).find_parent(&self.tracker, self.listing(cuts)?, newest, is_cancelled)
+        lock(&self.reader.series)
+            .find_parent(&self.tracker, self.listing(cuts)?, newest, &|| self.must_stop(is_cancelled))
+    }
+
+    fn must_stop(&self, is_cancelled: &Limit<'_>) -> bool {
+        is_cancelled() || self.is_closing.load(Ordering::Relaxed)
     }
 
     fn take_cut(&self, cuts: &mut Cuts) -> Result<Staged, Fault> {

@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 use super::staged::{Content, Staged};
 use crate::agent::staging::StagingArea;
 
-/// Number of patches in a row that may fail before the state is saved whole, in case no node has their parent.
+/// Number of patches in a row that may fail before their parent is read again, in case no node has it.
 const FAILURES_MAX: u32 = 8;
 /// Maximum number of bytes of a tracked cut that are read at its instant, and saved from memory.
 const IN_MEMORY_BYTES_MAX: u64 = 512 << 10;
@@ -134,7 +134,7 @@ impl Series {
         area: &StagingArea,
     ) -> Result<Staged, Fault> {
         let frozen = tracker.freeze(listing)?;
-        let parent = self.parent;
+        let parent = self.next_parent();
         let versions = self.follow(listing)?;
         let (size, patch) = (versions.size(), patch_of(versions, parent));
         let content = if patch.as_ref().map_or(size, Patch::data_bytes) <= IN_MEMORY_BYTES_MAX
@@ -197,15 +197,32 @@ impl Series {
                 versions.set_saved();
                 (self.parent, self.failures) = (Parent::Known(*digest, versions.size()), 0);
             }
-            (_, Err(Fault::Request(error))) if error.code == Code::Durability => {}
-            (_, Err(Fault::Request(error))) if error.code == Code::Unavailable && self.failures < FAILURES_MAX => {
-                self.failures += 1;
-            }
-            // An earlier save may have been committed although its reply was lost.
-            (_, Err(Fault::Request(error))) if error.code == Code::Conflict => self.parent = Parent::Unread,
-            (_, Err(_)) => self.parent = Parent::None,
+            (_, Err(fault)) => self.fail(fault),
             (None, Ok(_)) => self.parent = Parent::Unread,
         }
+    }
+
+    /// Chooses the parent after a failed save.
+    fn fail(&mut self, fault: &Fault) {
+        self.failures = self.failures.saturating_add(1);
+        let code = if let Fault::Request(error) = fault { Some(error.code) } else { None };
+        self.parent = match code {
+            Some(Code::Durability) => self.parent,
+            Some(Code::Unavailable) if !self.failures.is_multiple_of(FAILURES_MAX) => self.parent,
+            // The parent may be lost, or an earlier save may have been committed although its reply was lost.
+            Some(Code::Unavailable | Code::Conflict) => Parent::Unread,
+            _ => Parent::None,
+        };
+    }
+
+    /// Returns the parent of the next version. Only one attempt is whole after a failure, because a patch may fit
+    /// where the whole version does not.
+    fn next_parent(&mut self) -> Parent {
+        let parent = self.parent;
+        if matches!(parent, Parent::None) {
+            self.parent = Parent::Unread;
+        }
+        parent
     }
 }
 

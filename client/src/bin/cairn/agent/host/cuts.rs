@@ -23,15 +23,22 @@ use crate::agent::mount::Fsyncs;
 const NEWEST_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl LinuxHost<'_> {
-    fn open_newest(&self) -> impl Future<Output = Option<NewestVersion>> + Send + 'static {
-        let (node, name, output) = (self.local_client(NEWEST_WAIT_MAX), self.name.clone(), self.output.clone());
-        async move { node.open_newest(&name, &output).await }
+    /// Returns a future that opens the newest version on this node.
+    fn open_newest(&self, node: &Client) -> impl Future<Output = Option<NewestVersion>> + Send + 'static {
+        let (node, name, output) = (node.clone(), self.name.clone(), self.output.clone());
+        async move {
+            let node = node.with_timeout(NEWEST_WAIT_MAX);
+            // The node would log a failed load.
+            node.show(&name).await.ok()?.summary.head?;
+            node.open_newest(&name, &output).await
+        }
     }
 
     /// Lets the first version of a directory continue the layout of the newest one.
     async fn inherit_layout(&self) {
         if self.reader.seeks_layout() {
-            let index = timeout(NEWEST_WAIT_MAX, async { self.open_newest().await?.index().await }).await;
+            let newest = self.open_newest(&self.local_client(NEWEST_WAIT_MAX));
+            let index = timeout(NEWEST_WAIT_MAX, async { newest.await?.index().await }).await;
             self.reader.inherit(index.ok().flatten()).await;
         }
     }
@@ -74,7 +81,7 @@ impl StateCapture for LinuxHost<'_> {
 
     async fn cut(&self, pause: bool) -> (Cut, Duration) {
         match &self.mounted {
-            Some(mounted) => mounted.cut(pause, self.open_newest()).await,
+            Some(mounted) => mounted.cut(pause, self.open_newest(&self.local_client(NEWEST_WAIT_MAX))).await,
             None => self.reader.cut(pause).await,
         }
     }
@@ -85,8 +92,8 @@ impl StateCapture for LinuxHost<'_> {
 
     async fn stage_cut(&self, client: &Client) -> Result<Staged, Fault> {
         match &self.mounted {
-            Some(mounted) => mounted.stage(client, self.open_newest()).await,
-            None => self.reader.stage_cut(client, self.open_newest()).await,
+            Some(mounted) => mounted.stage(client, self.open_newest(client)).await,
+            None => self.reader.stage_cut(client, self.open_newest(client)).await,
         }
     }
 

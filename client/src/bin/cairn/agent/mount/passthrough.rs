@@ -120,7 +120,8 @@ impl Passthrough {
     pub(super) fn link(&self, caller: Caller, id: Id, name: Name<'_>) -> Result<(Id, Metadata)> {
         let file = self.inodes.file(id, Access::Path)?;
         let dir = self.inodes.file(name.parent, Access::Path)?;
-        let _changing = self.begin(caller, &[name])?;
+        let changing = self.begin(caller, &[name])?;
+        changing.record(Change::Attributes(self.inodes.inode(id)?));
         // This follows only the link in /proc, even if `file` is a symbolic link itself.
         fs::linkat(CWD, proc_path(&file), dir, name.name, AtFlags::SYMLINK_FOLLOW)?;
         self.inodes.look_up(name)
@@ -155,7 +156,7 @@ impl Passthrough {
         write: fn(&File, &[u8], u64) -> Result<T>,
     ) -> Result<T> {
         let file = self.inodes.file(id, Access::Write)?;
-        self.tracker.throttle();
+        self.tracker.throttle(data.len());
         let changing = self.begin(caller, &[])?;
         changing.record(Change::Bytes(self.inodes.inode(id)?, offset..offset.saturating_add(data.len() as u64)));
         write(&file, data, offset)
