@@ -152,7 +152,9 @@ impl<'a, H: Host> Saver<'a, H> {
             }
             let staged = self.stage(save, newest).await?;
             let is_new = needs_version || cut.zip(newest.cut).is_some_and(|(cut, last)| cut != last);
-            if !is_new && is_version(&staged, newest).await && !newest.is_behind(agent).await? {
+            // A database that recovers syncs thousands of unchanged files. Those fsyncs need no request.
+            let is_fsync = save.live && save.origin == Origin::Synced;
+            if !is_new && is_version(&staged, newest).await && (is_fsync || !newest.is_behind(agent).await?) {
                 newest.cut = cut;
                 return Ok(newest.unchanged());
             }

@@ -226,10 +226,10 @@ impl Series {
     }
 }
 
-/// Returns the patch from `parent`, if that costs less than the whole version.
+/// Returns the patch from `parent`, if that is small or costs less than the whole version.
 fn patch_of(versions: &Versions, parent: Parent) -> Option<Patch> {
     let patch = matches!(parent, Parent::Known(..)).then(|| versions.patch());
-    patch.filter(|patch| is_worthwhile(patch.data_bytes(), patch.size()))
+    patch.filter(|patch| patch.data_bytes() <= IN_MEMORY_BYTES_MAX || is_worthwhile(patch.data_bytes(), patch.size()))
 }
 
 /// Makes the newest version the parent of `versions`. Returns `None` if it cannot be read, or differs too much.
