@@ -1,10 +1,12 @@
 //! A cluster whose nodes a soak controls individually. Each node has its own directory, possibly its own file system
 //! or network, and a process that can be killed, suspended, partitioned and restarted.
 //!
-//! - `host`: one node;
+//! - `host`: one node; [`image`]: a disk that can lose its power; [`network`]: a router that drops packets;
 //! - this module: creates a cluster and waits until all nodes are up.
 
 mod host;
+pub mod image;
+pub mod network;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -4,11 +4,11 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use cairn_tests::site::Site;
+use cairn_tests::site::image::{Image, skip_reason};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::args::{FileSystem, RoundArgs};
 use crate::ground::{Ground, SNAPSHOT_EVERY};
-use crate::image::{Image, skip_reason};
 use crate::report::note;
 use crate::rounds::Rounds;
 
@@ -19,7 +19,7 @@ const LEFT_KIB: [(u64, u64); 3] = [(0, 64), (64, 2048), (2048, 60 << 10)];
 
 pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
     let fs = *ground.chance.one(&[FileSystem::Ext4, FileSystem::Xfs]);
-    if let Some(why) = skip_reason(fs) {
+    if let Some(why) = skip_reason(fs.name()) {
         ground.skip(why);
         return Ok(());
     }
@@ -29,7 +29,7 @@ pub(crate) fn run(ground: &mut Ground, args: &RoundArgs) -> anyhow::Result<()> {
     let mut images = Vec::new();
     for host in &hosts {
         let at = host.dir.parent().unwrap_or(&host.dir);
-        match Image::make(root.join(format!("{}.img", host.name)), at, fs, Some(BYTES)) {
+        match Image::make(root.join(format!("{}.img", host.name)), at, fs.name(), Some(BYTES)) {
             Ok(image) => images.push(image),
             Err(error) if images.is_empty() => {
                 ground.skip(format!("cannot mount {} on a loop device: {error:#}", fs.name()));

@@ -2,10 +2,10 @@
 //! lost.
 //!
 //! - `args`: the command line; `report`: the final report;
-//! - `namespaces`: private mount and network namespaces; `image`: file system images;
+//! - `namespaces`: private mount and network namespaces;
 //! - `ground`: state shared by all soaks: the directory, the random generator, the history and the checker;
 //! - `terms`: the leader of each term; `rounds`: the loop for temporary faults; `tracer`: system call fault
-//!   injection; `network`: a router that drops packets;
+//!   injection;
 //! - `load`, `recorder`: the clients and their history; `checker`: the simulation's invariants, from the outside;
 //! - `recover`: the crash points of a recovery;
 //! - the remaining modules: one kind of fault each.
@@ -26,11 +26,9 @@ mod eio;
 mod failover;
 mod full;
 mod ground;
-mod image;
 mod kill;
 mod load;
 mod namespaces;
-mod network;
 mod partition;
 mod power;
 mod recorder;

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use cairn_tests::site::network::Network;
 use cairn_tests::site::{Host, Site, names};
 
 use crate::args::RoundArgs;
 use crate::ground::{Ground, SNAPSHOT_EVERY};
-use crate::network::Network;
 use crate::rounds::Rounds;
 
 /// Range of a partition's duration in milliseconds: from less than an election to more than the time to mark a node

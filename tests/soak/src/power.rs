@@ -12,12 +12,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use cairn_tests::site::image::{Image, run as tool, skip_reason};
 use cairn_tests::site::{Host, Site};
 use rustix::process::Signal;
 
 use crate::args::{FileSystem, PowerArgs, is_over};
 use crate::ground::{Ground, SMALL_LOG};
-use crate::image::{Image, run as tool, skip_reason};
 use crate::load::Workload;
 use crate::report::note;
 use crate::terms::Terms;
@@ -32,7 +32,7 @@ const KILL_PERCENT: u64 = 30;
 pub(crate) fn run(ground: &mut Ground, args: &PowerArgs) -> anyhow::Result<()> {
     let both = [FileSystem::Ext4, FileSystem::Xfs];
     let kinds = args.fs.map_or(both.to_vec(), |fs| vec![fs]);
-    if let Some(why) = kinds.iter().find_map(|fs| skip_reason(*fs)) {
+    if let Some(why) = kinds.iter().find_map(|fs| skip_reason(fs.name())) {
         ground.skip(why);
         return Ok(());
     }
@@ -69,7 +69,7 @@ fn cut_on(
     let mut hosts = Site::plan(&root, 3, 1, &ground.settings(&[("raft.snapshot_every", "100")]), "disk/node")?;
     // Use a small log, so that older entries exist only in snapshots.
     hosts.iter_mut().for_each(|host| host.env.extend(SMALL_LOG.map(|(key, value)| (key.into(), value.into()))));
-    let mut images = match mount(&root, fs, layout, &hosts) {
+    let mut images = match mount(&root, fs.name(), layout, &hosts) {
         Ok(images) => images,
         Err(error) => {
             ground.skip(format!("cannot mount {} on a loop device: {error:#}", fs.name()));
@@ -118,7 +118,7 @@ fn cut_on(
 }
 
 /// Creates and mounts the file systems for the data directories of `hosts`.
-fn mount(root: &Path, fs: FileSystem, layout: Layout, hosts: &[Host]) -> anyhow::Result<Vec<Image>> {
+fn mount(root: &Path, fs: &str, layout: Layout, hosts: &[Host]) -> anyhow::Result<Vec<Image>> {
     let places = hosts.iter().map(|host| host.dir.parent().unwrap_or(&host.dir));
     if layout == Layout::Apart {
         let image =

@@ -1,24 +1,27 @@
-//! One network namespace per node. The soak's own namespace is the router between them.
+//! One network namespace per node. The caller's own namespace is the router between them.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::process::Command;
 
 use anyhow::Context;
+use rustix::process::Pid;
 
-use crate::image::run;
+use super::image::run;
+use crate::Run;
+use crate::agent::process;
 
 /// Priority of the routing rules that drop packets. They precede the routing tables.
 const PRIORITY: &str = "100";
 
 /// The network between the nodes. It disappears with this process at the latest.
-pub(crate) struct Network {
+pub struct Network {
     dropped: BTreeSet<(usize, usize)>,
 }
 
 impl Network {
     /// Creates one namespace per node. The caller must be in private network and mount namespaces.
-    pub(crate) fn make(nodes: usize) -> anyhow::Result<Self> {
+    pub fn make(nodes: usize) -> anyhow::Result<Self> {
         // Named namespaces are mounts under /run/netns. A private tmpfs hides them from other processes.
         std::fs::create_dir_all("/run/netns")?;
         run(Command::new("mount").args(["-t", "tmpfs", "none", "/run/netns"]))?;
@@ -39,17 +42,24 @@ impl Network {
     }
 
     /// Returns the IP address of a node.
-    pub(crate) fn address(number: usize) -> String {
+    pub fn address(number: usize) -> String {
         format!("10.78.{number}.2")
     }
 
     /// Returns the command prefix that runs a program in a node's namespace.
-    pub(crate) fn before(number: usize) -> Vec<OsString> {
-        ["ip", "netns", "exec", &name(number)].map(OsString::from).to_vec()
+    pub fn before(number: usize) -> Vec<OsString> {
+        // `ip netns exec` would also copy the mounts, and so keep the disks of other nodes mounted.
+        vec!["nsenter".into(), format!("--net=/run/netns/{}", name(number)).into()]
+    }
+
+    /// Returns the processes in a node's namespace.
+    pub fn processes(number: usize) -> Vec<Pid> {
+        let listed = Run::of(Command::new("ip").args(["netns", "pids", &name(number)])).expect(0);
+        listed.text().lines().map(process).collect()
     }
 
     /// Drops all packets for each `(from, to)` pair.
-    pub(crate) fn drop_packets(&mut self, pairs: &BTreeSet<(usize, usize)>) -> anyhow::Result<()> {
+    pub fn drop_packets(&mut self, pairs: &BTreeSet<(usize, usize)>) -> anyhow::Result<()> {
         for pair in pairs {
             rule("add", *pair)?;
             self.dropped.insert(*pair);
@@ -58,7 +68,7 @@ impl Network {
     }
 
     /// Stops dropping packets.
-    pub(crate) fn heal(&mut self) -> anyhow::Result<()> {
+    pub fn heal(&mut self) -> anyhow::Result<()> {
         std::mem::take(&mut self.dropped).into_iter().try_for_each(|pair| rule("del", pair))
     }
 }

@@ -1,4 +1,4 @@
-//! File system images that can be mounted, shut down and remounted. The mounts are in the soak's private namespace
+//! File system images that can be mounted, shut down and remounted. The mounts are in the caller's private namespace
 //! and disappear with it.
 
 use std::path::{Path, PathBuf};
@@ -6,9 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cairn_tests::wait::within;
 
-use crate::args::FileSystem;
+use crate::wait::within;
 
 /// Default image size in bytes, well above the minimum for XFS. The file is sparse.
 const BYTES: u64 = 2 << 30;
@@ -17,18 +16,18 @@ const BYTES: u64 = 2 << 30;
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A file system in an image file.
-pub(crate) struct Image {
+pub struct Image {
     file: PathBuf,
     at: PathBuf,
     mounted: bool,
 }
 
 impl Image {
-    /// Creates an image and mounts it at `at`.
-    pub(crate) fn make(file: PathBuf, at: &Path, fs: FileSystem, bytes: Option<u64>) -> anyhow::Result<Self> {
+    /// Creates an image with the file system `fs`, ext4 or xfs, and mounts it at `at`.
+    pub fn make(file: PathBuf, at: &Path, fs: &str, bytes: Option<u64>) -> anyhow::Result<Self> {
         std::fs::File::create(&file)?.set_len(bytes.unwrap_or(BYTES))?;
         std::fs::create_dir_all(at)?;
-        let mkfs = format!("mkfs.{}", fs.name());
+        let mkfs = format!("mkfs.{fs}");
         run(Command::new(&mkfs).arg("-q").arg(&file))?;
         let mut image = Self { file, at: at.to_owned(), mounted: false };
         image.mount()?;
@@ -36,14 +35,14 @@ impl Image {
     }
 
     /// Mounts the image, which replays its journal. The loop device is released on unmount.
-    pub(crate) fn mount(&mut self) -> anyhow::Result<()> {
+    pub fn mount(&mut self) -> anyhow::Result<()> {
         run(Command::new("mount").args(["-o", "loop"]).arg(&self.file).arg(&self.at))?;
         self.mounted = true;
         Ok(())
     }
 
     /// Unmounts the image. Fails if it stays busy.
-    pub(crate) fn unmount(&mut self) -> anyhow::Result<()> {
+    pub fn unmount(&mut self) -> anyhow::Result<()> {
         let mut why = None;
         // A client may briefly keep a spool file open.
         let gone = within(UNMOUNT_TIMEOUT, "the mount is no longer busy", || {
@@ -56,7 +55,7 @@ impl Image {
     }
 
     /// Shuts the file system down. Nothing more reaches the disk, not even the journal entries that are in memory.
-    pub(crate) fn shut_down(&self) -> anyhow::Result<()> {
+    pub fn shut_down(&self) -> anyhow::Result<()> {
         // One ioctl serves both file systems: EXT4_IOC_SHUTDOWN equals XFS_IOC_GOINGDOWN. Without -f, the journal is
         // not flushed.
         run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.at))
@@ -72,15 +71,16 @@ impl Drop for Image {
     }
 }
 
-/// Returns the reason to skip the soak if a tool for `fs` is missing.
-pub(crate) fn skip_reason(fs: FileSystem) -> Option<String> {
-    let tools = [format!("mkfs.{}", fs.name()), "xfs_io".into(), "mount".into()];
+/// Returns the reason to skip a test if a tool for `fs` is missing.
+pub fn skip_reason(fs: &str) -> Option<String> {
+    let tools = [format!("mkfs.{fs}"), "xfs_io".into(), "mount".into()];
     let found = |tool: &String| Command::new(tool).arg("-V").output().is_ok();
     let missing: Vec<String> = tools.into_iter().filter(|tool| !found(tool)).collect();
     (!missing.is_empty()).then(|| format!("{} not found: apt-get install e2fsprogs xfsprogs", missing.join(", ")))
 }
 
-pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
+/// Runs a tool, and fails with its messages unless it succeeds.
+pub fn run(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output().with_context(|| format!("{command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
