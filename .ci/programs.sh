@@ -10,6 +10,8 @@ need rsync rsync
 need faketime faketime
 need xmllint libxml2-utils
 need ocf-tester resource-agents
+# The agent's mount, for ordinary users.
+need fusermount3 fuse3
 # Other people's databases under the failover agent.
 need redis-server redis-server
 [ -d /usr/lib/postgresql ] || need initdb postgresql

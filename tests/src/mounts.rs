@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::peer::Peer;
 use crate::skipped;
 
 /// A mount, which is unmounted when dropped.
@@ -70,6 +71,33 @@ impl Mount {
     }
 }
 
+/// Returns whether an agent can mount its state, and the test can remove that mount. If not, reports the test as
+/// skipped.
+pub fn can_use_fuse() -> bool {
+    if let Err(error) = std::fs::File::options().read(true).write(true).open("/dev/fuse") {
+        skipped(format_args!("cannot open /dev/fuse: {error}"));
+        return false;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    Peer::command("fusermount3").is_some() && Mount::small(dir.path(), 4096).is_some()
+}
+
+/// Returns the number of file systems that are mounted at `at`, without accessing them.
+pub fn count(at: &Path) -> usize {
+    let table = std::fs::read_to_string("/proc/self/mounts").expect("the table of mounts");
+    table.lines().filter(|line| line.split(' ').nth(1).map(Path::new) == Some(at)).count()
+}
+
+/// Unmounts everything at `at`, such as the mount of a killed agent.
+pub fn clear(at: &Path) {
+    (0..count(at)).for_each(|_| detach(at));
+}
+
+/// Unmounts lazily, so that open files stay usable.
+fn detach(at: &Path) {
+    let _ = Command::new("umount").args(["--lazy", "--no-canonicalize"]).arg(at).stderr(Stdio::null()).status();
+}
+
 fn mount(args: &[&OsStr], at: &Path, process: Option<Child>) -> Option<Mount> {
     let mounted = Command::new("mount").args(args).arg(at).output();
     let mount = Mount { at: at.to_owned(), process };
@@ -84,8 +112,7 @@ fn mount(args: &[&OsStr], at: &Path, process: Option<Child>) -> Option<Mount> {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Unmount lazily, so that open files stay usable.
-        let _ = Command::new("umount").arg("-l").arg(&self.at).stderr(Stdio::null()).status();
+        detach(&self.at);
         if let Some(process) = &mut self.process {
             let _ = process.kill();
             let _ = process.wait();

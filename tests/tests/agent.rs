@@ -4,6 +4,7 @@ mod apps;
 mod bad_agents;
 mod failover;
 mod hooks;
+mod mount;
 mod moves;
 mod own_node;
 mod partial_states;
