@@ -26,8 +26,10 @@ await() {
     done
 }
 
-# `cpu PID…` prints the CPU time of the processes and their reaped children, in seconds.
+# `cpu PID…` prints the CPU time of the processes and their reaped children, in seconds. REAPED=0 leaves out the
+# children.
 cpu() {
     for pid; do cat "/proc/$pid/stat"; done |
-        awk -v hz="$(getconf CLK_TCK)" '{ t += $14 + $15 + $16 + $17 } END { print t / hz }'
+        awk -v hz="$(getconf CLK_TCK)" -v reaped="${REAPED:-1}" \
+            '{ t += $14 + $15 + reaped * ($16 + $17) } END { print t / hz }'
 }

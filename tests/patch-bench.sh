@@ -23,23 +23,8 @@ set -euo pipefail
 : "${TPS:=}"
 
 all=(sqlite ranges directory delta takeover agents load full postgres)
-programs=$(realpath "${1:?pass the directory of cairn and cairnd}")
-parts=("${@:2}")
-[ $# -gt 1 ] || parts=("${all[@]}")
-for part in "${parts[@]}"; do
-    [[ " ${all[*]} " == *" $part "* ]] || { echo "unknown part: $part; choose from ${all[*]}" >&2; exit 2; }
-done
-logs=${LOGS:+$(realpath -m "$LOGS")}
 released=$(realpath -m "${CAIRN_RELEASED:-$(dirname "$0")/../../shared/released}")/0.2.0
-cd "$(dirname "$0")/.."
-. tests/need.sh
-. tests/bench.sh
-. tests/patch-bench/cluster.sh
-. tests/patch-bench/table.sh
-need python3 python3
-need pgrep procps
-python=("$(python3 -c 'import sys; print(sys.executable)')" "$PWD/tests/patch-bench/workloads.py")
-unset "${!CAIRN_@}" "${!PG@}"
+. "$(dirname "$0")/patch-bench/parts.sh"
 
 # The parts. Each runs in a process and a directory of its own.
 
@@ -199,17 +184,7 @@ compare() {
 }
 
 part_postgres() {
-    need_postgres
-    # The build directory may be closed to the user postgres.
-    cp "$programs/cairn" "$programs/cairnd" .
-    programs=$PWD
-    if [ "$EUID" = 0 ]; then
-        chown postgres: .
-        # The shared memory of a killed server ends with its namespace.
-        as+=(unshare --ipc setpriv --reuid postgres --regid postgres --clear-groups)
-    fi
-    export PGHOST=$PWD PGUSER=postgres PGDATABASE=postgres
-    local postgres=(postgres -k "$PWD" -h '' -c dynamic_shared_memory_type=sysv)
+    become_postgres
     start_server() {
         start_agent "agent-$1" "$1" db "state-$1/" --standby --lease "${LEASE}s" --stop-signal INT --grace 5m \
             -- "${postgres[@]}" -D "state-$1"
@@ -321,31 +296,4 @@ is_owner() { [ "$(cairn show db | jq -r .owner)" = "$1" ]; }
 is_replicated() { cairn show db | succeeds jq -e '.copies_live == 3'; }
 
 export SQLITE_MIB DIRECTORY_MIB FILES BUSY_MIB LONG LEASE
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-chmod 711 "$work"
-[ "$(findmnt -no FSTYPE -T "$work" | tail -n 1)" = ext4 ] || { echo "$work is not on ext4: set TMPDIR" >&2; exit 1; }
-printf '| Work | Cairn | Comparison | Target (goal) |\n|---|---|---|---|\n' > "$work/table"
-failed=0
-for part in "${parts[@]}"; do
-    printf '\n== %s (after %s s)\n' "$part" "$SECONDS" >&2
-    mkdir "$work/$part"
-    # In a condition, the subshell would ignore `set -e`.
-    set +e
-    (
-        set -eE
-        trap 'echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
-        trap clean_up EXIT
-        cd "$work/$part"
-        export CAIRN_RUNTIME_DIR=$PWD/run
-        "part_$part"
-    )
-    [ $? = 0 ] || { failed=1; echo "| $part | **failed** | | |" >> "$work/table"; }
-    # A killed application may still be writing. The directory is removed again at the end.
-    rm -rf "${work:?}/$part" 2> /dev/null
-    set -e
-    sync --file-system "$work"
-done
-echo >&2
-cat "$work/table"
-exit "$failed"
+run_parts

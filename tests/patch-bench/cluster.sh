@@ -1,4 +1,4 @@
-# Starts and stops the processes of one part of patch-bench.sh: nodes, agents and others. Each process has a name, and
+# Starts and stops the processes of one part of a benchmark: nodes, agents and others. Each process has a name, and
 # writes to NAME.log in the working directory.
 
 declare -A pids
@@ -28,10 +28,26 @@ clean_up() {
     set +e
     [ -z "$logs" ] || { mkdir -p "$logs/$part" && find . -maxdepth 1 -name '*.log' -exec cp -t "$logs/$part" {} +; }
     for name in "${!pids[@]}"; do
-        case $name in dev) ;; server) stop server QUIT ;; *) kill_process "$name" ;; esac
+        case $name in dev) ;; server*) stop "$name" QUIT ;; *) kill_process "$name" ;; esac
     done
     [ -z "${pids[dev]:-}" ] || stop dev
+    findmnt --list --noheadings --output TARGET | grep -F "$PWD/" | xargs --no-run-if-empty -n 1 fusermount3 -uz
     exit "$code"
+}
+
+# Lets all further processes run as a user that PostgreSQL accepts, and sets `postgres` to the server's command.
+become_postgres() {
+    need_postgres
+    # The build directory may be closed to the user postgres.
+    cp "$programs/cairn" "$programs/cairnd" .
+    programs=$PWD
+    if [ "$EUID" = 0 ]; then
+        chown postgres: .
+        # The shared memory of a killed server ends with its namespace.
+        as+=(unshare --ipc setpriv --reuid postgres --regid postgres --clear-groups)
+    fi
+    export PGHOST=$PWD PGUSER=postgres PGDATABASE=postgres
+    postgres=(postgres -k "$PWD" -h '' -c dynamic_shared_memory_type=sysv)
 }
 
 cairn() { "${as[@]}" "$programs/cairn" -o json "$@"; }

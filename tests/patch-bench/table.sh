@@ -1,4 +1,4 @@
-# Writes the rows of the table that patch-bench.sh prints.
+# Writes the rows of the table that a benchmark prints.
 
 # `row CELLS` adds a row. CELLS is a jq program with four outputs, whose input, also named `$in`, is the standard input.
 row() {

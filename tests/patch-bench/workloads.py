@@ -1,4 +1,4 @@
-"""The applications that patch-bench.sh saves, and the analysis of their logs. The first argument names a function."""
+"""The applications that the benchmarks save, and the analysis of their logs. The first argument names a function."""
 
 import bisect
 import itertools
@@ -111,6 +111,42 @@ def check_directory(path: str) -> None:
         assert (offset, busy[offset : offset + PAGE]) in [(offset, page), unlogged], offset
 
 
+def rounds(path: str) -> Iterator[Callable[[], int]]:
+    """Yields at each SIGUSR2 a function that overwrites a random page of the file, and returns its descriptor."""
+    descriptor = os.open(path, os.O_RDWR)
+    pages = os.fstat(descriptor).st_size // PAGE
+
+    def write() -> int:
+        os.pwrite(descriptor, random.randbytes(PAGE), random.randrange(pages) * PAGE)
+        return descriptor
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
+    while True:
+        print("idle", flush=True)
+        signal.sigwaitinfo([signal.SIGUSR2])
+        yield write
+
+
+def write_synced(path: str, seconds: str, result: str) -> None:
+    """Writes and syncs one page after the other. Leaves the count and the median time of each round as JSON."""
+    for write in rounds(path):
+        times = [time.monotonic()]
+        while times[-1] - times[0] < float(seconds):
+            os.fdatasync(write())
+            times.append(time.monotonic())
+        median = statistics.median(after - before for before, after in zip(times, times[1:]))
+        Path(result).write_text(json.dumps({"count": len(times) - 1, "ms": median * 1000}))
+
+
+def write_scattered(path: str, seconds: str, log_path: str) -> None:
+    """Writes 100 pages a second in each round, and logs the time of each write."""
+    with open(log_path, "a", buffering=1) as log:
+        for write in rounds(path):
+            for _ in itertools.islice(ticks(100), 100 * int(seconds)):
+                write()
+                log.write(f"written {time.time()}\n")
+
+
 def stamps(log: str, event: str) -> list[float]:
     return [float(at) for at in re.findall(rf"^{event} ([0-9.]+)$", Path(log).read_text(), re.MULTILINE)]
 
@@ -167,6 +203,19 @@ def lags(start: str, end: str, agent_log: str, state_log: str, peer_log: str, re
         (float(read), float(stored)) for read, stored in map(str.split, Path(replica_times).read_text().splitlines())
     }
     print(json.dumps({"cairn": lag(state_log, versions), "litestream": lag(peer_log, sorted(files))}))
+
+
+def scattered_lags(start: str, agent_log: str, state_log: str) -> None:
+    """Prints as JSON the number of versions since a time, and the seconds from each write until a version has it."""
+    # A version has at least the writes before the hook that precedes its cut.
+    begun = stamps(state_log, "begun")
+    saved = [at for at, _ in events(agent_log, "saved") if at > float(start)]
+    cuts = [begun[bisect.bisect(begun, at) - 1] for at in saved]
+    writes = [at for at in stamps(state_log, "written") if at > float(start)]
+    # The last version also has the writes between its hook and its cut, or another one would have followed.
+    lags = [saved[min(bisect.bisect(cuts, at), len(saved) - 1)] - at for at in writes]
+    assert min(lags) > 0, "the last writes were not saved"
+    print(json.dumps({"count": len(saved), "lags": lags}))
 
 
 if __name__ == "__main__":
