@@ -46,6 +46,11 @@ impl Account {
         for folder in [cluster.dir(), &cluster.scratch()] {
             fs::set_permissions(folder, Permissions::from_mode(0o755)).expect("the mode can be changed");
         }
+        self.give(path);
+    }
+
+    /// Makes this user the owner of `path` and all its contents.
+    pub fn give(self, path: &Path) {
         Run::of(Command::new("chown").arg("-R").arg(format!("{}:{}", self.user, self.group)).arg(path)).expect(0);
     }
 
@@ -53,20 +58,27 @@ impl Account {
     /// machine: the program, the application key and the spool. The key is put into `home`.
     pub fn cairn(self, cluster: &Cluster, node: &str, home: &Path) -> Command {
         let node = cluster.node(node);
-        let spool = node.dir.join("spool");
+        let command = self.cairn_at(cluster.dir(), &node.dir, &node.endpoint, home);
+        self.admit(cluster, &home.join(APPLICATION_FILE));
+        command
+    }
+
+    /// Like [`Account::cairn`], for the node with the data directory `dir`. The program is put into `root`.
+    pub fn cairn_at(self, root: &Path, dir: &Path, endpoints: &str, home: &Path) -> Command {
+        let spool = dir.join("spool");
         chown(&spool, None, Some(self.group)).expect("the spool's group can be changed");
-        for (folder, mode) in [(&node.dir, 0o755), (&spool, 0o770)] {
+        for (folder, mode) in [(dir, 0o755), (&spool, 0o770)] {
             fs::set_permissions(folder, Permissions::from_mode(mode)).expect("the mode can be changed");
         }
         let key = home.join(APPLICATION_FILE);
-        fs::copy(node.dir.join(APPLICATION_FILE), &key).expect("the key can be copied");
-        self.admit(cluster, &key);
+        fs::copy(dir.join(APPLICATION_FILE), &key).expect("the key can be copied");
+        self.give(&key);
         // The build directory may be closed to other users. A child writes the copy: a descriptor of this process
         // could leak into another test's fork, and the program would then fail with ETXTBSY.
-        let program = cluster.dir().join("cairn");
+        let program = root.join("cairn");
         if !program.exists() && fs::hard_link(bins::cairn(), &program).is_err() {
             Run::of(Command::new("install").arg(bins::cairn()).arg(&program)).expect(0);
         }
-        self.command(run::cairn_by(&program, &node.endpoint, [""; 0]).env(KEY_VARIABLE, key))
+        self.command(run::cairn_by(&program, endpoints, [""; 0]).env(KEY_VARIABLE, key))
     }
 }

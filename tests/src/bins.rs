@@ -7,6 +7,9 @@ use std::sync::{Once, OnceLock};
 /// Cargo feature that enables crash points in a debug build.
 pub const CRASH_POINTS: &str = "cairn-sim/crash-points";
 
+/// The variable that names a directory with `cairn` and `cairnd`, which the tests then use instead of building them.
+pub const FOLDER_VARIABLE: &str = "CAIRN_TEST_BINARIES";
+
 /// The targets that every test needs. The simulator is not among them, so a change to a node does not rebuild it.
 const PROGRAMS: &[&str] = &["--bin", "cairn", "--bin", "cairnd"];
 
@@ -50,7 +53,7 @@ pub fn take_from(folder: &Path) {
 
 /// Returns the directory of the executables, and builds them on first use.
 pub fn folder() -> PathBuf {
-    FOLDER.get_or_init(build).clone()
+    FOLDER.get_or_init(|| std::env::var_os(FOLDER_VARIABLE).map_or_else(build, PathBuf::from)).clone()
 }
 
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();

@@ -1,21 +1,24 @@
 //! Unmodified programs under `cairn run` survive the loss of their machine and a move, while a client writes.
 //!
 //! Each file in `programs/` describes one program: its command line, how a client adds the records 1, 2, 3…, and how
-//! to check them. The table below says what happens to it.
+//! to check them. The table below says what happens to it. `losses` runs the same programs with `--sync`.
 //!
 //! `CAIRN_TEST_CUTS=200 cargo test --workspace --test extended programs::cuts_` recovers 200 cuts of each database
 //! instead of 3.
 
 mod etcd;
+mod losses;
 mod machine;
 mod postgres;
 mod prometheus;
 mod redis;
+mod room;
 mod scripts;
 mod writer;
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use cairn_tests::account::Account;
 use cairn_tests::agent::Agent;
@@ -64,12 +67,14 @@ const CUTS_VARIABLE: &str = "CAIRN_TEST_CUTS";
 const CUTS: u32 = 3;
 /// Number of records that a program acknowledges before each fault.
 const RECORDS: u64 = 60;
+/// Delay after each record, which leaves the processors to other tests.
+const DELAY: Duration = Duration::from_millis(5);
 
 /// A connected client. It adds the record with the given number, and returns `None` without an acknowledgement.
 type Client = Box<dyn FnMut(u64) -> Option<()> + Send>;
 
 /// A program that stores numbered records.
-trait Program {
+trait Program: Sync {
     /// Returns whether the program is installed. If not, reports the test as skipped.
     fn is_installed(&self) -> bool;
 
@@ -215,7 +220,7 @@ impl<'a> Setup<'a> {
             assert_eq!(agent.count("ended"), 0);
             self.program.check(&machine)
         });
-        let writer = Writer::start(self.program.connect(&machine), records);
+        let writer = Writer::start(self.program.connect(&machine), records, DELAY);
         (Owner { writer, agent, machine }, records)
     }
 

@@ -1,4 +1,5 @@
 # Appends one line per record to a file that stays open. The start discards a last line that is incomplete.
+import os
 
 
 def encode(number):
@@ -7,7 +8,8 @@ def encode(number):
 
 def recover():
     global log
-    log = open("events.log", "a+b", buffering=0)
+    extra = os.O_DSYNC if MUST_FSYNC else 0
+    log = open("events.log", "a+b", buffering=0, opener=lambda path, flags: os.open(path, flags | extra, 0o644))
     log.seek(0)
     text = log.read()
     count = text.count(b"\n")

@@ -10,12 +10,17 @@ use cairn_tests::peer::Peer;
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, ports};
 
+#[derive(Clone)]
 pub(super) struct Machine {
     /// The parent directory of the state.
     pub(super) home: PathBuf,
-    /// The loopback port for clients. The next port is reserved too.
+    /// The IP address for clients.
+    pub(super) host: String,
+    /// The port for clients. The next port is reserved too.
     pub(super) port: u16,
-    account: Option<Account>,
+    /// Whether the program must fsync each record before it acknowledges it.
+    pub(super) must_fsync: bool,
+    pub(super) account: Option<Account>,
 }
 
 impl Machine {
@@ -25,7 +30,7 @@ impl Machine {
         if let Some(account) = account {
             account.admit(cluster, &home);
         }
-        Self { home, port: ports::reserve(2).start, account }
+        Self { home, host: "127.0.0.1".into(), port: ports::reserve(2).start, must_fsync: false, account }
     }
 
     pub(super) fn state(&self) -> PathBuf {
@@ -33,7 +38,7 @@ impl Machine {
     }
 
     pub(super) fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        format!("{}:{}", self.host, self.port)
     }
 
     /// Returns a `cairn` command without arguments. Its hooks find the program's port in `PORT`.
@@ -66,7 +71,7 @@ impl Machine {
 }
 
 /// Runs `command` in its own IPC namespace if that is allowed, so that a killed program leaves no shared memory.
-fn isolated(command: Command) -> Command {
+pub(super) fn isolated(command: Command) -> Command {
     if !Command::new("unshare").args(["--ipc", "true"]).output().is_ok_and(|output| output.status.success()) {
         return command;
     }

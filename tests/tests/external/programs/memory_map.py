@@ -1,5 +1,5 @@
-# Stores records through a shared map, and then their count in its first word. It never calls msync and keeps no
-# descriptor, and a store into a page that is already dirty does not change the file's times.
+# Stores records through a shared map, and then their count in its first word. It calls msync only if it must, and
+# keeps no descriptor. A store into a page that is already dirty does not change the file's times.
 import mmap
 import os
 
@@ -20,7 +20,9 @@ def recover():
 
 
 def add(number):
-    words[number] = number
-    words[0] = number
+    for index in (number, 0):
+        words[index] = number
+        if MUST_FSYNC:
+            words.obj.flush()
 
 

@@ -14,7 +14,6 @@ const VERSIONS: &str = "/usr/lib/postgresql";
 
 /// A short log causes frequent checkpoints, which rename its files. System V memory ends with the IPC namespace.
 const SETTINGS: &str = "
-listen_addresses = '127.0.0.1'
 unix_socket_directories = ''
 shared_buffers = 1MB
 min_wal_size = 2MB
@@ -64,6 +63,7 @@ impl Program for Postgres {
         initdb.args(["--no-sync", "--no-locale", "--data-checksums", "--wal-segsize=1", "-A", "trust"]);
         Run::of(&mut machine.command(initdb.args(["-U", "postgres", "-D"]).arg(machine.state()))).expect(0);
         fs::write(machine.state().join("postgresql.auto.conf"), SETTINGS).unwrap();
+        fs::write(machine.state().join("pg_hba.conf"), "host all all samenet trust\n").unwrap();
 
         let schema = machine.home.join("schema.sql");
         fs::write(&schema, SCHEMA).unwrap();
@@ -74,7 +74,7 @@ impl Program for Postgres {
 
     fn command(&self, machine: &Machine) -> Command {
         let mut postgres = program("postgres");
-        postgres.arg("-D").arg(machine.state()).args(["-p", &machine.port.to_string()]);
+        postgres.arg("-D").arg(machine.state()).args(["-h", &machine.host, "-p", &machine.port.to_string()]);
         postgres
     }
 
@@ -132,7 +132,7 @@ fn program(name: &str) -> Command {
 
 fn psql(machine: &Machine) -> Command {
     let mut psql = program("psql");
-    psql.args(["-XqtA", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-h", "127.0.0.1"]);
+    psql.args(["-XqtA", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-h", &machine.host]);
     psql.args(["-p", &machine.port.to_string()]);
     psql
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 use cairn_tests::http;
 use serde_json::Value;
 
+use super::scripts::PROMETHEUS_FSYNC;
 use super::{Client, Machine, Program, are_installed};
 
 /// Time of the series' start, in seconds since 1970. Record `n` has the value `n`, and is `n` ms later.
@@ -24,14 +25,19 @@ impl Program for Prometheus {
         let mut prometheus = Command::new("prometheus");
         prometheus.arg("--config.file").arg(configuration).arg("--storage.tsdb.path").arg(machine.state());
         prometheus.args(["--web.listen-address", &machine.address(), "--web.enable-remote-write-receiver"]);
-        prometheus
+        let Some(beside) = fsync_server(machine) else { return prometheus };
+        let mut server = PROMETHEUS_FSYNC.command(&beside);
+        server.arg("--").arg(prometheus.get_program()).args(prometheus.get_args());
+        server
     }
 
     fn connect(&self, machine: &Machine) -> Client {
         let address = machine.address();
+        let mut fsync = fsync_server(machine).map(|beside| PROMETHEUS_FSYNC.connect(&beside));
         Box::new(move |number| {
             let (status, _) = http::post(&address, "/api/v1/write", &write_request(number)).ok()?;
-            (status == 204).then_some(())
+            (status == 204).then_some(())?;
+            fsync.as_mut().map_or(Some(()), |fsync| fsync(number))
         })
     }
 
@@ -48,6 +54,11 @@ impl Program for Prometheus {
         assert!(values.eq(1..=records), "{body}");
         Some(records)
     }
+}
+
+/// Returns where [`PROMETHEUS_FSYNC`] runs, if it is needed.
+fn fsync_server(machine: &Machine) -> Option<Machine> {
+    machine.must_fsync.then(|| Machine { port: machine.port + 1, ..machine.clone() })
 }
 
 /// Returns a `WriteRequest` with one sample, in Protocol Buffers, as a Snappy block of one literal.

@@ -28,7 +28,11 @@ impl Program for Redis {
 
     fn command(&self, machine: &Machine) -> Command {
         let mut redis = Command::new("redis-server");
-        redis.arg("--dir").arg(machine.state()).args(["--bind", "127.0.0.1", "--port", &machine.port.to_string()]);
+        redis.arg("--dir").arg(machine.state()).args(["--bind", &machine.host, "--port", &machine.port.to_string()]);
+        if machine.must_fsync {
+            // The client is in another network namespace.
+            redis.args(["--appendfsync", "always", "--protected-mode", "no"]);
+        }
         match self {
             Self::AppendOnly => redis.args(["--appendonly", "yes"]),
             Self::InMemory => redis.args(["--save", "", "--repl-diskless-sync-delay", "0"]),
@@ -39,6 +43,7 @@ impl Program for Redis {
     fn connect(&self, machine: &Machine) -> Client {
         let mut stream = BufReader::new(TcpStream::connect(machine.address()).unwrap());
         let has_file = matches!(self, Self::AppendOnly);
+        let replies_early = has_file && !machine.must_fsync;
         Box::new(move |number| {
             if has_file && number.is_multiple_of(REWRITE_EVERY) {
                 request(&mut stream, "BGREWRITEAOF")?;
@@ -46,7 +51,7 @@ impl Program for Redis {
             let reply = request(&mut stream, &format!("MULTI\nRPUSH records {number}\nINCRBY sum {number}\nEXEC"))?;
             reply.contains(&format!("*2\r\n:{number}\r\n")).then_some(())?;
             // During a slow fsync, Redis replies up to 2 s before it writes. `kill -9` loses such a record too.
-            while has_file && !request(&mut stream, "INFO persistence")?.contains("aof_buffer_length:0\r") {}
+            while replies_early && !request(&mut stream, "INFO persistence")?.contains("aof_buffer_length:0\r") {}
             Some(())
         })
     }
@@ -54,7 +59,7 @@ impl Program for Redis {
     fn check(&self, machine: &Machine) -> Option<u64> {
         let cli = |words: &[&str]| {
             let mut cli = Command::new("redis-cli");
-            Run::of(cli.args(["-h", "127.0.0.1", "-p", &machine.port.to_string()]).args(words)).text()
+            Run::of(cli.args(["-h", &machine.host, "-p", &machine.port.to_string()]).args(words)).text()
         };
         // Redis verifies its files while it loads them, and exits if they are corrupt.
         cli(&["dbsize"]).trim().parse::<u64>().ok()?;

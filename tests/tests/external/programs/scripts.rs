@@ -9,6 +9,7 @@ use super::{Client, Machine, Program, are_installed};
 pub(super) const SQLITE: Script = Script(include_str!("sqlite.py"));
 pub(super) const MEMORY_MAP: Script = Script(include_str!("memory_map.py"));
 pub(super) const APPENDED_LOG: Script = Script(include_str!("appended_log.py"));
+pub(super) const PROMETHEUS_FSYNC: Script = Script(include_str!("prometheus_fsync.py"));
 
 pub(super) struct Script(&'static str);
 
@@ -20,7 +21,8 @@ impl Program for Script {
     fn command(&self, machine: &Machine) -> Command {
         let mut python = Command::new("python3");
         python.args(["-c", &[self.0, include_str!("serve.py")].concat()]);
-        python.arg(machine.state()).arg(machine.port.to_string());
+        python.arg(machine.state()).args([&machine.host, &machine.port.to_string()]);
+        python.args(machine.must_fsync.then_some("fsync"));
         python
     }
 

@@ -15,6 +15,8 @@ SCHEMA = """
 
 def open_database(name, mode):
     database = sqlite3.connect(name)
+    if MUST_FSYNC:
+        database.execute("pragma synchronous = extra")
     database.executescript(f"pragma journal_mode = {mode}; pragma wal_autocheckpoint = 50; {SCHEMA}")
     problems = database.execute("pragma integrity_check").fetchall()
     assert problems == [("ok",)], (name, problems)
@@ -33,15 +35,16 @@ def recover():
     last = int(open("last").read()) if os.path.exists("last") else 0
     counts = [log.read().count(b"\n"), *counts, last]
     assert counts == sorted(counts, reverse=True) and counts[0] - last <= 1, counts
-    log.truncate(last * 10)
-    for database in databases:
+    for database in reversed(databases):
         with database:
             database.execute("delete from records where n > ?", [last])
+    log.truncate(last * 10)
     return last
 
 
 def add(number):
     log.write(b"%9d\n" % number)
+    sync("audit.log")
     for database in databases:
         with database:
             database.execute("update accounts set balance = balance - ? where id = ? * 37 % 1000", [number] * 2)
@@ -49,6 +52,8 @@ def add(number):
             database.execute("update accounts set balance = balance + ? where id = ? * 91 % 1000", [number] * 2)
     with open("last.new", "w") as file:
         file.write(str(number))
+    sync("last.new")
     os.replace("last.new", "last")
+    sync(".")
 
 

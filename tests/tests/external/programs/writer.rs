@@ -9,23 +9,20 @@ use cairn_tests::wait::until;
 
 use super::Client;
 
-/// Delay after each record, which leaves the processors to other tests.
-const DELAY: Duration = Duration::from_millis(5);
-
 pub(super) struct Writer {
     acknowledged: Arc<AtomicU64>,
     thread: JoinHandle<()>,
 }
 
 impl Writer {
-    /// Starts to write to a program that already has `records` records.
-    pub(super) fn start(mut client: Client, records: u64) -> Self {
+    /// Starts to write to a program that already has `records` records, with `delay` after each record.
+    pub(super) fn start(mut client: Client, records: u64, delay: Duration) -> Self {
         let acknowledged = Arc::new(AtomicU64::new(records));
         let shared = Arc::clone(&acknowledged);
         let thread = std::thread::spawn(move || {
             while client(shared.load(Ordering::SeqCst) + 1).is_some() {
                 shared.fetch_add(1, Ordering::SeqCst);
-                std::thread::sleep(DELAY);
+                std::thread::sleep(delay);
             }
         });
         Self { acknowledged, thread }
