@@ -29,6 +29,7 @@ use crate::env::Env;
 use crate::global::GlobalStorage;
 use crate::raft::View;
 use crate::storage::Storage;
+use crate::support::frequency::Frequency;
 use crate::support::jobs::Jobs;
 use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
@@ -86,6 +87,8 @@ pub struct Requests {
     pub loads: Arc<Jobs<Loaded>>,
     /// Per-name locks that allow one save at a time.
     pub names: Turns<Name>,
+    /// The patches that clients have recently handed over.
+    pub patches: Frequency<Name>,
     /// Permits for requests that scan all segments.
     pub scanning: Arc<Semaphore>,
     /// Permits for the connections that `cluster peers` opens.
@@ -114,6 +117,7 @@ impl Core {
             saves: Arc::default(),
             loads: Arc::default(),
             names: Turns::default(),
+            patches: Frequency::default(),
             scanning: Arc::new(Semaphore::new(SCANS_MAX)),
             pinging: Semaphore::new(PINGS_MAX),
         };

@@ -33,6 +33,7 @@ mod restore_from_global;
 mod retried_claim;
 mod save_load;
 mod scrub;
+mod series;
 mod slow_first_save;
 mod snapshot_catch_up;
 mod storage;
@@ -82,6 +83,7 @@ pub static ALL: &[Play] = &[
     play!(corrupt, Spec::default()),
     play!(blocks, Spec { executors: 5, ..chained() }),
     play!(patches, Spec { executors: 5, step: Duration::from_millis(2), ..Spec::default() }),
+    play!(series, frequent()),
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
     play!(long_uploads, slow_uploads()),
     play!(remove_voter, Spec::default()),
@@ -131,6 +133,12 @@ fn tiered(who: Tiered) -> Spec {
 fn chained() -> Spec {
     let spec = Spec { step: Duration::from_millis(2), ..Spec::default() };
     Spec { limits: Limits { large_bytes: 2 << 20, uses_patches: false, ..spec.limits }, ..spec }
+}
+
+/// Returns a cluster in which every patched name counts as frequent.
+fn frequent() -> Spec {
+    let spec = Spec { step: Duration::from_millis(2), ..Spec::default() };
+    Spec { limits: Limits { frequent_patches: 0, ..spec.limits }, ..spec }
 }
 
 /// Returns a cluster in which a patched state of a few blocks counts as large.

@@ -58,6 +58,11 @@ fn only_changed_pages_travel_and_stacks_survive_power_cuts_and_damage() {
 }
 
 #[test]
+fn frequent_patches_need_no_files_and_survive_power_cuts() {
+    play("series");
+}
+
+#[test]
 fn large_state_regains_its_copies_while_saves_continue() {
     play("catch_up");
 }

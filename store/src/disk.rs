@@ -9,8 +9,9 @@
 //! <dir>/snapshots/state                 the newest durable snapshot of the replicated state
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file
-//! <dir>/segments/00…ff/<copy-id>.toc    its description and block table; a copy exists only if this file does
+//! <dir>/segments/00…ff/<copy-id>.toc    its description and block table
 //! <dir>/segments/<stack>.base, .patches the bytes of patched copies, which have a `.toc` but no `.seg`
+//! <dir>/segments/<stack>.tail           marks the recent patches whose copies have no `.toc` yet
 //! <dir>/segments/<id>.journal           recent small copies whose files are not durable yet
 //! <dir>/segments/<id>.tar               the tar stream of an image, for a load; it is no copy
 //! <dir>/quarantine/                     copies that failed verification
@@ -73,7 +74,7 @@ pub use read::{OpenCopy, is_unreadable};
 pub use scan::Found;
 pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
 pub use spool::Ticket;
-pub use stack::{Damage, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Unpublished};
+pub use stack::{Damage, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, Unpublished};
 pub use system::{Appender, FileSystem, Names, NewFile};
 pub use tar_file::open_object;
 pub use toc::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};

@@ -135,6 +135,12 @@ impl Patch {
         self.data().map(|bytes| bytes.end - bytes.start).sum()
     }
 
+    /// Estimates the bytes that become zeros, in holes or beyond the end of a parent of `parent_size` bytes.
+    pub fn new_zeros(&self, parent_size: u64) -> u64 {
+        let holes: u64 = self.edits.iter().map(Edit::hole_bytes).sum();
+        holes + self.size.saturating_sub(parent_size).saturating_sub(self.data_bytes())
+    }
+
     /// Applies the edits to `bytes`, which hold the parent's content from `offset` on. Takes their data from the start
     /// of `data`, and returns `None` if that is too short.
     pub fn apply(&self, offset: u64, bytes: &mut [u8], data: &mut &[u8]) -> Option<()> {

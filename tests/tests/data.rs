@@ -17,6 +17,7 @@ mod pipes;
 mod real_input;
 mod replaced;
 mod replication;
+mod series;
 mod single_files;
 mod spool;
 mod sqlite;

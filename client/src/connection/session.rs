@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use tarpc::client::{self, Channel, Config, RpcError};
 use tokio::sync::OnceCell;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::dial::{CONNECT_MAX, Connect, DialError, dial, dial_as};
 use super::v0_1;
@@ -36,6 +36,10 @@ use crate::protocol::wire::WireError;
 
 /// The words with which release 0.2.0 rejects the name of a request.
 const UNKNOWN_REQUEST: &str = "which does not know the request";
+
+/// Time after a save in which the next one needs no hello. Later, the hello finds a broken connection before the
+/// outcome of a save depends on it.
+const SERIES_GAP_MAX: Duration = Duration::from_millis(100);
 
 /// Returns whether `error` says that the node's release lacks the request.
 pub(crate) fn is_unknown_request(error: &Error) -> bool {
@@ -64,6 +68,8 @@ struct Link {
     /// Whether any request has had a reply.
     has_replied: AtomicBool,
     is_spent: AtomicBool,
+    /// The end of the last save that carried its content, and the node's identity.
+    series: Mutex<Option<(Instant, Hello)>>,
     /// The key file, and its stamp from before it was read.
     key_file: Option<(PathBuf, FileStamp)>,
 }
@@ -129,6 +135,7 @@ impl Session {
             old,
             has_replied,
             is_spent,
+            series: Mutex::default(),
             key_file,
         };
         Ok(Self { endpoint: endpoint.into(), link: Arc::new(link) })
@@ -158,6 +165,17 @@ impl Session {
     pub(super) async fn hello(&self, limit: Duration) -> Option<Hello> {
         let exchange = self.exchange(Greet::NAME, serde_json::to_value(Greet {}).ok()?);
         serde_json::from_value(timeout(limit, exchange).await.ok()?.ok()?.ok()?).ok()
+    }
+
+    /// Returns the node's identity, if it has just committed a save that carried its content.
+    pub(crate) fn take_series(&self) -> Option<Hello> {
+        let (at, hello) = self.link.series.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        (at.elapsed() <= SERIES_GAP_MAX).then_some(hello)
+    }
+
+    /// Records such a save.
+    pub(crate) fn continue_series(&self, hello: Hello) {
+        *self.link.series.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), hello));
     }
 
     /// Records that a connection has broken. Returns whether the endpoint deserves a new session, because the node may

@@ -11,7 +11,7 @@ use cairn_store::name::{InvalidName, Name};
 use super::claim::{ClaimOptions, Claimed};
 use super::error::Error;
 use super::load::{LoadOptions, Loaded};
-use super::save::{SaveOptions, Saved, Source};
+use super::save::{Resolved, SaveOptions, Saved, Source};
 use super::segment::{Segment, SegmentSummary};
 use super::value::{Epoch, Version};
 use super::watch::Watch;
@@ -94,7 +94,11 @@ impl Client {
         options: SaveOptions,
     ) -> Result<Saved, Error> {
         let options = options.into_inner(parse(name)?, source.into()).await?;
-        let done = self.0.save_version(options).await.map_err(Error::wrap)?;
+        let done = match options.with_source(()) {
+            (options, Resolved::Files(source)) => self.0.save_version(options.map_source(|()| source)).await,
+            (options, Resolved::Memory(bytes)) => self.0.save_from_memory(options.map_source(|()| bytes)).await,
+        };
+        let done = done.map_err(Error::wrap)?;
         Ok(Saved { inner: done.saved, is_degraded: done.under_replicated, warnings: done.warnings })
     }
 

@@ -1,6 +1,5 @@
 //! The changes of an application's state since the version that it last saved or loaded.
 
-use std::io::{Cursor, Read};
 use std::ops::Range;
 
 use cairn_store::digest;
@@ -10,7 +9,6 @@ use cairn_store::patch::{self, Edit};
 
 use super::error::Error;
 use super::value::Digest;
-use crate::requests::save;
 
 /// The changes since the newest version of a name, or since the [base](super::SaveOptions::base) of the save. Saving them costs as much as they have bytes, whatever the size of
 /// the state. The result is an ordinary version, with the digest of its whole content.
@@ -69,14 +67,14 @@ impl Patch {
         edits.iter().fold(request, |id, Edit { bytes, is_hole }| id.step(&format!("{bytes:?} {is_hole}")))
     }
 
-    /// Returns the file for the spool, and the parent's digest.
-    pub(super) fn into_inner(self) -> Result<(save::Source, digest::Digest), Error> {
+    /// Returns the header and the data of the patch file, and the parent's digest.
+    pub(super) fn into_inner(self) -> Result<(Vec<u8>, Vec<u8>, digest::Digest), Error> {
         let invalid = |why: String| {
             Error::invalid(format!("the patch is invalid: {why}"), "pass ascending ranges within the size")
         };
         let patch = patch::Patch::checked(self.size, self.edits).map_err(|error| invalid(error.to_string()))?;
         let header = patch_file_header(&patch).map_err(|error| invalid(error.to_string()))?;
-        Ok((save::Source::stream(Cursor::new(header).chain(Cursor::new(self.data))), self.parent.0))
+        Ok((header, self.data, self.parent.0))
     }
 }
 

@@ -22,13 +22,35 @@ pub struct Source(Content);
 #[derive(Debug)]
 enum Content {
     Whole(save::Source),
+    Bytes(Resolved),
     Patch(Patch),
+}
+
+/// The content or the patch file, as a request takes it.
+#[derive(Debug)]
+pub(super) enum Resolved {
+    Files(save::Source),
+    /// Bytes that fit into a request.
+    Memory(save::InMemory),
+}
+
+impl Resolved {
+    fn of(header: Vec<u8>, data: Vec<u8>) -> Self {
+        if header.len() + data.len() > api::file::INLINE_BYTES_MAX {
+            return Self::Files(save::Source::stream(Cursor::new(header).chain(Cursor::new(data))));
+        }
+        Self::Memory(save::InMemory {
+            kind: segment::Kind::File,
+            bytes: [header, data].concat().into(),
+            spool_file: None,
+        })
+    }
 }
 
 impl Source {
     /// Creates a source from bytes in memory.
     pub fn bytes(bytes: impl Into<Vec<u8>>) -> Self {
-        Self::reader(Cursor::new(bytes.into()))
+        Self(Content::Bytes(Resolved::of(Vec::new(), bytes.into())))
     }
 
     /// Creates a source that reads `reader` to its end, on a thread that may block.
@@ -48,7 +70,7 @@ impl Source {
     }
 
     /// Returns the wrapped source, as a tree if its path is a directory, and the parent of a patch.
-    async fn resolve(self) -> Result<(save::Source, Option<digest::Digest>), Error> {
+    async fn resolve(self) -> Result<(Resolved, Option<digest::Digest>), Error> {
         let source = match self.0 {
             Content::Whole(save::Source::File { path, take: false }) => match tokio::fs::metadata(&path).await {
                 Ok(found) if found.is_dir() => save::Source::Tree(path),
@@ -56,9 +78,13 @@ impl Source {
                 _ => save::Source::File { path, take: false },
             },
             Content::Whole(source) => source,
-            Content::Patch(patch) => return patch.into_inner().map(|(file, parent)| (file, Some(parent))),
+            Content::Bytes(bytes) => return Ok((bytes, None)),
+            Content::Patch(patch) => {
+                let (header, data, parent) = patch.into_inner()?;
+                return Ok((Resolved::of(header, data), Some(parent)));
+            }
         };
-        Ok((source, None))
+        Ok((Resolved::Files(source), None))
     }
 }
 
@@ -242,7 +268,7 @@ impl SaveOptions {
         Ok(Selection { exclude, dereference: self.dereference })
     }
 
-    pub(super) async fn into_inner(self, name: Name, source: Source) -> Result<save::SaveOptions, Error> {
+    pub(super) async fn into_inner(self, name: Name, source: Source) -> Result<save::SaveOptions<Resolved>, Error> {
         let selection = self.selection()?;
         let base = |(name, version): (String, Option<Version>)| {
             super::client::parse(&name)
@@ -253,7 +279,7 @@ impl SaveOptions {
         let request = request.map_err(|error| Error::invalid(error.to_string(), "choose another id"))?;
         let request = request.map(|request| match &source.0 {
             Content::Patch(patch) => patch.id_for(request),
-            Content::Whole(_) => request,
+            Content::Whole(_) | Content::Bytes(_) => request,
         });
         let (source, parent) = source.resolve().await?;
         let defaults = save::SaveOptions::new(name, source);

@@ -75,8 +75,9 @@ impl fmt::Debug for Source {
     }
 }
 
-/// Content in memory. It is saved without this process's files or threads.
-#[derive(Clone, Debug)]
+/// Content in memory. Up to [`INLINE_BYTES_MAX`](crate::protocol::api::file::INLINE_BYTES_MAX) travel in the request
+/// itself, unless the save is an upload.
+#[derive(Clone)]
 pub struct InMemory {
     /// The kind of the version.
     pub kind: Kind,
@@ -84,6 +85,12 @@ pub struct InMemory {
     pub bytes: Arc<[u8]>,
     /// The file in the node's spool to which the caller has written the bytes. With `None`, they are sent to the node.
     pub spool_file: Option<String>,
+}
+
+impl fmt::Debug for InMemory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "InMemory({} bytes)", self.bytes.len())
+    }
 }
 
 /// Options of [`Client::save_version`].
@@ -256,7 +263,7 @@ impl Client {
         self.complete(SaveJob::open(options).await?, may_degrade).await
     }
 
-    /// Works like [`Client::save_version`], and sends the same requests.
+    /// Works like [`Client::save_version`], for content in memory.
     pub async fn save_from_memory(&self, options: SaveOptions<InMemory>) -> Result<SaveOutcome, Fault> {
         let may_degrade = options.may_degrade;
         self.complete(SaveJob::in_memory(options), may_degrade).await

@@ -274,6 +274,9 @@ impl Standby {
             match timeout_at(self.check_at.min(self.refresh_at), watch.next()).await {
                 // The watch also reports other names with this prefix.
                 Ok(Ok(News::Event(event))) if event.name != self.name => {}
+                // The last check has seen this change, and perhaps hundreds after it.
+                Ok(Ok(News::Event(event)))
+                    if self.known.as_ref().is_some_and(|known| event.revision <= known.revision) => {}
                 Ok(Ok(_)) => break,
                 Ok(Err(error)) => return Err(error.into()),
                 Err(_) => break,

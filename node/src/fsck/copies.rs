@@ -64,6 +64,7 @@ pub(super) fn check(
     quarantine(disk, known, &aside, report);
     known.for_each_expected(&mut |copy| {
         match disk.toc(copy).try_exists() {
+            Ok(false) if disk.is_noted(copy) => {}
             Ok(false) => report(missing(disk, copy, &aside)),
             Err(error) if ours(&error) => return Err(error),
             // A leftover or unreadable block table has already been reported.

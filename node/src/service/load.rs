@@ -35,6 +35,8 @@ use file::File;
 const FORWARD_TIMEOUT_FACTOR: u32 = 4;
 /// Number of attempts in which the head may move before a load claims first and fetches second (R3).
 const CLAIM_TRIES: u32 = 3;
+/// Time after the reply for which the collector leaves a loaded copy alone.
+const OPENED_WITHIN: Duration = Duration::from_millis(500);
 
 impl Service {
     /// Loads on this node, or forwards the request to the node that it names.
@@ -174,7 +176,7 @@ async fn run(
         };
         let loading = Loading { core, who, request, details, fetch, meter: &meter };
         // Protect the copy until the reply: hours may pass before a quorum records it.
-        let _kept = core.storage.keep(segment.id, version).await;
+        let kept = core.storage.keep(segment.id, version).await;
         // The head keeps moving. Claim first, so that no other node can move it.
         if request.claim && attempt > CLAIM_TRIES {
             let Some(epoch) = loading.claim(attempt, deadline).await? else { continue };
@@ -192,7 +194,16 @@ async fn run(
             Err(e) => return Err(e),
         };
         if !request.claim {
-            return loading.finish(obtained, None).await;
+            let loaded = loading.finish(obtained, None).await?;
+            // The client has yet to open the copy, and frequent saves remove its version sooner.
+            if details.is_copied {
+                let opened = core.env.clock.sleep(OPENED_WITHIN);
+                core.env.spawn(async move {
+                    opened.await;
+                    drop(kept);
+                });
+            }
+            return Ok(loaded);
         }
         if let Some(epoch) = loading.claim(attempt, deadline).await? {
             let obtained = loading.refetch_if_retired(obtained, deadline, &meter).await.map_err(Error::unknown)?;

@@ -1,7 +1,8 @@
 //! Saves: register the name, choose targets, send the bytes, collect receipts, commit, and only then acknowledge.
 //!
 //! - `checks`: refuses a save before any work;
-//! - `content`: the bytes of the new version;
+//! - `series`: spares frequent patches the look-up;
+//! - `content`: the bytes of the new version; `inputs`: everything else that its copies need;
 //! - `patch`: applies a patch that the client hands over, or derives one from its file;
 //! - `transfer`: makes the copies and replaces targets that fail;
 //! - `targets`: finds the nodes that need only the changes;
@@ -18,9 +19,11 @@ mod commit;
 mod content;
 mod global;
 mod inherit;
+mod inputs;
 mod own;
 mod patch;
 mod push;
+mod series;
 mod settled;
 mod space;
 mod targets;
@@ -30,6 +33,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_client::protocol::api::file::{self, SaveDetails};
 use cairn_client::protocol::api::{self, Code, Error, Progress, SaveRequest, Saved};
 use cairn_client::protocol::wire::patches::Predecessor;
@@ -58,14 +62,15 @@ use crate::support::repeats::routine;
 use crate::transfer::small::Small;
 use checks::{check, check_new, check_pin, check_segment, check_tier};
 use content::{Content, SpoolFile, source_failed};
+use inputs::CopyInputs;
 use space::{FREE_SPACE, no_room};
 use targets::preferred;
-use transfer::{CopyInputs, Replication};
+use transfer::Replication;
 
 impl Service {
     /// Starts a save, or joins the one with the same request id.
     pub(super) async fn save_here(&self, save: file::Save) -> Result<Progress<Saved>, Error> {
-        let file::Save { save: request, process, details, .. } = save;
+        let file::Save { save: request, process, inline, details, .. } = save;
         if process.is_some_and(|process| process != self.core.process) {
             // The other process may have committed the save.
             return Err(Error::unavailable("the node at this endpoint has restarted, or is another one").unknown());
@@ -86,8 +91,24 @@ impl Service {
         let begin = |meter: Arc<Meter>| async move {
             let (Service { core, caller }, begun) = (&service, service.core.env.clock.now());
             let _job = caller.job_share()?;
-            let save = Save { core: core.clone(), caller: caller.clone(), request: request.into(), details, meter };
-            let saved = save.run().await;
+            let is_busy =
+                || core.requests.patches.is_frequent(request.name.clone(), core.limits.frequent_patches, begun);
+            // An application waits for each save that needs a replica, so those are treated alike at any rate.
+            let is_frequent = details.parent.is_some() && (details.needs_replica || is_busy());
+            let inline = inline.map(Bytes::from_owner);
+            let save = Save {
+                core: core.clone(),
+                caller: caller.clone(),
+                request: request.into(),
+                details,
+                inline,
+                is_frequent,
+                meter,
+            };
+            let saved = save.run().await.map_err(|error| match save.details.needs_replica {
+                true => Error { hint: error.hint.map(|hint| hint.replace(FEWER_REPLICAS, "")), ..error },
+                false => error,
+            });
             caller.audit("save", save.request.name.as_str(), Some(id), saved.as_ref().err());
             match &saved {
                 Ok(_) => core.metrics.saved(core.env.clock.now().saturating_sub(begun)),
@@ -120,6 +141,9 @@ const REFRESH_NAME_EVERY: Duration = Duration::from_secs(REGISTRATION_TTL.as_sec
 /// Maximum number of times that one request may register its name, if the name is freed in between.
 const REGISTERS_MAX: u32 = 64;
 
+/// The end of the hint for a save that has too few targets.
+const FEWER_REPLICAS: &str = ", or lower --replicas";
+
 /// A place among the caller's concurrent transfers, and one among the node's.
 type Permit = (Share, OwnedSemaphorePermit);
 
@@ -129,6 +153,10 @@ struct Save {
     caller: Arc<Caller>,
     request: Arc<SaveRequest>,
     details: SaveDetails,
+    /// The content, if the request has carried it.
+    inline: Option<Bytes>,
+    /// Whether this is a patch of a frequent name.
+    is_frequent: bool,
     meter: Arc<Meter>,
 }
 
@@ -142,9 +170,14 @@ impl Save {
             );
         }
         let _turn = meter.while_queued(&core.env, core.requests.names.wait(&request.name)).await;
-        let share = meter.while_queued(&core.env, self.caller.transfer_share()).await;
-        let permit = meter.while_queued(&core.env, core.transfers.saving.clone().acquire_owned()).await;
-        let permit = (share, permit.map_err(|_| Error::unavailable("the node is stopping"))?);
+        let tried = match self.continue_series().await {
+            Some((state, Err(error))) if !error.retryable && error.outcome == api::Outcome::None => {
+                Some((state.members, error))
+            }
+            Some((_, ended)) => return ended,
+            None => None,
+        };
+        let permit = self.permit().await?;
         let deadline = self.deadline();
         let state = core.cluster.read(deadline).await?.state;
         if let Some(done) = self.committed(&state) {
@@ -153,24 +186,21 @@ impl Save {
             return self.archived(done).await;
         }
         if let Some(refusal) = self.refused(&state) {
-            return Err(refusal);
+            // After the shortcut, the stored reply may be this try's own.
+            return Err(tried.and_then(|_| self.check(&state).err()).unwrap_or(refusal));
         }
-        // The key may have been revoked while the save was queued.
-        self.caller.check(Right::Save, Names::One(&request.name))?;
-        self.details.base.iter().try_for_each(|base| self.caller.check(Right::Load, Names::One(&base.name)))?;
+        self.check_rights()?;
         let state = self.inherit(state, deadline).await?;
-        let checked = match state.by_name(&request.name) {
-            Some(segment) => check_segment(core, &state, segment, request),
-            None => check_new(request),
-        };
-        let checked = checked.and_then(|()| check_tier(core, &state, request));
-        let checked =
-            checked.and_then(|()| if self.details.pin { check_pin(core, &state, &request.name) } else { Ok(()) });
+
         // Make the refusal final, even if its cause goes away later.
-        if let Err(error) = checked {
+        if let Err(error) = self.check(&state) {
             return self.rule_out(error).await;
         }
-        match self.attempt(&state, deadline, permit).await {
+        let attempted = match tried.filter(|(members, _)| *members == state.members) {
+            Some((_, error)) => Err(error),
+            None => self.attempt(&state, deadline, permit).await,
+        };
+        match attempted {
             Err(error) if !error.retryable && error.outcome == api::Outcome::None => {
                 if Box::pin(self.lower_keep(&state, &error)).await {
                     return Err(Error { code: Code::Unavailable, retryable: true, ..error });
@@ -179,6 +209,29 @@ impl Save {
             }
             result => result,
         }
+    }
+
+    async fn permit(&self) -> Result<Permit, Error> {
+        let Self { core, meter, .. } = self;
+        let share = meter.while_queued(&core.env, self.caller.transfer_share()).await;
+        let permit = meter.while_queued(&core.env, core.transfers.saving.clone().acquire_owned()).await;
+        Ok((share, permit.map_err(|_| Error::unavailable("the node is stopping"))?))
+    }
+
+    /// Checks the rights again, because the key may have been revoked while the save was queued.
+    fn check_rights(&self) -> Result<(), Error> {
+        self.caller.check(Right::Save, Names::One(&self.request.name))?;
+        self.details.base.iter().try_for_each(|base| self.caller.check(Right::Load, Names::One(&base.name)))
+    }
+
+    fn check(&self, state: &State) -> Result<(), Error> {
+        let Self { core, request, .. } = self;
+        match state.by_name(&request.name) {
+            Some(segment) => check_segment(core, state, segment, request)?,
+            None => check_new(request)?,
+        }
+        check_tier(core, state, request)?;
+        if self.details.pin { check_pin(core, state, &request.name) } else { Ok(()) }
     }
 
     async fn attempt(&self, state: &State, deadline: Duration, permit: Permit) -> Result<Saved, Error> {
@@ -221,10 +274,10 @@ impl Save {
             if may_derive && own.is_none() && !core.storage.has_capacity(size).await {
                 return Err(no_room());
             }
-            // A single save can wait for a whole transfer. Patches come in series, which must continue meanwhile.
-            let skips_catch_ups = self.details.may_degrade && self.details.parent.is_some();
+
             let order = CopyInputs::new(core, request, target, predecessor, content, meter);
-            self.commit(target, Replication::begin(order, own, wish, permit, self.ack(state), skips_catch_ups)).await
+            self.commit(target, Replication::begin(order, own, wish, permit, self.ack(state), self.skips_laggards()))
+                .await
         };
         let result = tokio::select! {
             biased;
@@ -246,11 +299,18 @@ impl Save {
         result
     }
 
+    /// Returns whether the save does without nodes that are down or catching up. A single save can wait, or be repeated
+    /// by its client. Patches come in series, which must continue at their pace.
+    fn skips_laggards(&self) -> bool {
+        self.details.may_degrade && self.details.parent.is_some()
+    }
+
     /// Returns the acknowledgement to wait for. A draining member is about to leave, and takes no copies.
     fn ack(&self, state: &State) -> Ack {
         let SaveRequest { ack, replicas, .. } = *self.request;
-        let others = state.members.values().filter(|member| member.id != self.core.me() && !member.draining);
-        let others = others.count().max(self.details.needs_replica.into());
+        let others = || state.members.values().filter(|member| member.id != self.core.me() && !member.draining);
+        let least = usize::from(self.details.needs_replica || others().next().is_some());
+        let others = others().filter(|member| member.up || !self.skips_laggards()).count().max(least);
         if self.details.may_degrade { attainable(ack, replicas, others) } else { ack }
     }
 
@@ -265,6 +325,13 @@ impl Save {
 
     async fn open(&self) -> Result<SpoolFile, Error> {
         let (core, file) = (&self.core, Ticket::resolve(&self.request.file));
+        if let Some(small) = self.inline.clone().map(Small::of) {
+            // Refuse before any target makes a copy.
+            if core.storage.space.is_low() && !core.storage.leaves_reserve(0, core.storage.free_for_copies().await) {
+                return Err(no_room());
+            }
+            return Ok(SpoolFile { file: "inline".into(), opened: Arc::new(small.clone()), small: Some(small) });
+        }
         let (name, transfers) = (file.clone(), core.transfers.clone());
         let open = move |disk: &Disk| {
             let opened: Arc<dyn ReadAt> = disk.open_spool(&name)?.into();
@@ -335,7 +402,7 @@ impl Save {
         }
         let up = state.members.values().filter(|m| m.up && m.id != core.me()).count();
         Err(Error::new(Code::Durability, message)
-            .hint(format!("{up} other nodes are up; see `cairn node ls`, add nodes, or lower --replicas")))
+            .hint(format!("{up} other nodes are up; see `cairn node ls`, add nodes{FEWER_REPLICAS}")))
     }
 
     fn register_step(&self, nth: u32) -> RequestId {
@@ -369,13 +436,16 @@ impl Save {
 
     /// Refreshes the registration periodically, so that it does not expire before the first version is committed.
     async fn keep_name(&self, target: Target) -> Infallible {
+        if target.head != Version::NONE {
+            return std::future::pending().await;
+        }
         // A registration by an earlier request may be about to expire.
         let mut delay = if target.new { REFRESH_NAME_EVERY } else { Duration::ZERO };
         loop {
             self.core.env.clock.sleep(delay).await;
             delay = REFRESH_NAME_EVERY;
             // Do not register a name again that has been removed meanwhile.
-            if target.head == Version::NONE && self.core.now().state.segments.contains_key(&target.segment) {
+            if self.core.now().state.segments.contains_key(&target.segment) {
                 // A failure is harmless: the next refresh is still in time.
                 if let Ok(taken) = self.register(target.registered, self.deadline()).await
                     && taken.segment != target.segment

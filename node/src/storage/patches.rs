@@ -6,13 +6,15 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use cairn_store::digest::BLOCK_BYTES;
+use bytes::Bytes;
+use cairn_client::protocol::wire::patches::Predecessor;
+use cairn_store::digest::{BLOCK_BYTES, Digest};
 use cairn_store::disk::{PatchWriter, PatchedCopy, Toc, Unpublished};
 use cairn_store::id::{CopyId, SegmentId, StackId};
 use cairn_store::patch::{PAGE_BYTES, Patch};
 use cairn_store::segment::{Receipt, Version};
 
-use super::{Room, Storage};
+use super::{Room, Storage, free_for_copies, no_space};
 use crate::env::catalogue::Held;
 use crate::env::{Disk, ReadAt};
 use crate::support::jobs::Meter;
@@ -31,7 +33,26 @@ pub struct Patching {
 /// A patched version that can be read, but is not yet a copy.
 pub struct Patched {
     version: Unpublished,
+    /// Whether the version will probably be replaced before it needs a `.toc`.
+    pub is_frequent: bool,
     _held: (PatchTurn, (Room, Promise)),
+}
+
+/// A client's patch that is in memory.
+pub struct SmallPatch {
+    /// The digest of the version that it applies to.
+    pub parent: Digest,
+    /// The ranges.
+    pub patch: Patch,
+    /// The patch file, which ends with their data.
+    pub file: Bytes,
+}
+
+impl SmallPatch {
+    fn data(&self) -> &[u8] {
+        let length = usize::try_from(self.patch.data_bytes()).unwrap_or(usize::MAX);
+        self.file.get(self.file.len().saturating_sub(length)..).unwrap_or_default()
+    }
 }
 
 impl Storage {
@@ -79,6 +100,38 @@ impl Storage {
         })
     }
 
+    /// Finds the parent, checks for space and applies a small patch, all in one step of the blocking pool. Returns the
+    /// parent's copy and the result, or `None` if no copy of the parent can take a patch. Fails like
+    /// [`Storage::begin_patch`].
+    pub async fn apply_small(
+        &self,
+        turn: PatchTurn,
+        Predecessor { segment, version }: Predecessor,
+        small: Arc<SmallPatch>,
+    ) -> io::Result<Option<(CopyId, Patched)>> {
+        let new = space_for(&small.patch);
+        let room = self.has_capacity(new).await.then(|| self.reserve_capacity(new)).flatten().ok_or_else(no_space)?;
+        let held = (turn, (room, self.space.promise(new)));
+        let (catalogue, unused, spare) = (self.env.catalogue.clone(), StackId(self.env.uuid()), self.space.reserve());
+        let apply = move |disk: &Disk| {
+            let is_parent = |held: &Held| held.digest == small.parent && disk.can_patch(held.copy);
+            let Some(parent) = catalogue.find(segment, version).unwrap_or_default().into_iter().rfind(is_parent)
+            else {
+                return Ok(None);
+            };
+            // The reserve includes the promise for this patch.
+            if free_for_copies(disk) < Some(spare) {
+                return Err(no_space());
+            }
+            let Some(mut writer) = disk.patch(parent.copy, small.patch.clone(), unused, spare)? else {
+                return Ok(None);
+            };
+            writer.append(small.data())?;
+            Ok(Some((parent.copy, Patching { writer, held }.finish()?)))
+        };
+        self.env.on_disk(apply).await
+    }
+
     /// Starts a patch of any copy. One that cannot take a patch is copied first, as the base of a new stack.
     ///
     /// # Errors
@@ -107,22 +160,31 @@ impl Storage {
 
     /// Reserves capacity and disk space for a patch.
     pub(super) async fn room_for(&self, patch: &Patch) -> io::Result<(Room, Promise)> {
-        // An edit may touch two pages more than its data fills, and the record takes at least one.
-        let pages = 2 * patch.edits().len() as u64 + 1;
-        let new = patch.data_bytes().saturating_add(pages * PAGE_BYTES as u64);
-        let new = new.min(patch.size().saturating_add(BLOCK_BYTES as u64));
+        let new = space_for(patch);
         let _guard = self.creating.lock().await;
         Ok((self.reserve(new, new).await?, self.space.promise(new)))
     }
 
     /// Makes a patched version durable, publishes it as the copy that `toc` describes, and returns its receipt.
     pub async fn publish_patched(&self, patched: Patched, toc: Toc) -> io::Result<Receipt> {
-        let Patched { version, _held } = patched;
-        let receipt =
-            self.publish_with(toc, move |disk: &Disk, toc: &Toc| disk.publish_patched(version, toc)).await?;
+        let Patched { version, is_frequent, _held } = patched;
+        let secret = is_frequent.then(|| self.env.uuid());
+        let publish = move |disk: &Disk, toc: &Toc| match secret {
+            Some(secret) => disk.publish_noted(version, toc, secret),
+            None => disk.publish_patched(version, toc),
+        };
+        let receipt = self.publish_with(toc, publish).await?;
         self.metrics.patches.inc();
         Ok(receipt)
     }
+}
+
+/// Returns the most bytes that a patch takes in its stack.
+fn space_for(patch: &Patch) -> u64 {
+    // An edit may touch two pages more than its data fills, and the record takes at least one.
+    let pages = 2 * patch.edits().len() as u64 + 1;
+    let new = patch.data_bytes().saturating_add(pages * PAGE_BYTES as u64);
+    new.min(patch.size().saturating_add(BLOCK_BYTES as u64))
 }
 
 impl Patching {
@@ -138,7 +200,7 @@ impl Patching {
 
     /// Completes the patch.
     pub fn finish(self) -> io::Result<Patched> {
-        Ok(Patched { version: self.writer.finish()?, _held: self.held })
+        Ok(Patched { version: self.writer.finish()?, is_frequent: false, _held: self.held })
     }
 }
 

@@ -11,8 +11,10 @@ use cairn_store::crash_point;
 use cairn_store::disk::{Allocation, CopyInfo, Toc, Unpublished};
 use cairn_store::id::{CopyId, SegmentId, StackId};
 use cairn_store::patch::{EDITS_MAX, PatchBuilder};
+use cairn_store::plan::patch::TAIL_GRACE_BYTES;
 
 use super::Storage;
+use super::in_use::Hold;
 use super::patches::copy_data;
 use super::reading::Reading;
 use crate::env::Disk;
@@ -23,7 +25,9 @@ const BLOCKS_PER_STEP: usize = 16;
 /// Maximum number of times that a new stack catches up while saves continue.
 const CATCH_UPS_MAX: usize = 8;
 /// A new stack has caught up once it lacked at most this many bytes.
-const CAUGHT_UP_BYTES: u64 = 4 << 20;
+const CAUGHT_UP_BYTES: u64 = 256 << 10;
+/// Compactions wait only on a node that has room for this many graces.
+const GRACES_MIN: u64 = 4;
 
 impl Storage {
     /// Returns the file of a copy for an application. A patched copy becomes plain first.
@@ -42,9 +46,16 @@ impl Storage {
         self.env.on_disk(hand_out).await?.ok_or_else(|| ErrorKind::NotFound.into())
     }
 
+    /// Takes a stack that is due for compaction.
+    pub fn next_to_compact(&self) -> Option<StackId> {
+        let room = GRACES_MIN * TAIL_GRACE_BYTES;
+        let has_room = self.fits(room) && self.leaves_reserve(room, self.space.seen().free);
+        self.env.disk.next_to_compact(if has_room { TAIL_GRACE_BYTES } else { 0 })
+    }
+
     /// Gives the newest committed copy of a stack a new base. Fails like [`Storage::hand_out`].
     pub async fn compact(&self, stack: StackId) -> io::Result<()> {
-        let (committed, _) = self.heads_of(stack, None).await?;
+        let (committed, _, _kept) = self.heads_of(stack, None).await?;
         let (written, base) = self.write_out(committed, &Meter::default()).await?;
         crash_point!("compact.written");
         let moved = self.move_onto(written, base, stack).await;
@@ -63,15 +74,16 @@ impl Storage {
         let mut version = self.env.on_disk(begin).await?;
         // Saves wait only for the last step.
         for _ in 0..CATCH_UPS_MAX {
-            let (copy, _) = self.heads_of(old, Some(segment)).await?;
+            let (copy, _, _kept) = self.heads_of(old, Some(segment)).await?;
             let data;
             (version, data) = self.catch_up(version, copy).await?;
+            version = self.env.blocking(move || version.sync().map(|()| version)).await??;
             if data <= CAUGHT_UP_BYTES {
                 break;
             }
         }
         let _turn = self.patching.wait(&segment).await;
-        let (committed, newer) = self.heads_of(old, Some(segment)).await?;
+        let (committed, newer, _kept) = self.heads_of(old, Some(segment)).await?;
         for copy in [committed].into_iter().chain(newer) {
             let (mut same, _) = self.catch_up(version, copy).await?;
             version = self.env.on_disk(move |disk| disk.move_patched(copy, &mut same).map(|()| same)).await?;
@@ -84,7 +96,14 @@ impl Storage {
     ///
     /// A repair appends old versions after new ones. A standby's copy need not be referenced, and its version may already
     /// have been dropped.
-    async fn heads_of(&self, stack: StackId, segment: Option<SegmentId>) -> io::Result<(CopyId, Option<CopyId>)> {
+    async fn heads_of(
+        &self,
+        stack: StackId,
+        segment: Option<SegmentId>,
+    ) -> io::Result<(CopyId, Option<CopyId>, Hold)> {
+        // Retention may remove the version within milliseconds.
+        let _guard = self.deleting.lock().await;
+        let kept = self.kept.clone();
         let state = self.cluster.now().state;
         let is_committed = move |info: &CopyInfo| {
             state.segments.get(&info.segment).is_some_and(|segment| match segment.versions.get(&info.version) {
@@ -100,7 +119,7 @@ impl Storage {
             copies.sort_by_key(|info| Reverse(info.version));
             let committed = copies.iter().find(|info| is_committed(info)).ok_or(ErrorKind::NotFound)?;
             let newer = copies.first().filter(|newest| newest.version > committed.version);
-            Ok((committed.copy, newer.map(|info| info.copy)))
+            Ok((committed.copy, newer.map(|info| info.copy), kept.hold(committed.segment, committed.version)))
         };
         self.env.on_disk(find).await
     }

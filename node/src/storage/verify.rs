@@ -229,6 +229,8 @@ impl Storage {
         drop(guard);
         match quarantined {
             Ok(()) => {}
+            // The copy has no files to move yet. The collector deletes it once the cluster no longer lists it.
+            Err(e) if e.kind() == io::ErrorKind::StorageFull => {}
             Err(e) if is_transient(&e) => {
                 tracing::warn!(%copy, error = %e, "failed to quarantine a bad copy; will retry");
                 return;

@@ -29,6 +29,8 @@ pub struct Limits {
     pub small_bytes: u64,
     /// Number of copies in one part of the journal from which their files are deferred. Only the simulation changes it.
     pub busy_copies: usize,
+    /// Number of patches within one to two seconds from which a name counts as *frequent*. Only the simulation changes it.
+    pub frequent_patches: usize,
     /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
     /// Only the simulation changes it.
     pub large_bytes: u64,
@@ -100,6 +102,7 @@ impl Default for Limits {
             rate_min: 64 << 10,
             small_bytes: SMALL_BYTES_MAX,
             busy_copies: 64,
+            frequent_patches: 32,
             large_bytes: 8 << 20,
             uses_patches: true,
             reserve: 64 << 20,

@@ -4,9 +4,11 @@
 //! `PatchReceiver` the receiver's. A receiver that declines the patch gets the version by another transfer.
 //!
 //! - `push`: both sides of a push. `pull`: the loader's side of a pull, whose other side is in [`super::serve`].
+//! - `small`: a push in one message, to a holder that has the parent.
 
 pub(super) mod pull;
 pub(super) mod push;
+pub(super) mod small;
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +18,7 @@ use cairn_client::protocol::wire::ranges::{Ask, HoleList};
 use cairn_client::protocol::wire::{self, WireError};
 use cairn_store::digest::{BlockTable, Digest, table_len};
 use cairn_store::disk::PatchedCopy;
-use cairn_store::patch::{Edit, Patch};
+use cairn_store::patch::Patch;
 use cairn_store::plan::patch::{changed_blocks, is_worthwhile};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -24,7 +26,7 @@ use super::Transfers;
 use super::range_sender::{RangeSender, holes_of, out_of_place};
 use crate::env::catalogue::Held;
 use crate::env::{PayloadLimits, Progress, ReadAt, Sink, Stream};
-use crate::storage::patches::{PatchTurn, Patched, Patching};
+use crate::storage::patches::{PatchTurn, Patched, Patching, SmallPatch};
 use crate::support::jobs::Meter;
 use crate::support::metrics::Metrics;
 
@@ -40,6 +42,10 @@ pub struct PatchSource {
     pub table: Arc<BlockTable>,
     /// What is known of its changed pages.
     pub history: History,
+    /// The client's patch, if it fits into one message.
+    pub small: Option<Arc<SmallPatch>>,
+    /// Whether the name is patched many times a second.
+    pub is_frequent: bool,
 }
 
 /// The source of a version's changed pages.
@@ -66,6 +72,11 @@ impl History {
 }
 
 impl PatchSource {
+    /// Describes a version that no client has handed over as a patch.
+    pub fn new(content: Arc<dyn ReadAt>, table: Arc<BlockTable>, history: History) -> Self {
+        Self { content, table, history, small: None, is_frequent: false }
+    }
+
     /// Describes the changes since the receiver's version, and sends the data that it requests. Returns the connection
     /// and the number of bytes sent.
     pub(super) async fn send(
@@ -181,8 +192,7 @@ impl PatchReceiver<'_> {
     }
 
     async fn begin(&self, turn: PatchTurn, patch: Patch) -> Result<(Patch, Patching), Declined> {
-        let zeros = patch.edits().iter().filter(|edit| edit.is_hole).map(Edit::length).sum::<u64>()
-            + patch.size().saturating_sub(self.parent.size).saturating_sub(patch.data_bytes());
+        let zeros = patch.new_zeros(self.parent.size);
         if !is_worthwhile(patch.data_bytes(), patch.size()) || zeros > ZEROS_BYTES_MAX {
             return Err(Declined::NeedsWhole);
         }

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use cairn_client::protocol::wire::patches::{PatchPull, PatchPush, RangePushAfter};
+use cairn_client::protocol::wire::patches::{PatchPull, PatchPush, RangePushAfter, SmallPatchPush};
 use cairn_client::protocol::wire::ranges::{
     Follow, PROBE, RangePull, RangePush, RangesSupported, SmallPull, SmallPush,
 };
@@ -75,6 +75,7 @@ async fn serve_request(
         }
         SmallPush::NUMBER if is_member => small::receive(transfers, stream, wire::decode(body)?).await,
         PatchPush::NUMBER if is_member => patch::push::receive(transfers, stream, wire::decode(body)?).await,
+        SmallPatchPush::NUMBER if is_member => patch::small::receive(transfers, stream, wire::decode(body)?).await,
         Follow::NUMBER if is_member => relay::serve(transfers, stream, wire::decode(body)?).await,
         _ if kind == Kind::Snapshot as u16 && is_member => {
             snapshot::receive(&transfers.cluster, stream, body, || caller.is_admitted()).await

@@ -126,9 +126,7 @@ async fn serve(
             Form::Patch(since) => {
                 let table = Arc::new(toc.table.clone());
                 let history = patched.map_or(History::Unknown, |(_, content)| History::Stack(Arc::new(content)));
-                PatchSource { content: source, table, history }
-                    .send(transfers, stream, since, transfers.count_sent())
-                    .await
+                PatchSource::new(source, table, history).send(transfers, stream, since, transfers.count_sent()).await
             }
         }
     };

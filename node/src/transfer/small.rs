@@ -6,13 +6,14 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use cairn_client::protocol::wire::ranges::{HoleList, SmallPush};
-use cairn_client::protocol::wire::{self, Push, WireError};
+use cairn_client::protocol::wire::{self, Frame, Push, PushDone, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::BlockTable;
 use cairn_store::disk::{Holes, SMALL_BYTES_MAX, SmallCopy};
 use cairn_store::id::NodeId;
 use cairn_store::segment::Receipt;
 use tokio::io::AsyncReadExt;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::push::{PushError, accept_receipt};
 use super::{Transfers, digest, receive, too_busy};
@@ -31,6 +32,11 @@ pub struct Small {
 }
 
 impl Small {
+    /// Hashes bytes without holes.
+    pub fn of(bytes: Bytes) -> Self {
+        Self { table: BlockTable::of(&bytes), bytes, holes: Holes::default() }
+    }
+
     /// Reads a source of at most [`SMALL_BYTES_MAX`]. This call blocks.
     ///
     /// # Errors
@@ -83,16 +89,10 @@ pub async fn push(
     small: &Small,
     meter: &Meter,
 ) -> Result<Receipt, PushError> {
-    let _permit =
-        meter.while_queued(&transfers.env, transfers.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
     let time = transfers.cluster.view.borrow().state.time;
     let header =
         SmallPush { push: push.clone(), holes: HoleList::of(&small.holes), digest: small.table.digest(), time };
-    let mut message = Vec::new();
-    wire::send(&mut message, &header).await?;
-    message.extend_from_slice(&small.bytes);
-    let exchanged = transfers.exchange::<_, PushError>(target, &message, transfers.receipt_timeout());
-    let (stream, done) = meter.while_ticking(&transfers.env, exchanged).await?.ok_or(PushError::Silent)?;
+    let (stream, done) = send_message(transfers, target, &header, &small.bytes, meter).await?;
     meter.add(push.size);
     transfers.metrics.sent.inc_by(push.size);
     accept_receipt(transfers, target, push.copy, stream, done)
@@ -104,23 +104,8 @@ pub(super) async fn receive(
     mut stream: Box<dyn Stream>,
     SmallPush { push, holes, digest, time }: SmallPush,
 ) -> Result<Box<dyn Stream>, WireError> {
-    let (length, holes) = (length_of(push.size)?, holes.checked(push.size)?);
-    // The permits bound the memory. Without one, the bytes are read only to reach the next request.
-    let permit = transfers.acquire_serve_permit().await;
-    let mut bytes = Vec::with_capacity(if permit.is_some() { length } else { 0 });
-    let read = async {
-        let mut payload = (&mut stream).take(push.size);
-        match permit {
-            Some(_) => while payload.limit() > 0 && payload.read_buf(&mut bytes).await? > 0 {},
-            None => drop(tokio::io::copy(&mut payload, &mut tokio::io::sink()).await?),
-        }
-        if payload.limit() == 0 { Ok(()) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
-    };
-    transfers
-        .env
-        .timeout(transfers.time_limit_for(push.size), read)
-        .await
-        .ok_or(io::Error::from(io::ErrorKind::TimedOut))??;
+    let holes = holes.checked(push.size)?;
+    let (bytes, permit) = receive_bytes(transfers, &mut stream, push.size).await?;
     transfers.metrics.received.inc_by(push.size);
     let store = async {
         permit.as_ref().ok_or_else(too_busy)?;
@@ -136,4 +121,43 @@ pub(super) async fn receive(
     };
     receive::reply(transfers, &mut stream, &push, store.await).await?;
     Ok(stream)
+}
+
+/// Sends a frame and the bytes that follow it, and waits for the reply.
+pub(super) async fn send_message(
+    transfers: &Transfers,
+    target: NodeId,
+    header: &impl Frame,
+    bytes: &[u8],
+    meter: &Meter,
+) -> Result<(Box<dyn Stream>, PushDone), PushError> {
+    let _permit =
+        meter.while_queued(&transfers.env, transfers.pushing.acquire()).await.map_err(|_| PushError::Silent)?;
+    let mut message = Vec::new();
+    wire::send(&mut message, header).await?;
+    message.extend_from_slice(bytes);
+    let exchanged = transfers.exchange::<_, PushError>(target, &message, transfers.receipt_timeout());
+    meter.while_ticking(&transfers.env, exchanged).await?.ok_or(PushError::Silent)
+}
+
+/// Reads the `size` bytes after a frame. The permits bound the memory. Without one, the bytes are read only to reach the
+/// next request.
+pub(super) async fn receive_bytes(
+    transfers: &Transfers,
+    stream: &mut Box<dyn Stream>,
+    size: u64,
+) -> io::Result<(Vec<u8>, Option<OwnedSemaphorePermit>)> {
+    let length = length_of(size)?;
+    let permit = transfers.acquire_serve_permit().await;
+    let mut bytes = Vec::with_capacity(if permit.is_some() { length } else { 0 });
+    let read = async {
+        let mut payload = stream.take(size);
+        match permit {
+            Some(_) => while payload.limit() > 0 && payload.read_buf(&mut bytes).await? > 0 {},
+            None => drop(tokio::io::copy(&mut payload, &mut tokio::io::sink()).await?),
+        }
+        if payload.limit() == 0 { Ok(()) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
+    };
+    transfers.env.timeout(transfers.time_limit_for(size), read).await.ok_or(io::ErrorKind::TimedOut)??;
+    Ok((bytes, permit))
 }

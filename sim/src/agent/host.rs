@@ -325,7 +325,7 @@ impl StateCapture for SimHost {
         let options = options.map_source(|staged| {
             let staged = spooled.insert(staged);
             InMemory {
-                kind: cairn_store::segment::Kind::File,
+                kind: Kind::File,
                 bytes: staged.bytes.clone(),
                 spool_file: is_local.then(|| staged.file.clone()),
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_client::connection::Client;
-use cairn_client::protocol::api::file::Load;
+use cairn_client::protocol::api::file::{INLINE_BYTES_MAX, Load};
 use cairn_client::protocol::api::{
     ClaimRequest, Code, Error, LoadRequest, Loaded, PinRequest, Progress, ReleaseRequest, RemoveRequest, Saved,
     UnpinRequest,
@@ -197,6 +197,8 @@ impl Desk {
                     if_version,
                     epoch,
                     attributes: attributes_of(request),
+                    // Half of the saves without a spool file carry their content.
+                    upload: request.0.as_u128().is_multiple_of(2),
                     parent,
                     ..SaveOptions::new(name, content)
                 };
@@ -248,7 +250,8 @@ impl Desk {
     }
 
     async fn save(&self, client: &Client, options: SaveOptions<InMemory>, timeout: Duration) -> Reply {
-        let (is_upload, is_patch) = (options.source.spool_file.is_none(), options.parent.is_some());
+        let is_carried = !options.upload && options.source.bytes.len() <= INLINE_BYTES_MAX;
+        let (is_upload, is_patch) = (options.source.spool_file.is_none() && !is_carried, options.parent.is_some());
         match tokio::time::timeout(timeout * JOB_TIMEOUT_FACTOR, client.save_from_memory(options)).await {
             Ok(Ok(SaveOutcome { saved, .. })) => {
                 if is_upload {

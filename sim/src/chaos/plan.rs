@@ -290,6 +290,7 @@ fn spec(rng: &SplitMix) -> Spec {
             small_bytes: rng.one_of([0, 4 << 10, SMALL_BYTES_MAX]),
             busy_copies: rng.one_of([0, 4]),
             large_bytes: rng.one_of([8 << 10, u64::MAX]),
+            frequent_patches: rng.one_of([0, 0, 1]),
             ..Limits::default()
         },
         raft: RaftTimes { snapshot_every: 60, log_kept: 20, ..RaftTimes::default() },

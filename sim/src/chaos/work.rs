@@ -11,7 +11,7 @@ use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
-use cairn_store::segment::{Ack, Epoch, Version};
+use cairn_store::segment::{Ack, Epoch, Kind, Version};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::sleep;
 
@@ -23,8 +23,8 @@ use crate::patches::{self, random_patch};
 use crate::rng::SplitMix;
 use crate::world::Machine;
 
-/// One save in this many is an upload from a machine without a node, on average.
-const UPLOAD_EVERY: u64 = 6;
+/// One save in this many comes from a machine without a node, on average.
+const REMOTE_EVERY: u64 = 3;
 /// The sizes of the versions that later saves change a little, in bytes. Larger ones would slow down a run.
 pub(super) const PATCHED_BYTES: Range<usize> = 9_000..300_000;
 /// One save in this many after such a version has new content throughout, on average.
@@ -120,7 +120,7 @@ impl Worker<'_> {
             Some(patch) => patches::file_of(&patch, &bytes)?,
             None => bytes,
         };
-        let spool_file = Some(file_of(request)).filter(|_| self.rng.below(UPLOAD_EVERY) > 0);
+        let spool_file = Some(file_of(request)).filter(|_| self.rng.below(REMOTE_EVERY) > 0);
         // No application runs on a machine that is off.
         if spool_file.as_ref().is_some_and(|file| !machine.is_on() || machine.disk.write_spool(file, &bytes).is_err())
         {
@@ -135,10 +135,10 @@ impl Worker<'_> {
             if_version: Some(known.head).filter(|_| parent.is_some() || guarded && self.rng.below(2) == 0),
             epoch: Some(known.epoch).filter(|epoch| guarded && *epoch != Epoch::default()),
         };
-        self.desk.contents.borrow_mut().insert(
-            request,
-            (InMemory { kind: cairn_store::segment::Kind::File, bytes: bytes.into(), spool_file }, parent),
-        );
+        self.desk
+            .contents
+            .borrow_mut()
+            .insert(request, (InMemory { kind: Kind::File, bytes: bytes.into(), spool_file }, parent));
         let reply = self.repeat(&machine, request, name, ask).await?;
         self.desk.contents.borrow_mut().remove(&request);
         if reply != Reply::Unknown {

@@ -13,7 +13,7 @@ use cairn_store::disk::{Allocation, Appender, FileSystem, Holes, Names, NewFile,
 use cairn_store::id::{CopyId, StackId};
 
 use super::fault::Faults;
-use super::forms::describe;
+use super::forms::{describe, noted};
 use crate::files::{File, Files};
 
 /// The unit in which zeros are reported as holes, in bytes.
@@ -238,6 +238,13 @@ impl Appender for MemWriter {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        let mut state = self.system.state();
+        if let Some(stack) = stack_of_patches(&self.path)
+            && let Ok(tail) = state.files.open(&format!("segments/{stack}.tail"))
+        {
+            state.stacked.extend(noted(stack, &tail, self.file.clone(), false).iter().map(|info| (info.copy, stack)));
+        }
+        drop(state);
         self.system.sync_file(&self.path, &self.file)
     }
 }
@@ -290,6 +297,10 @@ impl ReadAt for OpenFile {
         None
     }
 
+    fn forget_cached(&self) {
+        self.file.forget_cached();
+    }
+
     /// Reports every page of zeros as a hole, like a file system that compresses.
     fn holes(&self) -> Holes {
         let mut holes: Vec<Range<u64>> = Vec::new();
@@ -310,6 +321,11 @@ impl ReadAt for OpenFile {
 /// Returns the copy whose `.toc` is at `path`.
 pub(super) fn copy_of_toc(path: &str) -> Option<CopyId> {
     path.rsplit_once('/')?.1.strip_suffix(".toc")?.parse().ok()
+}
+
+/// Returns the stack whose patches are at `path`.
+fn stack_of_patches(path: &str) -> Option<StackId> {
+    path.strip_prefix("segments/")?.strip_suffix(".patches")?.parse().ok()
 }
 
 /// Returns the parent directory of `path`.

@@ -99,6 +99,12 @@ impl File {
         contents.dropped.push(unsynced);
     }
 
+    /// Empties the page cache, which had the only copy of the bytes whose fsync has failed.
+    pub fn forget_cached(&self) {
+        let Contents { bytes, dropped, .. } = &mut *self.lock();
+        dropped.iter().for_each(|dropped| bytes.get_mut(dropped.clone()).unwrap_or_default().fill(0));
+    }
+
     /// Inverts one byte in place. The corruption persists without an fsync.
     pub fn flip(&self, offset: usize) -> io::Result<()> {
         let mut contents = self.lock();

@@ -74,11 +74,11 @@ impl Writer<'_> {
     }
 
     async fn only_changed_pages_travel(&mut self) -> anyhow::Result<()> {
-        for is_patch in [false, true] {
+        for (is_patch, sent) in [(false, PAGE_BYTES), (true, 16)] {
             let saved = self.write(self.cluster.rng.index(2 * BLOCK_BYTES / 16) * 16, 16, is_patch).await?;
             ensure!(
-                saved.bytes_sent == 2 * PAGE_BYTES as u64,
-                "the owner sent {} bytes for one page",
+                saved.bytes_sent == 2 * sent as u64,
+                "the owner sent {} bytes for a change of 16",
                 saved.bytes_sent
             );
         }

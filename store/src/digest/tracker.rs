@@ -52,8 +52,9 @@ impl TableTracker {
                     has_units.then(|| Units::of(index, bytes))
                 }
             };
-            let checksum =
-                known.as_ref().map_or_else(|| hash_block(index, bytes, block_count(size) == 1), Units::checksum);
+            let checksum = known
+                .as_ref()
+                .map_or_else(|| hash_block(index, bytes, block_count(size) == 1), |units| units.checksum_in(size));
             checksums.push((u32::try_from(index).map_err(io::Error::other)?, checksum));
             self.units.extend(known.map(|known| (index, known)));
         }

@@ -17,6 +17,7 @@ pub(super) struct Tree {
     blocks: Vec<Checksum>,
     /// The chaining value of each group, once it has been computed.
     groups: Vec<OnceLock<Checksum>>,
+    digest: OnceLock<Digest>,
 }
 
 impl Tree {
@@ -26,6 +27,10 @@ impl Tree {
 
     /// Returns the digest. Hashes only the groups that have changed since the last call.
     pub(super) fn digest(&self) -> Digest {
+        *self.digest.get_or_init(|| self.hash())
+    }
+
+    fn hash(&self) -> Digest {
         if self.groups.len() <= 1 {
             return root(&self.blocks);
         }
@@ -39,6 +44,7 @@ impl Tree {
             self.groups.truncate(count.min(self.blocks.len()) / GROUP_BLOCKS);
             self.groups.resize(count.div_ceil(GROUP_BLOCKS), OnceLock::new());
             self.blocks.resize(count, [0; 32]);
+            self.digest.take();
         }
     }
 
@@ -46,12 +52,13 @@ impl Tree {
     pub(super) fn set(&mut self, index: usize, checksum: Checksum) -> Option<()> {
         *self.blocks.get_mut(index)? = checksum;
         self.groups.get_mut(index / GROUP_BLOCKS)?.take();
+        self.digest.take();
         Some(())
     }
 }
 
 /// Returns the hash of a tree whose subtrees have equal sizes, except the last. A single one is already the hash.
-fn root(subtrees: &[Checksum]) -> Digest {
+pub(super) fn root(subtrees: &[Checksum]) -> Digest {
     // BLAKE3 splits at the largest power of two below the length, which is the boundary of a subtree.
     match subtrees.split_at_checked(left_blocks(subtrees.len())) {
         Some((left, right)) if !right.is_empty() => {
@@ -63,7 +70,7 @@ fn root(subtrees: &[Checksum]) -> Digest {
 
 impl From<Vec<Checksum>> for Tree {
     fn from(blocks: Vec<Checksum>) -> Self {
-        Self { groups: vec![OnceLock::new(); blocks.len().div_ceil(GROUP_BLOCKS)], blocks }
+        Self { groups: vec![OnceLock::new(); blocks.len().div_ceil(GROUP_BLOCKS)], blocks, digest: OnceLock::new() }
     }
 }
 

@@ -1,24 +1,28 @@
 //! The checksums of the parts of one block, so that a small change is hashed again without the rest of its block.
 
-use super::{BLOCK_BYTES, Checksum, subtree, subtree_value};
+use super::tree::root;
+use super::{BLOCK_BYTES, Checksum, block_count, subtree, subtree_value};
 
 /// Size of a unit, in bytes. BLAKE3 hashes 16 KiB at once, so smaller ones only take more memory.
 pub(crate) const UNIT_BYTES: usize = 16 << 10;
 /// Number of units in a block.
 pub(crate) const UNITS: usize = BLOCK_BYTES / UNIT_BYTES;
 
-/// The chaining values of the units of a full block, in a version with several blocks.
+/// The chaining values of the units of a block that has several.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Units {
     /// The offset of the block in the version.
     offset: u64,
     values: [Checksum; UNITS],
+    /// The number of units that the block has.
+    count: usize,
 }
 
 impl Units {
     /// Hashes the block with this index.
     pub(crate) fn of(index: u64, block: &[u8]) -> Self {
-        let mut units = Self { offset: index.saturating_mul(BLOCK_BYTES as u64), values: [[0; 32]; UNITS] };
+        let offset = index.saturating_mul(BLOCK_BYTES as u64);
+        let mut units = Self { offset, values: [[0; 32]; UNITS], count: block.len().div_ceil(UNIT_BYTES) };
         block.chunks(UNIT_BYTES).enumerate().for_each(|(unit, bytes)| units.update(unit, bytes));
         units
     }
@@ -36,9 +40,15 @@ impl Units {
         }
     }
 
-    /// Returns the block's entry in the block table.
-    pub(crate) fn checksum(&self) -> Checksum {
-        subtree(&self.values)
+    /// Records that the block now has `length` bytes. The caller updates the units that this changes.
+    pub(crate) fn resize(&mut self, length: usize) {
+        self.count = length.div_ceil(UNIT_BYTES);
+    }
+
+    /// Returns the block's entry in the table of a version of `size` bytes.
+    pub(crate) fn checksum_in(&self, size: u64) -> Checksum {
+        let values = self.values.get(..self.count).unwrap_or_default();
+        if block_count(size) == 1 { root(values).0 } else { subtree(values) }
     }
 
     fn hash(&self, unit: usize, bytes: &[u8]) -> Checksum {

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 
 use super::real::RealFileSystem;
 use super::small::{Deferred, Unsynced};
-use super::stack::Registry;
+use super::stack::{Registry, Tails};
 use super::system::{FileSystem, NewFile};
 use super::{is_unreadable, plain};
 #[cfg(all(feature = "crash-points", debug_assertions))]
@@ -53,6 +53,7 @@ pub struct Disk {
     pub(super) deferred: Deferred,
     pub(super) unsynced: Unsynced,
     pub(super) registry: Registry,
+    pub(super) tails: Tails,
     /// The locks of [`Disk::lock_copy`]. Copies share one if a random byte of their ids is equal.
     copy_locks: [Mutex<()>; 256],
 }
@@ -107,7 +108,16 @@ impl Disk {
     pub fn over(files: Arc<dyn FileSystem>, dir: &Path) -> Self {
         let (deferred, unsynced) = (Deferred::default(), Unsynced::default());
         let (registry, copy_locks) = (Registry::default(), [const { Mutex::new(()) }; 256]);
-        Self { dir: dir.to_path_buf(), files, drafts: AtomicU64::new(0), deferred, unsynced, registry, copy_locks }
+        Self {
+            dir: dir.to_path_buf(),
+            files,
+            drafts: AtomicU64::new(0),
+            deferred,
+            unsynced,
+            registry,
+            tails: Tails::default(),
+            copy_locks,
+        }
     }
 
     /// Keeps other threads from replacing or removing a copy's `.toc`, and so from changing the copy's form.

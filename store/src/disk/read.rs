@@ -78,13 +78,13 @@ impl Disk {
     }
 
     fn open_published(&self, copy: CopyId, may_be_cached: bool) -> io::Result<OpenCopy> {
-        let _lock = self.lock_copy(copy);
+        let lock = self.lock_copy(copy);
         let (info, table) = self.read_stored(copy)?;
         let Some(position) = info.position else {
             let toc = info.with_table(table.ok_or(ErrorKind::InvalidData)?);
             return Ok(OpenCopy { toc, content: self.open_plain(copy)?.into(), patched: None });
         };
-        let patched = self.open_patched(&info, position, may_be_cached)?;
+        let patched = self.open_patched(&info, position, may_be_cached, lock)?;
         let toc = info.with_table(patched.table().clone());
         Ok(OpenCopy { toc, content: Arc::new(patched.clone()), patched: Some((position, patched)) })
     }
@@ -124,6 +124,9 @@ impl Disk {
 
     /// Returns the description of a copy, and its block table if it is plain.
     pub(super) fn read_stored(&self, copy: CopyId) -> io::Result<(CopyInfo, Option<BlockTable>)> {
+        if let Some(info) = self.tails.info(copy) {
+            return Ok((info, None));
+        }
         match self.deferred.toc(copy) {
             Some(toc) => Ok((toc.info(), Some(toc.table))),
             None => self.read_toc_at(&self.toc(copy), copy),

@@ -17,7 +17,7 @@ const DAMAGED_MAX: usize = 16;
 /// A finding in the directories of copies. [`Disk::scan`] acts on it, and an offline check only reports it.
 #[derive(Debug)]
 pub enum Found {
-    /// A copy with all its files and a valid `.toc`. Its bytes were not verified.
+    /// A copy with all its files and a valid `.toc` or note. Its bytes were not verified.
     Copy(CopyInfo),
     /// A copy with a damaged `.toc`. A start quarantines it, unless most copies are damaged.
     Damaged(CopyId, io::Error),
@@ -46,6 +46,11 @@ impl Disk {
     /// Reports the contents of each directory of copies without changing anything. Missing directories are skipped.
     /// There must be no concurrent writer, because a copy that is being written is reported as unfinished.
     pub fn survey(&self, report: &mut dyn FnMut(Found) -> io::Result<()>) -> io::Result<()> {
+        match self.read_tails() {
+            Ok(noted) => noted.into_iter().try_for_each(|info| report(Found::Copy(info)))?,
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => report(Found::Unlisted(self.segments(), error))?,
+        }
         self.shards().try_for_each(|shard| {
             let mut report = |found| match found {
                 Found::Unlisted(_, error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -91,6 +96,11 @@ impl Disk {
                 self.quarantine_folder().display()
             );
             return Err(io::Error::other(text));
+        }
+        self.sync_tails()?;
+        for info in self.read_tails()? {
+            info.position.inspect(|position| self.registry.keep(info.copy, *position));
+            report(info);
         }
         self.register_stacks(&damaged)?;
         for copy in damaged.into_iter().chain(half_moved) {
@@ -147,6 +157,7 @@ impl Disk {
         let _lock = self.lock_copy(copy);
         self.registry.set_private(copy, false);
         self.write_deferred(copy)?;
+        self.write_noted(copy)?;
         let mut has_bytes = self.exists(&self.seg(copy))?;
         for stack in self.registry.kept_by(copy) {
             self.registry.close(stack);
@@ -192,7 +203,9 @@ impl Disk {
     /// Removes a copy from quarantine. It stays while the other copies of its stack await a check, so that a restart
     /// repeats that check.
     pub fn forget(&self, copy: CopyId) -> io::Result<()> {
-        if self.registry.has_unchecked_damage(copy) {
+        // A start would also bring the copy back from its note.
+        let has_tail = self.registry.kept_by(copy).into_iter().any(|stack| self.tails.of(stack).is_some());
+        if has_tail || self.registry.has_unchecked_damage(copy) {
             return Ok(());
         }
         [SEG, TOC].iter().try_for_each(|part| self.remove(&self.in_quarantine(copy, part)).map(drop))?;

@@ -17,15 +17,19 @@
 //! - `record`: the format. `layout`: the place of each page of one version. `content`: reads a patched copy.
 //! - `writer`: appends a patch. `registry`: the copies and the writer of each stack. `cache`: its memory.
 //! - `forms`: turns a plain copy into a patched one, and back. `upkeep`: finds and removes stacks.
+//! - `tail`: the notes that stand in for a `.toc`. `noted`: publishes and finds their copies. `tails`: their memory.
 //! - `usage`: measures the stacks. `scratch`: the buffers that all writers share.
 
 mod cache;
 mod content;
 mod forms;
 mod layout;
+mod noted;
 mod record;
 mod registry;
 mod scratch;
+mod tail;
+mod tails;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -40,6 +44,8 @@ pub use content::PatchedCopy;
 pub use record::STACK_KIND;
 pub use registry::Damage;
 pub(super) use registry::Registry;
+pub use tail::Tail;
+pub(super) use tails::Tails;
 pub use usage::StackUsage;
 pub use writer::{PatchWriter, Unpublished};
 

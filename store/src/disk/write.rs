@@ -138,7 +138,9 @@ impl Disk {
 
     /// Durably replaces a `.toc`. The caller holds the copy's lock.
     pub(super) fn write_toc(&self, copy: CopyId, bytes: &[u8]) -> io::Result<()> {
-        self.replace(&self.toc(copy), &self.draft(copy), |file| file.append(bytes))
+        self.replace(&self.toc(copy), &self.draft(copy), |file| file.append(bytes))?;
+        self.tails.remove(copy);
+        Ok(())
     }
 
     /// Removes a copy. The `.toc` is removed first, durably, so that a leftover is never mistaken for a copy.
@@ -154,8 +156,8 @@ impl Disk {
             let _lock = self.lock_copy(*copy);
             self.registry.set_private(*copy, false);
             // An earlier attempt may have removed the `.toc` of a patched copy, but not durably.
-            let is_patched = !self.registry.kept_by(*copy).is_empty();
-            published.extend((self.remove(&self.toc(*copy))? || is_patched).then_some(*copy));
+            let had_toc = !self.tails.remove(*copy) && !self.registry.kept_by(*copy).is_empty();
+            published.extend((self.remove(&self.toc(*copy))? || had_toc).then_some(*copy));
             crash_point!("retire.toc-removed");
         }
         self.sync_shards(&published)?;
@@ -195,7 +197,7 @@ impl Disk {
 
     /// Checks that no existing or quarantined copy has this id.
     pub fn check_unused(&self, copy: CopyId) -> io::Result<()> {
-        let is_deferred = self.deferred.toc(copy).is_some();
+        let is_deferred = self.deferred.toc(copy).is_some() || self.is_noted(copy);
         for path in [self.toc(copy), self.in_quarantine(copy, TOC), self.in_quarantine(copy, SEG)] {
             if is_deferred || self.files.exists(&path).map_err(at(&path))? {
                 let text = format!("{}: this copy id has already been used", path.display());

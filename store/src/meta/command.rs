@@ -399,7 +399,7 @@ pub enum Command {
     Uploading {
         /// The segment.
         segment: SegmentId,
-        /// The version.
+        /// The version. [`Version::NONE`] stands for the newest.
         version: Version,
         /// The member that uploads it.
         node: NodeId,

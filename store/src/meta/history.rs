@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 
+use crate::digest::Digest;
 use crate::meta::event::{self, Change, Event, MemberEvent, Watched};
 use crate::meta::state::State;
+use crate::name::Name;
+use crate::segment::{Epoch, Kind, Version};
 use crate::time::WallTime;
 
 /// Maximum number of events kept: about 10 MiB with names of 40 bytes. A save causes two or three events.
@@ -15,6 +18,8 @@ pub const HISTORY_EVENTS_MAX: usize = 1 << 16;
 const RARE_EVENTS_MAX: usize = 1024;
 /// Maximum number of changes of members that are kept.
 const MEMBER_EVENTS_MAX: usize = 64;
+/// Maximum number of files whose attributes are followed. A further one starts the list anew.
+const ATTRIBUTES_MAX: usize = 16 << 10;
 
 /// The most recent events, without gaps. Cheap to clone.
 ///
@@ -29,6 +34,8 @@ pub struct History {
     rare: Vector<Event>,
     /// The latest changes of members, the newest first.
     members: Arc<[MemberEvent]>,
+    /// For each file, the version and epoch since which its attributes have not changed, and their digest.
+    attributes: OrdMap<Name, (Version, Epoch, Option<Digest>)>,
     events: usize,
     bound: usize,
 }
@@ -52,6 +59,7 @@ impl History {
             entries: OrdMap::new(),
             rare: Vector::new(),
             members: Arc::default(),
+            attributes: OrdMap::new(),
             events: 0,
             bound,
         }
@@ -73,6 +81,7 @@ impl History {
                 self.rare.pop_back();
             }
         }
+        events.iter().for_each(|event| self.follow_attributes(event, after));
         self.events += events.len();
         self.entries.insert(after.revision, events.into());
         while self.events > self.bound {
@@ -81,6 +90,32 @@ impl History {
             self.events -= events.len();
             self.first = oldest.saturating_add(1);
         }
+    }
+
+    fn follow_attributes(&mut self, event: &Event, after: &State) {
+        match (event.change, event.version) {
+            (Change::Created, _) | (Change::Removed, None) => drop(self.attributes.remove(&event.name)),
+            // A name that is saved only once takes no memory.
+            (Change::Version, Some(version)) if version > Version::NONE.next() => {
+                let Some(file) = after.by_name(&event.name).filter(|segment| segment.kind == Kind::File) else {
+                    return;
+                };
+                let digest = after.attributes_of(file.id, version).map(|found| Digest::of(found.as_str().as_bytes()));
+                if self.attributes.get(&event.name).is_none_or(|(.., known)| *known != digest) {
+                    if self.attributes.len() >= ATTRIBUTES_MAX {
+                        self.attributes.clear();
+                    }
+                    self.attributes.insert(event.name.clone(), (version, event.epoch, digest));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether a version of a file is known to have had the attributes of all later ones. `epoch` is one in which
+    /// the version existed, and rules out an earlier registration of the name (R2).
+    pub fn has_same_attributes_since(&self, name: &Name, version: Version, epoch: Epoch) -> bool {
+        self.attributes.get(name).is_some_and(|(since, from, _)| *since <= version && *from <= epoch)
     }
 
     /// Returns `count` events, the newest first, among which frequent saves cannot crowd out the others. At most half

@@ -12,10 +12,18 @@ const LARGE_PATCH_DIVISOR: u64 = 8;
 const GRACE_DIVISOR: u64 = 32;
 /// Lower bound of that grace, in bytes.
 const GRACE_BYTES_MIN: u64 = 4 << 20;
-/// Number of records from which a stack gets a new base. Opening a copy that is not cached reads them all.
-const RECORDS_DUE: u32 = 16 << 10;
-/// Number of records from which a stack takes no more patches.
-const RECORDS_MAX: u32 = 4 * RECORDS_DUE;
+/// A stack gets a new base when it has a record for this many bytes of its version. Opening a copy that is not cached
+/// reads all records, whereas a compaction writes all bytes.
+const BYTES_PER_RECORD: u64 = 64 << 10;
+/// Lower bound of that number of records.
+const RECORDS_DUE_MIN: u64 = 16 << 10;
+/// Upper bound of that number of records.
+const RECORDS_DUE_MAX: u64 = 1 << 20;
+/// A stack with this multiple of that number takes no more patches.
+const RECORDS_FULL_FACTOR: u64 = 4;
+/// Size of the patches up to which the compaction of a stack with a tail may wait, in bytes. A small state that is
+/// patched hundreds of times a second would otherwise be compacted all the time.
+pub const TAIL_GRACE_BYTES: u64 = 32 << 20;
 
 /// Returns the patch that overwrites every block whose checksum has changed. `holes` are those of the new version.
 pub fn changed_blocks(old: &BlockTable, new: &BlockTable, holes: &[Range<u64>], edits_max: usize) -> Patch {
@@ -68,12 +76,17 @@ pub fn is_hopeless(data: u64, compared: u64, size: u64) -> bool {
 /// Returns whether a stack gets a new base. Its patches take `patches` bytes, and its newest version has `size` bytes and
 /// is `records` patches away from the base. A holder then writes three bytes for each one that changes.
 pub fn needs_compaction(patches: u64, records: u32, base: u64, size: u64) -> bool {
-    patches.saturating_add(base.saturating_sub(size)) > size / 2 || records >= RECORDS_DUE
+    patches.saturating_add(base.saturating_sub(size)) > size / 2 || u64::from(records) >= records_due(size)
+}
+
+fn records_due(size: u64) -> u64 {
+    (size / BYTES_PER_RECORD).clamp(RECORDS_DUE_MIN, RECORDS_DUE_MAX)
 }
 
 /// Returns whether a stack takes no more patches, because its compaction has failed or is far behind.
 pub fn is_full(patches: u64, records: u32, size: u64) -> bool {
-    patches > size.saturating_mul(2).max(BLOCK_BYTES as u64) || records >= RECORDS_MAX
+    patches > size.saturating_mul(2).max(BLOCK_BYTES as u64)
+        || u64::from(records) >= RECORDS_FULL_FACTOR * records_due(size)
 }
 
 #[cfg(test)]
@@ -135,9 +148,11 @@ mod tests {
 
     #[test]
     fn long_chain_of_small_patches_is_compacted_before_it_is_full() {
-        let (patches, size) = (128 * MIB, 5120 * MIB);
-        assert!(!needs_compaction(patches, RECORDS_DUE - 1, size, size));
-        assert!(needs_compaction(patches, RECORDS_DUE, size, size) && !is_full(patches, RECORDS_DUE, size));
-        assert!(is_full(patches, RECORDS_MAX, size));
+        let patches = 128 * MIB;
+        for (size, due) in [(512 * MIB, 16 << 10), (5120 * MIB, 80 << 10), (MIB * MIB, 1 << 20)] {
+            assert!(!needs_compaction(patches, due - 1, size, size));
+            assert!(needs_compaction(patches, due, size, size) && !is_full(patches, due, size));
+            assert!(is_full(patches, 4 * due, size));
+        }
     }
 }

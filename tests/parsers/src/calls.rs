@@ -154,6 +154,8 @@ pub fn client_seeds() -> Vec<(String, Vec<u8>)> {
         labels: [("app".to_owned(), "postgres".to_owned())].into(),
         archive: Some(Policy::Every(3)),
     };
+    let mut inline = api::file::Save::from(save.clone());
+    inline.inline = api::file::Inline::new([1, 2, 3, 4].into());
     let address = |port: u16| format!("127.0.0.1:{port}");
     let profile = Profile {
         name: "n1".parse().unwrap(),
@@ -174,6 +176,7 @@ pub fn client_seeds() -> Vec<(String, Vec<u8>)> {
         ("json", json_join(None)),
         ("join-with-keys", json_join(Some(NODE_KEYS))),
         ("two-frames", [framed(&hello), framed(&hello)].concat()),
+        ("save-inline", json_request(&inline)),
         ("save", request(CairnRequest::Save { request: save })),
         ("load", request(CairnRequest::Load { request: load_request() })),
         ("join", request(CairnRequest::Join { request: join })),

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bincode::Options;
 use cairn_client::protocol::introduction::{self, First, Introduction};
-use cairn_client::protocol::wire::patches::{Changes, PatchAnswer, PatchPull, PatchPush, RangePushAfter};
+use cairn_client::protocol::wire::patches::{
+    Changes, PatchAnswer, PatchPull, PatchPush, Predecessor, RangePushAfter, SmallPatchPush,
+};
 use cairn_client::protocol::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, SmallPull, SmallPush, Span,
     Written, check_ranges,
@@ -85,6 +87,7 @@ fn stream(bytes: &[u8]) {
             SmallPull::NUMBER => decoded::<SmallPull>(&body),
             PatchPush::NUMBER => decoded::<PatchPush>(&body),
             RangePushAfter::NUMBER => decoded::<RangePushAfter>(&body),
+            SmallPatchPush::NUMBER => decoded::<SmallPatchPush>(&body),
             PatchAnswer::NUMBER => decoded::<PatchAnswer>(&body),
             PatchPull::NUMBER => decoded::<PatchPull>(&body),
             Changes::NUMBER => decoded::<Changes>(&body),
@@ -200,7 +203,11 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         sent(&UploadEnd(sealed.digest)),
         sent(&UploadDone(Ok(Held { ticket: "ticket".into(), hold_every: Duration::from_secs(5) }))),
     ];
+    let Sealed { digest, time, .. } = sealed;
+    let patch =
+        PatchPush { push: push.clone(), predecessor: Predecessor::of(&push), digest, time, is_frequent: true };
     named([
+        ("small-patch", sent(&SmallPatchPush { offer: patch, parent: digest, length: 9 })),
         ("upload", upload.concat()),
         ("ranges", ranges.concat()),
         ("client", sent(&Greeting::Client)),

@@ -1,11 +1,11 @@
-//! Fuzz target for a stack's file of patches, and for the file in which a client hands over a patch.
+//! Fuzz target for a stack's file of patches and its tail, and for the file in which a client hands over a patch.
 
 use std::fs::{self, File};
 use std::io;
 use std::sync::Arc;
 
 use cairn_store::digest::Digest;
-use cairn_store::disk::{Allocation, Disk, PatchedCopy, ReadAt, patch_file_header, read_patch_file};
+use cairn_store::disk::{Allocation, Disk, PatchedCopy, ReadAt, Tail, Toc, patch_file_header, read_patch_file};
 use cairn_store::id::{CopyId, Incarnation, StackId};
 use cairn_store::patch::{Edit, PAGE_BYTES, Patch};
 use uuid::Uuid;
@@ -19,6 +19,9 @@ const BASE: [u8; 3 * PAGE_BYTES] = [7; 3 * PAGE_BYTES];
 const INPUT_PAGE_BYTES: usize = 128;
 /// Size up to which a version is read, in bytes.
 const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// The same for the end of a page, which may have a note.
+const INPUT_NOTE_BYTES: usize = 512;
 
 /// A file in memory.
 struct Memory(Vec<u8>);
@@ -41,10 +44,13 @@ impl ReadAt for Memory {
     }
 }
 
-/// Parses `bytes` as both kinds of file, unchanged and with corrected checksums.
+/// Parses `bytes` as each kind of file, unchanged and with corrected checksums.
 pub fn run(bytes: &[u8]) {
     for correct in [<[u8]>::to_vec, crc::records] {
         read_handed_over(Memory(correct(bytes)));
+        let (tail, notes) = bytes.split_at(bytes.len().min(INPUT_PAGE_BYTES));
+        let page = |note| [vec![0; PAGE_BYTES - INPUT_NOTE_BYTES], correct(note)].concat();
+        read_notes(&correct(tail), Memory(notes.chunks(INPUT_NOTE_BYTES).flat_map(page).collect()));
         let pad = |page| [correct(page), vec![0; PAGE_BYTES - page.len()]].concat();
         read_patches(Memory(bytes.chunks(INPUT_PAGE_BYTES).flat_map(pad).collect()));
     }
@@ -54,6 +60,13 @@ fn read_handed_over(file: Memory) {
     let Ok((patch, data_at)) = read_patch_file(&file) else { return };
     assert_eq!(Patch::checked(patch.size(), patch.edits().to_vec()).as_ref(), Ok(&patch));
     assert_eq!(data_at + patch.data_bytes(), file.size());
+}
+
+fn read_notes(tail: &[u8], patches: Memory) {
+    let Ok(tail) = Tail::decode(tail) else { return };
+    for info in tail.copies(StackId(Uuid::nil()), &patches).expect("memory is readable") {
+        assert!(info.position.is_some_and(|at| (at.record as usize) < patches.0.len() / PAGE_BYTES));
+    }
 }
 
 /// Reads the version whose record is in the last page.
@@ -83,8 +96,17 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut base = disk.create_copy(written, toc.table.size(), Allocation::full()).unwrap();
     base.append(&BASE).and_then(|()| base.sync()).unwrap();
     let mut writer = disk.patch_written(written, toc.table, patch.clone(), stack).unwrap();
-    writer.append(b"new").and_then(|()| writer.finish()).unwrap();
+    let version = writer.append(b"new").and_then(|()| writer.finish()).unwrap();
+    let table = version.content().table().clone();
+    disk.publish_noted(version, &Toc { digest: table.digest(), table, ..toc }, Uuid::max()).unwrap();
     let patches = fs::read(disk.patches(stack)).unwrap();
+    let mut tail = fs::read(disk.tail(stack)).unwrap();
+    tail.resize(INPUT_PAGE_BYTES, 0);
+    tail.extend(patches.chunks(PAGE_BYTES).flat_map(|page| &page[PAGE_BYTES - INPUT_NOTE_BYTES..]));
     let patches = patches.chunks(PAGE_BYTES).flat_map(|page| &page[..INPUT_PAGE_BYTES]).copied().collect();
-    named([("handed-over", [patch_file_header(&patch).unwrap(), b"new".to_vec()].concat()), ("appended", patches)])
+    named([
+        ("handed-over", [patch_file_header(&patch).unwrap(), b"new".to_vec()].concat()),
+        ("appended", patches),
+        ("tail", tail),
+    ])
 }

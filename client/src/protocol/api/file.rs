@@ -1,13 +1,16 @@
 //! The requests that save and load a version, and those for the attributes of a file.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use base64_simd::STANDARD_NO_PAD as BASE64;
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
 use cairn_store::meta::Source;
 use cairn_store::name::Name;
-use cairn_store::segment::Version;
+use cairn_store::segment::{Epoch, Version};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -23,6 +26,9 @@ pub struct Save {
     /// `None` lets any process save it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<Uuid>,
+    /// The content or the patch, in place of a spool file. Releases 0.1.0 and 0.2.0 do not know it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inline: Option<Inline>,
     /// The fields that were added since.
     #[serde(flatten)]
     pub details: SaveDetails,
@@ -30,7 +36,51 @@ pub struct Save {
 
 impl From<SaveRequest> for Save {
     fn from(save: SaveRequest) -> Self {
-        Self { save, process: None, details: SaveDetails::default() }
+        Self { save, process: None, inline: None, details: SaveDetails::default() }
+    }
+}
+
+/// Maximum size of the content in a request, in bytes. A node accepts requests of 256 KiB.
+pub const INLINE_BYTES_MAX: usize = 128 << 10;
+
+/// Content that travels in its request, in base64.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Inline(Arc<[u8]>);
+
+impl Inline {
+    /// Returns `None` for more than [`INLINE_BYTES_MAX`].
+    pub fn new(bytes: Arc<[u8]>) -> Option<Self> {
+        (bytes.len() <= INLINE_BYTES_MAX).then_some(Self(bytes))
+    }
+}
+
+impl AsRef<[u8]> for Inline {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Inline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Inline({} bytes)", self.0.len())
+    }
+}
+
+impl From<Inline> for String {
+    fn from(inline: Inline) -> Self {
+        BASE64.encode_to_string(inline)
+    }
+}
+
+impl TryFrom<String> for Inline {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let mut text = text.into_bytes();
+        let bytes: &[u8] = BASE64.decode_inplace(&mut text).map_err(|_| "the content is not in base64")?;
+        let too_long = || format!("the content has {} bytes, more than the limit of {INLINE_BYTES_MAX}", bytes.len());
+        Self::new(bytes.into()).ok_or_else(too_long)
     }
 }
 
@@ -51,7 +101,7 @@ pub struct SaveDetails {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_private: bool,
     /// Wait for no more replicas than the cluster has other members. A patch also does not wait for a node that is
-    /// catching up with a large state.
+    /// down, or is catching up with a large state.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_degrade: bool,
     /// With `may_degrade`, still wait for one replica.
@@ -120,6 +170,9 @@ pub struct ShowAttributes {
     pub version: Version,
     /// The version's digest. It rules out a later registration of the name.
     pub digest: Digest,
+    /// The epoch of the load. It does the same for a version that has been removed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<Epoch>,
     /// Use the node's local view, without a quorum.
     pub stale: bool,
     /// Longest time to wait for a quorum.

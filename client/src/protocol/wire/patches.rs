@@ -58,6 +58,20 @@ pub struct PatchPush {
     pub digest: Digest,
     /// The sender's log time.
     pub time: LogTime,
+    /// Whether the name is patched many times a second.
+    pub is_frequent: bool,
+}
+
+/// A [`PatchPush`] in one message. The client's [patch file](cairn_store::disk::read_patch_file) follows the frame. The
+/// reply is a [`PushDone`](super::PushDone), with the refusal `Gone` if the holder cannot patch the parent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmallPatchPush {
+    /// The copy to make.
+    pub offer: PatchPush,
+    /// The digest of the version to patch.
+    pub parent: Digest,
+    /// The length of the patch file, in bytes.
+    pub length: u64,
 }
 
 /// The digest of the version that the holder can patch. `None` if it needs the whole version.
@@ -84,4 +98,4 @@ pub enum Changes {
     Unknown(HoleList),
 }
 
-frames!(PatchPush = 32, PatchAnswer = 33, PatchPull = 34, Changes = 35, RangePushAfter = 39);
+frames!(PatchPush = 32, PatchAnswer = 33, PatchPull = 34, Changes = 35, RangePushAfter = 39, SmallPatchPush = 40);

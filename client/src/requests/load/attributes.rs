@@ -9,7 +9,14 @@ impl Client {
     /// Returns the attributes for the loaded file, or `None` if the version was saved without any.
     pub(super) async fn attributes_of(&self, loaded: &Loaded) -> Result<Option<Attributes>, Error> {
         let Loaded { version, digest, stale, .. } = *loaded;
-        let request = ShowAttributes { name: loaded.name.clone(), version, digest, stale, wait: self.wait() };
+        let request = ShowAttributes {
+            name: loaded.name.clone(),
+            version,
+            digest,
+            epoch: Some(loaded.epoch),
+            stale,
+            wait: self.wait(),
+        };
         let recorded = self.send(&request).await?;
         // If the saved mode cannot be known, no other user gets access.
         Ok(match recorded {

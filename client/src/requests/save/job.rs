@@ -1,5 +1,7 @@
 //! The state of one save across its attempts.
 
+mod end;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -22,8 +24,8 @@ use crate::connection::{Client, Session, too_old};
 use crate::files::blocking::{StopOnDrop, blocking};
 use crate::files::source::SourceFile;
 use crate::files::tree::describe_file;
-use crate::protocol::api::file::{Save, SaveDetails};
-use crate::protocol::api::{Code, Error, Hello, Outcome, SaveRequest, Saved};
+use crate::protocol::api::file::{Inline, Save, SaveDetails};
+use crate::protocol::api::{Code, Error, Hello, SaveRequest, Saved};
 use crate::protocol::fault::{Fault, FileFault};
 use crate::protocol::wire::upload::Admission;
 use crate::requests::progress::{Observer, Phase, Step};
@@ -37,6 +39,8 @@ pub(super) struct SaveJob {
     supply: Option<StreamSource>,
     file: Option<Arc<SourceFile>>,
     memory: Option<InMemory>,
+    /// The same content, if the request may carry it.
+    inline: Option<Inline>,
     /// The error for a missing source file, which an earlier save with the same request id may have moved.
     missing: Option<Fault>,
     repeats: bool,
@@ -83,6 +87,7 @@ impl SaveJob {
             supply: None,
             file: None,
             memory: None,
+            inline: None,
             missing: None,
             repeats: options.repeats,
             take: false,
@@ -135,7 +140,9 @@ impl SaveJob {
 
     pub(super) fn in_memory(options: SaveOptions<InMemory>) -> Self {
         let (options, memory) = options.with_source(());
-        let mut job = Self::new(SaveOptions { upload: true, ..options });
+        let may_carry = !options.upload && memory.spool_file.is_none();
+        let mut job = Self::new(options);
+        job.inline = Inline::new(Arc::clone(&memory.bytes)).filter(|_| may_carry);
         job.request.file = memory.spool_file.clone().unwrap_or_default();
         job.request.kind = memory.kind;
         job.memory = Some(memory);
@@ -145,21 +152,6 @@ impl SaveJob {
     /// Makes attempts until one has a final result or the client's time-out expires.
     pub(super) async fn run(&mut self, client: &Client) -> Result<Saved, Fault> {
         Retry::new(client.timeout(), true).run(&mut Saving { job: self, client }).await
-    }
-
-    /// Removes the spooled files and returns the result.
-    pub(super) async fn end(mut self, outcome: Result<Saved, Fault>) -> Result<Saved, Fault> {
-        let compared = match outcome {
-            Ok(saved) => self.compare(&saved).await.map(|()| saved),
-            Err(fault) => Err(fault),
-        };
-        match compared {
-            Ok(saved) => {
-                self.finish();
-                Ok(saved)
-            }
-            Err(fault) => Err(self.abandon(fault)),
-        }
     }
 
     /// Returns the number of other nodes that must hold a copy before the save is acknowledged.
@@ -201,12 +193,18 @@ impl SaveJob {
     /// Changes the request to only query the result of an earlier save. If there is none, the result is `fault`.
     pub(super) fn only_ask(&mut self, fault: Fault) {
         self.request.file = String::new();
+        self.inline = None;
         self.missing = Some(fault);
     }
 
     async fn attempt(&mut self, client: &Client, retry: &mut Retry) -> Result<Saved, AttemptEnd> {
         let session = client.session_for(retry).await?;
-        let hello = client.greet(&session, retry).await?;
+        let series = self.inline.as_ref().and_then(|_| session.take_series());
+        let mut is_carried = series.is_some();
+        let hello = match series {
+            Some(hello) => hello,
+            None => client.greet(&session, retry).await?,
+        };
         retry.at(hello.incarnation);
         if self.details.parent.is_some() && !hello.knows_patches() {
             // The code of an unfinished upgrade, after which the caller saves the whole state.
@@ -215,8 +213,12 @@ impl SaveJob {
         if self.details.pin && !hello.has_json_service() {
             return Err(too_old(&hello).into());
         }
-        if self.memory.as_ref().is_none_or(|memory| memory.spool_file.is_none()) {
+        if !is_carried && self.memory.as_ref().is_none_or(|memory| memory.spool_file.is_none()) {
+            let may_carry = self.inline.is_some() && hello.knows_patches();
             match self.route.choose(client, &session, &hello).await? {
+                Way::Spool(_) if may_carry => is_carried = true,
+                // Among several endpoints, only an upload finds the owner.
+                Way::Upload if may_carry && client.endpoints().len() == 1 => is_carried = true,
                 Way::Spool(spool) => self.spool(spool, &hello, retry).await?,
                 Way::Upload => self.upload(client, &session, &hello, retry).await?,
             }
@@ -232,8 +234,13 @@ impl SaveJob {
                 observer(Step { phase: Phase::Sending, done, total });
             }
         };
-        let save = Save { save: request, process: Some(hello.process), details: self.details.clone() };
-        follow(client, &session, retry, observe, &save).await
+        let inline = self.inline.clone().filter(|_| is_carried);
+        let save = Save { save: request, process: Some(hello.process), inline, details: self.details.clone() };
+        let saved = follow(client, &session, retry, observe, &save).await?;
+        if is_carried {
+            session.continue_series(hello);
+        }
+        Ok(saved)
     }
 
     async fn spool(&mut self, spool: Spool, hello: &Hello, retry: &mut Retry) -> Result<(), Fault> {
@@ -308,6 +315,9 @@ impl SaveJob {
             // Without a file, the node can only return an earlier result.
             return Ok(());
         }
+        if let Some(memory) = self.memory.as_ref().filter(|_| self.file.is_none()) {
+            self.supply = Some(StreamSource::Stream(Box::new(io::Cursor::new(Arc::clone(&memory.bytes)))));
+        }
         let again = !self.handed.is_empty();
         // A restarted node reads the file again, and the disk may have lost unsynced data in the meantime.
         let stale =
@@ -375,90 +385,6 @@ impl SaveJob {
                 observer(Step { phase: Phase::Spooling, done, total });
             }
             if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
-        }
-    }
-
-    /// Checks that the result matches this content, since an earlier save may have used the request id. A patch
-    /// does not reveal the digest of its version, and is part of the id instead.
-    async fn compare(&mut self, saved: &Saved) -> Result<(), Fault> {
-        let Some(file) = self.file.clone().filter(|_| self.repeats && self.details.parent.is_none()) else {
-            return Ok(());
-        };
-        // Prefer the copy in the spool, unless it is a moved file, which may be readable only through this descriptor.
-        let copy = self.spooled.last().map(Spooled::path).filter(|path| !file.is_named(path)).map(Path::to_owned);
-        let (size, digest, sent) = (saved.size, saved.digest, self.uploaded.last().map(|uploaded| uploaded.digest));
-        let same = blocking(move || {
-            if let Some(sent) = sent {
-                return Ok(sent == digest);
-            }
-            let file = match copy {
-                Some(path) => Arc::new(SourceFile::open_no_follow(&path)?),
-                None => file,
-            };
-            Ok::<_, Fault>(file.size() == size && file.digest()? == digest)
-        });
-        match same.await? {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(Error::new(Code::Conflict, "this request id was used for another save")
-                .hint("use a new --request-id")
-                .into()),
-            Err(fault) => Err(fault.unknown()),
-        }
-    }
-
-    /// Cleans up after a successful save, and removes a moved source file. A source that was modified meanwhile is
-    /// replaced by a copy instead, because further writes to it would change the node's file.
-    fn finish(&mut self) {
-        let written = |file: &Arc<SourceFile>| file.is_named(file.path()) && !file.is_at(file.path());
-        if self.take && !self.copied && self.file.as_ref().is_some_and(written) {
-            tracing::warn!(
-                "saved, but the file was modified during the save, which may have changed this node's copy; save it again"
-            );
-            for stuck in self.spooled.drain(..).filter_map(|spooled| spooled.give_back(Outcome::Unknown).err()) {
-                tracing::warn!("{}", stuck.with_hint());
-            }
-            return;
-        }
-        self.spooled.drain(..).for_each(Spooled::keep);
-        if let (true, Some(file)) = (self.take, &self.file) {
-            // The file may have been copied instead of linked (another file system, or several hard links). Remove it
-            // only if it is unchanged, since it otherwise differs from what was saved.
-            if file.is_at(file.path())
-                && let Err(error) = std::fs::remove_file(file.path())
-            {
-                tracing::warn!("saved, but {}", FileFault::new("remove", file.path(), &error));
-            } else if written(file) {
-                // An SMB server may also update the time of the last write late.
-                tracing::warn!("saved, but {} was not removed: it changed during the save", file.path().display());
-            }
-        }
-    }
-
-    /// Cleans up after a failed save, and restores a moved source file.
-    fn abandon(&mut self, fault: Fault) -> Fault {
-        let fault = match (self.missing.take(), fault) {
-            // The node does not know the request, so the real error is the missing file.
-            (Some(missing), Fault::Request(error)) if error.code == Code::Invalid => missing,
-            // The node's hint is meant for its own machine.
-            (Some(Fault::Request(declined)), Fault::Request(error))
-                if self.details.is_uploaded && error.code == Code::Conflict =>
-            {
-                Error { hint: declined.hint.or(error.hint), ..error }.into()
-            }
-            (_, fault) => fault,
-        };
-        let outcome = fault.outcome();
-        // Run synchronously, however long it takes, so that it cannot be cancelled halfway.
-        let stuck: Vec<String> = self
-            .spooled
-            .drain(..)
-            .filter_map(|spooled| spooled.give_back(outcome).err())
-            .map(|stuck| stuck.with_hint())
-            .collect();
-        match (stuck.is_empty(), fault) {
-            (true, fault) => fault,
-            (false, Fault::Request(error)) => error.hint(stuck.join("; ")).into(),
-            (false, Fault::File(fault)) => fault.hint(stuck.join("; ")).into(),
         }
     }
 }

@@ -8,9 +8,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_store::archive::UPLOAD_TTL;
+use cairn_store::archive::{Policy, UPLOAD_TTL, Upload};
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::id::SegmentId;
+use cairn_store::level::Level;
 use cairn_store::meta::Command;
 use cairn_store::plan::archive::Step;
 use cairn_store::segment::Version;
@@ -77,34 +78,62 @@ fn begin(core: &Arc<Core>, step: Step, permit: tokio::sync::OwnedSemaphorePermit
     });
 }
 
-/// Returns whether an upload is recorded in the cluster. A small version takes no longer than the record would.
+/// Returns whether an upload is recorded in the cluster.
 fn is_recorded(core: &Core, step: &Step) -> bool {
     let was_recorded = core.cluster.view.borrow().state.uploads.contains_key(&step.segment);
-    step.size > BLOCK_BYTES as u64 && (was_recorded || core.transfers.is_large(step.size))
+    may_be_recorded(core, step) && (was_recorded || core.transfers.is_large(step.size))
+}
+
+/// Returns whether a record can help. It would delay the other small versions of a policy that wants several.
+fn may_be_recorded(core: &Core, step: &Step) -> bool {
+    core.cluster.links.level() >= Level::PATCHES
+        && (step.size > BLOCK_BYTES as u64 || policy_of(core, step.segment) == Policy::Background)
+}
+
+fn policy_of(core: &Core, segment: SegmentId) -> Policy {
+    core.cluster
+        .view
+        .borrow()
+        .state
+        .archive(segment)
+        .and_then(|archive| archive.policy)
+        .unwrap_or(core.limits.archive)
 }
 
 /// Uploads a version. If it was removed meanwhile because the upload was not recorded, records the next one.
 async fn upload(core: &Core, step: Step) -> Result<(), GlobalError> {
     let (limits, meter) = (core.limits.archive_payload(), Arc::new(Meter::default()));
-    let Step { segment, version, size, .. } = step;
-    let archived = archive(&core.transfers, segment, version, limits, &meter);
-    if is_recorded(core, &step) {
-        record(core, segment, version, false).await;
-        return tokio::select! {
-            biased;
-            ended = archived => ended,
-            never = keep_recorded(core, segment, version) => match never {},
-        };
+    let Step { segment, mut version, .. } = step;
+    let is_removed = |version| core.cluster.view.borrow().state.version(segment, version).is_none();
+    if !is_recorded(core, &step) {
+        let ended = archive(&core.transfers, segment, version, limits, &meter).await;
+        if is_removed(version) && may_be_recorded(core, &step) {
+            record_newest(core, segment).await;
+        }
+        return ended;
     }
-    let ended = archived.await;
-    let state = core.now().state;
-    if let Some(newest) = state.segments.get(&segment).filter(|known| !known.versions.contains_key(&version))
-        && size > BLOCK_BYTES as u64
-        && core.transfers.may_patch(size)
-    {
-        record(core, segment, newest.head, false).await;
+    record(core, segment, version, false).await;
+    let mut _begun = None;
+    // Frequent saves remove a version before its record is applied.
+    if is_removed(version) && matches!(policy_of(core, segment), Policy::Background | Policy::Always) {
+        let Some(newest) = record_newest(core, segment).await else { return Ok(()) };
+        let Some(begun) = core.global.begin(segment, newest) else { return Ok(()) };
+        (version, _begun) = (newest, Some(begun));
     }
-    ended
+    tokio::select! {
+        biased;
+        ended = archive(&core.transfers, segment, version, limits, &meter) => ended,
+        never = keep_recorded(core, segment, version) => match never {},
+    }
+}
+
+/// Records the upload of the version that is the newest when the record is applied, and returns that version.
+async fn record_newest(core: &Core, segment: SegmentId) -> Option<Version> {
+    record(core, segment, Version::NONE, false).await;
+    match core.cluster.view.borrow().state.upload_of(segment)? {
+        Upload::Running { version, node, .. } if node == core.me() => Some(version),
+        _ => None,
+    }
 }
 
 async fn keep_recorded(core: &Core, segment: SegmentId, version: Version) -> Infallible {

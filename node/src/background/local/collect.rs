@@ -46,7 +46,8 @@ pub async fn collect(core: Arc<Core>) {
                 compared = Some(begun);
                 compare(&core).await?;
             }
-            pass(&core, &mut parents).await
+            let gone = pass(&core, &mut parents).await?;
+            shorten_tails(&core).await.map(|()| gone)
         };
         let delay = match passed.await {
             Ok(0) => {
@@ -67,6 +68,14 @@ pub async fn collect(core: Arc<Core>) {
     }
 }
 
+/// Gives a `.toc` to the copies that have only a note and have outlived two passes.
+async fn shorten_tails(core: &Core) -> io::Result<()> {
+    if !core.env.disk.has_tails() {
+        return Ok(());
+    }
+    core.env.on_disk(Disk::shorten_tails).await
+}
+
 /// Makes one pass over this node's copies. Returns the number deleted.
 async fn pass(core: &Arc<Core>, parents: &mut Parents) -> io::Result<usize> {
     parents.begin_pass();
@@ -77,9 +86,13 @@ async fn pass(core: &Arc<Core>, parents: &mut Parents) -> io::Result<usize> {
         let Some(last) = page.last() else { return Ok(gone) };
         after = Some(*last);
         let (state, mut due) = (core.now().state, Vec::new());
-        for held in page {
+        let mut page = page.into_iter().peekable();
+        while let Some(held) = page.next() {
+            // The next version is the better parent.
+            let has_child =
+                page.peek().is_some_and(|next| (next.segment, next.version) == (held.segment, held.version.next()));
             if may_collect(core, &state, &held, core.cluster.id(), held.until)
-                && !parents.keeps(core, &state, held).await?
+                && (has_child || !parents.keeps(core, &state, held).await?)
             {
                 due.push(held);
             }

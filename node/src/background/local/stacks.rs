@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::core::Core;
 use crate::env::{Disk, is_transient};
+use crate::support::repeats::routine;
 
 /// Delay between two passes.
 const PASS_DELAY: Duration = Duration::from_secs(1);
@@ -39,9 +40,9 @@ async fn pass(core: &Core) -> io::Result<()> {
         if disk.has_released_stacks() {
             core.env.on_disk(Disk::sweep_stacks).await?;
         }
-        let Some(stack) = disk.next_to_compact() else { break };
+        let Some(stack) = core.storage.next_to_compact() else { break };
         match core.storage.compact(stack).await {
-            Ok(()) => tracing::info!(%stack, "compacted a stack of patches"),
+            Ok(()) => routine!(core.cluster, "local storage", "compacted a stack of patches", %stack),
             // The stack's next patch makes it due again.
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData | ErrorKind::StorageFull) =>

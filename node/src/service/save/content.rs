@@ -12,7 +12,7 @@ use crate::transfer::digest::PendingTable;
 use crate::transfer::patch::PatchSource;
 use crate::transfer::small::Small;
 
-/// A spool file. It is opened once and held open until the save ends (R13).
+/// A spool file, or the content in the request. A file is opened once and held open until the save ends (R13).
 pub(super) struct SpoolFile {
     pub(super) file: String,
     pub(super) opened: Arc<dyn ReadAt>,
@@ -49,7 +49,13 @@ impl Content {
             Some(small) => PendingTable::known(small.table.clone()),
             None => PendingTable::compute(&core.env, opened.clone(), meter.clone()),
         };
+        let small = small.filter(|_| core.transfers.is_small(opened.size()));
         Self { file, is_private, opened, small, table, patch: None, unverified: None }
+    }
+
+    /// Returns whether the content is a patch of a frequent name.
+    pub(super) fn is_frequent(&self) -> bool {
+        self.patch.as_ref().is_some_and(|patch| patch.is_frequent)
     }
 
     /// Verifies the copy that the bytes come from, because they were wrong or could not be read.

@@ -12,8 +12,8 @@ use cairn_store::segment::Receipt;
 use tokio::sync::mpsc;
 
 use super::content::{Content, source_failed};
+use super::inputs::CopyInputs;
 use super::no_room;
-use super::transfer::CopyInputs;
 use crate::core::Core;
 use crate::env::Disk;
 use crate::storage::patches::Patched;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::wire::patches::{EDITS_SENT_MAX, Predecessor};
-use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, block_count, block_len};
+use cairn_store::digest::{BLOCK_BYTES, Digest, block_count, block_len};
 use cairn_store::disk::{Holes, OpenCopy, check_write_back, read_patch_file};
 use cairn_store::id::CopyId;
 use cairn_store::level::Level;
@@ -24,7 +24,7 @@ use super::content::{Content, SpoolFile, source_failed};
 use super::{Save, Target, no_room};
 use crate::cluster::propose::needs_upgrade;
 use crate::env::{Disk, ReadAt};
-use crate::storage::patches::Patched;
+use crate::storage::patches::{Patched, SmallPatch};
 use crate::storage::reading::Reading;
 use crate::transfer::digest::PendingTable;
 use crate::transfer::fetch::{Fetch, Sources};
@@ -36,10 +36,12 @@ type Prepared = (Content, Option<Patched>);
 
 /// Number of blocks that are compared in one step.
 const BLOCKS_PER_STEP: usize = 4;
+/// Maximum number of new zeros in a patch that travels in one message, in bytes. They are hashed too.
+const SMALL_ZEROS_BYTES_MAX: u64 = 64 << 20;
 
 /// The result of a patch that the client has handed over.
 enum Applied {
-    /// A small version. It goes through the journal, and needs no stack.
+    /// A small version of a name that is not frequent. It goes through the journal, and needs no stack.
     Small(Small),
     Stacked(Box<Patched>),
 }
@@ -64,25 +66,38 @@ impl Save {
         let Self { core, meter, .. } = self;
         let (segment, version, record) = self.check_parent(state, parent)?;
         let source = file.opened.clone();
-        let (patch, data_at) = match core.env.blocking(move || read_patch_file(source.as_ref())).await {
-            Ok(Ok(read)) => read,
-            Ok(Err(error)) | Err(error) => {
-                return Err(Error::new(Code::Invalid, format!("the patch is invalid: {error}")));
-            }
+        let read = match &file.small {
+            Some(small) => read_patch_file(small),
+            None => core.env.blocking(move || read_patch_file(source.as_ref())).await.and_then(|read| read),
         };
+        let (patch, data_at) =
+            read.map_err(|error| Error::new(Code::Invalid, format!("the patch is invalid: {error}")))?;
         // A patch that cannot be committed would still take space in the stack.
         self.plan(state, patch.size())?;
-        let _kept = core.storage.keep(segment.id, version).await;
-        let apply = |parent| self.apply_to(segment, parent, patch.clone(), (file.opened.clone(), data_at));
-        let own = core.storage.copies_before(segment.id, version.next()).await;
-        let own =
-            own.iter().filter(|held| held.digest == parent).max_by_key(|held| core.env.disk.can_patch(held.copy));
-        let mut unverified = own.map(|own| own.copy);
-        let mut patched = match unverified {
-            Some(own) => apply(own).await,
-            None => Err(ErrorKind::NotFound.into()),
+        let is_small = self.is_stacked(patch.size()) && patch.new_zeros(record.size) <= SMALL_ZEROS_BYTES_MAX;
+        let in_memory = file
+            .small
+            .filter(|_| is_small)
+            .map(|file| Arc::new(SmallPatch { parent, patch: patch.clone(), file: file.bytes }));
+        let apply = |copy| self.apply_to(segment, copy, patch.clone(), (file.opened.clone(), data_at));
+        let predecessor = Predecessor { segment: segment.id, version };
+        let mut patched = match self.apply_small(predecessor, in_memory.clone()).await.transpose() {
+            Some(patched) => patched,
+            None => {
+                let _kept = core.storage.keep(segment.id, version).await;
+                let own = core.storage.copies_before(segment.id, version.next()).await;
+                let own = own
+                    .iter()
+                    .filter(|held| held.digest == parent)
+                    .max_by_key(|held| core.env.disk.can_patch(held.copy));
+                match own {
+                    Some(own) => apply(own.copy).await,
+                    None => Err(ErrorKind::NotFound.into()),
+                }
+            }
         };
         if patched.as_ref().is_err_and(is_lost_parent) {
+            let _kept = core.storage.keep(segment.id, version).await;
             // A fetch verifies the local copy, and replaces it if it is damaged.
             let (transfers, request, limits) = (&core.transfers, self.request.request, core.limits.payload());
             let (counted, from) = (false, Sources::Any);
@@ -98,26 +113,56 @@ impl Save {
                 trusts_disk: false,
                 from,
             };
-            let obtained = meter.while_queued(&core.env, fetch.obtain(self.deadline(), &Arc::default())).await?;
-            (patched, unverified) = (apply(obtained.copy).await, Some(obtained.copy));
+            let obtained =
+                Box::pin(meter.while_queued(&core.env, fetch.obtain(self.deadline(), &Arc::default()))).await?;
+            patched = apply(obtained.copy).await;
         }
-        let patched = patched.map_err(|error| match error.kind() {
+        let (copy, applied) = patched.map_err(|error| match error.kind() {
             ErrorKind::StorageFull => no_room(),
             ErrorKind::InvalidInput => source_failed(&error.to_string()),
             _ if is_lost_parent(&error) => Error::unavailable(format!("cannot patch this node's copy: {error}")),
             _ => core.storage.storage_failed(&error, ""),
         })?;
-        let (opened, table, small, patched): (Arc<dyn ReadAt>, _, _, _) = match patched {
-            Applied::Small(small) => (Arc::new(small.clone()), small.table.clone(), Some(small), None),
-            Applied::Stacked(patched) => (patched.content(), patched.content().table().clone(), None, Some(*patched)),
+        Ok(self.prepare(file.file, copy, applied, in_memory))
+    }
+
+    /// Describes the result of patching the copy `parent`.
+    fn prepare(&self, file: String, parent: CopyId, applied: Applied, small: Option<Arc<SmallPatch>>) -> Prepared {
+        let mut patched = match applied {
+            Applied::Small(small) => {
+                let file = SpoolFile { file, opened: Arc::new(small.clone()), small: Some(small) };
+                return (Content::whole(&self.core, file, false, &self.meter), None);
+            }
+            Applied::Stacked(patched) => *patched,
         };
-        let patch = patched.as_ref().map(|patched| PatchSource {
-            content: opened.clone(),
-            table: Arc::new(table.clone()),
-            history: History::Stack(patched.content()),
-        });
-        let (table, unverified) = (PendingTable::known(table), unverified.filter(|_| small.is_none()));
-        Ok((Content { file: file.file, is_private: false, opened, small, table, patch, unverified }, patched))
+        patched.is_frequent = self.is_frequent;
+        let opened = patched.content();
+        let source =
+            PatchSource::new(opened.clone(), Arc::new(opened.table().clone()), History::Stack(opened.clone()));
+        let patch = Some(PatchSource { small, is_frequent: self.is_frequent, ..source });
+        let table = PendingTable::known(opened.table().clone());
+        (
+            Content { file, is_private: false, opened, small: None, table, patch, unverified: Some(parent) },
+            Some(patched),
+        )
+    }
+
+    /// Returns whether a patched version of `size` bytes goes into a stack.
+    fn is_stacked(&self, size: u64) -> bool {
+        self.is_frequent || !self.core.transfers.is_small(size)
+    }
+
+    /// Applies a patch that is in memory, if a local copy can take it as it is.
+    async fn apply_small(
+        &self,
+        predecessor: Predecessor,
+        small: Option<Arc<SmallPatch>>,
+    ) -> io::Result<Option<(CopyId, Applied)>> {
+        let Self { core, meter, .. } = self;
+        let Some(small) = small else { return Ok(None) };
+        let turn = meter.while_queued(&core.env, core.storage.queue_for_patch(predecessor.segment)).await;
+        let applied = meter.while_ticking(&core.env, core.storage.apply_small(turn, predecessor, small)).await?;
+        Ok(applied.map(|(parent, patched)| (parent, Applied::Stacked(Box::new(patched)))))
     }
 
     /// Returns the segment and the version to patch, if that has the digest `parent`.
@@ -147,11 +192,11 @@ impl Save {
         parent: CopyId,
         patch: Patch,
         (file, data_at): (Arc<dyn ReadAt>, u64),
-    ) -> io::Result<Applied> {
+    ) -> io::Result<(CopyId, Applied)> {
         let Self { core, meter, .. } = self;
-        if core.transfers.is_small(patch.size()) {
+        if !self.is_stacked(patch.size()) {
             let apply = move |disk: &Disk| apply_in_memory(disk, parent, &patch, file.as_ref(), data_at);
-            return core.env.on_disk(apply).await.map(Applied::Small);
+            return core.env.on_disk(apply).await.map(|small| (parent, Applied::Small(small)));
         }
         let turn = meter.while_queued(&core.env, core.storage.queue_for_patch(segment.id)).await;
         let (mut patching, steps) = (core.storage.force_patch(turn, parent, patch, meter).await?, meter.clone());
@@ -164,7 +209,7 @@ impl Save {
                 steps.tick(1);
             }
             check_write_back(file.as_ref())?;
-            patching.finish().map(|patched| Applied::Stacked(Box::new(patched)))
+            patching.finish().map(|patched| (parent, Applied::Stacked(Box::new(patched))))
         };
         meter.while_ticking(&core.env, core.env.blocking(apply)).await?
     }
@@ -215,7 +260,7 @@ impl Save {
             Some(own) => History::Stack(own.content()),
             None => History::Parent(parent.digest, Arc::new(patch)),
         };
-        let patch = PatchSource { content: content.opened.clone(), table, history };
+        let patch = PatchSource::new(content.opened.clone(), table, history);
         Ok((Content { patch: Some(patch), ..content }, own))
     }
 
@@ -258,7 +303,7 @@ fn apply_in_memory(disk: &Disk, parent: CopyId, patch: &Patch, file: &dyn ReadAt
     read_data(file, &mut data, data_at)?;
     check_write_back(file)?;
     patch.apply(0, &mut bytes, &mut data.as_slice()).ok_or(ErrorKind::InvalidInput)?;
-    Ok(Small { table: BlockTable::of(&bytes), bytes: bytes.into(), holes: Holes::default() })
+    Ok(Small::of(bytes.into()))
 }
 
 /// Reads data from a patch's file. Fails with `InvalidInput` if the file is unreadable or has changed.

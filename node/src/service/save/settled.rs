@@ -32,7 +32,12 @@ impl Save {
                     // since.
                     owner: state.committer(commit).and_then(name_of),
                     replicas: Vec::new(),
-                    ack: self.ack(state),
+                    // The copies are no longer known, so report the fewest that the save may have waited for.
+                    ack: attainable(
+                        self.ack(state),
+                        self.request.replicas,
+                        if self.skips_laggards() { 1 } else { usize::MAX },
+                    ),
                     bytes_sent: 0,
                     archived: is_published(state, *segment, *version),
                 })

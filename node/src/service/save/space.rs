@@ -49,7 +49,11 @@ impl Save {
     async fn may_fit(&self, state: &State) -> bool {
         let Self { core, request, .. } = self;
         let file = Ticket::resolve(&request.file);
-        let Ok(size) = core.env.on_disk(move |disk| Ok(disk.open_spool(&file)?.size())).await else { return false };
+        let size = match &self.inline {
+            Some(bytes) => Ok(bytes.len() as u64),
+            None => core.env.on_disk(move |disk| Ok(disk.open_spool(&file)?.size())).await,
+        };
+        let Ok(size) = size else { return false };
         let others = state.members.values().filter(|member| member.id != core.me() && state.stays(member.id));
         let able = others.filter(|member| member.profile.capacity >= size).count();
         core.cluster.profile.capacity >= size && able >= usize::from(self.ack(state).needed(request.replicas))

@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Code, Error, Replica, SaveRequest};
-use cairn_client::protocol::wire::patches::Predecessor;
+use cairn_client::protocol::api::{Code, Error, Replica};
 use cairn_client::protocol::wire::{Push, RefusalCode};
 use cairn_store::digest::BlockTable;
 use cairn_store::id::NodeId;
@@ -20,17 +19,16 @@ use tokio::sync::mpsc;
 
 use super::content::{Content, source_failed};
 use super::global::archivist_for;
+use super::inputs::CopyInputs;
 use super::own::keep_own;
 use super::push::{Leg, legs, push_with_retries, until_lost, until_unneeded};
 use super::space::FREE_SPACE;
 use super::targets::preferred;
-use super::{Permit, Target, describe_unable};
+use super::{FEWER_REPLICAS, Permit, describe_unable};
 use crate::cluster::planning::candidates;
-use crate::core::Core;
 use crate::raft::rpc::{self, Renewal};
 use crate::storage::RENEW_BEFORE;
 use crate::storage::patches::Patched;
-use crate::support::jobs::Meter;
 use crate::transfer::catch_up::{PushCost, SaveProgress, TrackedPush};
 use crate::transfer::push::{PushError, Pushing};
 
@@ -38,31 +36,6 @@ use crate::transfer::push::{PushError, Pushing};
 const RENEW_EVERY: Duration = Duration::from_secs(300);
 /// Interval at which a save that may degrade checks whether it waits only for nodes that are catching up.
 const BEHIND_CHECK_EVERY: Duration = Duration::from_millis(25);
-
-/// The inputs shared by all copies of one save.
-#[derive(Clone)]
-pub(super) struct CopyInputs {
-    pub(super) core: Arc<Core>,
-    pub(super) request: Arc<SaveRequest>,
-    pub(super) target: Target,
-    pub(super) predecessor: Predecessor,
-    pub(super) source: Content,
-    pub(super) meter: Arc<Meter>,
-}
-
-impl CopyInputs {
-    pub(super) fn new(
-        core: &Arc<Core>,
-        request: &Arc<SaveRequest>,
-        target: Target,
-        predecessor: Predecessor,
-        source: Content,
-        meter: &Arc<Meter>,
-    ) -> Self {
-        meter.expect(source.opened.size().saturating_mul(request.replicas.into()));
-        Self { core: core.clone(), request: request.clone(), target, predecessor, source, meter: meter.clone() }
-    }
-}
 
 /// A result from one of the save's tasks.
 enum TaskResult {
@@ -85,17 +58,19 @@ pub(super) struct Replication {
     busy: bool,
     /// Number of targets that had no space.
     full: usize,
+    /// Number of targets that could not be reached.
+    unreached: usize,
     sender: mpsc::Sender<TaskResult>,
     reports: mpsc::Receiver<TaskResult>,
     permit: Option<Permit>,
     /// The acknowledgement that the save waits for.
     ack: Ack,
-    /// Whether that becomes [`Ack::One`] rather than wait for a node that is catching up.
+    /// Whether that becomes [`Ack::One`] rather than wait for a node that is unreachable or catching up.
     may_degrade: bool,
     /// The time at which the first target issued its receipt.
     first_replica_at: Option<Duration>,
     progress: Arc<SaveProgress>,
-    /// The cost of each push of a large patched version.
+    /// The cost of each push of a patched version that is large or frequent.
     costs: BTreeMap<NodeId, Arc<PushCost>>,
 }
 
@@ -125,6 +100,7 @@ impl Replication {
             reports,
             busy: false,
             full: 0,
+            unreached: 0,
             permit: Some(permit),
         };
         transfer.keep_own(own);
@@ -140,8 +116,12 @@ impl Replication {
             match enough(self.ack, request.replicas, standing) {
                 Verdict::Enough if self.renew().await? => break,
                 Verdict::Enough => continue,
+                Verdict::Never if self.may_degrade && self.lacks_only_unreached() => {
+                    (self.ack, self.may_degrade) = (Ack::One, false);
+                }
                 Verdict::Never => return Err(self.not_reached()),
                 Verdict::Wait if self.may_degrade && self.waits_only_for_catch_ups() => {
+                    self.progress.set_degraded();
                     (self.ack, self.may_degrade) = (Ack::One, false);
                 }
                 Verdict::Wait => self.next_report().await?,
@@ -162,9 +142,16 @@ impl Replication {
     fn waits_only_for_catch_ups(&self) -> bool {
         let Some(first) = self.first_replica_at else { return false };
         let waited = self.order.core.env.clock.now().saturating_sub(first);
-        let is_catching_up = |node| self.costs.get(node).is_some_and(|cost| cost.is_catching_up(waited));
+        let is_frequent = self.order.source.is_frequent();
+        let is_catching_up = |node| self.costs.get(node).is_some_and(|cost| cost.is_catching_up(waited, is_frequent));
         let Standing { own, others, .. } = self.standing();
         own && others > 0 && self.pending.iter().all(is_catching_up)
+    }
+
+    /// Returns whether a target remains, and the unreachable ones would have made up the number.
+    fn lacks_only_unreached(&self) -> bool {
+        let remaining = self.others().count() + self.pending.len();
+        remaining > 0 && remaining + self.unreached >= self.ack.needed(self.order.request.replicas).into()
     }
 
     /// Handles the next report, or renews the receipts if none arrives in time.
@@ -278,7 +265,8 @@ impl Replication {
 
     /// Finishes the pending pushes in the background after the commit, and confirms their receipts (R9).
     pub(super) fn finish_in_background(mut self, version: Version) {
-        if self.pending.is_empty() {
+        // The next save includes the changes of a push that has not started.
+        if self.pending.iter().all(|node| self.costs.get(node).is_some_and(|cost| cost.is_queued())) {
             return;
         }
         let (core, segment) = (self.order.core.clone(), self.order.target.segment);
@@ -334,6 +322,7 @@ impl Replication {
             TaskResult::Target(node, Err(error)) => {
                 self.pending.remove(&node);
                 self.busy |= error.is_busy();
+                self.unreached += usize::from(error.is_outage());
                 self.full += usize::from(matches!(&error, PushError::Refused(why) if why.code == RefusalCode::Full));
                 if error.may_be_damage() {
                     self.order.source.suspect(&self.order.core);
@@ -351,7 +340,9 @@ impl Replication {
     fn give_up(&mut self, node: NodeId, why: &str) {
         let (core, request) = (&self.order.core, &self.order.request);
         let target = core.cluster.name_of(node);
-        tracing::warn!(name = %request.name, request = %request.request, %target, why, "failed to push to a target");
+        if core.cluster.log_repeats.admit(format!("{}: failed to push to {target}", request.name)) {
+            tracing::warn!(name = %request.name, request = %request.request, %target, why, "failed to push to a target");
+        }
         self.reasons.push(format!("{target}: {why}"));
         self.wish.without.insert(node);
     }
@@ -440,7 +431,8 @@ impl Replication {
     fn push_to(&mut self, state: &State, Leg { node, copy, upstream, is_followed }: Leg) {
         let (order, sender) = (self.order.clone(), self.sender.clone());
         let (core, meter) = (order.core.clone(), order.meter.part());
-        let tracked = (self.wish.is_patch && core.transfers.is_large(self.wish.size)).then(|| {
+        let may_lag = core.transfers.is_large(self.wish.size) || (self.may_degrade && order.source.is_frequent());
+        let tracked = (self.wish.is_patch && may_lag).then(|| {
             let previous = state.version(order.predecessor.segment, order.predecessor.version);
             let is_holder = previous.is_some_and(|record| record.durable().any(|copy| copy.node == node));
             let key = (order.target.segment, node, copy);
@@ -494,7 +486,7 @@ impl Replication {
             return Error::unavailable(message).hint("nodes are busy with other transfers: try again later");
         }
         let is_full = others + self.pending.len() + self.full.max(unable(&nodes, &self.wish).full) >= need.into();
-        let hint = if is_full { FREE_SPACE } else { "see `cairn node ls`; add nodes, or lower --replicas" };
+        let hint = if is_full { FREE_SPACE } else { &format!("see `cairn node ls`; add nodes{FEWER_REPLICAS}") };
         Error::new(Code::Durability, message).hint(hint)
     }
 }

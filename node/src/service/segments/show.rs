@@ -1,7 +1,6 @@
 //! Lists and describes segments.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::protocol::api::file::{Recorded, ShowAttributes};
@@ -15,6 +14,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Segment, Version, VersionRecord};
 
 use crate::cluster::planning::shortfall;
+use crate::raft::View;
 use crate::service::Service;
 use crate::service::errors::{no_such_name, no_such_node};
 
@@ -91,21 +91,26 @@ impl Service {
 
     /// Needs no quorum if this node knows the version, because its attributes never change.
     pub(crate) async fn show_attributes(&self, request: ShowAttributes) -> Result<Recorded, Error> {
-        match recorded(&self.core.now().state, &request) {
+        match recorded(&self.core.now(), &request) {
             Recorded::Removed if !request.stale => {
-                Ok(recorded(&self.core.cluster.read(self.deadline(request.wait)).await?.state, &request))
+                Ok(recorded(&self.core.cluster.read(self.deadline(request.wait)).await?, &request))
             }
             known => Ok(known),
         }
     }
 }
 
-fn recorded(state: &State, request: &ShowAttributes) -> Recorded {
-    let is_meant = |segment: &&Arc<Segment>| {
-        segment.versions.get(&request.version).is_some_and(|record| record.digest == request.digest)
+fn recorded(View { state, history, .. }: &View, request: &ShowAttributes) -> Recorded {
+    let ShowAttributes { name, version, digest, epoch, .. } = request;
+    let is_unchanged = |epoch| history.has_same_attributes_since(name, *version, epoch);
+    let Some(segment) = state.by_name(name) else { return Recorded::Removed };
+    let version = match segment.versions.get(version) {
+        Some(record) if record.digest == *digest => *version,
+        // Frequent saves remove a version faster than it can be loaded.
+        None if *version < segment.head && epoch.is_some_and(is_unchanged) => segment.head,
+        _ => return Recorded::Removed,
     };
-    let Some(segment) = state.by_name(&request.name).filter(is_meant) else { return Recorded::Removed };
-    state.attributes_of(segment.id, request.version).cloned().map_or(Recorded::Nothing, Recorded::Attributes)
+    state.attributes_of(segment.id, version).cloned().map_or(Recorded::Nothing, Recorded::Attributes)
 }
 
 /// Returns the ranges of names that start with `prefix` and that a key with these `scopes` may see. Each is a prefix,

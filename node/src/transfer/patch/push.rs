@@ -17,10 +17,20 @@ impl Pushing<'_> {
     /// Offers the version as a patch, and waits for the target's receipt. `None` if the target needs the whole version.
     pub async fn run_patch(&self, source: &PatchSource) -> Result<Option<Receipt>, PushError> {
         let Self { transfers, target, push, meter, .. } = self;
-        let (_permit, _stop, progress) = self.start().await?;
         let time = transfers.cluster.view.borrow().state.time;
-        let offer =
-            PatchPush { push: push.clone(), predecessor: self.predecessor, digest: source.table.digest(), time };
+        let offer = PatchPush {
+            push: push.clone(),
+            predecessor: self.predecessor,
+            digest: source.table.digest(),
+            time,
+            is_frequent: source.is_frequent,
+        };
+        if let Some(small) = &source.small
+            && let Some(receipt) = self.run_small_patch(offer.clone(), small).await?
+        {
+            return Ok(Some(receipt));
+        }
+        let (_permit, _stop, progress) = self.start().await?;
         let answered = transfers.request::<_, PushError>(*target, &offer, transfers.limits.idle).await?;
         let (stream, PatchAnswer(answer)) = answered.ok_or(PushError::Silent)?;
         let Some(since) = answer.map_err(PushError::Refused)? else {
@@ -47,7 +57,7 @@ impl Pushing<'_> {
 pub(in crate::transfer) async fn receive(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
-    PatchPush { push, predecessor, digest, time }: PatchPush,
+    PatchPush { push, predecessor, digest, time, is_frequent }: PatchPush,
 ) -> Result<Box<dyn Stream>, WireError> {
     let storage = &transfers.storage;
     let admitted = async {
@@ -69,7 +79,8 @@ pub(in crate::transfer) async fn receive(
     let (mut stream, received) = receiver.run(stream, turn).await?;
     crash_point!("receive.patched");
     let done = match received {
-        Ok((patched, _)) => {
+        Ok((mut patched, _)) => {
+            patched.is_frequent = is_frequent;
             let toc = receive::toc_of(transfers, &push, patched.content().table().clone(), time);
             storage.publish_patched(patched, toc).await.map_err(|error| storage.refuse_io(&error))
         }

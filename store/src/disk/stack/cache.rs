@@ -17,6 +17,10 @@ const POOL_BYTES: usize = 32 << 20;
 const SHARE_DIVISOR: u64 = 1000;
 /// Maximum number of layouts of one stack. A standby pulls a version that is a few saves old.
 const LAYOUTS_MAX: usize = 8;
+/// Number of those layouts that may be *milestones*. A version that is hundreds of saves old is replayed from one.
+const MILESTONES_MAX: usize = 3;
+/// Number of patches between two milestones.
+const MILESTONE_PATCHES: u32 = 512;
 /// Memory for the checksums of one block's units, with its entry in the map, in bytes.
 const UNITS_BYTES: usize = size_of::<Units>() + 64;
 
@@ -51,7 +55,7 @@ impl Caches {
         let mut cache = self.take(stack);
         cache.layouts.insert(layout.record, layout);
         if cache.layouts.len() > LAYOUTS_MAX {
-            cache.layouts.pop_first();
+            cache.evict();
         }
         self.put(stack, cache);
     }
@@ -100,6 +104,15 @@ impl Caches {
 }
 
 impl Cache {
+    /// Drops the oldest layout that is not among the newest milestones.
+    fn evict(&mut self) {
+        let milestones = self.layouts.values().rev().filter(|layout| layout.depth % MILESTONE_PATCHES == 1);
+        let kept: Vec<u32> = milestones.take(MILESTONES_MAX).map(|layout| layout.record).collect();
+        if let Some(oldest) = self.layouts.keys().copied().find(|record| !kept.contains(record)) {
+            self.layouts.remove(&oldest);
+        }
+    }
+
     /// Returns the number of bytes that the cache takes from the pool.
     fn borrowed(&self) -> usize {
         let share = |newest: &Arc<Layout>| {

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 
 use super::layout::{Layout, Prehistory, Source};
 use super::record::{PatchRecord, offset_of};
@@ -14,10 +14,8 @@ use crate::disk::read::lost;
 use crate::disk::{CopyInfo, Holes, ReadAt};
 use crate::patch::{EDITS_MAX, Edit, Patch, PatchBuilder};
 
-/// Maximum number of records that a search for an earlier version reads.
-const ANCESTORS_MAX: usize = 16 << 10;
 /// Number of patches that a copy remembers when it moves to a new stack.
-pub(super) const PREHISTORY_PATCHES: u32 = 16;
+pub(super) const PREHISTORY_PATCHES: u32 = 1024;
 /// Maximum number of ranges in those patches.
 const PREHISTORY_RUNS_MAX: usize = 8 << 10;
 /// Unit in which the file of patches is read ahead, in bytes.
@@ -33,18 +31,24 @@ pub struct PatchedCopy {
 
 impl Disk {
     /// Opens the copy at `position`. With `may_be_cached`, its records may come from memory instead of the disk.
+    /// The copy's `lock` is released once the files are open, because reading the records may take long.
     pub(in crate::disk) fn open_patched(
         &self,
         info: &CopyInfo,
         position: Position,
         may_be_cached: bool,
+        lock: Option<MutexGuard<'_, ()>>,
     ) -> io::Result<PatchedCopy> {
         let (base, path) = (self.open_regular(&self.base(position.stack))?, self.patches(position.stack));
         let (base, patches) = (base.into(), Arc::<dyn ReadAt>::from(self.open_regular(&path)?));
-        if let Some(layout) = self.registry.layout(position).filter(|_| may_be_cached) {
+        drop(lock);
+        let cached = |record| self.registry.layout(Position { record, ..position }).filter(|_| may_be_cached);
+        if let Some(layout) = cached(position.record) {
             return Ok(PatchedCopy { base, patches, layout });
         }
-        let copy = PatchedCopy::read(base, patches, position.record).map_err(at(&path))?;
+        let layout =
+            Layout::read(patches.as_ref(), position.record, cached).map_err(unreadable).map_err(at(&path))?;
+        let copy = PatchedCopy { base, patches, layout: Arc::new(layout) };
         if (copy.size(), copy.table().digest()) != (info.size, info.digest) {
             return Err(at(&path)(damaged("the records do not match the digest")));
         }
@@ -61,7 +65,7 @@ impl PatchedCopy {
     /// # Errors
     /// `InvalidData` if a record is damaged or missing.
     pub fn read(base: Arc<dyn ReadAt>, patches: Arc<dyn ReadAt>, record: u32) -> io::Result<Self> {
-        let layout = Layout::read(patches.as_ref(), record).map_err(unreadable)?;
+        let layout = Layout::read(patches.as_ref(), record, |_| None).map_err(unreadable)?;
         Ok(Self { base, patches, layout: Arc::new(layout) })
     }
 
@@ -109,7 +113,7 @@ impl PatchedCopy {
             return Ok(Some(changed));
         }
         let prehistory = self.layout.prehistory.as_deref();
-        for _ in 0..ANCESTORS_MAX {
+        for _ in 0..=self.layout.depth {
             if let Some(Prehistory { patches, .. }) = prehistory.filter(|prehistory| prehistory.record == page)
                 && let Some(last) = patches.iter().position(|(parent, _)| is_start(None, *parent))
             {

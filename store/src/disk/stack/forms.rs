@@ -6,19 +6,19 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
+use super::Position;
 use super::content::PatchedCopy;
 use super::layout::Layout;
 use super::record::Record;
 use super::registry::WritePermit;
 use super::writer::{PatchWriter, Unpublished};
-use super::{Position, damaged};
 use crate::crash_point;
 use crate::digest::BlockTable;
 use crate::disk::layout::{Disk, at};
 use crate::disk::{CopyInfo, Toc};
 use crate::id::{CopyId, StackId};
 use crate::patch::Patch;
-use crate::plan::patch::is_full;
+use crate::plan::patch::{TAIL_GRACE_BYTES, is_full};
 
 impl Disk {
     /// Returns whether [`Disk::patch`] can be expected to accept this parent.
@@ -55,8 +55,11 @@ impl Disk {
 
     fn reopen(&self, info: &CopyInfo, position: Position) -> io::Result<Option<(WritePermit, PatchedCopy)>> {
         let Some(permit) = self.registry.permit(position.stack) else { return Ok(None) };
-        let parent = self.open_patched(info, position, true)?;
-        Ok((!is_full(parent.patches.size(), parent.layout.depth, info.size)).then_some((permit, parent)))
+        let parent = self.open_patched(info, position, true, None)?;
+        // Its compaction starts after the grace, and gets as long again.
+        let grace = if self.tails.lock().graced.contains(&position.stack) { 2 * TAIL_GRACE_BYTES } else { 0 };
+        let patches = parent.patches.size().saturating_sub(grace);
+        Ok((!is_full(patches, parent.layout.depth, info.size)).then_some((permit, parent)))
     }
 
     /// Turns a plain copy into the first copy of a new stack.
@@ -121,7 +124,7 @@ impl Disk {
         let _lock = self.lock_copy(copy);
         let info = self.read_info(copy)?;
         let old = info.position.ok_or(ErrorKind::NotFound)?;
-        let prehistory = self.open_patched(&info, old, true)?.prehistory(version.position().record);
+        let prehistory = self.open_patched(&info, old, true, None)?.prehistory(version.position().record);
         Arc::make_mut(&mut version.content.layout).prehistory = Some(Arc::new(prehistory));
         // The records alone may outweigh a tiny version, whose compaction would then never end.
         version.permit.is_due = false;
@@ -131,16 +134,19 @@ impl Disk {
     }
 
     fn settle(&self, version: &mut Unpublished, info: CopyInfo) -> io::Result<()> {
-        let (position, content) = (version.position(), &version.content);
-        if content.table().digest() != info.digest {
-            return Err(damaged("the patched version does not match its digest"));
-        }
-        version.file.sync()?;
-        if !self.registry.is_open(position.stack) {
+        version.check_digest(info.digest)?;
+        self.sync_patch(version)?;
+        self.write_position(info, version.position())
+    }
+
+    /// Makes a verified version durable, and caches its layout.
+    pub(super) fn sync_patch(&self, version: &mut Unpublished) -> io::Result<()> {
+        let stack = version.position().stack;
+        version.sync()?;
+        if !self.registry.is_open(stack) {
             return Err(io::Error::new(ErrorKind::ResourceBusy, "damage was found in the stack during the patch"));
         }
-        self.write_position(info, position)?;
-        self.registry.cache(position.stack, content.layout.clone());
+        self.registry.cache(stack, version.content.layout.clone());
         Ok(())
     }
 
@@ -159,6 +165,7 @@ impl Disk {
     pub fn make_plain(&self, copy: CopyId, written: CopyId, table: BlockTable) -> io::Result<()> {
         let _lock = self.lock_copy(copy);
         self.registry.set_private(written, false);
+        self.write_noted(copy)?;
         let (info, seg) = (self.read_info(copy)?, self.seg(copy));
         if info.position.is_none() {
             return self.remove(&self.seg(written)).map(drop);

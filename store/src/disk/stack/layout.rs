@@ -71,24 +71,40 @@ impl Layout {
         Self { record: 0, depth: 0, table, derived: None, prehistory: None, places: OrdMap::new() }
     }
 
-    /// Replays the records from the base up to the one at page `record`. The caller must verify the block table.
-    pub(super) fn read(patches: &dyn ReadAt, record: u32) -> io::Result<Self> {
+    /// Replays the records up to the one at page `record`, from the nearest ancestor that is `cached` or from the base.
+    /// The caller must verify the block table.
+    pub(super) fn read(
+        patches: &dyn ReadAt,
+        record: u32,
+        cached: impl Fn(u32) -> Option<Arc<Self>>,
+    ) -> io::Result<Self> {
         let (mut later, mut memory, mut page) = (Vec::new(), 0, record);
-        while page != 0 {
+        let mut ancestor = None;
+        while page != 0 && ancestor.is_none() {
             let record = PatchRecord::read(patches, page)?;
             memory += size_of_val(&record) + size_of_val(&*record.runs) + size_of_val(&*record.checksums);
             let parent = record.parent;
             later.push((page, (memory <= REPLAY_BYTES_MAX).then(|| Box::new(record))));
             page = parent;
+            ancestor = cached(page);
         }
-        let mut layout = match Record::read(patches, 0)? {
-            Record::Base(table) if table.as_bytes().len() as u64 == table_len(table.size()) => Self::of_base(table),
-            _ => return Err(damaged("the first record of its patches does not describe a base")),
+        let mut layout = match ancestor {
+            Some(ancestor) => Self { derived: None, ..Self::clone(&ancestor) },
+            None => Self::read_base(patches)?,
         };
         for (page, kept) in later.into_iter().rev() {
             layout.apply(page, &kept.map_or_else(|| PatchRecord::read(patches, page), |record| Ok(*record))?)?;
         }
         Ok(layout)
+    }
+
+    fn read_base(patches: &dyn ReadAt) -> io::Result<Self> {
+        match Record::read(patches, 0)? {
+            Record::Base(table) if table.as_bytes().len() as u64 == table_len(table.size()) => {
+                Ok(Self::of_base(table))
+            }
+            _ => Err(damaged("the first record of its patches does not describe a base")),
+        }
     }
 
     /// Returns the layout of a child, whose record starts at `page`.

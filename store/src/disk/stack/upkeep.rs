@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::Damage;
+use super::record::offset_of;
 use crate::crash_point;
 use crate::disk::layout::{Disk, at};
 use crate::id::{CopyId, StackId};
@@ -12,6 +13,10 @@ use crate::id::{CopyId, StackId};
 const BASE: &str = "base";
 /// Extension of a stack's patches.
 const PATCHES: &str = "patches";
+/// Extension of the file that marks a stack's tail.
+const TAIL: &str = "tail";
+/// Extension of such a file that is being written.
+const TAIL_DRAFT: &str = "tail.tmp";
 
 impl Disk {
     /// Returns the path of a stack's base.
@@ -24,13 +29,25 @@ impl Disk {
         self.segments().join(format!("{stack}.{PATCHES}"))
     }
 
+    /// Returns the path of the file that marks a stack's tail.
+    pub fn tail(&self, stack: StackId) -> PathBuf {
+        self.segments().join(format!("{stack}.{TAIL}"))
+    }
+
+    pub(super) fn tail_draft(&self, stack: StackId) -> PathBuf {
+        self.segments().join(format!("{stack}.{TAIL_DRAFT}"))
+    }
+
     /// Returns the stacks that have a file, in ascending order.
     pub fn stacks(&self) -> io::Result<Vec<StackId>> {
         let folder = self.segments();
         let mut stacks = Vec::new();
         for name in self.files.list(&folder).map_err(at(&folder))? {
             let name = name.map_err(at(&folder))?;
-            let Some((id, BASE | PATCHES)) = name.to_str().and_then(|name| name.split_once('.')) else { continue };
+            let Some((id, BASE | PATCHES | TAIL | TAIL_DRAFT)) = name.to_str().and_then(|name| name.split_once('.'))
+            else {
+                continue;
+            };
             stacks.extend(id.parse::<StackId>().ok().filter(|stack| stack.to_string() == id));
         }
         stacks.sort_unstable();
@@ -46,6 +63,7 @@ impl Disk {
     /// Removes the stacks that no copy uses any more.
     pub fn sweep_stacks(&self) -> io::Result<()> {
         while let Some(stack) = self.registry.next_unused() {
+            self.remove_tail(stack)?;
             self.remove(&self.patches(stack))?;
             crash_point!("stack.half-removed");
             self.remove(&self.base(stack))?;
@@ -54,10 +72,18 @@ impl Disk {
         Ok(())
     }
 
+    fn remove_tail(&self, stack: StackId) -> io::Result<()> {
+        let _files = self.tails.lock_files();
+        self.tails.lock().stacks.remove(&stack);
+        self.tails.lock().graced.remove(&stack);
+        [self.tail_draft(stack), self.tail(stack)].iter().try_for_each(|path| self.remove(path).map(drop))
+    }
+
     /// Takes a stack whose patches are due for compaction. A stack becomes due only by a new patch, which may
-    /// have failed.
-    pub fn next_to_compact(&self) -> Option<StackId> {
-        self.registry.take_due()
+    /// have failed. A stack with a tail waits until its patches take `grace` bytes.
+    pub fn next_to_compact(&self, grace: u64) -> Option<StackId> {
+        let tails = self.tails.lock();
+        self.registry.take_due(|stack, newest| tails.stacks.contains_key(&stack) && offset_of(newest) < grace)
     }
 
     /// Returns the copies of a stack, the newest first, or none if it is damaged.

@@ -4,22 +4,25 @@
 //! bit would otherwise become part of a valid version. It then applies the edits, computes the block's new checksum
 //! and appends the changed pages.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::content::{PREHISTORY_PATCHES, PatchedCopy, unreadable};
 use super::layout::BLOCK_PAGES;
-use super::record::{PageRun, PatchRecord, Record, pages_in};
+use super::record::{NOTE_BYTES, PageRun, PatchRecord, Record, is_short, pages_in};
 use super::registry::WritePermit;
 use super::scratch::Scratch;
+use super::tail::{Note, Tail};
 use super::{Position, damaged};
 use crate::crash_point;
-use crate::digest::{BLOCK_BYTES, Checksum, Mismatch, UNIT_BYTES, UNITS, Units, block_count, block_len, hash_block};
+use crate::digest::{
+    BLOCK_BYTES, Checksum, Digest, Mismatch, UNIT_BYTES, UNITS, Units, block_count, block_len, hash_block,
+};
 use crate::disk::holes::is_zero;
 use crate::disk::layout::{Disk, at};
-use crate::disk::{Appender, ReadAt};
+use crate::disk::{Appender, CopyInfo, ReadAt};
 use crate::patch::{Edit, PAGE_BYTES, Patch};
 use crate::plan::patch::needs_compaction;
 
@@ -51,6 +54,10 @@ pub(super) struct PatchFile {
     /// The file's length with the `buffered` bytes, which is a whole number of pages.
     pub(super) length: u64,
     buffered: Vec<u8>,
+    /// The first page that this writer has appended.
+    first: u32,
+    /// The CRC32C of the pages from there on.
+    checksum: u32,
 }
 
 impl Disk {
@@ -62,7 +69,8 @@ impl Disk {
         // An interrupted append may have left a part of a page.
         let length = found.next_multiple_of(PAGE_BYTES as u64);
         let buffered = vec![0; usize::try_from(length - found).unwrap_or(0)];
-        Ok(Unpublished { permit, file: PatchFile { path, file, length, buffered }, content: parent }.patch(patch))
+        let file = PatchFile { path, file, length, buffered, first: pages_in(length)?, checksum: 0 };
+        Ok(Unpublished { permit, file, content: parent }.patch(patch))
     }
 }
 
@@ -113,9 +121,10 @@ impl PatchWriter {
             layout.prehistory = None;
         }
         let content = PatchedCopy { layout: Arc::new(layout), ..parent };
-        file.push(&Record::Patch(record).encode()?)?;
+        let record = Record::Patch(record).encode()?;
+        file.buffer(&record);
         permit.is_due = is_due(&file, &content);
-        file.flush()?;
+        file.flush(if is_short(&record) { NOTE_BYTES } else { 0 })?;
         crash_point!("patch.written");
         Ok(Unpublished { permit, file, content })
     }
@@ -142,8 +151,8 @@ impl PatchWriter {
         let pages = self.changed_pages(&bytes);
         let mut scratch = Scratch::take();
         let block = scratch.bytes();
-        let is_inner = |size| block_len(size, index) == BLOCK_BYTES && block_count(size) > 1;
-        let checksum = match is_inner(self.parent.size()) && is_inner(self.patch.size()) {
+        let has_units = |size| block_len(size, index) > UNIT_BYTES;
+        let checksum = match has_units(self.parent.size()) && has_units(self.patch.size()) {
             true => self.rewrite_units(index, &pages, block),
             false => self.rewrite_whole(index, block),
         };
@@ -191,7 +200,7 @@ impl PatchWriter {
         self.patch.within(bytes.clone()).map(|edit| edit.length()).sum::<u64>() == bytes.end - bytes.start
     }
 
-    /// Rewrites the last block of the parent or of the new version, or one that the parent lacks.
+    /// Rewrites a block that has at most one unit before or after the patch.
     fn rewrite_whole(&self, index: u64, block: &mut [u8]) -> io::Result<Checksum> {
         let (bytes, size) = (self.bytes_of(index), self.patch.size());
         let old = if self.replaces(bytes.clone()) { 0 } else { block_len(self.parent.size(), index) };
@@ -199,31 +208,32 @@ impl PatchWriter {
             self.parent.read_exact_at(old, bytes.start)?;
             self.parent.table().verify(index, old).map_err(damaged)?;
         }
-        let new = block_len(size, index);
-        block.get_mut(old.min(new)..new.next_multiple_of(PAGE_BYTES)).unwrap_or_default().fill(0);
-        let block = block.get_mut(..new).unwrap_or_default();
-        self.apply_edits(bytes.start, block)?;
+        let block = self.apply_edits(index, block)?;
         Ok(hash_block(index, block, block_count(size) == 1))
     }
 
-    /// Rewrites a block that is full before and after the patch. If the checksums of its units are cached, reads and
-    /// hashes only the units that change.
+    /// Rewrites any other block. If the checksums of its units are cached, reads and hashes only the units that change.
     fn rewrite_units(&mut self, index: u64, pages: &[PageChange], block: &mut [u8]) -> io::Result<Checksum> {
-        let bytes = self.bytes_of(index);
+        let (before, after) = (block_len(self.parent.size(), index), block_len(self.patch.size(), index));
         let is_changed = |(_, pages): &(usize, &[PageChange])| pages.iter().any(|change| *change != PageChange::None);
-        let changed = pages.chunks(pages.len() / UNITS).enumerate().filter(is_changed);
-        let changed: Vec<usize> = changed.map(|(unit, _)| unit).collect();
-        let old = if self.replaces(bytes.clone()) { None } else { Some(self.read_units(index, &changed, block)?) };
-        self.apply_edits(bytes.start, block)?;
+        let changed = pages.chunks(pages.len() / UNITS).enumerate().filter(is_changed).map(|(unit, _)| unit);
+        let shortened = (after < before).then_some((after - 1) / UNIT_BYTES);
+        let changed: Vec<usize> = changed.chain(shortened).collect();
+        let old = match self.replaces(self.bytes_of(index)) {
+            true => None,
+            false => Some(self.read_units(index, &changed, block.get_mut(..before).unwrap_or_default())?),
+        };
+        let block = self.apply_edits(index, block)?;
         let units = match old {
             Some(mut units) => {
+                units.resize(after);
                 let new = block.chunks(UNIT_BYTES).enumerate().filter(|(unit, _)| changed.contains(unit));
                 new.for_each(|(unit, bytes)| units.update(unit, bytes));
                 units
             }
             None => Box::new(Units::of(index, block)),
         };
-        let checksum = units.checksum();
+        let checksum = units.checksum_in(self.patch.size());
         self.permit.units.insert(index, units);
         Ok(checksum)
     }
@@ -232,7 +242,7 @@ impl PatchWriter {
     fn read_units(&mut self, index: u64, wanted: &[usize], block: &mut [u8]) -> io::Result<Box<Units>> {
         let start = index * BLOCK_BYTES as u64;
         let expected = usize::try_from(index).ok().and_then(|index| self.parent.table().checksums().get(index));
-        let is_current = |units: &Units| Some(&units.checksum()) == expected;
+        let is_current = |units: &Units| Some(&units.checksum_in(self.parent.size())) == expected;
         let Some(units) = self.permit.units.remove(&index).filter(|units| is_current(units)) else {
             self.parent.read_exact_at(block, start)?;
             return Some(Units::of(index, block))
@@ -249,9 +259,15 @@ impl PatchWriter {
         Ok(units)
     }
 
-    /// Applies the edits to the block at `offset`.
-    fn apply_edits(&self, offset: u64, block: &mut [u8]) -> io::Result<()> {
-        self.patch.apply(offset, block, &mut self.data.as_slice()).ok_or_else(|| ErrorKind::InvalidInput.into())
+    /// Turns a buffer with the parent's block into the new block, and returns that. The rest of its last page is zeroed.
+    fn apply_edits<'a>(&self, index: u64, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
+        let (before, after) = (block_len(self.parent.size(), index), block_len(self.patch.size(), index));
+        buffer.get_mut(before.min(after)..after.next_multiple_of(PAGE_BYTES)).unwrap_or_default().fill(0);
+        let block = buffer.get_mut(..after).unwrap_or_default();
+        self.patch
+            .apply(self.bytes_of(index).start, block, &mut self.data.as_slice())
+            .ok_or(ErrorKind::InvalidInput)?;
+        Ok(block)
     }
 }
 
@@ -272,19 +288,37 @@ enum PageChange {
 impl PatchFile {
     /// Appends whole pages.
     fn push(&mut self, pages: &[u8]) -> io::Result<()> {
-        self.buffered.extend_from_slice(pages);
-        self.length += pages.len() as u64;
-        if self.buffered.len() >= BLOCK_BYTES { self.flush() } else { Ok(()) }
+        self.buffer(pages);
+        if self.buffered.len() >= BLOCK_BYTES { self.flush(0) } else { Ok(()) }
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.append(&[&self.buffered]).map_err(at(&self.path))?;
+    fn buffer(&mut self, pages: &[u8]) {
+        self.buffered.extend_from_slice(pages);
+        self.length += pages.len() as u64;
+        self.checksum = crc32c::crc32c_append(self.checksum, pages);
+    }
+
+    /// Writes the buffer, except for its last `kept` bytes.
+    fn flush(&mut self, kept: usize) -> io::Result<()> {
+        let written = self.buffered.drain(..self.buffered.len().saturating_sub(kept));
+        self.file.append(&[written.as_slice()]).map_err(at(&self.path))?;
         crash_point!("patch.append");
-        self.buffered.clear();
         Ok(())
     }
 
-    pub(super) fn sync(&mut self) -> io::Result<()> {
+    /// Returns whether the last record has left room for a note.
+    pub(super) fn has_room_for_note(&self) -> bool {
+        self.buffered.len() == NOTE_BYTES
+    }
+
+    /// Fills that room.
+    pub(super) fn add_note(&mut self, tail: &Tail, info: CopyInfo) -> io::Result<()> {
+        let note = tail.encode_note(&Note { info, first: self.first, checksum: self.checksum })?;
+        self.buffered.as_mut_slice().write_all(&note)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.flush(0)?;
         self.file.sync().map_err(at(&self.path))?;
         crash_point!("patch.synced");
         Ok(())
@@ -304,6 +338,16 @@ impl Unpublished {
     /// Returns the version's content.
     pub fn content(&self) -> &PatchedCopy {
         &self.content
+    }
+
+    /// Makes the pages and the record durable.
+    pub fn sync(&mut self) -> io::Result<()> {
+        self.file.sync()
+    }
+
+    pub(super) fn check_digest(&self, digest: Digest) -> io::Result<()> {
+        let is_same = self.content.table().digest() == digest;
+        is_same.then_some(()).ok_or_else(|| damaged("the patched version does not match its digest"))
     }
 
     pub(super) fn position(&self) -> Position {

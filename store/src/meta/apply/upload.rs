@@ -12,7 +12,9 @@ const REST_FACTOR: u32 = 9;
 impl State {
     /// Records or renews the upload of a version. It replaces any other upload of the segment.
     pub(super) fn uploading(&mut self, id: SegmentId, version: Version, node: NodeId, is_renewal: bool) -> Reply {
-        self.segment(id)?.versions.get(&version).ok_or(Rejection::NoSuchVersion(version))?;
+        let segment = self.segment(id)?;
+        let version = if version == Version::NONE { segment.head } else { version };
+        segment.versions.get(&version).ok_or(Rejection::NoSuchVersion(version))?;
         self.member(node)?;
         let since = match self.upload_of(id).filter(|_| is_renewal) {
             Some(Upload::Running { version: same, node: by, since, .. }) if (same, by) == (version, node) => since,

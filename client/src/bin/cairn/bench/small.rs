@@ -1,15 +1,13 @@
 //! `cairn bench small`: repeated saves of small files, like those of an application that checkpoints often.
 
-use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
 use cairn_client::connection::Client;
-use cairn_client::protocol::fault::{Fault, FileFault};
-use cairn_client::requests::save::{SaveOptions, Source};
-use cairn_client::requests::spool::Spool;
+use cairn_client::requests::save::{InMemory, SaveOptions};
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::name::Name;
+use cairn_store::segment::Kind;
 
 use super::args::SmallArgs;
 use super::clients::{Repeat, Tallies, Tally, repeat, repeat_at_most};
@@ -29,10 +27,9 @@ const ETCD_BYTES_MAX: u64 = 512 << 20;
 /// Bytes that a put counts for in addition to its value: one page of etcd's database.
 const ETCD_OVERHEAD_BYTES: u64 = 4096;
 
-/// A simulated application that writes into its node's spool and saves.
+/// A simulated application that saves from its memory.
 pub(super) struct Application {
     client: Client,
-    spool: Spool,
     name: Name,
     replicas: u8,
     bytes: Arc<[u8]>,
@@ -48,33 +45,28 @@ impl Application {
         replicas: u8,
         bytes: Arc<[u8]>,
     ) -> Result<Self, Report> {
-        let spool = site.spool_of(&client).await?;
-        let mut application = Self { client, spool, name, replicas, bytes, saves: 0 };
+        // Fail early if the node is on another machine.
+        site.spool_of(&client).await?;
+        let mut application = Self { client, name, replicas, bytes, saves: 0 };
         application.once().await?;
         Ok(application)
     }
 
-    /// Writes the next version. Each block starts with the number of the save, so that no holder has it already.
-    fn write_next(&mut self, file: &mut impl Write) -> io::Result<()> {
+    /// Returns the next version. Each block starts with the number of the save, so that no holder has it already.
+    fn next_version(&mut self) -> Arc<[u8]> {
         self.saves += 1;
-        let stamp = self.saves.to_le_bytes();
-        for block in self.bytes.chunks(BLOCK_BYTES) {
-            let (start, rest) = block.split_at(stamp.len().min(block.len()));
-            file.write_all(stamp.get(..start.len()).unwrap_or_default())?;
-            file.write_all(rest)?;
+        for block in Arc::make_mut(&mut self.bytes).chunks_mut(BLOCK_BYTES) {
+            block.iter_mut().zip(self.saves.to_le_bytes()).for_each(|(byte, stamp)| *byte = stamp);
         }
-        Ok(())
+        Arc::clone(&self.bytes)
     }
 }
 
 impl Repeat for Application {
     async fn once(&mut self) -> Result<(), Report> {
-        let mut file = self.spool.writer()?;
-        self.write_next(&mut file)
-            .map_err(|error| Fault::from(FileFault::new("write to", self.spool.dir(), &error)))?;
-        let source = Source::Spooled(file.commit());
+        let source = InMemory { kind: Kind::File, bytes: self.next_version(), spool_file: None };
         let options = SaveOptions { replicas: self.replicas, ..SaveOptions::new(self.name.clone(), source) };
-        self.client.save_version(options).await?;
+        self.client.save_from_memory(options).await?;
         Ok(())
     }
 }
