@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use cairn_client::protocol::api::{Error, Saved};
+use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::segment::Ack;
 
@@ -37,6 +38,6 @@ impl Save {
         let has_previous =
             |view: &View| view.state.by_name(&request.name).is_some_and(|known| known.head >= previous);
         let view = core.env.timeout(APPLY_TIMEOUT, view.wait_for(has_previous)).await?.ok()?;
-        Some(view.state.clone())
+        (view.state.level >= Level::PATCHES).then(|| view.state.clone())
     }
 }
