@@ -169,9 +169,9 @@ impl Deployment {
         self.sites.iter().find(|site| site.command().is_some()).map(|site| (site, site.content().steps))
     }
 
-    /// Returns the step back that the cluster has recorded.
+    /// Returns the step back that the cluster has recorded, unless it skips only half checkpoints.
     pub fn fell_back(&self) -> Option<FellBack> {
-        self.ledger.application()?.fell_back
+        self.ledger.application()?.fell_back.filter(|step| Some(step.to) < self.ledger.newest_closed())
     }
 
     /// Returns whether an agent has saved a cut.

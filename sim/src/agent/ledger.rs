@@ -206,7 +206,7 @@ impl Ledger {
     }
 
     /// Returns the newest version without the label of half a checkpoint.
-    fn newest_closed(&self) -> Option<Version> {
+    pub(super) fn newest_closed(&self) -> Option<Version> {
         let (state, segment) = (self.state()?, self.segment()?);
         let is_half = |version| state.labels_of(segment.id, version).is_some_and(|all| Origin::of(all).may_be_half());
         segment.versions.keys().copied().rfind(|version| !is_half(*version))

@@ -70,12 +70,15 @@ async fn bad_state(deployment: &Deployment) -> anyhow::Result<()> {
     sleep(SAVED).await;
     deployment.obstruct(Some(Obstacle::BadStep(bad)));
     let begun = Instant::now();
+    // The crashes at the busy port may have left half a checkpoint, and the record of skipping it.
+    let earlier = deployment.fell_back();
+    let has_gone_back = || deployment.fell_back().is_some_and(|step| Some(step) != earlier);
     while begun.elapsed() < MINUTE {
-        ensure!(deployment.fell_back().is_none(), "R22: an agent went back after {:?}", begun.elapsed());
+        ensure!(!has_gone_back(), "R22: an agent went back after {:?}", begun.elapsed());
         sleep(MINUTE / 100).await;
     }
     deployment.until_recovered().await?;
-    ensure!(deployment.fell_back().is_some(), "R22: the step back is not recorded");
+    ensure!(has_gone_back(), "R22: the step back is not recorded");
     ensure!(steps(deployment)?.starts_with(&pinned), "R22: the agent went back beyond its renewed pin");
     Ok(())
 }
