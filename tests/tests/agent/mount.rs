@@ -113,6 +113,9 @@ fn full_disk_fails_the_write_and_saves_continue() {
     assert_eq!(machine.saved(&cluster, "data"), "two");
     machine.execute(&agent, "cmp large ../../loaded/large; rm large; printf three > new; sync new");
     assert_eq!(machine.saved(&cluster, "new"), "three");
+
+    // Each file fits only into the space of the one before it.
+    machine.execute(&agent, "for _ in $(seq 30); do fallocate -l 700K large; rm large; done");
     machine.stop(agent);
 }
 

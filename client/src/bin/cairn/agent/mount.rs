@@ -15,6 +15,7 @@
 //! | `gate` | admits requests until the mount is closed |
 //! | `passthrough` | records and performs the changes |
 //! | `inodes`, `nodes`, `descriptors` | find the file below for a request |
+//! | `deletions` | lets a change on a full disk wait for the space of deleted files |
 //! | `reads`, `listings` | read files and directories |
 //! | `caller` | gives a serving thread the identity of the calling process |
 //! | `allocator` | keeps unused buffers out of memory |
@@ -24,6 +25,7 @@
 mod allocator;
 mod attach;
 mod caller;
+mod deletions;
 mod descriptors;
 mod disk_syncs;
 mod fsyncs;

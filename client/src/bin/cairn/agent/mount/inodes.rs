@@ -14,6 +14,7 @@ use cairn_client::agent::cut::Inode;
 use rustix::fs::{AtFlags, RenameFlags, renameat_with, unlinkat};
 use rustix::io::Errno;
 
+use super::deletions::Deletions;
 use super::descriptors::{Access, Descriptors, open_entry, reopen};
 use super::nodes::{Id, Name, Nodes, ROOT};
 use super::{caller, lock};
@@ -23,6 +24,7 @@ pub(super) struct Inodes {
     /// Held exclusively while a name in the table differs from the name below. Taken before `state`.
     naming: RwLock<()>,
     state: Mutex<State>,
+    pub(super) deletions: Deletions,
 }
 
 struct State {
@@ -49,7 +51,8 @@ impl Inodes {
         let nodes = Nodes::new(inode_of(&root.metadata()?));
         let mut descriptors = Descriptors::new(limit);
         descriptors.insert(ROOT, Access::Path, root);
-        Ok(Self { naming: RwLock::default(), state: Mutex::new(State { nodes, descriptors, open: HashMap::new() }) })
+        let state = Mutex::new(State { nodes, descriptors, open: HashMap::new() });
+        Ok(Self { naming: RwLock::default(), state, deletions: Deletions::default() })
     }
 
     /// Applies `change`, and closes the surplus descriptors outside the lock: closing a deleted file can be slow.
@@ -57,11 +60,14 @@ impl Inodes {
         let mut state = lock(&self.state);
         let result = change(&mut state);
         let State { nodes, descriptors, open } = &mut *state;
-        let mut surplus: Vec<_> = nodes.take_removed().into_iter().filter_map(|id| descriptors.remove(id)).collect();
+        let removed = nodes.take_removed();
+        let mut surplus: Vec<_> = removed.iter().filter_map(|id| descriptors.remove(*id)).collect();
         surplus.extend(descriptors.evict(|id, file| {
             nodes.name(id).is_some() && accesses(open, id).all(|access| is_permitted(file, access))
         }));
         drop(state);
+        drop(surplus);
+        removed.into_iter().for_each(|id| self.deletions.end(id));
         result
     }
 
@@ -156,6 +162,7 @@ impl Inodes {
             if let Some(count @ 2..) = state.open.remove(&(id, access)) {
                 state.open.insert((id, access), count - 1);
             }
+            self.note_if_deleted(state, Some(id));
             let is_unused = accesses(&state.open, id).next().is_none() && state.nodes.name(id).is_some();
             is_unused.then(|| state.descriptors.remove(id))
         });
@@ -184,7 +191,10 @@ impl Inodes {
         let removed = self.hold(&dir, name)?;
         let _naming = self.naming.write().unwrap_or_else(PoisonError::into_inner);
         unlinkat(&dir, name.name, flags)?;
-        self.update(|state| state.rename(&removed, name, None));
+        self.update(|state| {
+            state.rename(&removed, name, None);
+            self.note_if_deleted(state, state.nodes.find(removed.inode));
+        });
         Ok(())
     }
 
@@ -202,10 +212,17 @@ impl Inodes {
         self.update(|state| {
             if let Some(replaced) = &replaced {
                 state.rename(replaced, to, flags.contains(RenameFlags::EXCHANGE).then_some(from));
+                self.note_if_deleted(state, state.nodes.find(replaced.inode));
             }
             state.rename(&moved, from, Some(to));
         });
         Ok(())
+    }
+
+    fn note_if_deleted(&self, state: &State, id: Option<Id>) {
+        if let Some(id) = id.filter(|id| state.nodes.inode(*id).is_some() && state.nodes.name(*id).is_none()) {
+            self.deletions.begin(id);
+        }
     }
 
     fn hold(&self, dir: &File, name: Name<'_>) -> Result<Held> {

@@ -60,8 +60,13 @@ impl Requests {
         self.gate.run(|| read(&*self.inodes.file(id.0, Access::Path)?))
     }
 
+    /// Runs a request that may need space on the disk.
+    fn grow<T>(&self, change: impl Fn() -> io::Result<T>) -> Result<T, Errno> {
+        self.gate.run(|| self.inodes.deletions.retry_if_full(change))
+    }
+
     fn create_open(&self, creation: Creation, dir: INodeNo, name: Option<&OsStr>, flags: i32, reply: ReplyCreate) {
-        let result = self.gate.run(|| {
+        let result = self.grow(|| {
             let (id, metadata) = self.files.create(creation, dir.0, name)?;
             self.inodes.open(id, access(OpenFlags(flags)))?;
             Ok((id, metadata))
@@ -178,7 +183,7 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let creation = Creation { caller: Caller::of(request), mode, umask };
-        replies::entry(reply, self.gate.run(|| self.files.make(creation, entry(dir, name), device)));
+        replies::entry(reply, self.grow(|| self.files.make(creation, entry(dir, name), device)));
     }
 
     fn mkdir(
@@ -195,11 +200,11 @@ impl Filesystem for Requests {
     }
 
     fn symlink(&self, request: &Request, dir: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
-        replies::entry(reply, self.gate.run(|| self.files.symlink(Caller::of(request), entry(dir, name), target)));
+        replies::entry(reply, self.grow(|| self.files.symlink(Caller::of(request), entry(dir, name), target)));
     }
 
     fn link(&self, request: &Request, id: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        replies::entry(reply, self.gate.run(|| self.files.link(Caller::of(request), id.0, entry(dir, name))));
+        replies::entry(reply, self.grow(|| self.files.link(Caller::of(request), id.0, entry(dir, name))));
     }
 
     fn unlink(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -225,7 +230,7 @@ impl Filesystem for Requests {
     ) {
         let caller = Caller::of(request);
         let rename = || self.files.rename(caller, entry(from_dir, from), entry(to_dir, to), flags.bits());
-        replies::empty(reply, self.gate.run(rename));
+        replies::empty(reply, self.grow(rename));
     }
 
     fn create(
@@ -308,10 +313,11 @@ impl Filesystem for Requests {
         reply: ReplyWrite,
     ) {
         let result = if flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
-            self.gate.run_writeback(|| self.files.write_back(id.0, offset, data))
+            let write = || self.files.write_back(id.0, offset, data);
+            self.gate.run_writeback(|| self.inodes.deletions.retry_if_full(write))
         } else {
             let caller = Caller::of(request).keeping_set_id(!flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID));
-            self.gate.run(|| self.files.write(caller, id.0, offset, data))
+            self.grow(|| self.files.write(caller, id.0, offset, data))
         };
         match result {
             Ok(length) => reply.written(length as u32),
@@ -330,7 +336,7 @@ impl Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         let allocate = || self.files.allocate(Caller::of(request), id.0, offset, length, mode.cast_unsigned());
-        replies::empty(reply, self.gate.run(allocate));
+        replies::empty(reply, self.grow(allocate));
     }
 
     fn lseek(&self, _: &Request, id: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
@@ -392,7 +398,7 @@ impl Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         let set = || self.files.set_xattr(Caller::of(request), id.0, name, value, flags.cast_unsigned());
-        replies::empty(reply, self.gate.run(set));
+        replies::empty(reply, self.grow(set));
     }
 
     fn removexattr(&self, request: &Request, id: INodeNo, name: &OsStr, reply: ReplyEmpty) {
