@@ -179,9 +179,14 @@ impl Deployment {
         self.ledger.had_cut()
     }
 
-    /// Returns the number of fsyncs that have returned under `--sync`.
-    pub fn fsyncs(&self) -> usize {
-        self.behaviour.acknowledgements.count()
+    /// Waits until an fsync has returned under `--sync`, and returns the machine on which the command then runs.
+    ///
+    /// # Errors
+    /// That takes too long.
+    pub async fn until_fsync(&self) -> anyhow::Result<String> {
+        let has_returned = || self.behaviour.acknowledgements.count() > 0 && self.running().is_some();
+        until("completed an fsync", RECOVERY_MAX, has_returned).await?;
+        Ok(self.running().map(|(site, _)| site.machine.name.clone()).unwrap_or_default())
     }
 
     /// Waits until a complete state has been saved.
