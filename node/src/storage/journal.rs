@@ -77,7 +77,7 @@ impl Storage {
     /// Runs the writer until the node stops. It waits while `closed` is full, which bounds the size of the journal.
     pub async fn write_journal(&self, closed: mpsc::Sender<ClosedPart>) {
         let (mut queue, mut open) = (self.journal.queue.lock().await, None::<OpenPart>);
-        let mut was_filled = false;
+        let mut was_busy = false;
         let mut stopping = std::pin::pin!(self.cluster.stop.wait());
         while !queue.is_closed() {
             let (mut batch, now) = (Vec::new(), self.env.clock.now());
@@ -86,7 +86,7 @@ impl Storage {
                 biased;
                 _ = &mut stopping => queue.close(),
                 _ = queue.recv_many(&mut batch, BATCH_MAX) => {
-                    let is_busy = was_filled || open.as_ref().map_or(0, |part| part.copies.len()) >= self.limits.busy_copies;
+                    let is_busy = was_busy || open.as_ref().map_or(0, |part| part.copies.len()) >= self.limits.busy_copies;
                     open = self.commit(open, batch, is_busy).await;
                 }
                 () = self.env.clock.sleep(left.unwrap_or_default()), if left.is_some() => {}
@@ -95,8 +95,8 @@ impl Storage {
             let is_due = |part: &mut OpenPart| {
                 is_last || part.close_at <= now || part.bytes >= PART_BYTES || part.copies.len() >= PART_COPIES
             };
-            if let Some(OpenPart { file, copies, close_at, .. }) = open.take_if(is_due) {
-                was_filled = now < close_at && copies.len() >= self.limits.busy_copies;
+            if let Some(OpenPart { file, copies, .. }) = open.take_if(is_due) {
+                was_busy = copies.len() >= self.limits.busy_copies;
                 let mut sent = std::pin::pin!(closed.send(ClosedPart { path: file.close(), copies }));
                 // The channel closes only after a fault, which also ends this loop.
                 while self.env.timeout(SPACE_CHECK_INTERVAL, sent.as_mut()).await.is_none() {

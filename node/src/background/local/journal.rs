@@ -13,6 +13,8 @@ use crate::storage::journal::ClosedPart;
 
 /// Maximum number of closed parts that wait for the one before them.
 const WAITING_PARTS_MAX: usize = 1;
+/// Time that the last copies of a busy part get to be replaced by newer versions, unless another part closes first.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(1);
 /// Delay before another attempt if the node lacks file descriptors, memory or space.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -22,14 +24,24 @@ pub fn start(core: &Arc<Core>) -> oneshot::Receiver<()> {
     let (storage, core) = (core.storage.clone(), core.clone());
     core.env.spawn(async move { storage.write_journal(closed).await });
     core.env.clone().spawn(async move {
-        // After a fault, the next start replays the journal.
-        while let Some(part) = parts.recv().await.filter(|_| core.stop.why().is_none()) {
+        let mut next = parts.recv().await;
+        while let Some(part) = next.take() {
+            if part.copies.len() >= core.limits.busy_copies {
+                next = core.env.timeout(REPLACEMENT_DELAY, parts.recv()).await.flatten();
+            }
+            // After a fault, the next start replays the journal.
+            if core.stop.why().is_some() {
+                break;
+            }
             while let Err(error) = retire(&core, part.clone()).await {
                 if !is_transient(&error) || core.stop.is_set() {
                     return core.stop.fault(format!("a write to local storage failed: {error}"));
                 }
                 tracing::warn!(%error, "cannot sync the copies in the journal; will retry");
                 core.env.clock.sleep(RETRY_DELAY).await;
+            }
+            if next.is_none() {
+                next = parts.recv().await;
             }
         }
         let _ = ended.send(());
