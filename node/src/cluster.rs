@@ -5,12 +5,13 @@
 //! - [`members`]: requests to other members;
 //! - [`links`]: connections to other members; [`idle`]: those kept between transfers; [`contact`]: their reachability;
 //! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind;
-//!   `framing`: splits it into frames;
+//!   `framing`: splits it into frames; [`commit_notices`]: spares a busy leader half of its messages;
 //! - [`identity`]: the node's cluster, id and incarnation; [`keyring`]: its secret keys; [`encrypted`]: connections
 //!   inside TLS;
 //! - [`planning`]: the planners' view of the replicated state.
 
 mod append;
+pub mod commit_notices;
 pub mod contact;
 pub mod encrypted;
 pub(crate) mod framing;

@@ -148,14 +148,8 @@ impl Node {
         check_span(&mut log, applied).await?;
         check_log(&env, &identity, &mut log, applied.is_some()).await?;
         let keys = KeyStore::open(env.clone(), identity.incarnation).await?;
-        let links = Links::new(
-            env.clone(),
-            identity.clone(),
-            keys,
-            settings.limits.handshake,
-            settings.supports,
-            view.clone(),
-        );
+        let links =
+            Links::new(env.clone(), identity.clone(), keys, &settings.limits, settings.supports, view.clone());
         let network = Network { env: env.clone(), links: links.clone(), me: identity.node };
         let config = Arc::new(config(&identity, settings.raft)?);
         let raft = Raft::new(identity.node.0, config, network, log, machine).await.map_err(io::Error::other)?;
@@ -315,20 +309,11 @@ fn config(identity: &Identity, times: RaftTimes) -> io::Result<Config> {
 
 /// Stops the node when Raft fails.
 async fn watch_raft(core: Arc<Core>) {
-    let mut metrics = core.cluster.raft_metrics.clone();
-    loop {
-        let fatal = metrics.borrow_watched().running_state.clone().err();
-        if let Some(fatal) = fatal {
-            if !core.stop.is_set() {
-                core.stop.fault(format!("raft failed: {fatal}"));
-            }
-            return;
-        }
-        if metrics.changed().await.is_err() {
-            if !core.stop.is_set() {
-                core.stop.fault("raft has stopped");
-            }
-            return;
-        }
+    // The full metrics would wake this task several times for each entry.
+    let mut role = core.cluster.raft.server_metrics();
+    while role.changed().await.is_ok() {}
+    if !core.stop.is_set() {
+        let fatal = core.cluster.raft_metrics.borrow_watched().running_state.clone().err();
+        core.stop.fault(fatal.map_or_else(|| "raft has stopped".into(), |fatal| format!("raft failed: {fatal}")));
     }
 }

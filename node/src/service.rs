@@ -40,7 +40,7 @@ use cairn_client::protocol::api::call::CairnJson;
 use cairn_client::protocol::api::{Cairn, Error, FRAME_BYTES_MAX, WAIT_MAX};
 use cairn_client::protocol::codec;
 use cairn_store::access::{Names, Right};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use tarpc::server::{BaseChannel, Channel};
 
 use crate::access::admit::Speaker;
@@ -114,10 +114,7 @@ impl Service {
                 return;
             }
             let Ok(share) = self.caller.reply_share() else { return };
-            self.core.env.spawn(async move {
-                request.await;
-                drop(share);
-            });
+            self.core.env.spawn(Box::pin(request).map(|()| drop(share)));
         }
     }
 

@@ -127,7 +127,7 @@ mod tests {
         let nodes = BTreeMap::from([(0, peer(incarnation(1))), (1, peer(incarnation(1)))]);
         let membership = Membership::new(vec![BTreeSet::from([1])], nodes).unwrap();
         let mut view = View::default();
-        (view.state, view.membership) = (state, StoredMembership::new(None, membership));
+        (view.state, view.membership) = (state, StoredMembership::new(None, membership).into());
         view
     }
 

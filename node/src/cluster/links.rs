@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use super::contact::Contacts;
 use super::idle::Idle;
+use crate::cluster::commit_notices::CommitNotices;
 use crate::cluster::encrypted;
 pub use crate::cluster::encrypted::Port;
 use crate::cluster::identity::Identity;
@@ -27,6 +28,7 @@ use crate::env::{Env, Stream};
 use crate::raft::View;
 use crate::raft::rpc::PeerClient;
 use crate::raft::types::Peer;
+use crate::support::limits::Limits;
 
 /// Shortest silence for which a connection is discarded. All requests share it, and a client can choose any time-out.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
@@ -83,6 +85,8 @@ pub struct Links {
     pub idle: Idle,
     /// The last attempt to connect to each member.
     pub contacts: Contacts,
+    /// The members that wait for commits.
+    pub commit_notices: CommitNotices,
     /// Addresses of members that have moved and could not register that yet.
     moved: Mutex<BTreeMap<NodeId, Peer>>,
     /// Set when a member reports that this node was removed from both the cluster and Raft's membership.
@@ -97,14 +101,15 @@ impl Links {
         env: Env,
         identity: Identity,
         keys: KeyStore,
-        handshake: Duration,
+        limits: &Limits,
         supports: Level,
         view: watch::Receiver<View>,
     ) -> Arc<Self> {
         Arc::new(Self {
             env,
             identity,
-            handshake,
+            handshake: limits.handshake,
+            commit_notices: CommitNotices::new(limits.frequent_patches),
             supports,
             view,
             kept: Mutex::default(),

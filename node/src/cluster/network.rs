@@ -6,17 +6,21 @@ use std::time::Duration;
 
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
-use openraft::network::{RPCOption, RPCTypes};
+use openraft::network::{RPCOption, RPCTypes, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory};
 use tarpc::client::RpcError;
 use tokio::sync::oneshot;
 
+use super::commit_notices::coalesce;
 use super::links::{LinkError, Links, Port};
 use super::snapshot;
 use crate::env::Env;
@@ -56,6 +60,9 @@ const DIAL_MAX: Duration = Duration::from_secs(1);
 /// Time-out of an append, which a member acknowledges once the entries are durable. With the heartbeat interval as the
 /// time-out, a member with slow fsyncs would receive the same entries repeatedly, in ever larger batches.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+/// A member's replies to a stream of appends.
+type Replies<'a> = BoxStream<'a, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
 /// A connection to one member, dialled on demand.
 pub struct Link {
@@ -151,6 +158,23 @@ impl RaftNetworkV2<Types> for Link {
         let limit = if request.entries.is_empty() { option.hard_ttl() } else { option.hard_ttl().max(FLUSH_MAX) };
         let call = |client: PeerClient| async move { client.append(context(), request.into()).await };
         self.call(RPCTypes::AppendEntries, &option, limit, call).await.map(Into::into)
+    }
+
+    fn stream_append<S>(
+        &mut self,
+        appends: S,
+        option: RPCOption,
+    ) -> BoxFuture<'_, Result<Replies<'_>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let (links, clock, target) = (self.links.clone(), self.env.clock.clone(), self.target);
+        // The first append of a stream may be a heartbeat or a probe.
+        let may_wait = move |(nth, append): &(usize, AppendEntriesRequest<Types>)| {
+            *nth > 0 && append.entries.is_empty() && links.commit_notices.may_wait(target, clock.now())
+        };
+        let appends = coalesce(appends.enumerate(), self.env.clock.clone(), may_wait).map(|(_, append)| append);
+        stream_append_sequential(self, appends.boxed(), option)
     }
 
     async fn vote(

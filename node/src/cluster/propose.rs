@@ -279,9 +279,10 @@ impl Cluster {
 
     /// Waits until this node learns of a leader that is neither `leader` nor the one it knows now.
     async fn succeeded(&self, leader: NodeId) {
-        let (known, mut metrics) = (self.leader(), self.raft_metrics.clone());
+        let known = self.leader();
+        let mut metrics = self.raft.server_metrics();
         let is_another = |now: Option<NodeId>| now.is_some() && now != Some(leader) && now != known;
-        while !is_another(self.leader()) {
+        while !is_another(metrics.borrow_watched().current_leader.map(NodeId)) {
             if metrics.changed().await.is_err() {
                 // The node is stopping, which cancels this call.
                 std::future::pending::<()>().await;

@@ -38,7 +38,7 @@ pub struct View {
     /// The last applied entry.
     pub applied: Option<LogId>,
     /// The last applied membership.
-    pub membership: StoredMembershipOf<Types>,
+    pub membership: Arc<StoredMembershipOf<Types>>,
     /// The newest changes, for watchers.
     pub history: History,
     /// The term of the newest valid stamp, and the local time and log time at which that term's first stamp was
@@ -70,7 +70,7 @@ impl View {
     /// Builds a view from a snapshot, without any earlier history.
     fn restored(state: State, applied: Option<LogId>, membership: StoredMembershipOf<Types>) -> Self {
         let history = History::after(state.revision);
-        Self { state, applied, membership, history, stamped: None }
+        Self { state, applied, membership: membership.into(), history, stamped: None }
     }
 
     /// Returns the stamp that the leader of `term` puts on an entry at `now` (R4): the log time after its first entry
@@ -194,7 +194,7 @@ fn read_place(source: &mut dyn io::Read) -> io::Result<SnapshotPosition> {
 }
 
 fn snapshot_of(view: &View) -> Snapshot {
-    let meta = SnapshotMetaOf::<Types> { last_log_id: view.applied, last_membership: view.membership.clone() };
+    let meta = SnapshotMetaOf::<Types> { last_log_id: view.applied, last_membership: (*view.membership).clone() };
     Snapshot { meta, snapshot: view.state.clone() }
 }
 
@@ -232,7 +232,7 @@ impl RaftStateMachine<Types> for Machine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembershipOf<Types>)> {
-        Ok((self.view.applied, self.view.membership.clone()))
+        Ok((self.view.applied, (*self.view.membership).clone()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
@@ -260,7 +260,7 @@ impl RaftStateMachine<Types> for Machine {
                 }
                 EntryPayload::Membership(membership) => {
                     self.view.state.skip(at);
-                    self.view.membership = StoredMembershipOf::<Types>::new(Some(id), membership);
+                    self.view.membership = StoredMembershipOf::<Types>::new(Some(id), membership).into();
                     None
                 }
                 EntryPayload::Blank => {
@@ -406,7 +406,7 @@ mod tests {
         let mut rest = kept.as_slice();
         for place in places {
             let read = read_place(&mut rest).unwrap();
-            assert_eq!((read.applied, read.membership), (place.applied, place.membership));
+            assert_eq!((read.applied, read.membership), (place.applied, place.membership.into()));
         }
         assert!(rest.is_empty() && kept == written, "the on-disk format changed: add a new version");
     }

@@ -1,4 +1,6 @@
 //! Serves the requests of other members.
+//!
+//! The futures of rare requests are boxed, because each request moves as many bytes as the largest has.
 
 use cairn_client::protocol::api::access::AccessReport;
 use cairn_client::protocol::api::file::LoadDetails;
@@ -13,6 +15,7 @@ use cairn_store::time::LogTime;
 use tarpc::context::Context;
 
 use super::{Service, apps};
+use crate::access::admit::Speaker;
 use crate::raft::message::{AppendReply, AppendRequest, TransferRefusal, TransferRequest, VoteReply, VoteRequest};
 use crate::raft::rpc::{Decided, GlobalReport, MemberStatus, NotNow, Peer, RemoteTask, Renewal, Report, Stopped};
 use crate::raft::types::LogId;
@@ -24,6 +27,15 @@ pub struct PeerServer(pub Service);
 
 fn stopped(error: impl std::fmt::Display) -> Stopped {
     Stopped(error.to_string())
+}
+
+impl PeerServer {
+    fn note_request(&self) {
+        let Service { core, caller } = &self.0;
+        if let Speaker::Node(member) = caller.speaker {
+            core.cluster.links.commit_notices.note_request(member, core.env.clock.now());
+        }
+    }
 }
 
 impl Peer for PeerServer {
@@ -59,10 +71,12 @@ impl Peer for PeerServer {
     }
 
     async fn propose(self, _: Context, command: Command) -> Result<Decided, NotNow> {
-        self.0.core.cluster.propose_for(command, || self.0.caller.is_admitted()).await
+        self.note_request();
+        Box::pin(self.0.core.cluster.propose_for(command, || self.0.caller.is_admitted())).await
     }
 
     async fn read_index(self, _: Context) -> Result<Option<LogId>, NotNow> {
+        self.note_request();
         self.0.core.cluster.read_index_here().await
     }
 
@@ -75,7 +89,7 @@ impl Peer for PeerServer {
     }
 
     async fn renew(self, _: Context, copy: CopyId, time: LogTime) -> Renewal {
-        self.0.core.storage.renew(copy, time).await
+        Box::pin(self.0.core.storage.renew(copy, time)).await
     }
 
     async fn load(
@@ -83,7 +97,7 @@ impl Peer for PeerServer {
         _: Context,
         request: LoadRequest,
     ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
-        self.0.load_here(request, LoadDetails::default()).await
+        Box::pin(self.0.load_here(request, LoadDetails::default())).await
     }
 
     async fn ping(self, _: Context) {}
@@ -98,7 +112,7 @@ impl Peer for PeerServer {
         request: RequestId,
         task: RemoteTask,
     ) -> Result<Progress<Report>, cairn_client::protocol::api::Error> {
-        self.0.core.remote_tasks.run(request, task).await
+        Box::pin(self.0.core.remote_tasks.run(request, task)).await
     }
 
     async fn is_pushed(self, _: Context, segment: SegmentId, version: Version) -> bool {
@@ -134,7 +148,7 @@ impl Peer for PeerServer {
         details: LoadDetails,
     ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
         let Service { core, caller } = self.0;
-        Service { core, caller: caller.forwarding(who).into() }.load_here(request, details).await
+        Box::pin(Service { core, caller: caller.forwarding(who).into() }.load_here(request, details)).await
     }
 
     async fn cluster_secrets(self, _: Context) -> Vec<Secret> {

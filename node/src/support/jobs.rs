@@ -192,7 +192,8 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
         known.jobs.insert(id, Job { fingerprint, meter: meter.clone(), result: result.clone() });
         drop(known);
         let mut end = End { jobs: self.clone(), id, retry: true };
-        let work = begin(meter.clone());
+        // Boxed, or the task would hold it twice.
+        let work = Box::pin(begin(meter.clone()));
         env.spawn(async move {
             let ended = work.await;
             // A retry may resolve an unknown outcome. For a save with an unusable file, the cluster knows whether the

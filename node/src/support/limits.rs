@@ -29,7 +29,8 @@ pub struct Limits {
     pub small_bytes: u64,
     /// Number of copies in one part of the journal from which their files are deferred. Only the simulation changes it.
     pub busy_copies: usize,
-    /// Number of patches within one to two seconds from which a name counts as *frequent*. Only the simulation changes it.
+    /// Number of patches within one to two seconds from which a name counts as *frequent*, and of commits from which a
+    /// leader delays its notices. Only the simulation changes it.
     pub frequent_patches: usize,
     /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
     /// Only the simulation changes it.
