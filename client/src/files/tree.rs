@@ -57,7 +57,6 @@ pub(crate) use header::modified;
 pub use mounts::check_unmounted;
 pub use owner::Owner;
 pub use pack::pack;
-pub(crate) use pack::unsupported;
 #[doc(hidden)]
 pub use pack::{Snapshot, pack_with};
 pub use remove::remove;

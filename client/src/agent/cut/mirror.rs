@@ -22,7 +22,7 @@ use super::stamp::{self, FileStamp, Inode, await_tick};
 use super::survey::Survey;
 use crate::files::sqlite::{LogPosition, is_database, is_in_unjournaled_write};
 use crate::files::tree::walk::open_root;
-use crate::files::tree::{self, Accounts, Attributes, Found, shown};
+use crate::files::tree::{Accounts, Attributes, Found, shown};
 use crate::protocol::fault::{Fault, FileFault};
 
 /// Files whose stamps or logs show no change are read again after this time, at this average rate in bytes a second.
@@ -74,8 +74,8 @@ pub(super) enum Body {
     },
     /// A regular file. Its [`Content`] is that of its inode.
     File,
-    /// An entry that holds no data, and is not saved.
-    Pipe,
+    /// A named pipe or a device, which holds no data and is not saved.
+    Special(FileType),
 }
 
 /// A private copy of a state.
@@ -211,8 +211,7 @@ impl Mirror {
                 let attributes = Attributes::of(&found.stat, &mut self.accounts);
                 entry(found.stat, Body::Link { attributes, leads_out: found.leads_out(&target), target })
             }),
-            FileType::Fifo => Ok(entry(found.stat, Body::Pipe)),
-            kind => return Err(Dropped::Unread(tree::unsupported(&self.path_of(found.path), kind))),
+            kind => Ok(entry(found.stat, Body::Special(kind))),
         };
         self.entries.push(added.map_err(|error| self.failed(found.path, error))?);
         Ok(())

@@ -30,7 +30,7 @@ impl Mirror {
             let (attributes, target) = match &entry.body {
                 Body::Folder(attributes) => (Some(attributes), None),
                 Body::Link { attributes, target, .. } => (Some(attributes), Some(target)),
-                Body::File | Body::Pipe => (content.map(|content| &content.attributes), None),
+                Body::File | Body::Special(_) => (content.map(|content| &content.attributes), None),
             };
             let data = content.map(|content| (size, content.hash));
             // Encoding these types into memory cannot fail.
@@ -75,8 +75,8 @@ impl Mirror {
                     let size = FileStamp::of(stat).size;
                     (&self.content(entry)?.attributes, image::Body::File { size, runs: Vec::new() })
                 }
-                Body::Pipe => {
-                    warnings.pipes.add(shown(path));
+                Body::Special(kind) => {
+                    warnings.add_special(*kind, shown(path));
                     continue;
                 }
             };

@@ -365,12 +365,19 @@ fn full_store_drops_the_cut() {
 }
 
 #[test]
-fn pipe_is_left_out_with_a_warning() {
-    let mut world = World::new(Kind::Tree);
-    mknodat(CWD, world.at("control"), FileType::Fifo, Mode::RUSR, 0).unwrap();
-    world.cut().unwrap();
-    assert!(!world.tree().windows(7).any(|bytes| bytes == b"control"));
-    assert!(world.mirror.take_warnings()[0].ends_with("are not saved: \"control\""));
+fn pipe_and_device_are_left_out_with_a_warning() {
+    // The device 0 is the whiteout of an overlay, which needs no privilege.
+    for kind in [FileType::Fifo, FileType::CharacterDevice] {
+        let mut world = World::new(Kind::Tree);
+        match mknodat(CWD, world.at("control"), kind, Mode::RUSR, 0) {
+            // An overlay itself refuses it.
+            Err(rustix::io::Errno::PERM) if kind != FileType::Fifo => continue,
+            created => created.unwrap(),
+        }
+        world.cut().unwrap();
+        assert!(!world.tree().windows(7).any(|bytes| bytes == b"control"));
+        assert!(world.mirror.take_warnings()[0].ends_with("are not saved: \"control\""));
+    }
 }
 
 #[test]

@@ -214,7 +214,7 @@ impl Packer<'_, '_, '_> {
 }
 
 /// Returns the error for an entry that is neither a directory, a file nor a link.
-pub(crate) fn unsupported(path: &Path, kind: FileType) -> Fault {
+fn unsupported(path: &Path, kind: FileType) -> Fault {
     let what = if kind == FileType::Fifo { "pipe" } else { "device" };
     let message = format!("{} is a {what}: only directories, files and links can be saved", path.display());
     Fault::invalid(message, "remove it, or leave it out with --exclude")

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use rustix::fs::FileType;
+
 /// Maximum number of paths that one warning names.
 const NAMED_MAX: usize = 10;
 
@@ -16,13 +18,18 @@ pub(crate) struct Warnings {
     pub(crate) pipes: Paths,
     /// Links that lead out of a mount.
     pub(crate) untracked: Paths,
-    /// Devices that a cut below a mount leaves out.
+    /// Devices that a cut leaves out.
     pub(crate) devices: Paths,
     /// Files that were written below a mount, and not through it.
     pub(crate) bypassed: Paths,
 }
 
 impl Warnings {
+    /// Records a named pipe or a device.
+    pub(crate) fn add_special(&mut self, kind: FileType, path: &Path) {
+        if kind == FileType::Fifo { &mut self.pipes } else { &mut self.devices }.add(path);
+    }
+
     /// Returns the messages about the tree at `root`.
     pub(crate) fn messages(&self, root: &Path) -> Vec<String> {
         let root = root.display();

@@ -210,7 +210,7 @@ impl Listing {
         match found.kind() {
             FileType::RegularFile | FileType::Directory | FileType::Symlink => {}
             kind => {
-                if kind == FileType::Fifo { &mut self.warnings.pipes } else { &mut self.warnings.devices }.add(path);
+                self.warnings.add_special(kind, path);
                 return Ok(());
             }
         }
