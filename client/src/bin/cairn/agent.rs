@@ -3,7 +3,7 @@
 //! - `args`: the flags; `host`: implements the driver's traits with the modules below;
 //! - `signals`: turns signals into orders; `managed`: the agent under a cluster manager, which sends orders through a
 //!   socket;
-//! - `process`: runs, pauses and stops the command; `hook`: user-supplied commands;
+//! - `workload`: the processes that use the state; `process`: runs, pauses and stops the command; `hook`: user-supplied commands;
 //! - `state`: the state path and its marker file; `capture`: reads the state into `staging`;
 //! - `mount`: the file system over the state; `volatile`: marks a state whose fsyncs have not reached its disk;
 //! - `local_node`: the local node; `lock`: allows one agent per name on that node; `nested`: protects the state
@@ -26,6 +26,7 @@ mod staging;
 mod state;
 mod status;
 mod volatile;
+mod workload;
 
 use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt;
@@ -111,7 +112,7 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
     let stop_signal = args.stop_signal.unwrap_or(Signal::TERM.as_raw());
     let mount = capture.is_mounted().then(|| state.path().into());
     let program = Program { command: args.command, folder, stop_signal, mount };
-    let application = Application { program, hooks, pause_max: args.pause_max, owner };
+    let application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
     let mut endpoints = globals.endpoints();
     let mut candidates = endpoints.clone();
     loop {

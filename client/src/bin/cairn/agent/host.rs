@@ -1,4 +1,4 @@
-//! The [`Host`] of `cairn run` and `cairn attend`: this machine's processes, files and clock.
+//! The [`Host`] on Linux: this machine's files and clock, and the processes of a [`Workload`].
 
 mod cuts;
 
@@ -36,12 +36,13 @@ use super::hook::{HookCommands, Hooks};
 use super::local_node::{Home, guard_lock};
 use super::nested::check_replaceable;
 use super::note::Notes;
-use super::process::child::{GuardedChild, Program};
+use super::process::child::Program;
 use super::process::pauser::PausedTime;
 use super::staging::StagingArea;
 use super::state::StatePath;
 use super::status::StatusReporter;
 use super::volatile::VolatileMarker;
+use super::workload::{Launch, Workload};
 use crate::terminal::report::Report;
 
 /// Interval at which a standby checks whether its node was replaced.
@@ -49,8 +50,8 @@ const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The application that an agent runs. Under a cluster manager, it is the default: there is none.
 #[derive(Clone, Default)]
-pub(super) struct Application {
-    pub(super) program: Program,
+pub(super) struct Application<W = Program> {
+    pub(super) workload: W,
     pub(super) hooks: HookCommands,
     /// Longest pause of the command.
     pub(super) pause_max: Duration,
@@ -69,11 +70,11 @@ pub(super) enum End {
 /// Runs an agent until it ends. Must be called on the main thread: the guard dies with the thread that started it.
 pub(super) async fn run_agent(
     config: AgentConfig,
-    application: Application,
+    application: Application<impl Workload>,
     (home, state, notes): (&Home, StatePath, Notes),
     orders: &mut impl Orders,
 ) -> Result<End, Report> {
-    let Application { program, hooks, pause_max, owner } = application;
+    let Application { workload, hooks, pause_max, owner } = application;
     let client = home.client(REQUEST_MAX).await?;
     let paused = Arc::<PausedTime>::default();
     let staging = Arc::new(StagingArea::new(&home.spool, &state));
@@ -83,7 +84,7 @@ pub(super) async fn run_agent(
         capture: config.settings.capture,
         pause_max,
         paused: Arc::clone(&paused),
-        has_command: !program.command.is_empty(),
+        has_command: workload.is_visible(),
         has_snapshot: config.settings.live_snapshot,
     };
     let output = InPlace::new(state.path().into(), state.hidden(".cairn-patching"));
@@ -92,7 +93,7 @@ pub(super) async fn run_agent(
     }
     let reader = Arc::new(StateReader::new(setup));
     let host = LinuxHost {
-        hooks: Hooks::new(hooks, &config.name, &state, &program.folder, &home.endpoints, paused),
+        hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),
         mounted: config.settings.capture.is_mounted().then(|| Arc::new(MountedState::new(&reader))),
         volatile: VolatileMarker::new(&state),
         reader,
@@ -107,7 +108,7 @@ pub(super) async fn run_agent(
         home,
         state,
         notes,
-        program,
+        workload,
         owner,
     };
     let is_managed = config.settings.managed;
@@ -128,7 +129,7 @@ pub(super) async fn run_agent(
     }
 }
 
-struct LinuxHost<'a> {
+struct LinuxHost<'a, W> {
     home: &'a Home,
     client: Client,
     state: StatePath,
@@ -142,7 +143,7 @@ struct LinuxHost<'a> {
     /// `None` unless the command runs on a mount.
     mounted: Option<Arc<MountedState>>,
     volatile: VolatileMarker,
-    program: Program,
+    workload: W,
     staging: Arc<StagingArea>,
     hooks: Hooks,
     notes: Notes,
@@ -152,7 +153,7 @@ struct LinuxHost<'a> {
     phase: Cell<&'static str>,
 }
 
-impl LinuxHost<'_> {
+impl<W: Workload> LinuxHost<'_, W> {
     async fn until_standby_without_node(&self) {
         while !self.is_standby || self.phase.get() != "standby" || self.has_node() {
             sleep(NODE_CHECK_INTERVAL).await;
@@ -172,7 +173,7 @@ impl LinuxHost<'_> {
     }
 }
 
-impl Host for LinuxHost<'_> {
+impl<W: Workload> Host for LinuxHost<'_, W> {
     type Clock = BootClock;
 
     fn clock(&self) -> BootClock {
@@ -200,12 +201,14 @@ impl Host for LinuxHost<'_> {
     }
 
     fn say(&self, note: Note) {
+        self.workload.say(&note);
         self.notes.print(note);
     }
 
     fn observe(&self, step: &MachineStep<'_>) {
         self.status.update(step.machine);
         self.notify(step.machine);
+        self.workload.observe(step);
     }
 }
 
@@ -231,20 +234,20 @@ impl Clock for BootClock {
     }
 }
 
-impl Processes for LinuxHost<'_> {
-    type Command = GuardedChild;
+impl<W: Workload> Processes for LinuxHost<'_, W> {
+    type Command = W::Run;
 
     async fn start(
         &self,
         epoch: Epoch,
         version: Option<Version>,
         terms: watch::Receiver<Term>,
-    ) -> Result<GuardedChild, Fault> {
+    ) -> Result<W::Run, Fault> {
         let mut variables = self.hooks.variables().to_vec();
         variables.push(("CAIRN_EPOCH", epoch.to_string().into()));
         variables.push(("CAIRN_VERSION", version.unwrap_or_default().to_string().into()));
         let lock = guard_lock(self.staging.get(), &self.name);
-        let started = GuardedChild::start(&self.program, &variables, &lock, terms, self.reader.pauser());
+        let started = self.workload.start(Launch { variables, lock, terms, pauser: self.reader.pauser() });
         let failed = |error| Error::new(Code::Internal, format!("cannot start the guard: {}", Cause(&error)));
         Ok(started.await.map_err(failed)?)
     }
@@ -269,7 +272,7 @@ impl Processes for LinuxHost<'_> {
     }
 }
 
-impl StateFiles for LinuxHost<'_> {
+impl<W: Workload> StateFiles for LinuxHost<'_, W> {
     fn kind(&self) -> Option<Kind> {
         self.state.kind()
     }
@@ -292,7 +295,8 @@ impl StateFiles for LinuxHost<'_> {
     }
 
     async fn digest(&self) -> Option<Digest> {
-        self.state.digest().await
+        // A state that may change at any moment must not be taken for a copy of a version.
+        if W::OUTLIVES_AGENT { None } else { self.state.digest().await }
     }
 
     async fn is_as_loaded(&self) -> bool {
@@ -314,6 +318,7 @@ impl StateFiles for LinuxHost<'_> {
 
     fn put_aside(&self, is_foreign: bool) -> Result<Option<PathBuf>, Fault> {
         let path = self.state.path();
+        self.workload.vacate()?;
         check_replaceable(path)?;
         Ok(if is_foreign { replaced::keep_aside(path) } else { replaced::put_aside(path) }?)
     }
@@ -337,6 +342,7 @@ impl StateFiles for LinuxHost<'_> {
 
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
         if options.output.is_some() {
+            self.workload.vacate()?;
             // A directory that is still as it was loaded has no other agent's lock in it.
             if !self.output.has_version() {
                 let path = self.state.path().to_owned();

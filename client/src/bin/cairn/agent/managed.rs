@@ -76,7 +76,7 @@ pub(crate) async fn attend(globals: &Globals, args: AttendArgs) -> Result<u8, Re
         ..Settings::default()
     };
     let config = AgentConfig { name, settings, lease, terms: super::save_terms(&copies) };
-    run_agent(config, Application::default(), (&home, state, notes), &mut control).await.map(|_| 0)
+    run_agent(config, <Application>::default(), (&home, state, notes), &mut control).await.map(|_| 0)
 }
 
 /// Returns the error for an agent that was stopped before it could save the state of a killed predecessor.

@@ -18,11 +18,12 @@ use super::LinuxHost;
 use crate::agent::capture::mounted::MountedState;
 use crate::agent::capture::staged::Staged;
 use crate::agent::mount::Fsyncs;
+use crate::agent::workload::Workload;
 
 /// Longest time for which the first save waits for the node to have the newest version.
 const NEWEST_WAIT_MAX: Duration = Duration::from_secs(5);
 
-impl LinuxHost<'_> {
+impl<W: Workload> LinuxHost<'_, W> {
     /// Returns a future that opens the newest version on this node.
     fn open_newest(&self, node: &Client) -> impl Future<Output = Option<NewestVersion>> + Send + 'static {
         let (node, name, output) = (node.clone(), self.name.clone(), self.output.clone());
@@ -53,7 +54,7 @@ impl LinuxHost<'_> {
     }
 }
 
-impl StateCapture for LinuxHost<'_> {
+impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     type Staged = Staged;
 
     async fn begin_run(&self, has_closed_version: bool) {
@@ -122,7 +123,7 @@ impl StateCapture for LinuxHost<'_> {
     }
 }
 
-impl StateMount for LinuxHost<'_> {
+impl<W: Workload> StateMount for LinuxHost<'_, W> {
     async fn mount(&self) -> Result<(), Fault> {
         if let Some(mounted) = &self.mounted {
             let loaded = self.output.take_image().await;

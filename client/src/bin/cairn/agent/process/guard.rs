@@ -15,9 +15,7 @@ mod pause;
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -33,14 +31,11 @@ use rustix::process::{
     set_parent_process_death_signal,
 };
 use rustix::thread::set_no_new_privs;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::descendants::{self, Reaped};
-use super::messages::{AgentMessage, Line, PauseEnd, PauseReport};
+use super::messages::{AgentChannel, AgentMessage, PauseEnd, PauseReport};
 use crate::agent::args::{GuardArgs, WardArgs};
 use crate::agent::lock::Lock;
 use crate::agent::mount;
@@ -121,7 +116,7 @@ fn print_error(what: std::fmt::Arguments<'_>) {
 }
 
 async fn guard(args: GuardArgs) -> io::Result<()> {
-    let (mut agent, children) = (Agent::at_stdin()?, signal(SignalKind::child())?);
+    let (mut agent, children) = (AgentChannel::at_stdin()?, signal(SignalKind::child())?);
     let ignored: Vec<_> = IGNORED_SIGNALS.iter().map(|kind| signal(kind())).collect::<io::Result<_>>()?;
     let ignored = (ignored, Hangup::listen()?);
     descendants::adopt()?;
@@ -156,7 +151,7 @@ async fn guard(args: GuardArgs) -> io::Result<()> {
 
 /// Waits for the previous guard's lock and for the lease deadlines. Returns `None` if the command must not be
 /// started.
-async fn begin(args: &GuardArgs, agent: &mut Agent) -> io::Result<Option<(Lock, Moment, Moment)>> {
+async fn begin(args: &GuardArgs, agent: &mut AgentChannel) -> io::Result<Option<(Lock, Moment, Moment)>> {
     let (start, mut lease, mut held) = (Instant::now(), None, None);
     loop {
         if held.is_none() {
@@ -231,7 +226,7 @@ impl Guard {
     }
 
     /// Supervises the command until it and all its descendants have exited.
-    async fn watch(&mut self, agent: &mut Agent) -> io::Result<Ended> {
+    async fn watch(&mut self, agent: &mut AgentChannel) -> io::Result<Ended> {
         while self.ended.is_none() {
             let paused = async {
                 match &mut self.pause {
@@ -308,14 +303,14 @@ impl Guard {
     }
 
     /// Ends the pause, if there is one.
-    async fn resume(&mut self, agent: &mut Agent, end: PauseEnd) {
+    async fn resume(&mut self, agent: &mut AgentChannel, end: PauseEnd) {
         if let Some(pause) = self.pause.take() {
             let number = pause.number;
             agent.report(number, PauseReport::Ended(end, pause.end())).await;
         }
     }
 
-    async fn pass(&mut self, agent: &mut Agent, number: i32) {
+    async fn pass(&mut self, agent: &mut AgentChannel, number: i32) {
         if let (Some(pid), Some(signal)) = (self.main, Signal::from_named_raw(number)) {
             // Signal the whole group, as a terminal does, so that a shell's children receive it too. The process has
             // not been reaped yet, so its id cannot have been reused.
@@ -357,42 +352,5 @@ impl Guard {
         if Some(pid) == self.main {
             self.ended.get_or_insert(status);
         }
-    }
-}
-
-/// The connection to the agent.
-struct Agent {
-    orders: Lines<BufReader<OwnedReadHalf>>,
-    reports: OwnedWriteHalf,
-}
-
-impl Agent {
-    /// Uses the socket that the agent passed as standard input.
-    fn at_stdin() -> io::Result<Self> {
-        let socket = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-        socket.set_nonblocking(true)?;
-        let (orders, reports) = UnixStream::from_std(socket)?.into_split();
-        Ok(Self { orders: BufReader::new(orders).lines(), reports })
-    }
-
-    /// Waits for the next order. Returns `None` if the agent has exited or sent an invalid message. Cancel-safe.
-    async fn order(&mut self) -> Option<AgentMessage> {
-        let line = self.orders.next_line().await.ok()??;
-        serde_json::from_str(&line).ok()
-    }
-
-    async fn send(&mut self, message: GuardMessage) {
-        self.write(&Line::Command(message)).await;
-    }
-
-    async fn report(&mut self, pause: u64, report: PauseReport) {
-        self.write(&Line::Pause(pause, report)).await;
-    }
-
-    async fn write(&mut self, line: &Line) {
-        let Ok(mut line) = serde_json::to_string(line) else { return };
-        line.push('\n');
-        // The write fails only if the agent has exited.
-        let _ = self.reports.write_all(line.as_bytes()).await;
     }
 }

@@ -1,20 +1,24 @@
 //! Messages between an agent and its guard: one JSON object per line, over a socket pair.
 
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream as StdStream;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::agent::host::GuardMessage;
 use cairn_client::protocol::lease::{Moment, Term};
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt;
-use tokio::net::unix::OwnedWriteHalf;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 /// Time-out for sending an order to the guard.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A message from the agent to the guard. Closing the socket has the same effect as `Kill`.
+/// A message from the agent to the guard. The guard of a command takes a closed socket for `Kill`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AgentMessage {
@@ -85,4 +89,45 @@ impl GuardChannel {
         // A suspended guard does not read. In that case the agent kills the command itself.
         let _ = timeout(SEND_TIMEOUT, async { self.0.lock().await.write_all(line.as_bytes()).await }).await;
     }
+}
+
+/// A guard's connection to the agent.
+pub(crate) struct AgentChannel {
+    orders: Lines<BufReader<OwnedReadHalf>>,
+    reports: OwnedWriteHalf,
+}
+
+impl AgentChannel {
+    pub(crate) fn at_stdin() -> io::Result<Self> {
+        let (orders, reports) = socket_at_stdin()?.into_split();
+        Ok(Self { orders: BufReader::new(orders).lines(), reports })
+    }
+
+    /// Waits for the next order. Returns `None` if the agent has exited or sent an invalid message. Cancel-safe.
+    pub(crate) async fn order(&mut self) -> Option<AgentMessage> {
+        let line = self.orders.next_line().await.ok()??;
+        serde_json::from_str(&line).ok()
+    }
+
+    pub(crate) async fn send(&mut self, message: GuardMessage) {
+        self.write(&Line::Command(message)).await;
+    }
+
+    pub(crate) async fn report(&mut self, pause: u64, report: PauseReport) {
+        self.write(&Line::Pause(pause, report)).await;
+    }
+
+    async fn write(&mut self, line: &Line) {
+        let Ok(mut line) = serde_json::to_string(line) else { return };
+        line.push('\n');
+        // The write fails only if the agent has exited.
+        let _ = self.reports.write_all(line.as_bytes()).await;
+    }
+}
+
+/// Returns the socket that the parent process has passed as standard input.
+pub(crate) fn socket_at_stdin() -> io::Result<UnixStream> {
+    let socket = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.set_nonblocking(true)?;
+    UnixStream::from_std(socket)
 }

@@ -1,5 +1,6 @@
 //! The agent's side of a pause: it asks the guard to stop and resume the command, from a thread that may block.
 
+use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,7 +9,6 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Handle;
 
-use super::descendants::descendants;
 use super::messages::{AgentMessage, GuardChannel, PauseEnd, PauseReport};
 
 /// Time after the limit of a pause within which the guard must have replied.
@@ -28,10 +28,16 @@ impl CurrentPauser {
     }
 }
 
+/// The processes that a guard pauses.
+pub(crate) trait Guarded: Debug + Send + Sync + 'static {
+    fn processes(&self, guard: Pid) -> Vec<Pid>;
+}
+
 /// The means to pause one run of the command.
 #[derive(Debug)]
 pub(crate) struct Pauser {
     guard: Option<Pid>,
+    guarded: Box<dyn Guarded>,
     orders: GuardChannel,
     reports: Mutex<Receiver<(u64, PauseReport)>>,
     runtime: Handle,
@@ -40,13 +46,25 @@ pub(crate) struct Pauser {
 
 impl Pauser {
     /// Must be called within the runtime.
-    pub(crate) fn new(guard: Option<Pid>, orders: GuardChannel, reports: Receiver<(u64, PauseReport)>) -> Self {
-        Self { guard, orders, reports: Mutex::new(reports), runtime: Handle::current(), pauses: AtomicU64::new(0) }
+    pub(crate) fn new(
+        guard: Option<Pid>,
+        guarded: impl Guarded,
+        orders: GuardChannel,
+        reports: Receiver<(u64, PauseReport)>,
+    ) -> Self {
+        Self {
+            guard,
+            guarded: Box::new(guarded),
+            orders,
+            reports: Mutex::new(reports),
+            runtime: Handle::current(),
+            pauses: AtomicU64::new(0),
+        }
     }
 
     /// Returns the command's processes.
     pub(crate) fn processes(&self) -> Vec<Pid> {
-        self.guard.map(descendants).unwrap_or_default()
+        self.guard.map(|guard| self.guarded.processes(guard)).unwrap_or_default()
     }
 
     /// Stops the command's processes, calls `work` with them, and resumes them. The guard resumes them by itself after

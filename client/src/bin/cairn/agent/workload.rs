@@ -1,0 +1,69 @@
+//! The processes that use a state. They are all that differs between the hosts on Linux.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cairn_client::agent::host::{GuardedCommand, MachineStep};
+use cairn_client::agent::machine::Note;
+use cairn_client::protocol::fault::FileFault;
+use cairn_client::protocol::lease::Term;
+use tokio::sync::watch;
+
+use super::process::child::{GuardedChild, Program};
+use super::process::pauser::CurrentPauser;
+
+/// The inputs of one run.
+pub(super) struct Launch {
+    /// The environment of a command.
+    pub(super) variables: Vec<(&'static str, OsString)>,
+    /// The file that a command's guard locks.
+    pub(super) lock: PathBuf,
+    pub(super) terms: watch::Receiver<Term>,
+    /// The place for the means to pause this run.
+    pub(super) pauser: CurrentPauser,
+}
+
+/// The processes that the agent's machine calls its command.
+pub(super) trait Workload {
+    /// One run under a guard.
+    type Run: GuardedCommand;
+
+    /// Whether the processes can outlive an agent, and write to the state before the next one has started a run.
+    const OUTLIVES_AGENT: bool = false;
+
+    async fn start(&self, launch: Launch) -> io::Result<Self::Run>;
+
+    /// Returns whether the agent can find the processes.
+    fn is_visible(&self) -> bool;
+
+    /// Returns the working directory of hooks.
+    fn folder(&self) -> &Path;
+
+    /// Ends the processes that have outlived a run, because the state is about to be replaced.
+    fn vacate(&self) -> Result<(), FileFault> {
+        Ok(())
+    }
+
+    /// Receives each message for the user.
+    fn say(&self, _note: &Note) {}
+
+    /// Receives each step of the machine.
+    fn observe(&self, _step: &MachineStep<'_>) {}
+}
+
+impl Workload for Program {
+    type Run = GuardedChild;
+
+    async fn start(&self, launch: Launch) -> io::Result<GuardedChild> {
+        GuardedChild::start(self, &launch.variables, &launch.lock, launch.terms, launch.pauser).await
+    }
+
+    fn is_visible(&self) -> bool {
+        !self.command.is_empty()
+    }
+
+    fn folder(&self) -> &Path {
+        &self.folder
+    }
+}
