@@ -18,7 +18,7 @@ data:
   # The lease is renewed through this host's node, which may be down for half of the lease duration. With a shorter
   # lease, every restart of that node would move the application. A longer lease delays takeovers.
   run.sh: |
-    exec cairn run "$NAME" --state "$STATE/" --standby --lease 30s --every 10s --replicas 2 --ack quorum --keep 3 \
+    exec cairn run "$NAME" --state "$STATE/" --standby --lease 30s --every 10s --keep 3 \
         --grace 10s -- /bin/sh /scripts/counter.sh
 
   counter.sh: |

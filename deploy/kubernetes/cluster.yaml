@@ -1,4 +1,4 @@
-# Resources shared by all nodes. The Secret "cairn" is not among them: docs/install.md shows how to create it, and how
+# Resources shared by all nodes. The Secret "cairn" is not among them: README.md shows how to create it, and how
 # to close a cluster of 0.1.0 before you apply this file.
 apiVersion: v1
 kind: ConfigMap
@@ -29,6 +29,13 @@ data:
     [log]
     format = "json"
 
+  # A new pod has a new address, and DNS caches return the old one for 30 s: longer than an application's lease can
+  # wait. The address of a Service never changes, so a pod that has its own Service advertises that.
+  address.sh: |
+    if env | grep -q "^$(echo "$CAIRN_NODE_NAME" | tr a-z- A-Z_)_SERVICE_HOST="; then
+        export CAIRN_NODE_ADVERTISE="$CAIRN_NODE_NAME.${CAIRN_NODE_ADVERTISE#*.nodes.}"
+    fi
+
   # Joins the cluster, unless the data directory already belongs to a member.
   member.sh: |
     set -eu
@@ -36,6 +43,7 @@ data:
     trap 'exit 143' TERM
     # Applications in the group may write to the spool and use the socket. Other users have no access.
     umask 007
+    . /etc/cairn/address.sh
     dir=/var/lib/cairn
     mkdir -p "$dir/run"
     # The first node does not join: the job in found.yaml initialises its data directory.
@@ -62,6 +70,7 @@ data:
     set -eu
     # Same umask as in member.sh. It applies to the socket, which is created here.
     umask 007
+    . /etc/cairn/address.sh
     exec cairnd start --config /etc/cairn/cairnd.toml
 
   # Creates the cluster in the first node's data directory, unless a cluster already exists.
@@ -73,9 +82,15 @@ data:
         exit 0
     fi
     # Ask each seed separately. In one request, an unreachable seed would hide the refusal of another.
+    requests=
     for seed in $(echo "$SEEDS" | tr , ' '); do
+        cairn --endpoint "$seed" --timeout 10s cluster peers > /dev/null 2>&1 &
+        requests="$requests $!=$seed"
+    done
+    for request in $requests; do
+        seed=${request#*=}
         code=0
-        cairn --endpoint "$seed" --timeout 10s cluster peers || code=$?
+        wait "${request%%=*}" || code=$?
         case $code in
             # The seed is unreachable.
             5) continue ;;
@@ -142,7 +157,7 @@ spec:
       ports:
         - port: 7422
 ---
-# Evict one node at a time, counting executors and storage nodes together: a save waits for copies on two other nodes.
+# Evict one node at a time, counting executors and storage nodes together: the others keep the quorum and take copies.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

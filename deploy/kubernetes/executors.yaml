@@ -1,4 +1,4 @@
-# Nodes on the hosts that run applications. docs/install.md explains why they are a StatefulSet on local disks.
+# Nodes on the hosts that run applications. README.md explains why they are a StatefulSet on local disks.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -13,7 +13,7 @@ spec:
   # Start all pods in parallel: the first one cannot become ready without the others.
   podManagementPolicy: Parallel
   minReadySeconds: 10
-  # Update by hand, one node at a time (see docs/install.md): check that the node can be stopped, delete its pod, and wait
+  # Update by hand, one node at a time (see README.md): check that the node can be stopped, delete its pod, and wait
   # for the new pod.
   updateStrategy:
     type: OnDelete
@@ -32,8 +32,8 @@ spec:
         app.kubernetes.io/component: executor
     spec:
       automountServiceAccountToken: false
-      # Nothing here uses the service variables that Kubernetes injects.
-      enableServiceLinks: false
+      # address.sh looks for the variables of the pod's own Service.
+      enableServiceLinks: true
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -62,7 +62,7 @@ spec:
           command: [/bin/sh, /etc/cairn/member.sh]
           env: &env
             - name: SEEDS
-              value: executor-0.nodes.cairn.svc:7420,executor-1.nodes.cairn.svc:7420,executor-2.nodes.cairn.svc:7420
+              value: executor-0.cairn.svc:7420,executor-1.cairn.svc:7420,executor-2.cairn.svc:7420
             - name: CAIRN_NODE_NAME
               valueFrom:
                 fieldRef:
@@ -176,3 +176,28 @@ spec:
         resources:
           requests:
             storage: 100Gi
+---
+# One Service for each pod: see address.sh in cluster.yaml. Add one for each further replica.
+apiVersion: v1
+kind: Service
+metadata: {name: executor-0, namespace: cairn}
+spec:
+  selector: {statefulset.kubernetes.io/pod-name: executor-0}
+  publishNotReadyAddresses: true
+  ports: [{name: rpc, port: 7420}, {name: data, port: 7421}, {name: http, port: 7422}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: executor-1, namespace: cairn}
+spec:
+  selector: {statefulset.kubernetes.io/pod-name: executor-1}
+  publishNotReadyAddresses: true
+  ports: [{name: rpc, port: 7420}, {name: data, port: 7421}, {name: http, port: 7422}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: executor-2, namespace: cairn}
+spec:
+  selector: {statefulset.kubernetes.io/pod-name: executor-2}
+  publishNotReadyAddresses: true
+  ports: [{name: rpc, port: 7420}, {name: data, port: 7421}, {name: http, port: 7422}]

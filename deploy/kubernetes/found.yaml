@@ -37,11 +37,11 @@ spec:
           command: [/bin/sh, /etc/cairn/found.sh]
           env:
             - name: SEEDS
-              value: executor-0.nodes.cairn.svc:7420,executor-1.nodes.cairn.svc:7420,executor-2.nodes.cairn.svc:7420
+              value: executor-0.cairn.svc:7420,executor-1.cairn.svc:7420,executor-2.cairn.svc:7420
             - name: CAIRN_NODE_NAME
               value: executor-0
             - name: CAIRN_NODE_ADVERTISE
-              value: executor-0.nodes.cairn.svc
+              value: executor-0.cairn.svc
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

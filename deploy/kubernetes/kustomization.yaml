@@ -7,7 +7,8 @@ resources:
   - cluster.yaml
   - volumes.yaml
   - executors.yaml
-  - storage.yaml
+  # Two more nodes, which need a storage class. Without one, their pods stay pending and block every drain.
+  # - storage.yaml
 images:
   - name: example.com/cairn
     newName: example.com/cairn # your registry

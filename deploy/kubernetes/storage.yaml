@@ -1,5 +1,5 @@
-# Storage-only nodes. Applications never access their files, so any storage class works. This file uses the default
-# class.
+# Optional storage-only nodes. Applications never access their files, so any storage class works. If the cluster has no
+# default class, add a storageClassName to the claim below.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -14,7 +14,7 @@ spec:
   # Start all pods in parallel, like the executors: after an outage they must come up together.
   podManagementPolicy: Parallel
   minReadySeconds: 10
-  # Update by hand, one node at a time (see docs/install.md): check that the node can be stopped, delete its pod, and wait
+  # Update by hand, one node at a time (see README.md): check that the node can be stopped, delete its pod, and wait
   # for the new pod.
   updateStrategy:
     type: OnDelete
@@ -33,8 +33,8 @@ spec:
         app.kubernetes.io/component: storage
     spec:
       automountServiceAccountToken: false
-      # Nothing here uses the service variables that Kubernetes injects.
-      enableServiceLinks: false
+      # address.sh looks for the variables of the pod's own Service.
+      enableServiceLinks: true
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -71,7 +71,7 @@ spec:
           command: [/bin/sh, /etc/cairn/member.sh]
           env: &env
             - name: SEEDS
-              value: executor-0.nodes.cairn.svc:7420,executor-1.nodes.cairn.svc:7420,executor-2.nodes.cairn.svc:7420
+              value: executor-0.cairn.svc:7420,executor-1.cairn.svc:7420,executor-2.cairn.svc:7420
             - name: CAIRN_NODE_NAME
               valueFrom:
                 fieldRef:
@@ -184,3 +184,20 @@ spec:
         resources:
           requests:
             storage: 200Gi
+---
+# One Service for each pod: see address.sh in cluster.yaml. Add one for each further replica.
+apiVersion: v1
+kind: Service
+metadata: {name: storage-0, namespace: cairn}
+spec:
+  selector: {statefulset.kubernetes.io/pod-name: storage-0}
+  publishNotReadyAddresses: true
+  ports: [{name: rpc, port: 7420}, {name: data, port: 7421}, {name: http, port: 7422}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: storage-1, namespace: cairn}
+spec:
+  selector: {statefulset.kubernetes.io/pod-name: storage-1}
+  publishNotReadyAddresses: true
+  ports: [{name: rpc, port: 7420}, {name: data, port: 7421}, {name: http, port: 7422}]

@@ -30,7 +30,7 @@ data:
                 # it as usual.
                 mkdir -p "$STATE"
                 code=0
-                cairn save "$NAME" "$STATE" --if-version 0 --replicas 2 --ack quorum || code=$?
+                cairn save "$NAME" "$STATE" --if-version 0 || code=$?
                 case $code in
                     0) ;;
                     # Either another pod saved first, which is fine, or a pod registered the name and lost its host
@@ -92,7 +92,7 @@ data:
         epoch=$(cat /own/epoch) || exit 1
         renew || { echo "cannot confirm ownership of $NAME; will retry" >&2; return 1; }
         code=0
-        cairn save "$NAME" "$STATE" --epoch "$epoch" --replicas 2 --ack quorum --keep 3 || code=$?
+        cairn save "$NAME" "$STATE" --epoch "$epoch" --keep 3 "$@" || code=$?
         case $code in
             0) ;;
             # Another node has taken over, or the name was removed. This instance is stale.
@@ -104,12 +104,10 @@ data:
     }
 
     # Kubernetes stops this container after the application, so the final save includes all of its writes. The next
-    # pod waits for the release.
+    # pod waits for the release. The state is deleted with the pod, so accept a single copy if no other node takes
+    # one, and keep trying until terminationGracePeriodSeconds is over.
     last() {
-        for _ in 1 2 3 4 5; do
-            save && break
-            sleep 1
-        done
+        until save || save --ack local; do sleep 1; done
         cairn release "$NAME" --epoch "$epoch" || true
         exit 0
     }

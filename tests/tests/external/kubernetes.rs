@@ -1,5 +1,6 @@
 //! Validates the Kubernetes manifests, the scripts in them and the commands in those scripts. The scripts that
-//! create and join a cluster also run with real nodes.
+//! create and join a cluster also run with real nodes. These tests need no Kubernetes; those in
+//! `tests/kubernetes` run the manifests in one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -198,6 +199,7 @@ fn kustomization_is_valid_sets_every_image_and_creates_no_cluster() {
     let scratch = tempfile::tempdir().unwrap();
     for (file, text) in manifests() {
         let text = text.replace("newName: example.com/cairn", "newName: example.org/own");
+        let text = text.replace("# - storage.yaml", "- storage.yaml");
         fs::write(scratch.path().join(file), text).unwrap();
     }
     let built = Run::of(Command::new("kubectl").arg("kustomize").arg(scratch.path())).expect(0).text();
