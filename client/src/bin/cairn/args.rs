@@ -30,6 +30,8 @@ use crate::commands::segments::args::{
     FollowArgs, HistoryArgs, LoadArgs, LsArgs, NamesArgs, PinArgs, RmArgs, UnpinArgs, WatchArgs,
 };
 use crate::globals::Globals;
+#[cfg(feature = "kubernetes")]
+use crate::kubernetes::args::KubernetesCommand;
 use crate::terminal::output::{Format, Output};
 use crate::terminal::report::Report;
 
@@ -127,6 +129,13 @@ pub(crate) enum Command {
     /// Write a snapshot of an SQLite database.
     #[command(hide = true)]
     Database(DatabaseArgs),
+    /// Run a part of the Helm chart's pod.
+    #[cfg(feature = "kubernetes")]
+    #[command(hide = true)]
+    Kubernetes {
+        #[command(subcommand)]
+        command: KubernetesCommand,
+    },
     /// Show, invite, drain and remove nodes.
     Node {
         #[command(subcommand)]

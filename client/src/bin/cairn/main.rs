@@ -2,6 +2,7 @@
 //!
 //! - `args`: the tree of commands, and its parser; `globals`: the options of every command; `values`: shared parsers;
 //! - `commands`: the commands, by subject; `agent`: `cairn run`; `bench`: `cairn bench`;
+//! - `kubernetes`: the programs of the Helm chart, with the cargo feature of that name;
 //! - `terminal`: results, errors, progress and questions;
 //! - `destination`: checks output paths; `programs`: locates `cairnd` and other executables.
 
@@ -11,6 +12,8 @@ mod bench;
 mod commands;
 mod destination;
 mod globals;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 mod programs;
 mod terminal;
 mod values;
@@ -33,6 +36,8 @@ use crate::commands::recovery::{meta, recover};
 use crate::commands::save::spool;
 use crate::commands::segments::{follow, load, ls, pin, rm, show, watch};
 use crate::commands::{access, apps, cluster, completions, global, man, nodes, orders, recovery, save};
+#[cfg(feature = "kubernetes")]
+use crate::kubernetes::args::KubernetesCommand;
 use crate::terminal::interruptions::Interruptions;
 use crate::terminal::output::Output;
 use crate::terminal::report::Report;
@@ -52,6 +57,10 @@ fn main() -> ExitCode {
         Command::Ward(ward) => return agent::become_ward(ward),
         Command::Flush => return agent::flush(),
         Command::Database(database) => return agent::take_snapshot(&database),
+        #[cfg(feature = "kubernetes")]
+        Command::Kubernetes { command: KubernetesCommand::Guard(guard) } => {
+            return agent::volume::guard(&args.globals, guard);
+        }
         command => Args { command, ..args },
     };
     let output = Output::new(args.globals.output);
@@ -81,7 +90,7 @@ fn log() {
 }
 
 /// Runs the command until it finishes or a signal arrives. A signal drops the command's future, which removes its
-/// temporary files. `bench`, `run` and `attend` have more to clean up, and handle signals themselves.
+/// temporary files. `bench`, the agents and the CSI driver have more to clean up, and handle signals themselves.
 async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
     let is_read_only = matches!(
         args.command,
@@ -106,7 +115,12 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
                     | ClusterCommand::Recovery(RecoveryArgs { end: false, .. })
             }
     );
-    let handles_signals = matches!(args.command, Command::Bench { .. } | Command::Run(_) | Command::Attend(_));
+    let handles_signals = match args.command {
+        Command::Bench { .. } | Command::Run(_) | Command::Attend(_) => true,
+        #[cfg(feature = "kubernetes")]
+        Command::Kubernetes { command: KubernetesCommand::Driver(_) | KubernetesCommand::Volume(_) } => true,
+        _ => false,
+    };
     // These commands have no default time-out.
     let waits_indefinitely = match &args.command {
         Command::Watch(_) | Command::Follow(_) => true,
@@ -181,6 +195,8 @@ async fn dispatch(args: Args, output: &Output, waiting: &Waiting) -> Result<u8, 
         Command::Meta { command: MetaCommand::Inspect(args) } => meta::inspect(&args, output).await,
         Command::Meta { command: MetaCommand::Restore(args) } => meta::restore(&client, args, output).await,
         Command::Bench { command } => bench::run(&globals, command, output).await,
+        #[cfg(feature = "kubernetes")]
+        Command::Kubernetes { command } => kubernetes::run(&globals, command).await,
         Command::Completions { shell } => completions::run(&Args::command(), shell, output),
         Command::Man { dir } => man::run(Args::command(), &dir),
     }

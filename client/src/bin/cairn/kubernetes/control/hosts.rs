@@ -1,0 +1,123 @@
+//! Keeps the hosts in Kubernetes in step with Cairn's members.
+
+use std::convert::Infallible;
+
+use cairn_client::protocol::api::{NodeInfo, NodeState};
+use cairn_store::id::NodeId;
+use serde_json::json;
+
+use super::attempts::Attempts;
+use super::context::Context;
+use crate::kubernetes::events::{Event, Subject};
+use crate::kubernetes::names::{self, MEMBER_LABEL, REPLACES_ANNOTATION};
+use crate::kubernetes::objects::Host;
+use crate::terminal::report::Report;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    Untaint,
+    /// Add or remove the label without which no pod with a volume is scheduled on the host.
+    Label(bool),
+    /// Remove the member whose data directory the host has lost.
+    RemoveMember,
+}
+
+fn plan(host: &Host, member: Option<(NodeId, NodeState)>) -> Option<Change> {
+    if host.metadata.labels.contains_key(MEMBER_LABEL) != member.is_some() {
+        return Some(Change::Label(member.is_some()));
+    }
+    match member {
+        Some((id, NodeState::Down)) => {
+            (host.metadata.annotation(REPLACES_ANNOTATION) == Some(&id.to_string())).then_some(Change::RemoveMember)
+        }
+        _ => host.is_tainted().then_some(Change::Untaint),
+    }
+}
+
+pub(super) async fn run(context: &Context<'_>) -> Infallible {
+    let mut attempts = Attempts::default();
+    loop {
+        // Read the hosts first: the members are then at least as new as any label or taint.
+        let hosts = context.hosts.objects().await;
+        if let Ok(members) = context.members().await {
+            for host in hosts.values() {
+                let member = members.get(&names::member_of(&host.metadata.name));
+                if let Some(change) = plan(host, member.map(|member| (member.id, member.state)))
+                    && attempts.begin(&host.metadata).is_some()
+                    && let Err(report) = apply(context, host, member, change).await
+                {
+                    tracing::warn!(
+                        host = host.metadata.name,
+                        ?change,
+                        error = report.message,
+                        "cannot update a host"
+                    );
+                }
+            }
+        }
+        attempts.end_pass().await;
+    }
+}
+
+async fn apply(context: &Context<'_>, host: &Host, member: Option<&NodeInfo>, change: Change) -> Result<(), Report> {
+    let patch = match (change, member) {
+        (Change::Untaint, _) => json!({ "spec": { "taints": host.other_taints() } }),
+        (Change::Label(is_set), _) => json!({ "metadata": { "labels": { MEMBER_LABEL: is_set.then_some("true") } } }),
+        (Change::RemoveMember, Some(member)) => return remove_member(context, host, member).await,
+        (Change::RemoveMember, None) => return Ok(()),
+    };
+    if context.api.patch(host, patch).await? {
+        tracing::info!(host = host.metadata.name, ?change, "updated a host");
+    }
+    Ok(())
+}
+
+/// Removes a member, unless it holds a lease or a last copy: its disk may only be unmounted.
+async fn remove_member(context: &Context<'_>, host: &Host, member: &NodeInfo) -> Result<(), Report> {
+    let lost = format!("{} has returned without its data directory", host.metadata.name);
+    let event = match context.cairn.check_remove_node(&member.name, false).await?.refusal {
+        Some(refusal) => {
+            let message = format!("{lost}, and cannot join again yet: {refusal}");
+            Event::failure("JoinBlocked", &Report { message, ..refusal.into() })
+        }
+        None => {
+            context.cairn.remove_node(member.id, false).await?;
+            Event::normal("MemberReplaced", format!("{lost}; it joins as a new member, and its copies are repaired"))
+        }
+    };
+    context.kube.events().report(Subject::Host(host.metadata.reference()), event);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use NodeState::{Down, Up};
+
+    use super::*;
+    use crate::kubernetes::names::TAINT;
+
+    #[test]
+    fn hosts_follow_their_members_and_only_the_named_member_is_removed() {
+        for (label, taint, replaces, member, expected) in [
+            (MEMBER_LABEL, "other", 0, Some(Up), None),
+            ("other", "other", 0, None, None),
+            ("other", "other", 0, Some(Up), Some(Change::Label(true))),
+            (MEMBER_LABEL, TAINT, 0, None, Some(Change::Label(false))),
+            (MEMBER_LABEL, TAINT, 0, Some(Down), None),
+            (MEMBER_LABEL, TAINT, 0, Some(Up), Some(Change::Untaint)),
+            ("other", TAINT, 0, None, Some(Change::Untaint)),
+            (MEMBER_LABEL, TAINT, 7, Some(Down), Some(Change::RemoveMember)),
+            (MEMBER_LABEL, "other", 7, Some(Up), None),
+            (MEMBER_LABEL, "other", 6, Some(Down), None),
+        ] {
+            let annotations = json!({ REPLACES_ANNOTATION: NodeId(replaces).to_string() });
+            let host = json!({
+                "metadata": { "labels": { label: "true" }, "annotations": annotations },
+                "spec": { "taints": [{ "key": taint }] },
+            });
+            let planned =
+                plan(&serde_json::from_value(host.clone()).unwrap(), member.map(|state| (NodeId(7), state)));
+            assert_eq!(planned, expected, "{host} {member:?}");
+        }
+    }
+}
