@@ -3,11 +3,11 @@
 #   deploy/package/build
 #   docker build -f deploy/container/Dockerfile -t example.com/cairn:0.3.0 target/packages
 
-# The base needs a glibc at least as new as the package requires, and a shell for the scripts in deploy/kubernetes.
+# The base needs a glibc at least as new as the package requires, and a shell for the chart and the manifests.
 ARG BASE=debian:bookworm-slim
 FROM $BASE
 
-# The manifests in deploy/kubernetes use these ids. The package keeps a user that exists.
+# The chart and the manifests use these ids. The package keeps a user that exists.
 RUN groupadd --gid 10001 cairn \
     && useradd --uid 10001 --gid cairn --home-dir /var/lib/cairn --shell /usr/sbin/nologin cairn
 
