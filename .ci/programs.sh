@@ -25,6 +25,10 @@ want weed seaweedfs
 need haproxy haproxy
 need chromium chromium
 need promtool prometheus
+# The Kubernetes lab, which installs its other programs itself.
+need jq jq
+need openssl openssl
+need pgrep procps
 # The kustomization, and the Python package.
 want kubectl kubernetes-client
 python3 -c 'import ensurepip' 2> /dev/null || need python3-venv python3-venv

@@ -53,11 +53,13 @@ finish_image() {
     rm -r "$image" "$image.tar"
 }
 
-# Stands in for deploy/container/Dockerfile, whose base cannot be pulled. The second tag is the target of upgrades.
+# Stands in for deploy/container/Dockerfile, whose base cannot be pulled. The second name is the target of upgrades,
+# and the third is the one in deploy/kubernetes.
 cairn_image() {
     begin_image cairn 10001
     add_programs /usr/bin "$1/cairn" "$1/cairnd"
-    finish_image '{"User": "10001:10001", "Cmd": ["cairnd", "--help"]}' lab.invalid/cairn:{1,2}
+    finish_image '{"User": "10001:10001", "Cmd": ["cairnd", "--help"]}' lab.invalid/cairn:{1,2} \
+        "$(sed -n 's/^ *image: //p' "$here/../../deploy/kubernetes/found.yaml")"
 }
 
 postgres_image() {

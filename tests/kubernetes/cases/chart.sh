@@ -1,0 +1,67 @@
+# The chart's life cycle and its switches.
+
+case_reinstall() {
+    local cluster uid
+    use_chart
+    cluster=$(cluster_id)
+    start_app stopped 1 'every: never'
+    start_app running 2 'every: never'
+    write_note stopped saved
+    write_note running unsaved
+    uid=$(uid_of running-0)
+    stop_app stopped
+    helm_uninstall
+    await "the pod is fenced" not runs 2 "$uid" sh
+    helm_install
+    await_chart
+    expect "the cluster" "$(cluster_id)" "$cluster"
+    app stopped stopped
+    expect_note stopped saved
+    expect_note running unsaved
+}
+
+# All hosts come back without their disks, and later with them.
+case_no_second_founding() {
+    local cluster host
+    use_chart
+    cluster=$(cluster_id)
+    helm_uninstall
+    for host in "${HOSTS[@]}"; do lab exec "$host" mv $HOST_DIR/node $HOST_DIR/unmounted; done
+    helm_install
+    for host in "${HOSTS[@]}"; do
+        namespace=$SYSTEM await_event "Pod/$(eventually driver_on "$host")" JoinBlocked .
+    done
+    helm_uninstall
+    for host in "${HOSTS[@]}"; do
+        [ ! -e "$state/host-$host$HOST_DIR/node/node.toml" ] || fail "host-$host is a member of a second cluster"
+        lab exec "$host" sh -c "cd $HOST_DIR && rm -rf node && mv unmounted node"
+    done
+    helm_install
+    await_chart
+    expect "the cluster" "$(cluster_id)" "$cluster"
+}
+
+case_failover_switched_off() {
+    local uid
+    use_chart
+    discard_installation
+    helm_upgrade --set failover.evict=false,failover.fence=false
+    start_app app 2 'every: 1s, lease: 5s'
+    uid=$(uid_of app-0)
+    lab cut-node 2
+    await "Kubernetes misses the host" matches unreachable taints
+    runs 2 "$uid" sh || fail "the pod was fenced"
+    expect "the pod" "$(uid_of app-0)" "$uid"
+    [[ $(taints) != *$DRIVER* ]] || fail "the host was tainted"
+}
+
+# The lab has no Prometheus operator, so the objects are only rendered.
+case_monitoring_objects() {
+    local plain monitored text
+    plain=$(helm template cairn "$CHART" --set image=$IMAGE)
+    monitored=$(helm template cairn "$CHART" --set image=$IMAGE \
+        --set monitoring.podMonitor=true,monitoring.rules=true,monitoring.dashboard=true)
+    for text in 'kind: PodMonitor' 'kind: PrometheusRule' 'alert: Cairn' panels; do
+        [[ $plain != *$text* && $monitored == *$text* ]] || fail "'$text' does not follow the values of monitoring"
+    done
+}

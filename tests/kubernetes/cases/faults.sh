@@ -1,0 +1,102 @@
+# Faults of hosts, disks and the network.
+
+# Counts the failed attempts of a host's kubelet to start a pod's container.
+failed_starts() { grep -E "Error syncing pod.*(Create|Run)Container.*$2" "$state/log/host-$1-kubelet.log" | wc -l; }
+
+case_partitioned_host() {
+    local app
+    local -A uids
+    use_chart
+    start_app whole 2 'every: 1s'
+    mount='subPath: part' start_app part 2 'every: 1s'
+    for app in whole part; do
+        write_note $app saved
+        await_save $app
+        uids[$app]=$(uid_of $app-0)
+        runs 2 "${uids[$app]}" sh
+    done
+    lab cut-node 2
+    for app in whole part; do
+        await "the pod is replaced" is_replaced $app-0 "${uids[$app]}"
+        not runs 2 "${uids[$app]}" sh
+        expect_note $app saved
+    done
+    await_claim_event whole FailedOver host-2
+    for app in whole part; do
+        await "the old kubelet fails to restart the pod" exceeds 0 failed_starts 2 "${uids[$app]}"
+        not runs 2 "${uids[$app]}" sh
+    done
+    lab heal-node 2
+    await_claim_event whole StateSetAside data.replaced
+    expect "the files set aside" "$(cat "$state/host-2$HOST_DIR"/volumes/*"$namespace"_whole*/data.replaced/note)" saved
+    await_chart
+}
+
+# Kubernetes works, but Cairn's nodes do not reach each other. The new pod is sent away from the unsaved files.
+case_lost_quorum() {
+    local host uid
+    use_chart
+    start_app app 1 'every: never'
+    write_note app unsaved
+    uid=$(uid_of app-0)
+    schedule_only_on 2
+    for host in 2 3; do block $host 'tcp dport 7420-7421'; done
+    await_claim_event app QuorumLost .
+    await "the pod is fenced" not runs 1 "$uid" sh
+    await_event Pod/app-0 Fenced .
+    [[ $(taints) != *$DRIVER* ]] || fail "a host was tainted"
+    for host in 2 3; do unblock $host; done
+    await "the pod is replaced" is_replaced app-0 "$uid"
+    expect_note app unsaved
+}
+
+case_host_returns_with_an_empty_disk() {
+    local cluster
+    use_chart
+    cluster=$(cluster_id)
+    start_app app 1 'every: 1s'
+    write_note app saved
+    await_save app
+    lab kill-node 1
+    rm -r "$state/host-1${HOST_DIR:?}"
+    lab start-node 1
+    expect_note app saved
+    namespace=default await_event Node/host-1 MemberReplaced .
+    await_chart
+    expect "the cluster of host-1" "$(cluster_id)" "$cluster"
+    stop_app app
+    schedule_only_on 1
+    app app app
+    expect_note app saved
+}
+
+case_last_save_fails() {
+    local spool=$HOST_DIR/node/spool
+    use_chart
+    start_app app 1 'every: never'
+    quietly in_app app 'head -c 4000000 /dev/urandom > /data/large'
+    write_note app unsaved
+    in_driver 1 sh -c "mount -o bind $spool $spool && mount -o remount,bind,ro $spool"
+    move_app app 2
+    await_claim_event app SaveFailed .
+    sleep $((2 * LEASE_SECONDS))
+    expect "the holder of the lease" "$(segment "$(name_of app)" .lease.owner)" host-1
+    quietly not is_ready app-0
+    in_driver 1 umount -l $spool
+    expect_note app unsaved
+}
+
+# The kubelet gives up a call after 120 s. At this rate, the load would take five minutes.
+case_load_outlasts_the_kubelet() {
+    local digest
+    use_chart
+    start_app app 1 'every: never, replicas: "0"'
+    digest=$(in_app app 'head -c 64000000 /dev/urandom | tee /data/large | md5sum')
+    block 2 'tcp sport 7421 limit rate over 200 kbytes/second'
+    move_app app 2
+    sleep 125
+    await_event Pod/app-0 FailedMount load
+    quietly not is_ready app-0
+    unblock 2
+    expect "the file's digest" "$(in_app app 'md5sum < /data/large')" "$digest"
+}
