@@ -213,13 +213,10 @@ impl Setup<'_> {
     }
 
     fn no_member(&self, message: String) -> Report {
-        let MemberArgs { pod, rpc_port, data_port, .. } = self.args;
+        let MemberArgs { rpc_port, data_port, .. } = self.args;
         let hint = format!(
-            "start the hosts that have its data, and open ports {rpc_port} and {data_port} between all hosts. To \
-             discard all volumes and start over, uninstall the chart, delete {} on every host, and run `kubectl label \
-             nodes --all {MEMBER_LABEL}-` and `kubectl delete secret {CLUSTER_SECRET} --namespace {}`",
-            pod.host_dir.display(),
-            pod.namespace
+            "start the hosts that have its data, and open ports {rpc_port} and {data_port} between all hosts; if \
+             those hosts are lost, see docs/kubernetes.md"
         );
         Report::invalid(message, hint)
     }

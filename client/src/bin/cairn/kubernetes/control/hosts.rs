@@ -75,7 +75,10 @@ async fn apply(context: &Context<'_>, host: &Host, member: Option<&NodeInfo>, ch
 /// Removes a member, unless it holds a lease or a last copy: its disk may only be unmounted.
 async fn remove_member(context: &Context<'_>, host: &Host, member: &NodeInfo) -> Result<(), Report> {
     let lost = format!("{} has returned without its data directory", host.metadata.name);
-    let event = match context.cairn.check_remove_node(&member.name, false).await?.refusal {
+    let removal = context.cairn.check_remove_node(&member.name, false).await?;
+    let event = match removal.refusal {
+        // Another voter has removed the member, and the host has joined again.
+        _ if removal.id != member.id => return Ok(()),
         Some(refusal) => {
             let message = format!("{lost}, and cannot join again yet: {refusal}");
             Event::failure("JoinBlocked", &Report { message, ..refusal.into() })
