@@ -39,7 +39,7 @@ case_driver_absent_for_longer_than_the_lease() {
     quietly "${images[@]}" remove "$image"
     quietly kubectl delete pod --namespace $SYSTEM "$(driver_on 2)"
     sleep $((2 * LEASE_SECONDS))
-    not processes_of 2 driver
+    expect "drivers on host-2" "$(lab exec 2 pgrep -cf '^[^ ]*cairn kubernetes driver')" 0
     quietly "${images[@]}" tag "$(tr 12 21 <<< "$image")" "$image"
     await_save app
     expect "the pod's containers" "$(containers_of app-0)" "$containers"

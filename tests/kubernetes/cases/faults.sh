@@ -1,7 +1,7 @@
 # Faults of hosts, disks and the network.
 
-# Counts the failed attempts of a host's kubelet to start a pod's container.
-failed_starts() { grep -E "Error syncing pod.*(Create|Run)Container.*$2" "$state/log/host-$1-kubelet.log" | wc -l; }
+# Counts the failed attempts of a host's kubelet to start a pod.
+failed_starts() { grep -E "Error syncing pod.*(CreatePodSandbox|StartContainer).*$2" "$state/log/host-$1-kubelet.log" | wc -l; }
 
 case_partitioned_host() {
     local app

@@ -9,10 +9,11 @@ start_postgres() { sed "s/NAME/$1/g" "$here/support/postgres.yaml" | apply; }
 use_postgres() {
     local database
     need_chart
-    namespace=$(kubectl get namespaces --selector test=postgres --field-selector status.phase=Active -o 'jsonpath={.items[*].metadata.name}')
-    [ -n "$namespace" ] || new_namespace postgres
-    class cuts 'every: 10s'
-    class sync 'sync: "true"'
+    namespace=$(kubectl get namespaces --selector "test=postgres-$LEASE_SECONDS" --field-selector status.phase=Active \
+        -o 'jsonpath={.items[*].metadata.name}')
+    [ -n "$namespace" ] || new_namespace "postgres-$LEASE_SECONDS"
+    class cuts "lease: ${LEASE_SECONDS}s"
+    class sync "lease: ${LEASE_SECONDS}s, sync: 'true'"
     host=$(host_of "${DATABASES[0]}-0" 2> /dev/null || echo 1)
     via=$(next_host "$host")
     schedule_only_on "$host"
@@ -79,7 +80,13 @@ case_postgres_partition() {
     lab cut-node "$host"
     await_successors "$began"
     for uid in "${uids[@]}"; do not runs "$host" "$uid" postgres; done
-    # The old host returns with its stale files, and the databases return to it.
+    check_databases "$saved"
+}
+
+# The old host returns with its stale files, and the databases return to it.
+case_postgres_partition_heals() {
+    local database
+    case_postgres_partition
     lab heal-node "$host"
     await_chart
     for database in "${DATABASES[@]}"; do move_app "$database" "$host"; done

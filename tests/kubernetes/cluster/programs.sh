@@ -37,7 +37,7 @@ install_programs() {
     rm -rf "$tools"
     mkdir -p "$tools"/{debian,apt/lists/partial,apt/archives/partial}
     micromamba create -q -y -p "$tools/conda" --override-channels -c conda-forge "${CONDA_PACKAGES[@]}" > /dev/null ||
-        skip "cannot install ${CONDA_PACKAGES[*]} from conda-forge"
+        fail "cannot install ${CONDA_PACKAGES[*]} from conda-forge"
     local apt=(apt-get -qq -o Debug::NoLocking=1 -o APT::Sandbox::User=root
         -o "Dir::State::lists=$tools/apt/lists" -o "Dir::Cache=$tools/apt")
     "${apt[@]}" update
