@@ -49,6 +49,11 @@ pub trait Host: Processes + StateFiles + StateCapture + StateMount {
     /// Returns a client of any node, which tries the local one first.
     fn any_client(&self, timeout: Duration) -> Client;
 
+    /// Checks that nothing outside the agent speaks against claiming a registered name now. An error fails the claim.
+    async fn check_claim(&self) -> Result<(), Fault> {
+        Ok(())
+    }
+
     /// Shows the user a message.
     fn say(&self, note: Note);
 

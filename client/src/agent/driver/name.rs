@@ -215,6 +215,11 @@ fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Versio
 /// Claims the name and starts renewing the lease.
 pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>) -> Claim {
     let (host, name, lease) = (agent.host, agent.name(), agent.config.lease);
+    if if_epoch.is_some()
+        && let Err(fault) = host.check_claim().await
+    {
+        return Claim { event: Event::Failed(fault), keeper: None };
+    }
     let options = ClaimOptions {
         lease,
         if_epoch,

@@ -18,6 +18,8 @@ use crate::protocol::fault::Fault;
 
 /// Delay before the last save is retried.
 const LAST_SAVE_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(500));
+/// Interval between the further attempts of an agent that must not give up its last save.
+const MUST_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The last save of an ownership.
 #[derive(Debug)]
@@ -138,6 +140,12 @@ impl Saving {
         let Some(why) = unsaved else {
             return Next::leave(if self.demoted { Departure::Standby } else { Departure::Exit(self.exit) });
         };
+        if context.settings.must_save {
+            let text = format!("keeping the lease, because the last state is not saved: {why}");
+            context.say_once(Topic::Waiting, self.own.saves.version, text);
+            self.retry_at = Some(context.now + MUST_SAVE_INTERVAL);
+            return Next::Stay(self);
+        }
         if self.gave_up || self.own.saves.is_unproven_trial(self.goal) {
             context.memory.set_outdated(self.own.epoch);
             context.write();

@@ -70,6 +70,8 @@ pub struct Settings {
     pub timeout: Option<Duration>,
     /// Time for which the last save is retried.
     pub last_save: Duration,
+    /// Keep the lease and retry for as long as the last save fails, whatever the reason.
+    pub must_save: bool,
     /// Whether a command writes the snapshots, which requires the application to be running.
     pub live_snapshot: bool,
     /// Interval between two health checks. `None`: there is no check.
@@ -106,6 +108,7 @@ impl Default for Settings {
             failure_code: None,
             timeout: None,
             last_save: Duration::from_secs(30),
+            must_save: false,
             live_snapshot: false,
             health_every: None,
             health_failures: 3,

@@ -200,9 +200,14 @@ impl<W: Workload> Host for LinuxHost<'_, W> {
         self.client.with_timeout(timeout)
     }
 
+    async fn check_claim(&self) -> Result<(), Fault> {
+        self.workload.check_claim().await
+    }
+
     fn say(&self, note: Note) {
-        self.workload.say(&note);
-        self.notes.print(note);
+        if let Some(note) = self.workload.relay(note) {
+            self.notes.print(note);
+        }
     }
 
     fn observe(&self, step: &MachineStep<'_>) {

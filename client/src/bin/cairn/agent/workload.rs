@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_client::agent::host::{GuardedCommand, MachineStep};
 use cairn_client::agent::machine::Note;
-use cairn_client::protocol::fault::FileFault;
+use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::protocol::lease::Term;
 use tokio::sync::watch;
 
@@ -40,13 +40,20 @@ pub(super) trait Workload {
     /// Returns the working directory of hooks.
     fn folder(&self) -> &Path;
 
+    /// Checks that the name may be claimed now.
+    async fn check_claim(&self) -> Result<(), Fault> {
+        Ok(())
+    }
+
     /// Ends the processes that have outlived a run, because the state is about to be replaced.
     fn vacate(&self) -> Result<(), FileFault> {
         Ok(())
     }
 
-    /// Receives each message for the user.
-    fn say(&self, _note: &Note) {}
+    /// Receives each message for the user, and returns the one to log.
+    fn relay(&self, note: Note) -> Option<Note> {
+        Some(note)
+    }
 
     /// Receives each step of the machine.
     fn observe(&self, _step: &MachineStep<'_>) {}
