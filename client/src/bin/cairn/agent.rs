@@ -8,7 +8,8 @@
 //! - `mount`: the file system over the state; `volatile`: marks a state whose fsyncs have not reached its disk;
 //! - `local_node`: the local node; `lock`: allows one agent per name on that node; `nested`: protects the state
 //!   of another agent;
-//! - `note`, `status`: reports to the user and the node.
+//! - `note`, `status`: reports to the user and the node;
+//! - `volume`: the agent of a Kubernetes volume, whose workload is pods.
 
 pub(crate) mod args;
 mod capture;
@@ -26,6 +27,8 @@ mod staging;
 mod state;
 mod status;
 mod volatile;
+#[cfg(feature = "kubernetes")]
+pub(crate) mod volume;
 mod workload;
 
 use std::ffi::OsStr;

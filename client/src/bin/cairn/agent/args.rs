@@ -19,8 +19,8 @@ use crate::values::lease;
 const EVERY_MIN: Duration = Duration::from_millis(100);
 const EVERY_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Bounds of `--pause-max`.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(1);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// The signals that can ask a command to stop.
 const STOP_SIGNALS: [(&str, Signal); 9] = [
     ("HUP", Signal::HUP),

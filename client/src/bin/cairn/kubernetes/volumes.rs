@@ -1,0 +1,227 @@
+//! The volumes that are staged on this host.
+//!
+//! A call of the kubelet only records its demand and waits, so a load or a last save continues across its retries.
+//!
+//! - `supervisor`: keeps one volume's agent running; `demand`: decides when that agent leaves;
+//! - `evictions`: deletes the pods that a guard has evicted, and stands in for a dead guard.
+
+mod demand;
+mod evictions;
+mod supervisor;
+
+use std::convert::Infallible;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_store::name::Name;
+use nix::mount::MsFlags;
+use rustix::fs::{StatVfs, statvfs};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::grpc::{Code, Status};
+use super::handle::Kubernetes;
+use crate::agent::volume::directory::{InCharge, Pod, VolumeDir, unless_missing};
+use crate::agent::volume::pods::Pods;
+use crate::agent::volume::spec::{POD_GRACE, Spec};
+use crate::agent::volume::target;
+use demand::Condition;
+use supervisor::{Shared, Supervisor};
+
+/// Longest wait in a call. The kubelet allows 120 s, and doubles its delay after each failure.
+const CALL_MAX: Duration = Duration::from_secs(100);
+/// Longest wait in an unstage, and in the first stage, whose failure shows the reason on the pod.
+const SHORT_CALL_MAX: Duration = Duration::from_secs(10);
+/// Time that the last saves get when the driver stops, after the pods have had theirs.
+const LAST_SAVE_MAX: Duration = Duration::from_secs(25);
+/// Time for which a vacant directory is kept. Its mark lets the next agent here remove the pins of the last one.
+const VACANT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+
+pub(super) struct Volumes {
+    root: PathBuf,
+    shared: Arc<Shared>,
+}
+
+impl Volumes {
+    /// Starts an agent for each volume that an earlier driver has left staged.
+    pub(super) fn resume(root: PathBuf, endpoints: Vec<String>, fencing: bool, kube: Kubernetes) -> io::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&root)?;
+        let volumes = Self { root, shared: Arc::new(Shared::new(endpoints, fencing, kube)) };
+        for dir in volumes.directories()?.filter(VolumeDir::is_staged) {
+            if let Err(error) = volumes.resume_one(&dir) {
+                tracing::warn!(%error, path = %dir.path().display(), "cannot resume a volume");
+            }
+        }
+        Ok(volumes)
+    }
+
+    fn resume_one(&self, dir: &VolumeDir) -> io::Result<()> {
+        forget_unpublished(dir)?;
+        self.demand(dir.spec()?, None).map(drop)
+    }
+
+    /// Records the time of the kubelet's request for a volume, or that it needs it no more. Starts a missing supervisor.
+    fn demand(&self, spec: Spec, asked_at: Option<Instant>) -> io::Result<watch::Receiver<Condition>> {
+        let mut staged = self.shared.staged();
+        if let Some(condition) = staged.get(&spec.name) {
+            condition.send_modify(|condition| condition.asked_at = asked_at);
+            return Ok(condition.subscribe());
+        }
+        let pods = Pods::of(self.dir(&spec.name))?;
+        if pods.dir.spec().ok().as_ref() != Some(&spec) {
+            pods.dir.set_staged(&spec)?;
+        }
+        let (condition, receiver) = watch::channel(Condition { asked_at, ..Condition::default() });
+        staged.insert(spec.name.clone(), condition.clone());
+        tokio::spawn(Supervisor { shared: Arc::clone(&self.shared), spec, pods, condition }.run());
+        Ok(receiver)
+    }
+
+    /// Waits until this host owns the volume and has its newest state.
+    pub(super) async fn stage(&self, spec: Spec) -> Result<(), Status> {
+        let restarting = || Code::Aborted.because("Cairn's driver on this host is restarting; wait for it");
+        if self.shared.is_stopping() {
+            return Err(restarting());
+        }
+        let name = spec.name.clone();
+        let limit = if self.dir(&name).is_staged() { CALL_MAX } else { SHORT_CALL_MAX };
+        let mut condition = self.demand(spec, Some(Instant::now())).map_err(failed("record the volume"))?;
+        if let Ok(ready) = timeout(limit, condition.wait_for(|condition| condition.is_ready)).await {
+            return ready.map(drop).map_err(|_| restarting());
+        }
+        let why = condition.borrow().trouble.clone().unwrap_or_else(|| "it is being loaded; wait for that".into());
+        Err(Code::Aborted.because(format!("{name} is not ready yet: {why}")))
+    }
+
+    pub(super) async fn publish(&self, spec: Spec, pod: Pod, flags: MsFlags) -> Result<(), Status> {
+        let dir = self.dir(&spec.name);
+        // The volume may have left this host since the kubelet has staged it.
+        self.stage(spec).await?;
+        blocking(move || publish(&dir, &pod, flags)).await.map_err(failed("publish the volume"))
+    }
+
+    pub(super) async fn unpublish(&self, name: &Name, path: PathBuf) -> Result<(), Status> {
+        let dir = self.dir(name);
+        blocking(move || target::remove(&path).and_then(|()| dir.remove_pod(&path)))
+            .await
+            .map_err(failed("unpublish the volume"))
+    }
+
+    /// Waits until the volume is saved and released. Its agent keeps the files and the lease until then.
+    pub(super) async fn unstage(&self, name: &Name) -> Result<(), Status> {
+        let dir = self.dir(name);
+        let Some(spec) = unless_missing(dir.spec().map(Some)).map_err(failed("read the volume's record"))? else {
+            return Ok(());
+        };
+        forget_unpublished(&dir).map_err(failed("list the pods"))?;
+        if let Some(pod) = dir.pods().map_err(failed("list the pods"))?.iter().find(|pod| !pod.is_evicted) {
+            return Err(
+                Code::FailedPrecondition.because(format!("{name} is still published to the pod {}", pod.name))
+            );
+        }
+        let mut condition = self.demand(spec, None).map_err(failed("record the volume"))?;
+        // The kubelet cannot stage the volume for a new pod during this call.
+        let _ = timeout(SHORT_CALL_MAX, until_ended(&mut condition)).await;
+        if !dir.is_staged() {
+            return Ok(());
+        }
+        let why = condition.borrow().trouble.clone().unwrap_or_else(|| "the save is in progress".into());
+        Err(Code::Aborted.because(format!("{name} stays on this host until its last state is saved: {why}")))
+    }
+
+    /// Returns the size and the use of the disk that holds a volume.
+    pub(super) fn disk(&self, name: &Name) -> Result<StatVfs, Status> {
+        let dir = self.dir(name);
+        if !dir.is_staged() {
+            return Err(Code::NotFound.because(format!("{name} is not staged on this host")));
+        }
+        statvfs(dir.path()).map_err(io::Error::from).map_err(failed("examine the disk"))
+    }
+
+    /// Ends the agents. The guards keep the leases of all volumes that stay, or are not saved in time.
+    pub(super) async fn stop(&self) {
+        self.shared.set_stopping();
+        let conditions: Vec<_> = self.shared.staged().values().map(watch::Sender::subscribe).collect();
+        let ended = async {
+            for mut condition in conditions {
+                until_ended(&mut condition).await;
+            }
+        };
+        if timeout(POD_GRACE + LAST_SAVE_MAX, ended).await.is_err() {
+            tracing::warn!("some volumes are not saved yet: the next driver on this host continues with them");
+        }
+    }
+
+    /// Removes the directories that have been vacant for [`VACANT_MAX`].
+    pub(super) async fn keep_pruning(&self) -> Infallible {
+        let prune = |dir: &VolumeDir| {
+            let _staged = self.shared.staged();
+            let is_old = dir.path().metadata()?.modified()?.elapsed().is_ok_and(|age| age >= VACANT_MAX);
+            if is_old && dir.is_vacant()? { fs::remove_dir_all(dir.path()) } else { Ok(()) }
+        };
+        loop {
+            for dir in self.directories().into_iter().flatten() {
+                if let Err(error) = prune(&dir) {
+                    tracing::debug!(%error, path = %dir.path().display(), "cannot prune a directory");
+                }
+            }
+            sleep(PRUNE_INTERVAL).await;
+        }
+    }
+
+    fn dir(&self, name: &Name) -> VolumeDir {
+        VolumeDir::of(&self.root, name)
+    }
+
+    fn directories(&self) -> io::Result<impl Iterator<Item = VolumeDir>> {
+        let paths = fs::read_dir(&self.root)?.flatten().map(|entry| entry.path());
+        Ok(paths.filter(|path| path.is_dir()).map(VolumeDir::at))
+    }
+}
+
+/// Removes the records of pods whose target is neither mounted nor blocked. After a reboot, the kubelet publishes the
+/// volume again to the pods that are still here.
+fn forget_unpublished(dir: &VolumeDir) -> io::Result<()> {
+    for pod in dir.pods()? {
+        if !target::is_mounted(&pod.target)? && !pod.target.is_symlink() {
+            dir.remove_pod(&pod.target)?;
+        }
+    }
+    Ok(())
+}
+
+/// Mounts the volume for a pod, in an order that no fence can miss.
+fn publish(dir: &VolumeDir, pod: &Pod, flags: MsFlags) -> io::Result<()> {
+    let ended = || io::Error::other("its guard has just ended; wait for the next attempt");
+    let guard = dir.guard().ok_or_else(ended)?;
+    match dir.pods()?.iter().find(|known| known.target == pod.target) {
+        Some(known) if known.is_evicted => return Err(io::Error::other("this pod has lost it; delete the pod")),
+        Some(_) if target::is_mounted(&pod.target)? => return Ok(()),
+        _ => target::remove(&pod.target)?,
+    }
+    dir.add_pod(pod)?;
+    let bound = target::bind(&dir.data(), &pod.target, flags);
+    if dir.in_charge(&guard) != InCharge::Same {
+        // A fence may have begun with this pod, or may have missed it.
+        return target::block(&pod.target).and(dir.evict(pod)).and(Err(ended()));
+    }
+    bound.or_else(|error| dir.remove_pod(&pod.target).and(Err(error)))
+}
+
+/// Waits until the volume's supervisor has ended.
+async fn until_ended(condition: &mut watch::Receiver<Condition>) {
+    while condition.changed().await.is_ok() {}
+}
+
+async fn blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+fn failed(doing: &'static str) -> impl FnOnce(io::Error) -> Status {
+    move |error| Code::Aborted.because(format!("cannot {doing}: {error}"))
+}

@@ -1,0 +1,91 @@
+//! The plugin's part in stopping a volume's pods. A guard has no access to Kubernetes, and may itself be killed.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::agent::volume::directory::Pod;
+use crate::agent::volume::pods::Pods;
+use crate::agent::volume::spec::Spec;
+use crate::kubernetes::events::Event;
+use crate::kubernetes::handle::Kubernetes;
+use crate::kubernetes::objects::ObjectRef;
+
+/// Interval at which the records of the pods, and the guard, are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Delay after a pod could not be deleted. The retries end when the kubelet unpublishes the volume.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+pub(super) struct Evictions<'a> {
+    pub(super) kube: &'a Kubernetes,
+    pub(super) spec: &'a Spec,
+    pub(super) pods: &'a Pods,
+}
+
+impl Evictions<'_> {
+    /// Deletes each evicted pod, so that its controller replaces it.
+    pub(super) async fn keep_deleting(&self) -> Infallible {
+        // The announced pods, and whether each is deleted.
+        let mut known: BTreeMap<String, bool> = BTreeMap::new();
+        loop {
+            let pods = self.pods.dir.pods().unwrap_or_default();
+            known.retain(|uid, _| pods.iter().any(|pod| pod.uid == *uid));
+            for pod in pods.iter().filter(|pod| pod.is_evicted) {
+                if !known.contains_key(&pod.uid) {
+                    self.announce(pod);
+                }
+                let is_deleted = known.entry(pod.uid.clone()).or_default();
+                *is_deleted = *is_deleted || self.delete(pod).await;
+            }
+            sleep(if known.values().all(|is_deleted| *is_deleted) { CHECK_INTERVAL } else { RETRY_DELAY }).await;
+        }
+    }
+
+    async fn delete(&self, pod: &Pod) -> bool {
+        let deleted = self.kube.delete_pod(&reference(pod)).await;
+        deleted.inspect_err(|error| tracing::warn!(%error, pod = pod.name, "cannot delete an evicted pod")).is_ok()
+    }
+
+    fn announce(&self, pod: &Pod) {
+        let name = &pod.name;
+        let event = if pod.target.is_symlink() {
+            let text = format!(
+                "the pod {name} was killed and is being deleted, because its volume's lease or mount has ended; run \
+                 `cairn cluster health`, and create the pod again if it has no controller"
+            );
+            Event::warning("Fenced", text)
+        } else {
+            let text = format!(
+                "the pod {name} is being deleted, because its volume is rolled back or moved, or has a mount whose \
+                 driver restarts; create the pod again if it has no controller"
+            );
+            Event::normal("Restarting", text)
+        };
+        self.kube.on_pod(&reference(pod), event.clone());
+        self.kube.on_volume(self.spec.name.as_str(), event);
+    }
+
+    /// Thaws pods that have no guard. With `fencing`, fences them if none has taken charge within two thirds of a lease.
+    pub(super) async fn stand_in_for_guard(&self, fencing: bool) -> Infallible {
+        let dir = &self.pods.dir;
+        let mut guarded_at = Instant::now();
+        loop {
+            if dir.guard().is_some() || dir.pods().is_ok_and(|pods| pods.iter().all(|pod| pod.is_evicted)) {
+                guarded_at = Instant::now();
+            } else {
+                let is_overdue = fencing && guarded_at.elapsed() >= self.spec.parameters.lease / 3 * 2;
+                if let Err(error) = if is_overdue { self.pods.until_fenced().await } else { self.pods.thaw() } {
+                    tracing::warn!(%error, name = %self.spec.name, "cannot stand in for the volume's guard");
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+pub(super) fn reference(pod: &Pod) -> ObjectRef {
+    ObjectRef { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.clone() }
+}

@@ -1,0 +1,216 @@
+//! Runs one volume's agent, again and again, until the volume has left this host or the driver stops.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream as StdStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_client::connection::backoff::Backoff;
+use cairn_store::name::Name;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::process::{Child, Command};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::demand::{Circumstances, Condition, Step};
+use super::evictions::{Evictions, reference};
+use crate::agent::volume::plugin::{Notice, Reason};
+use crate::agent::volume::pods::Pods;
+use crate::agent::volume::spec::Spec;
+use crate::kubernetes::events::Event;
+use crate::kubernetes::handle::Kubernetes;
+
+/// Delays before a failed agent is restarted.
+const RESTART_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(5));
+/// Interval at which the demand for the volume is checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Time after which a wait becomes an event. A shorter one is part of every move.
+const QUIET_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The values that all supervisors share.
+pub(super) struct Shared {
+    endpoints: Vec<String>,
+    fencing: bool,
+    kube: Kubernetes,
+    /// The volumes that have a supervisor. Volumes are staged, unstaged and pruned under this lock.
+    staged: Mutex<BTreeMap<Name, watch::Sender<Condition>>>,
+    is_stopping: AtomicBool,
+}
+
+impl Shared {
+    pub(super) fn new(endpoints: Vec<String>, fencing: bool, kube: Kubernetes) -> Self {
+        Self { endpoints, fencing, kube, staged: Mutex::default(), is_stopping: AtomicBool::default() }
+    }
+
+    pub(super) fn staged(&self) -> MutexGuard<'_, BTreeMap<Name, watch::Sender<Condition>>> {
+        self.staged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+}
+
+pub(super) struct Supervisor {
+    pub(super) shared: Arc<Shared>,
+    pub(super) spec: Spec,
+    pub(super) pods: Pods,
+    pub(super) condition: watch::Sender<Condition>,
+}
+
+impl Supervisor {
+    pub(super) async fn run(self) {
+        let evictions = Evictions { kube: &self.shared.kube, spec: &self.spec, pods: &self.pods };
+        tokio::select! {
+            () = self.run_agents() => {}
+            never = evictions.keep_deleting() => match never {},
+            never = evictions.stand_in_for_guard(self.shared.fencing) => match never {},
+        }
+    }
+
+    async fn run_agents(&self) {
+        let mut backoff = RESTART_BACKOFF;
+        loop {
+            let has_left = self.run_agent(&mut backoff).await.unwrap_or_else(|error| {
+                self.report(
+                    Reason::AgentFailed,
+                    format!("the volume's agent has failed: {error}; see the driver's log"),
+                );
+                false
+            });
+            self.condition.send_modify(|condition| condition.is_ready = false);
+            // Evicted pods must be deleted before the supervisor ends.
+            while has_left && self.has_only_evicted_pods() {
+                sleep(CHECK_INTERVAL).await;
+            }
+            if self.retire(has_left) {
+                return;
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    fn has_only_evicted_pods(&self) -> bool {
+        !self.is_wanted() && self.pods.dir.pods().is_ok_and(|pods| !pods.is_empty())
+    }
+
+    /// Ends the supervision if no further agent is needed, and returns whether it did.
+    fn retire(&self, has_left: bool) -> bool {
+        let mut staged = self.shared.staged();
+        let is_unstaged = has_left && !self.is_wanted() && self.pods.dir.set_unstaged().is_ok();
+        (is_unstaged || self.shared.is_stopping()) && staged.remove(&self.spec.name).is_some()
+    }
+
+    /// Runs one agent, and returns whether it has left the volume saved and released.
+    async fn run_agent(&self, backoff: &mut Backoff) -> io::Result<bool> {
+        if !self.pods.dir.is_staged() {
+            // The host's disk was replaced or emptied.
+            self.pods.dir.set_staged(&self.spec)?;
+        }
+        let mut changes = self.condition.subscribe();
+        self.condition.send_modify(|condition| condition.is_leaving = false);
+        let (mut agent, socket) = self.spawn(self.take_step() == Step::Leave)?;
+        let (notices, mut requests) = socket.into_split();
+        let mut notices = BufReader::new(notices).lines();
+        let mut waiting_since = None;
+        loop {
+            tokio::select! {
+                line = notices.next_line() => match line {
+                    Ok(Some(line)) => self.receive(serde_json::from_str(&line)?, backoff, &mut waiting_since),
+                    _ => break,
+                },
+                _ = changes.changed() => {}
+                () = sleep(CHECK_INTERVAL) => {}
+            }
+            if waiting_since.take_if(|since| since.elapsed() >= QUIET_WAIT_MAX).is_some() {
+                let trouble = self.condition.borrow().trouble.clone();
+                trouble.into_iter().for_each(|text| self.report(Reason::Waiting, text));
+            }
+            match self.take_step() {
+                Step::Keep => {}
+                // If the agent has exited, its notices end.
+                Step::Leave => drop(requests.write_all(b"\n").await),
+                Step::Kill => return agent.kill().await.map(|()| false),
+            }
+        }
+        let status = agent.wait().await?;
+        // An agent that exits with a code has reported its error.
+        status.code().map(|code| code == 0).ok_or_else(|| io::Error::other(status.to_string()))
+    }
+
+    fn spawn(&self, must_leave: bool) -> io::Result<(Child, UnixStream)> {
+        let (own, theirs) = StdStream::pair()?;
+        own.set_nonblocking(true)?;
+        let mut agent = Command::new("/proc/self/exe");
+        agent.arg0("cairn").args(["kubernetes", "volume"]).arg(self.pods.dir.path());
+        agent.args(["--endpoint", &self.shared.endpoints.join(",")]);
+        agent.args(self.shared.fencing.then_some("--fence")).args(must_leave.then_some("--leave"));
+        Ok((agent.stdin(OwnedFd::from(theirs)).kill_on_drop(true).spawn()?, UnixStream::from_std(own)?))
+    }
+
+    /// Decides and records the next step at once, so that no call finds a leaving volume ready.
+    fn take_step(&self) -> Step {
+        let circumstances = self.circumstances();
+        let mut step = Step::Keep;
+        self.condition.send_if_modified(|condition| {
+            step = condition.next_step(circumstances);
+            if step == Step::Leave {
+                *condition = Condition { is_leaving: true, ..Condition::default() };
+            }
+            step == Step::Leave
+        });
+        step
+    }
+
+    fn is_wanted(&self) -> bool {
+        let circumstances = self.circumstances();
+        self.condition.borrow().is_wanted(circumstances)
+    }
+
+    fn circumstances(&self) -> Circumstances {
+        Circumstances {
+            now: Instant::now(),
+            has_pods: !self.pods.dir.pods().is_ok_and(|pods| pods.iter().all(|pod| pod.is_evicted)),
+            has_mount: self.spec.parameters.has_mount,
+            is_driver_stopping: self.shared.is_stopping(),
+        }
+    }
+
+    fn receive(&self, notice: Notice, backoff: &mut Backoff, waiting_since: &mut Option<Instant>) {
+        match notice {
+            Notice::Trouble(Reason::Waiting, text) => {
+                waiting_since.get_or_insert(Instant::now());
+                self.condition.send_modify(|condition| condition.trouble = Some(text));
+            }
+            Notice::Trouble(reason, text) => self.report(reason, text),
+            Notice::Ready(is_ready) => self.condition.send_modify(|condition| {
+                condition.is_ready = is_ready && !condition.is_leaving;
+                condition.trouble = None;
+                *waiting_since = None;
+                if condition.is_ready {
+                    backoff.reset();
+                }
+            }),
+        }
+    }
+
+    /// Puts an event on the claim and its pods.
+    fn report(&self, reason: Reason, text: String) {
+        let event = Event::warning(reason.as_str(), text.clone());
+        for pod in self.pods.dir.pods().unwrap_or_default() {
+            self.shared.kube.on_pod(&reference(&pod), event.clone());
+        }
+        self.shared.kube.on_volume(self.spec.name.as_str(), event);
+        if reason != Reason::StateSetAside {
+            self.condition.send_modify(|condition| condition.trouble = Some(text));
+        }
+    }
+}
