@@ -94,7 +94,11 @@ impl Volumes {
         if let Ok(ready) = timeout(limit, condition.wait_for(|condition| condition.is_ready)).await {
             return ready.map(drop).map_err(|_| restarting());
         }
-        let why = condition.borrow().trouble.clone().unwrap_or_else(|| "it is being loaded; wait for that".into());
+        let why = condition
+            .borrow()
+            .trouble
+            .clone()
+            .unwrap_or_else(|| "it is being claimed and loaded; see the claim's events".into());
         Err(Code::Aborted.because(format!("{name} is not ready yet: {why}")))
     }
 
