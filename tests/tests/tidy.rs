@@ -338,6 +338,12 @@ fn library_alone_has_no_dependency_of_the_command_line() {
     }
 }
 
+#[test]
+fn only_the_feature_kubernetes_compiles_the_dependencies_of_the_driver() {
+    assert!(!dependencies(&[]).contains("prost"), "the README's first command would compile prost");
+    assert!(dependencies(&["--features", "cairn-client/kubernetes"]).contains("prost"));
+}
+
 /// Returns the crates that a normal build of these packages compiles.
 fn dependencies(packages: &[&str]) -> BTreeSet<String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
