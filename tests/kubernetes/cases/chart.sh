@@ -65,3 +65,12 @@ case_monitoring_objects() {
         [[ $plain != *$text* && $monitored == *$text* ]] || fail "'$text' does not follow the values of monitoring"
     done
 }
+
+case_wrong_upgrade_stops_at_one_host() {
+    use_chart
+    quietly helm upgrade cairn "$CHART" --namespace $SYSTEM --reuse-values --set hostDir=/var/lib/other
+    await "the change is refused" matches "hostDir=$HOST_DIR" kubectl events --namespace $SYSTEM
+    expect "upgraded hosts" "$(namespace=$SYSTEM field daemonset/cairn .status.updatedNumberScheduled)" 1
+    quietly helm rollback cairn --namespace $SYSTEM
+    await_chart
+}

@@ -29,20 +29,52 @@ case_driver_killed_under_a_mount() {
     expect_note app unsaved
 }
 
-# As during a slow pull, Cairn's new pod lacks its image for two leases.
-case_driver_absent_for_longer_than_the_lease() {
-    local containers image images=(lab exec 2 ctr --namespace k8s.io images)
+case_guard_and_agent_killed_singly() {
+    local containers part
     use_chart
     start_app app 2 'every: 1s'
     containers=$(containers_of app-0)
-    image=$(namespace=$SYSTEM field daemonset/cairn '.spec.template.spec.containers[0].image')
-    quietly "${images[@]}" remove "$image"
-    quietly kubectl delete pod --namespace $SYSTEM "$(driver_on 2)"
+    for part in guard volume; do
+        lab exec 2 bash -c "kill -KILL $(processes_of 2 $part | xargs)"
+        await_save app
+    done
+    expect "the pod's containers" "$(containers_of app-0)" "$containers"
+}
+
+# As during a slow pull, Cairn's new pod on the host lacks its image.
+remove_driver() {
+    quietly lab exec "$1" ctr --namespace k8s.io images remove "$(current_image)"
+    quietly kubectl delete pod --namespace $SYSTEM "$(driver_on "$1")"
+}
+
+return_driver() {
+    expect "drivers on host-$1" "$(lab exec "$1" pgrep -cf '^[^ ]*cairn kubernetes driver')" 0
+    quietly lab exec "$1" ctr --namespace k8s.io images tag "$(other_image)" "$(current_image)"
+}
+
+case_driver_absent_for_longer_than_the_lease() {
+    local containers
+    use_chart
+    start_app app 2 'every: 1s'
+    containers=$(containers_of app-0)
+    remove_driver 2
     sleep $((2 * LEASE_SECONDS))
-    expect "drivers on host-2" "$(lab exec 2 pgrep -cf '^[^ ]*cairn kubernetes driver')" 0
-    quietly "${images[@]}" tag "$(tr 12 21 <<< "$image")" "$image"
+    return_driver 2
     await_save app
     expect "the pod's containers" "$(containers_of app-0)" "$containers"
+}
+
+case_driver_absent_during_a_partition() {
+    local uid
+    use_chart
+    start_app app 2 'every: 1s'
+    uid=$(uid_of app-0)
+    remove_driver 2
+    runs 2 "$uid" sh
+    lab cut-node 2
+    await "the pod is replaced" is_replaced app-0 "$uid"
+    not runs 2 "$uid" sh
+    return_driver 2
 }
 
 # The lab itself must be able to cut the power at the worst moment.

@@ -50,6 +50,15 @@ case_lost_quorum() {
     expect_note app unsaved
 }
 
+case_host_reboots_within_the_lease() {
+    use_chart
+    start_app app 2 'every: never, lease: 5m'
+    write_note app unsaved
+    lab kill-node 2
+    lab start-node 2
+    expect_note app unsaved
+}
+
 case_host_returns_with_an_empty_disk() {
     local cluster
     use_chart
@@ -99,4 +108,35 @@ case_load_outlasts_the_kubelet() {
     quietly not is_ready app-0
     unblock 2
     expect "the file's digest" "$(in_app app 'md5sum < /data/large')" "$digest"
+}
+
+# The kubelet lives, so the driver deletes the fenced pod. Only the taint keeps its replacement off the host.
+case_only_cairn_is_partitioned() {
+    use_chart
+    start_app app 2 'every: 1s'
+    write_note app saved
+    await_save app
+    schedule_only_on 2
+    block 2 'tcp dport 7420-7421'
+    await "the host is tainted" matches $DRIVER taints
+    schedule_anywhere
+    await "the pod has moved" matches '[13]' host_of app-0
+    expect_note app saved
+    unblock 2
+    await_chart
+}
+
+case_api_server_unreachable() {
+    local host containers
+    use_chart
+    start_app app 2 'every: 1s, lease: 5s'
+    containers=$(containers_of app-0)
+    for host in "${HOSTS[@]}"; do block "$host" 'tcp dport 6443'; done
+    claim late cairn
+    sleep $((2 * LEASE_SECONDS))
+    await_save app
+    [[ $(taints) != *$DRIVER* ]] || fail "a host was tainted"
+    for host in "${HOSTS[@]}"; do unblock "$host"; done
+    await "the claim is bound" prints Bound field pvc/late .status.phase
+    expect "the containers" "$(containers_of app-0)" "$containers"
 }

@@ -107,7 +107,7 @@ watch_rollout() {
 case_postgres_upgrade() {
     local image began
     use_postgres
-    image=$(namespace=$SYSTEM field daemonset/cairn '.spec.template.spec.containers[0].image' | tr 12 21)
+    image=$(other_image)
     watch_rollout "$(namespace=$SYSTEM field daemonset/cairn .metadata.generation)" > "$state/ready" &
     began=$(now)
     helm_upgrade --set "image=$image"

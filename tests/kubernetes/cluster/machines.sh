@@ -31,7 +31,7 @@ make_cgroups() {
         mkdir -p "$group"
         echo "$group"
         # By default, a whole machine would get as much of a busy processor as a single thread outside the lab.
-        [ "$controller" != cpu ] || echo 4096 > "$group/cpu.shares"
+        [ "$controller" != cpu ] || echo 2048 > "$group/cpu.shares"
         if [ "$controller" = cpuset ]; then
             cat "$parent/cpuset.cpus" > "$group/cpuset.cpus"
             cat "$parent/cpuset.mems" > "$group/cpuset.mems"

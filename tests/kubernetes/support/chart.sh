@@ -65,6 +65,9 @@ voters() { cairn --timeout 3s node ls --state up | jq '[.nodes[] | select(.voter
 cluster_id() { cairn cluster status | jq -er .cluster; }
 taints() { kubectl get nodes -o 'jsonpath={.items[*].spec.taints[*].key}'; }
 
+current_image() { namespace=$SYSTEM field daemonset/cairn '.spec.template.spec.containers[0].image'; }
+other_image() { current_image | tr 12 21; }
+
 driver_on() { namespace=$SYSTEM pod_on "$1" app.kubernetes.io/name=cairn; }
 in_driver() { kubectl exec --namespace $SYSTEM "$(driver_on "$1")" -c driver -- "${@:2}"; }
 
