@@ -55,12 +55,14 @@ monitoring:
 nodeSelector:
   kubernetes.io/os: linux
 affinity: {}
+# Hosts with a NoSchedule taint, such as the control plane, hold no copies unless you tolerate it here.
 tolerations:
-  - operator: Exists
+  - {operator: Exists, effect: NoExecute}
 
 priorityClassName: system-node-critical
 podAnnotations: {}
-# Time for which an upgraded host must be ready before the next one follows, in seconds.
+# Time for which an upgraded host must be ready before the next one follows, in seconds. An upgrade restarts the
+# pods whose volumes have a mount, regardless of disruption budgets, so give them enough time to start.
 minReadySeconds: 5
 
 # Set no CPU limits: a throttled node renews leases late, and a throttled driver pauses pods for longer.

@@ -4,7 +4,7 @@ use super::objects::ObjectRef;
 
 /// The CSI driver and provisioner.
 pub(super) const DRIVER: &str = "csi.cairn.internal";
-/// Label of the hosts that are members.
+/// Label of the hosts that are members. Volumes require the value `true`, which is `down` while the node is down.
 pub(super) const MEMBER_LABEL: &str = "csi.cairn.internal/member";
 /// Annotation of a host that has lost its data directory. The value is the id of the member that it was.
 pub(super) const REPLACES_ANNOTATION: &str = "csi.cairn.internal/replaces";

@@ -31,6 +31,8 @@ const HEARTBEAT_NAMESPACE: &str = "kube-node-lease";
 const LIST_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which a pass stops acting on a heartbeat that it has read.
 const READING_AGE_MAX: Duration = Duration::from_secs(2);
+/// Time for which a node may be down while its pod is replaced.
+const RESTART_TIME: Duration = Duration::from_secs(60);
 const CONCURRENT_HOSTS_MAX: usize = 32;
 
 /// The observations of a host since its node went down.
@@ -38,6 +40,7 @@ const CONCURRENT_HOSTS_MAX: usize = 32;
 struct Outage {
     /// The host's pods that have Cairn volumes, with those volumes.
     pods: Vec<(Pod, Vec<Volume>)>,
+    since: Option<Instant>,
     listed: Option<Instant>,
     readings: Readings,
 }
@@ -77,6 +80,7 @@ struct Pass<'a> {
 
 impl Pass<'_> {
     async fn run(&self, outage: &mut Outage) -> Result<(), Report> {
+        let is_lasting = outage.since.get_or_insert_with(Instant::now).elapsed() >= RESTART_TIME;
         if outage.listed.is_none_or(|listed| listed.elapsed() >= LIST_INTERVAL) {
             outage.listed = Some(Instant::now());
             outage.pods = self.pods().await?;
@@ -86,7 +90,8 @@ impl Pass<'_> {
         }
         let Some(kubelet) = self.kubelet(&mut outage.readings).await? else { return Ok(()) };
         let read = Instant::now();
-        let mut failure = Failure { kubelet, is_tainted: self.host.is_tainted(), may_evict: self.may_evict };
+        let mut failure =
+            Failure { kubelet, is_tainted: self.host.is_tainted(), is_lasting, may_evict: self.may_evict };
         for (pod, volumes) in outage.pods.iter().take_while(|_| read.elapsed() < READING_AGE_MAX) {
             let mut hold = Hold::None;
             for volume in volumes {
@@ -161,6 +166,14 @@ impl Pass<'_> {
         let blocked = |why: &str| Event::warning("FailoverBlocked", format!("{cause}. The pod is not moved: {why}"));
         let event = match verdict {
             Verdict::Wait => return,
+            Verdict::NotSaved => Event::warning(
+                "NotSaved",
+                format!(
+                    "the volumes of pod {} are not being saved, because Cairn's node on {} is down; repair Cairn's \
+                     pod on that host, or undo the last upgrade with `helm rollback`",
+                    pod.name, self.host.metadata.name
+                ),
+            ),
             Verdict::Blocked(obstacle) => blocked(obstacle.advice()),
             Verdict::Move(deletion) => match self.context.api.delete::<Pod>(&pod, deletion).await {
                 Ok(true) => Event::warning(

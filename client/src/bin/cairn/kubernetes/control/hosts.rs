@@ -10,21 +10,22 @@ use super::attempts::Attempts;
 use super::context::Context;
 use crate::kubernetes::events::{Event, Subject};
 use crate::kubernetes::names::{self, MEMBER_LABEL, REPLACES_ANNOTATION};
-use crate::kubernetes::objects::Host;
+use crate::kubernetes::objects::{Host, ObjectRef};
 use crate::terminal::report::Report;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     Untaint,
-    /// Add or remove the label without which no pod with a volume is scheduled on the host.
-    Label(bool),
+    /// Set or remove the label that admits pods with volumes.
+    Label(Option<&'static str>),
     /// Remove the member whose data directory the host has lost.
     RemoveMember,
 }
 
 fn plan(host: &Host, member: Option<(NodeId, NodeState)>) -> Option<Change> {
-    if host.metadata.labels.contains_key(MEMBER_LABEL) != member.is_some() {
-        return Some(Change::Label(member.is_some()));
+    let label = member.map(|(_, state)| if state == NodeState::Down { "down" } else { "true" });
+    if host.metadata.labels.get(MEMBER_LABEL).map(String::as_str) != label {
+        return Some(Change::Label(label));
     }
     match member {
         Some((id, NodeState::Down)) => {
@@ -39,9 +40,10 @@ pub(super) async fn run(context: &Context<'_>) -> Infallible {
     loop {
         // Read the hosts first: the members are then at least as new as any label or taint.
         let hosts = context.hosts.objects().await;
-        if let Ok(members) = context.members().await {
+        if let Ok(mut members) = context.members().await {
             for host in hosts.values() {
-                let member = members.get(&names::member_of(&host.metadata.name));
+                let member = members.remove(&names::member_of(&host.metadata.name));
+                let member = member.as_ref();
                 if let Some(change) = plan(host, member.map(|member| (member.id, member.state)))
                     && attempts.begin(&host.metadata).is_some()
                     && let Err(report) = apply(context, host, member, change).await
@@ -54,15 +56,28 @@ pub(super) async fn run(context: &Context<'_>) -> Infallible {
                     );
                 }
             }
+            for (name, _) in members.iter().filter(|(_, member)| member.state == NodeState::Down) {
+                report_missing(context, name);
+            }
         }
         attempts.end_pass().await;
     }
 }
 
+/// Reports a member without a host. It is not removed, because a deleted Node can register again.
+fn report_missing(context: &Context<'_>, name: &str) {
+    let message = format!(
+        "{name} is a member of Cairn, but is down and no node of Kubernetes; bring it back, or run `cairn node \
+         remove {name}` before you replace another host"
+    );
+    let host = ObjectRef { namespace: String::new(), name: name.into(), uid: name.into() };
+    context.kube.events().report(Subject::Host(host), Event::warning("MemberMissing", message));
+}
+
 async fn apply(context: &Context<'_>, host: &Host, member: Option<&NodeInfo>, change: Change) -> Result<(), Report> {
     let patch = match (change, member) {
         (Change::Untaint, _) => json!({ "spec": { "taints": host.other_taints() } }),
-        (Change::Label(is_set), _) => json!({ "metadata": { "labels": { MEMBER_LABEL: is_set.then_some("true") } } }),
+        (Change::Label(value), _) => json!({ "metadata": { "labels": { MEMBER_LABEL: value } } }),
         (Change::RemoveMember, Some(member)) => return remove_member(context, host, member).await,
         (Change::RemoveMember, None) => return Ok(()),
     };
@@ -102,20 +117,22 @@ mod tests {
     #[test]
     fn hosts_follow_their_members_and_only_the_named_member_is_removed() {
         for (label, taint, replaces, member, expected) in [
-            (MEMBER_LABEL, "other", 0, Some(Up), None),
-            ("other", "other", 0, None, None),
-            ("other", "other", 0, Some(Up), Some(Change::Label(true))),
-            (MEMBER_LABEL, TAINT, 0, None, Some(Change::Label(false))),
-            (MEMBER_LABEL, TAINT, 0, Some(Down), None),
-            (MEMBER_LABEL, TAINT, 0, Some(Up), Some(Change::Untaint)),
-            ("other", TAINT, 0, None, Some(Change::Untaint)),
-            (MEMBER_LABEL, TAINT, 7, Some(Down), Some(Change::RemoveMember)),
-            (MEMBER_LABEL, "other", 7, Some(Up), None),
-            (MEMBER_LABEL, "other", 6, Some(Down), None),
+            (Some("true"), "other", 0, Some(Up), None),
+            (None, "other", 0, None, None),
+            (None, "other", 0, Some(Up), Some(Change::Label(Some("true")))),
+            (Some("true"), "other", 0, Some(Down), Some(Change::Label(Some("down")))),
+            (Some("down"), TAINT, 0, None, Some(Change::Label(None))),
+            (Some("down"), TAINT, 0, Some(Down), None),
+            (Some("true"), TAINT, 0, Some(Up), Some(Change::Untaint)),
+            (None, TAINT, 0, None, Some(Change::Untaint)),
+            (Some("down"), TAINT, 7, Some(Down), Some(Change::RemoveMember)),
+            (Some("true"), "other", 7, Some(Up), None),
+            (Some("down"), "other", 6, Some(Down), None),
         ] {
+            let labels = label.map_or(json!({}), |value| json!({ MEMBER_LABEL: value }));
             let annotations = json!({ REPLACES_ANNOTATION: NodeId(replaces).to_string() });
             let host = json!({
-                "metadata": { "labels": { label: "true" }, "annotations": annotations },
+                "metadata": { "labels": labels, "annotations": annotations },
                 "spec": { "taints": [{ "key": taint }] },
             });
             let planned =

@@ -70,7 +70,7 @@ fn volume_for(claim: &Claim, class: &Class) -> Result<Value, String> {
     let reference = claim.metadata.reference();
     let mut attributes = class.parameters.clone();
     attributes.insert(parameters::CREATE.into(), "true".into());
-    let on_members = json!({ "matchExpressions": [{ "key": MEMBER_LABEL, "operator": "Exists" }] });
+    let on_members = json!({ "matchExpressions": [{ "key": MEMBER_LABEL, "operator": "In", "values": ["true"] }] });
     Ok(json!({
         "metadata": {
             "name": format!("pvc-{}", reference.uid),

@@ -23,6 +23,8 @@ pub(super) enum Hold {
 pub(super) struct Failure {
     pub(super) kubelet: Kubelet,
     pub(super) is_tainted: bool,
+    /// Whether the node has been down for longer than a restart takes.
+    pub(super) is_lasting: bool,
     /// The chart's `failover.evict`.
     pub(super) may_evict: bool,
 }
@@ -30,6 +32,8 @@ pub(super) struct Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Wait,
+    /// Warn that the pod runs under its guard alone, which keeps the lease but cannot save.
+    NotSaved,
     /// Taint the host, and then delete the pod.
     Move(Deletion),
     Blocked(Obstacle),
@@ -77,9 +81,10 @@ pub(super) fn judge(pod: &Pod, hold: Hold, failure: Failure) -> Verdict {
     let is_pending = pod.status.phase == "Pending";
     let is_terminating = pod.metadata.is_terminating();
     match hold {
+        Hold::Leased if is_alive && failure.is_lasting => Verdict::NotSaved,
         Hold::Leased => Verdict::Wait,
         // Nothing shows that the host has failed: Cairn's pod may only be upgraded.
-        Hold::None if is_alive && !failure.is_tainted => Verdict::Wait,
+        Hold::None if is_alive && !failure.is_tainted && !failure.is_lasting => Verdict::Wait,
         _ if pod.has_ended() && !is_terminating => Verdict::Wait,
         Hold::Maintenance => Verdict::Blocked(Obstacle::Maintenance),
         Hold::OnlyCopy => Verdict::Blocked(Obstacle::OnlyCopy),
@@ -119,7 +124,7 @@ mod tests {
 
     #[test]
     fn deletion_is_forced_only_without_a_lease_and_without_a_kubelet() {
-        let dead = Failure { kubelet: Kubelet::Silent, is_tainted: false, may_evict: true };
+        let dead = Failure { kubelet: Kubelet::Silent, is_tainted: false, is_lasting: false, may_evict: true };
         let alive = Failure { kubelet: Kubelet::Alive, ..dead };
         for (words, hold, failure, expected) in [
             ("Running", Hold::Expired, dead, Move(Deletion::Forced)),
@@ -137,6 +142,8 @@ mod tests {
             ("Succeeded terminating", Hold::None, dead, Move(Deletion::Forced)),
             ("Pending", Hold::None, dead, Move(Deletion::Forced)),
             ("Pending", Hold::None, alive, Wait),
+            ("Pending", Hold::None, Failure { is_lasting: true, ..alive }, Move(Deletion::Graceful)),
+            ("Running", Hold::Leased, Failure { is_lasting: true, ..alive }, Verdict::NotSaved),
             ("Pending", Hold::None, Failure { is_tainted: true, ..alive }, Move(Deletion::Graceful)),
             ("Pending", Hold::Expired, alive, Move(Deletion::Graceful)),
             ("Pending tolerant", Hold::Expired, dead, Blocked(Obstacle::IgnoresTaint)),
