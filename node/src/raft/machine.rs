@@ -406,7 +406,7 @@ mod tests {
         let mut rest = kept.as_slice();
         for place in places {
             let read = read_place(&mut rest).unwrap();
-            assert_eq!((read.applied, read.membership), (place.applied, place.membership.into()));
+            assert_eq!((read.applied, read.membership), (place.applied, place.membership));
         }
         assert!(rest.is_empty() && kept == written, "the on-disk format changed: add a new version");
     }
