@@ -17,7 +17,6 @@ use cairn_node::support::stop::Fault;
 use cairn_store::disk::Disk;
 use cairn_store::id::NodeId;
 use sd_notify::NotifyState;
-use tokio::runtime::Builder;
 
 use crate::args::StartArgs;
 use crate::commands::first_keys;
@@ -30,10 +29,8 @@ use crate::process::crash;
 use crate::process::signals::Signals;
 use crate::process::{descriptors, parent};
 
-/// Number of cores up to which all tasks run on one thread. The others are busy with blocking work, so further workers
-/// would mostly wake each other.
-const ONE_THREAD_CORES_MAX: usize = 2;
-/// Maximum number of worker threads, which is otherwise one per core. Each thread has its own allocator memory.
+/// Bounds of the number of worker threads, which is otherwise one per core. Each thread has its own allocator memory.
+const WORKERS_MIN: usize = 2;
 const WORKERS_MAX: usize = 4;
 /// Blocking threads per unit of `limits.transfers`: one for an incoming payload, one for an outgoing payload, three
 /// for the parts of a load, and two for a save (hashing and the local copy).
@@ -64,11 +61,9 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     }
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     config.limits.connections = descriptors::raise(config.limits.connections);
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut builder =
-        if cores <= ONE_THREAD_CORES_MAX { Builder::new_current_thread() } else { Builder::new_multi_thread() };
-    let runtime = builder
-        .worker_threads(cores.min(WORKERS_MAX))
+    let cores = std::thread::available_parallelism().map_or(WORKERS_MIN, usize::from);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(cores.clamp(WORKERS_MIN, WORKERS_MAX))
         .max_blocking_threads(
             config.limits.transfers.saturating_mul(BLOCKING_PER_TRANSFER).saturating_add(BLOCKING_SPARE),
         )
