@@ -8,31 +8,47 @@ use std::io::{ErrorKind, Result};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use tokio::sync::Semaphore;
+
 use super::nodes::Id;
-use super::{lock, wait_until};
+use super::{THREADS, lock, wait_until};
 
 /// Time after which a deleted file that the kernel has not forgotten is taken to be still in use.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of serving threads that may wait. One must remain to receive the kernel's request.
+const WAITERS_MAX: usize = THREADS - 1;
 
-/// The time at which each deleted node lost its name or was last closed. Each has a descriptor, which bounds them.
-#[derive(Default)]
-pub(super) struct Deletions(Mutex<HashMap<Id, Instant>>);
+pub(super) struct Deletions {
+    /// The time at which each deleted node lost its name or was last closed. Each has a descriptor, which bounds them.
+    begun: Mutex<HashMap<Id, Instant>>,
+    waiters: Semaphore,
+}
+
+impl Default for Deletions {
+    fn default() -> Self {
+        Self { begun: Mutex::default(), waiters: Semaphore::new(WAITERS_MAX) }
+    }
+}
 
 impl Deletions {
     pub(super) fn begin(&self, id: Id) {
-        lock(&self.0).insert(id, Instant::now());
+        lock(&self.begun).insert(id, Instant::now());
     }
 
     /// Records that the node's file is closed below.
     pub(super) fn end(&self, id: Id) {
-        lock(&self.0).remove(&id);
+        lock(&self.begun).remove(&id);
     }
 
     /// Runs `change`. If the disk is full, runs it once more after the pending deletions.
     pub(super) fn retry_if_full<T>(&self, change: impl Fn() -> Result<T>) -> Result<T> {
         match change() {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                wait_until(FORGET_TIMEOUT, || lock(&self.0).values().all(|begun| begun.elapsed() > FORGET_TIMEOUT));
+                if let Ok(_waiting) = self.waiters.try_acquire() {
+                    wait_until(FORGET_TIMEOUT, || {
+                        lock(&self.begun).values().all(|begun| begun.elapsed() > FORGET_TIMEOUT)
+                    });
+                }
                 change()
             }
             result => result,

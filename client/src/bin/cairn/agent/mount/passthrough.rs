@@ -139,12 +139,18 @@ impl Passthrough {
 
     /// Writes `data`, or as much of it as fits on the disk. Returns the number of bytes.
     pub(super) fn write(&self, caller: Caller, id: Id, offset: u64, data: &[u8]) -> Result<usize> {
-        self.write_with(caller, id, offset, data, File::write_at)
+        self.write_all(caller, id, offset, data)
+            .or_else(|_| self.write_with(caller, id, offset, data, File::write_at))
     }
 
     /// Writes mapped pages back. The kernel would take a short write for a complete one.
     pub(super) fn write_back(&self, id: Id, offset: u64, data: &[u8]) -> Result<usize> {
-        self.write_with(Caller::agent(), id, offset, data, File::write_all_at).map(|()| data.len())
+        self.write_all(Caller::agent(), id, offset, data)
+    }
+
+    fn write_all(&self, caller: Caller, id: Id, offset: u64, data: &[u8]) -> Result<usize> {
+        let write = || self.write_with(caller, id, offset, data, File::write_all_at);
+        self.inodes.deletions.retry_if_full(write).map(|()| data.len())
     }
 
     fn write_with<T>(

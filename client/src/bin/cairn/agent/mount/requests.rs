@@ -313,11 +313,10 @@ impl Filesystem for Requests {
         reply: ReplyWrite,
     ) {
         let result = if flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
-            let write = || self.files.write_back(id.0, offset, data);
-            self.gate.run_writeback(|| self.inodes.deletions.retry_if_full(write))
+            self.gate.run_writeback(|| self.files.write_back(id.0, offset, data))
         } else {
             let caller = Caller::of(request).keeping_set_id(!flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID));
-            self.grow(|| self.files.write(caller, id.0, offset, data))
+            self.gate.run(|| self.files.write(caller, id.0, offset, data))
         };
         match result {
             Ok(length) => reply.written(length as u32),
