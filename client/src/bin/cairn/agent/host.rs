@@ -325,7 +325,7 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         let path = self.state.path();
         self.workload.vacate()?;
         check_replaceable(path)?;
-        Ok(if is_foreign { replaced::keep_aside(path) } else { replaced::put_aside(path) }?)
+        Ok(if is_foreign || W::KEEPS_REPLACED { replaced::keep_aside(path) } else { replaced::put_aside(path) }?)
     }
 
     fn give_up_saved(&self) -> Result<(), Fault> {

@@ -60,6 +60,8 @@ pub(crate) use guard::{GuardArgs, run as guard};
 
 /// Mode of a new volume. As with an `emptyDir`, a pod can write to it as any user.
 const NEW_VOLUME_MODE: u32 = 0o777;
+/// Exit code of an agent that has found neither a version nor the files of an earlier run.
+pub(crate) const EXIT_NO_STATE: u8 = 100;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AgentArgs {
@@ -71,6 +73,9 @@ pub(crate) struct AgentArgs {
     /// Only save the volume and release it.
     #[arg(long)]
     leave: bool,
+    /// Start with an empty directory if the name has no version.
+    #[arg(long)]
+    create: bool,
 }
 
 /// `cairn kubernetes volume`. Succeeds only once this host has nothing left to save.
@@ -79,15 +84,16 @@ pub(crate) async fn run(globals: &Globals, args: AgentArgs) -> Result<u8, Report
     let served = tokio::select! {
         served = serve(globals, &args, &plugin) => served,
         () = plugin.until_closed() => Err(Report::internal("the node plugin has exited")),
+        never = plugin.send_heartbeats() => match never {},
     };
     if let Err(Report { message, hint, .. }) = &served {
         let hint = hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
         plugin.warn(Reason::AgentFailed, format!("{message}{hint}"));
     }
-    served.map(|()| 0)
+    served
 }
 
-async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<(), Report> {
+async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u8, Report> {
     let dir = VolumeDir::at(args.dir.clone());
     let spec = dir.spec().map_err(Report::io("cannot read the volume's record"))?;
     let pods = Pods::of(dir.clone()).map_err(Report::io("cannot find the cgroups of pods"))?;
@@ -98,7 +104,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<(
     let state = StatePath::open(&dir.data())?;
     let has_run = state.kind().is_some() && state.read_mark().is_some_and(|mark| mark.held != Held::Copy);
     if args.leave && !has_run {
-        return clear(&state, plugin).await;
+        return clear(&state, plugin).await.map(|()| 0);
     }
     let home = Home::find(&globals.endpoints(), REQUEST_MAX).await?;
     // Both locks are held until the agent exits.
@@ -116,8 +122,10 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<(
         Ok(shown) if shown.summary.head.is_some() => {}
         Err(error) if error.code != Code::NotFound => return Err(error.into()),
         // The claim was deleted while this host was away. A save would register the name again.
-        Err(_) if args.leave => return clear(&state, plugin).await,
-        _ => create(&spec, &state)?,
+        Err(_) if args.leave => return clear(&state, plugin).await.map(|()| 0),
+        _ if has_run => {}
+        _ if args.create => create(&state)?,
+        _ => return Ok(EXIT_NO_STATE),
     }
     plugin.set_involved(has_run);
     let fences = args.fence || spec.parameters.has_mount;
@@ -135,19 +143,15 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<(
         never = record_runs(&client, &spec, plugin) => match never {},
     };
     match end {
-        End::Done => clear(&state, plugin).await,
+        End::Done => clear(&state, plugin).await.map(|()| 0),
         End::NodeReplaced => Err(Report::internal("this host's node has lost its data directory")),
     }
 }
 
 /// Creates the empty directory that becomes version 1, unless there is a state.
-fn create(spec: &Spec, state: &StatePath) -> Result<(), Report> {
+fn create(state: &StatePath) -> Result<(), Report> {
     if state.kind().is_some() {
         return Ok(());
-    }
-    if !spec.parameters.may_create {
-        let hint = "set volumeHandle to a name that `cairn ls` shows, or add create: \"true\" to volumeAttributes";
-        return Err(Report::invalid(format!("the cluster has no version of {}", spec.name), hint));
     }
     fs::create_dir(state.path())
         .and_then(|()| fs::set_permissions(state.path(), Permissions::from_mode(NEW_VOLUME_MODE)))
@@ -192,7 +196,7 @@ async fn clear(state: &StatePath, plugin: &Plugin) -> Result<(), Report> {
         replaced::sync_folder_of(&trash).map_err(Fault::from)?;
         return tree::remove(&trash).map_err(Report::io("cannot delete the volume's local files"));
     }
-    if let Some(aside) = replaced::put_aside(state.path()).map_err(Fault::from)? {
+    if let Some(aside) = replaced::keep_aside(state.path()).map_err(Fault::from)? {
         let text =
             format!("this host's files may have changes that no version has: moved them to {}", aside.display());
         plugin.warn(Reason::StateSetAside, text);

@@ -31,6 +31,8 @@ pub(super) trait Workload {
 
     /// Whether the processes can outlive an agent, and write to the state before the next one has started a run.
     const OUTLIVES_AGENT: bool = false;
+    /// Whether only an operator deletes a state that was moved aside.
+    const KEEPS_REPLACED: bool = false;
 
     async fn start(&self, launch: Launch) -> io::Result<Self::Run>;
 

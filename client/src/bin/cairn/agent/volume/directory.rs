@@ -6,6 +6,7 @@
 //! pods/KEY.published   a pod that uses the volume
 //! pods/KEY.evicted     a pod that must be deleted
 //! guard                exists while the volume may be published; the guard in charge has locked it
+//! guard.error          a guard's last error, until the plugin has reported it
 //! ```
 //!
 //! A fence waits for no lock. It removes `guard` before it lists the pods, and the plugin
@@ -16,7 +17,10 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
+use cairn_client::protocol::lease::Moment;
 use cairn_store::name::Name;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
@@ -28,11 +32,14 @@ const SPEC: &str = "spec.json";
 const DATA: &str = "data";
 const PODS: &str = "pods";
 const GUARD: &str = "guard";
+const GUARD_ERROR: &str = "guard.error";
 const PUBLISHED: &str = "published";
 const EVICTED: &str = "evicted";
 /// Number of characters of a name, and of a hash, in a file name.
 const NAME_CHARS_MAX: usize = 128;
 const HASH_CHARS: usize = 16;
+/// The errors of a file system that has shut down, turned read-only, become corrupt or lost its device.
+const DISK_FAILURES: [i32; 5] = [libc::EIO, libc::EROFS, libc::EUCLEAN, libc::ENODEV, libc::ENXIO];
 
 /// A pod to which a volume is published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,8 +54,15 @@ pub(crate) struct Pod {
 }
 
 /// The file `guard` of one run.
-#[derive(Debug)]
-pub(crate) struct GuardFile(File);
+#[derive(Clone, Debug)]
+pub(crate) struct GuardFile(Arc<File>);
+
+impl GuardFile {
+    /// Records when the pods must be fenced. As the file's modification time, it changes atomically and needs no space.
+    pub(super) fn set_deadline(&self, deadline: Moment) -> io::Result<()> {
+        self.0.set_modified(UNIX_EPOCH + deadline.since_boot())
+    }
+}
 
 /// The guard that is in charge of a volume, compared with a given one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +100,12 @@ impl VolumeDir {
 
     pub(crate) fn is_staged(&self) -> bool {
         self.0.join(SPEC).try_exists().unwrap_or(true)
+    }
+
+    /// Returns the error of a disk from which the volume can no longer be saved. A full disk has not failed.
+    pub(crate) fn disk_failure(&self) -> Option<io::Error> {
+        let error = File::options().write(true).open(self.0.join(SPEC)).err()?;
+        DISK_FAILURES.contains(&error.raw_os_error()?).then_some(error)
     }
 
     pub(crate) fn set_staged(&self, spec: &Spec) -> io::Result<()> {
@@ -139,10 +159,30 @@ impl VolumeDir {
     }
 
     /// Puts the calling guard in charge, in place of any other.
-    pub(super) fn take_charge(&self) -> io::Result<GuardFile> {
-        let draft = NamedTempFile::new_in(&self.0)?;
-        draft.as_file().lock()?;
-        Ok(GuardFile(draft.persist(self.0.join(GUARD))?))
+    pub(super) fn take_charge(&self, deadline: Moment) -> io::Result<GuardFile> {
+        let (file, draft) = NamedTempFile::new_in(&self.0)?.into_parts();
+        file.lock()?;
+        let guard = GuardFile(file.into());
+        guard.set_deadline(deadline)?;
+        draft.persist(self.0.join(GUARD))?;
+        Ok(guard)
+    }
+
+    /// Returns the last deadline of the guard in charge, even if that guard is dead.
+    pub(crate) fn deadline(&self) -> Option<Moment> {
+        let recorded = fs::metadata(self.0.join(GUARD)).ok()?.modified().ok()?;
+        recorded.duration_since(UNIX_EPOCH).ok().map(Moment::at)
+    }
+
+    pub(super) fn record_guard_error(&self, error: &io::Error) {
+        // The plugin notices a failed disk by itself.
+        let _ = self.write(&self.0.join(GUARD_ERROR), &error.to_string());
+    }
+
+    pub(crate) fn take_guard_error(&self) -> Option<String> {
+        let path = self.0.join(GUARD_ERROR);
+        let bytes = fs::read(&path).ok()?;
+        fs::remove_file(path).ok().and(serde_json::from_slice(&bytes).ok())
     }
 
     /// Forbids further publishing, until a guard takes charge.
@@ -153,7 +193,7 @@ impl VolumeDir {
     /// Returns the file of the guard in charge, if that guard is alive.
     pub(crate) fn guard(&self) -> Option<GuardFile> {
         let path = self.0.join(GUARD);
-        File::open(&path).ok().filter(|_| Lock::is_held(&path)).map(GuardFile)
+        File::open(&path).ok().filter(|_| Lock::is_held(&path)).map(|file| GuardFile(file.into()))
     }
 
     pub(crate) fn in_charge(&self, guard: &GuardFile) -> InCharge {
@@ -198,14 +238,28 @@ mod tests {
     fn guard_is_in_charge_until_it_is_replaced_or_dies_or_the_volume_is_closed() {
         let volumes = tempfile::tempdir().unwrap();
         let dir = staged(volumes.path());
-        let first = dir.take_charge().unwrap();
-        let second = dir.take_charge().unwrap();
+        let first = dir.take_charge(Moment::now()).unwrap();
+        let second = dir.take_charge(Moment::now()).unwrap();
         let seen = dir.guard().unwrap();
         assert_eq!([&first, &seen].map(|guard| dir.in_charge(guard)), [InCharge::Other, InCharge::Same]);
         second.0.unlock().unwrap();
         assert!(dir.guard().is_none());
         dir.close().unwrap();
         assert_eq!(dir.in_charge(&seen), InCharge::None);
+    }
+
+    #[test]
+    fn deadline_and_error_of_the_guard_in_charge_outlive_it() {
+        let volumes = tempfile::tempdir().unwrap();
+        let dir = staged(volumes.path());
+        let at = |seconds| Moment::at(std::time::Duration::from_secs(seconds));
+        let replaced = dir.take_charge(at(1)).unwrap();
+        assert_eq!(dir.deadline(), Some(at(1)));
+        dir.take_charge(at(2)).unwrap().set_deadline(at(3)).unwrap();
+        replaced.set_deadline(at(4)).unwrap();
+        assert_eq!(dir.deadline(), Some(at(3)));
+        dir.record_guard_error(&io::Error::other("why"));
+        assert_eq!([dir.take_guard_error(), dir.take_guard_error()], [Some("why".into()), None]);
     }
 
     #[test]

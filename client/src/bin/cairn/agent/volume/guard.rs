@@ -2,7 +2,7 @@
 //!
 //! Pods outlive the driver's container, so their guard must too. It moves to the host (`detach`), and renews the lease
 //! itself once its agent is gone (`renewal`). After its run it still keeps the lease, because the last state may not be
-//! saved yet. It exits when the next guard takes charge, the volume is unstaged, or the lease has ended.
+//! saved yet. It exits when the next guard takes charge, the volume is unstaged, or its disk or lease is lost.
 
 mod detach;
 mod renewal;
@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use cairn_client::agent::host::GuardMessage;
 use cairn_client::agent::machine::Ended;
-use cairn_client::protocol::lease::Alarm;
+use cairn_client::protocol::lease::{Alarm, Moment};
 use rustix::process::{Signal, getpid};
-use tokio::task::LocalSet;
+use tokio::task::{JoinHandle, LocalSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::directory::{GuardFile, InCharge, VolumeDir};
@@ -48,7 +48,7 @@ pub(crate) struct GuardArgs {
 enum RunEnd {
     /// The evicted pods have ended, or have used up their time.
     Stopped,
-    /// The lease or the mount is lost.
+    /// The lease, the mount or the disk is lost.
     Aborted,
     /// The lease was not renewed in time.
     Late,
@@ -80,6 +80,8 @@ struct Guard {
     renewal: Renewal,
     /// Fires when the pods must be fenced.
     deadline: Alarm,
+    /// The last write of the deadline to the guard's file.
+    recording: Option<JoinHandle<io::Result<()>>>,
     pause: Option<Freeze>,
     /// Time at which evicted pods are killed.
     grace_until: Option<Instant>,
@@ -100,6 +102,7 @@ impl Guard {
             has_mount: spec.parameters.has_mount,
             renewal: Renewal::prepare(globals.endpoints(), spec),
             deadline: Alarm::new()?,
+            recording: None,
             pause: None,
             grace_until: None,
         })
@@ -108,7 +111,7 @@ impl Guard {
     async fn serve(mut self, agent: &mut AgentChannel) -> io::Result<()> {
         let Some(AgentMessage::Until { kill, .. }) = agent.order().await else { return Ok(()) };
         self.deadline.set(kill)?;
-        let own = match self.pods.thaw().and_then(|()| self.pods.dir.take_charge()) {
+        let own = match self.pods.thaw().and_then(|()| self.pods.dir.take_charge(kill)) {
             Ok(own) => own,
             Err(error) => {
                 agent.send(GuardMessage::Failed(error.to_string())).await;
@@ -116,7 +119,8 @@ impl Guard {
             }
         };
         agent.send(GuardMessage::Started { pid: getpid().as_raw_nonzero().get() }).await;
-        let end = self.watch(agent, &own).await.unwrap_or(RunEnd::Aborted);
+        let watched = self.watch(agent, &own).await;
+        let end = *watched.as_ref().unwrap_or(&RunEnd::Aborted);
         self.resume(agent, PauseEnd::Interrupted).await;
         if self.pods.dir.in_charge(&own) == InCharge::Other {
             return Ok(());
@@ -130,7 +134,28 @@ impl Guard {
         agent
             .send(GuardMessage::Ended(if is_orderly { Ended { code: Some(0), ..Ended::default() } } else { KILLED }))
             .await;
-        if end == RunEnd::Late { Ok(()) } else { self.keep_lease(&own).await }
+        if let Err(error) = closed.and(watched) {
+            self.pods.dir.record_guard_error(&error);
+        }
+        let pods = self.pods.clone();
+        // At the latest, this ends when the kubelet has removed the pods.
+        let fenced = async {
+            while !pods.repeat_fence() {
+                sleep(CHECK_INTERVAL).await;
+            }
+        };
+        let kept = async { if end == RunEnd::Late { Ok(()) } else { self.keep_lease(&own).await } };
+        tokio::join!(kept, fenced).0
+    }
+
+    /// Moves the fence, and records its time for the plugin, which stands in for a dead guard.
+    fn extend(&mut self, own: &GuardFile, deadline: Moment) -> io::Result<()> {
+        // The fence must not wait for the disk. A skipped or failed write leaves an earlier time, which is safe.
+        if self.recording.as_ref().is_none_or(JoinHandle::is_finished) {
+            let own = own.clone();
+            self.recording = Some(spawn_blocking(move || own.set_deadline(deadline)));
+        }
+        self.deadline.set(deadline)
     }
 
     /// Serves the agent until the run ends, or until this guard is no longer in charge.
@@ -149,7 +174,7 @@ impl Guard {
                 // If the guard was suspended, handle queued renewals before its expired timer.
                 biased;
                 order = agent.order(), if has_agent => match order {
-                    Some(AgentMessage::Until { kill, .. }) => self.deadline.set(kill)?,
+                    Some(AgentMessage::Until { kill, .. }) => self.extend(own, kill)?,
                     Some(AgentMessage::Pause { number, limit }) => {
                         self.resume(agent, PauseEnd::Interrupted).await;
                         self.pause = Some(Freeze::new(number, limit));
@@ -173,7 +198,7 @@ impl Guard {
                     }
                 },
                 term = self.renewal.next() => match term {
-                    Some(term) => self.deadline.set(term.kill_at())?,
+                    Some(term) => self.extend(own, term.kill_at())?,
                     None => return Ok(RunEnd::Aborted),
                 },
                 _ = self.deadline.ring() => return Ok(RunEnd::Late),
@@ -182,9 +207,10 @@ impl Guard {
                     Err(end) => self.resume(agent, end).await,
                 },
                 _ = checks.tick() => {
-                    if self.pods.dir.in_charge(own) != InCharge::Same {
+                    if self.pods.dir.in_charge(own) != InCharge::Same || self.pods.dir.disk_failure().is_some() {
                         return Ok(RunEnd::Aborted);
                     }
+                    // Keep the list current on which a fence falls back.
                     self.pods.list()?;
                     if let Some(until) = self.grace_until && (self.pods.evict()? || until <= Instant::now()) {
                         return Ok(RunEnd::Stopped);
@@ -202,9 +228,11 @@ impl Guard {
         }
     }
 
-    async fn keep_lease(&mut self, own: &GuardFile) -> io::Result<()> {
+    /// Renews the lease while this host may still save the last state. The renewals end with `self`.
+    async fn keep_lease(mut self, own: &GuardFile) -> io::Result<()> {
         self.renewal.start();
-        while self.pods.dir.is_staged() && self.pods.dir.in_charge(own) != InCharge::Other {
+        let dir = &self.pods.dir;
+        while dir.is_staged() && dir.in_charge(own) != InCharge::Other && dir.disk_failure().is_none() {
             tokio::select! {
                 biased;
                 term = self.renewal.next() => match term {

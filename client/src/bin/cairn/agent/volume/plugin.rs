@@ -4,8 +4,10 @@
 //! and exit.
 
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::time::Duration;
 
 use cairn_client::agent::driver::Orders;
 use cairn_client::agent::host::MachineStep;
@@ -19,8 +21,10 @@ use tokio::sync::{Notify, watch};
 
 use crate::agent::process::messages::socket_at_stdin;
 
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The words of `cairn run` in the agent's messages, and their counterparts for a volume.
-const WORDS: [(&str, &str); 5] = [
+const WORDS: [(&str, &str); 6] = [
+    (", or leave it out with --exclude", ""),
     ("--pause-max", "pauseMax"),
     ("--capture mount", "capture: mount"),
     ("--replicas", "replicas"),
@@ -35,6 +39,10 @@ pub(crate) enum Notice {
     /// Whether the volume may be published. Earlier trouble is over.
     Ready(bool),
     Trouble(Reason, String),
+    /// Another host's lease is no longer in the way.
+    WaitEnded,
+    /// The agent does not hang.
+    Heartbeat,
 }
 
 /// The reason of a Kubernetes event.
@@ -44,6 +52,8 @@ pub(crate) enum Reason {
     SaveFailed,
     LeaseLost,
     StateSetAside,
+    StateMissing,
+    DiskFailed,
     AgentFailed,
 }
 
@@ -54,6 +64,8 @@ impl Reason {
             Self::SaveFailed => "SaveFailed",
             Self::LeaseLost => "LeaseLost",
             Self::StateSetAside => "StateSetAside",
+            Self::StateMissing => "StateMissing",
+            Self::DiskFailed => "DiskFailed",
             Self::AgentFailed => "AgentFailed",
         }
     }
@@ -107,6 +119,14 @@ impl Plugin {
         }
     }
 
+    /// Must run in the same task as the machine, so that the heartbeats stop with it.
+    pub(super) async fn send_heartbeats(&self) -> Infallible {
+        loop {
+            self.send(&Notice::Heartbeat);
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+        }
+    }
+
     pub(super) fn set_involved(&self, is_involved: bool) {
         self.progress.send_modify(|progress| progress.is_involved = is_involved);
     }
@@ -129,7 +149,7 @@ impl Plugin {
                 now.is_involved = seen.ours || matches!(here, Here::Ours { .. });
                 let is_leased_elsewhere = !seen.ours && seen.lease.is_some();
                 if self.is_leased_elsewhere.replace(is_leased_elsewhere) && !is_leased_elsewhere {
-                    self.send(&Notice::Ready(false));
+                    self.send(&Notice::WaitEnded);
                 }
                 if !seen.ours {
                     self.predecessor.replace(seen.owner.clone());

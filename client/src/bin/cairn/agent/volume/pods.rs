@@ -37,10 +37,27 @@ impl Pods {
     }
 
     /// Reads the pods' records. Falls back on the previous ones, so that a failed disk does not prevent a fence.
-    pub(super) fn list(&self) -> io::Result<Vec<Pod>> {
+    pub(crate) fn list(&self) -> io::Result<Vec<Pod>> {
         let read = self.dir.pods();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         read.inspect(|pods| *known = Some(pods.clone())).or_else(|error| known.clone().ok_or(error))
+    }
+
+    /// Returns the pods that must be deleted, including those whose records a full or failed disk could not change.
+    pub(crate) fn evicted(&self) -> Vec<Pod> {
+        let has_failed = self.dir.disk_failure().is_some();
+        let mut pods = self.list().unwrap_or_default();
+        // The kubelet removes the target's directory after the unpublish.
+        pods.retain(|pod| pod.target.parent().is_some_and(|parent| parent.try_exists().unwrap_or(true)));
+        pods.retain(|pod| pod.is_evicted || has_failed || target::is_blocked(&pod.target));
+        pods
+    }
+
+    /// Checks that a pod can be frozen and fenced. Once it is published, a missing cgroup means that it has ended.
+    pub(crate) fn check_cgroup(&self, pod: &Pod) -> io::Result<()> {
+        let message = "the pod has no cgroup in which to freeze and fence it; if this lasts, enable the kubelet's \
+                       cgroupsPerQOS, and reboot the host to remove stale cgroups";
+        self.cgroups.of_pod(&pod.uid).map(drop).ok_or_else(|| io::Error::other(message))
     }
 
     /// Returns their cgroups, in the order in which all guards lock them.
@@ -82,6 +99,18 @@ impl Pods {
             sleep(POLL_INTERVAL);
         }
         result
+    }
+
+    /// Kills and blocks the fenced pods again. Returns whether all are blocked, so that the kubelet cannot restart them.
+    pub(crate) fn repeat_fence(&self) -> bool {
+        let mut is_complete = true;
+        for pod in self.evicted().iter().filter(|pod| target::is_mounted(&pod.target).is_ok_and(|is| !is)) {
+            if let Some(cgroup) = self.cgroups.of_pod(&pod.uid) {
+                cgroup.kill();
+            }
+            is_complete &= target::block(&pod.target).is_ok() && target::is_blocked(&pod.target);
+        }
+        is_complete
     }
 
     /// Runs [`Pods::fence`] on a thread that may block.

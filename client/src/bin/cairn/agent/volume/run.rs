@@ -36,7 +36,7 @@ impl PodWorkload<'_> {
         let mut guard = Command::new("/proc/self/exe");
         guard.arg0("cairn").args(["kubernetes", "guard"]).arg(self.pods.dir.path());
         guard.args(["--endpoint", &self.endpoints.join(",")]).args(self.fences.then_some("--fence"));
-        // The runtime waits until the container's output is closed.
+        // The runtime waits until the container's output is closed, so the guard records its errors in a file.
         guard.stdout(Stdio::null()).stderr(Stdio::null());
         GuardLink::start(guard, self.pods.clone(), launch.terms.clone(), launch.pauser.clone()).await
     }
@@ -46,6 +46,7 @@ impl<'a> Workload for PodWorkload<'a> {
     type Run = PodRun<'a>;
 
     const OUTLIVES_AGENT: bool = true;
+    const KEEPS_REPLACED: bool = true;
 
     /// Waits for the guard's first message. After a later failure to start, the machine would release the name, although
     /// the pods of an earlier agent may be running.
@@ -114,7 +115,9 @@ impl PodRun<'_> {
     /// Ends the run in place of the guard.
     async fn abort(&mut self) -> GuardMessage {
         self.guard_failure = Some("the guard process has failed");
-        if let Err(error) = self.workload.pods.until_fenced().await {
+        let PodWorkload { pods, fences, .. } = &self.workload;
+        let must_fence = *fences || matches!(self.order.get(), Some(AgentMessage::Signal(_)));
+        if let Err(error) = if must_fence { pods.until_fenced().await } else { pods.dir.close() } {
             tracing::warn!(%error, "cannot fence the pods");
         }
         GuardMessage::Ended(KILLED)

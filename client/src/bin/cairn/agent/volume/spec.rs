@@ -38,7 +38,7 @@ pub(crate) struct Parameters {
     pub(crate) has_mount: bool,
     /// Whether each fsync waits for a commit. Implies `has_mount`.
     pub(crate) is_synced: bool,
-    /// Whether the volume starts empty if its name has no version.
+    /// Whether the volume starts empty if its name has no version, and no pod has used it yet.
     pub(crate) may_create: bool,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Nothing here sends a request to the file system at a target, which may hang or be served by the calling process.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -56,19 +57,21 @@ fn mount_id(path: &Path) -> io::Result<Option<String>> {
 /// Replaces the target with a symbolic link to itself, and unmounts its subpaths. After a mere unmount, the kubelet
 /// would restart the pod's containers on an empty directory.
 pub(crate) fn block(target: &Path) -> io::Result<()> {
-    detach(target)?;
-    if !target.is_symlink() {
-        unless_missing(
-            fs::remove_dir(target).and_then(|()| symlink(target.file_name().unwrap_or_default(), target)),
-        )?;
-    }
-    subpaths(target).iter().try_for_each(|subpath| detach(subpath))
+    let link = || fs::remove_dir(target).and_then(|()| symlink(target.file_name().unwrap_or_default(), target));
+    let linked = detach(target).and_then(|()| unless_missing(link()));
+    // An earlier or a concurrent fence may have made the link.
+    let blocked = if is_blocked(target) { Ok(()) } else { linked };
+    subpaths(target).iter().try_for_each(|subpath| detach(subpath)).and(blocked)
+}
+
+pub(crate) fn is_blocked(target: &Path) -> bool {
+    fs::read_link(target).is_ok()
 }
 
 /// Removes a target that is mounted, blocked or missing. Never deletes a file in it.
 pub(crate) fn remove(target: &Path) -> io::Result<()> {
     detach(target)?;
-    unless_missing(if target.is_symlink() { fs::remove_file(target) } else { fs::remove_dir(target) })
+    unless_missing(if is_blocked(target) { fs::remove_file(target) } else { fs::remove_dir(target) })
 }
 
 fn detach(path: &Path) -> io::Result<()> {
@@ -82,10 +85,15 @@ fn detach(path: &Path) -> io::Result<()> {
     Err(io::Error::other(format!("{} has more than {STACKED_MAX} mounts", path.display())))
 }
 
+/// Returns the name of the target's PersistentVolume.
+pub(crate) fn volume_name(target: &Path) -> Option<&OsStr> {
+    target.parent()?.file_name()
+}
+
 /// Returns each `POD/volume-subpaths/VOLUME/CONTAINER/N` of the target `POD/volumes/kubernetes.io~csi/VOLUME/mount`.
 fn subpaths(target: &Path) -> Vec<PathBuf> {
     let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let volume = target.parent().and_then(Path::file_name);
+    let volume = volume_name(target);
     let dir = target.ancestors().nth(4).zip(volume).map(|(pod, volume)| pod.join("volume-subpaths").join(volume));
     dir.into_iter().flat_map(list).flat_map(list).collect()
 }

@@ -67,16 +67,18 @@ fn replaced(payload: &[u8], flags: u8) -> Option<Vec<u8>> {
             skip_string(&mut rest)?;
         }
         let before = payload.strip_suffix(rest)?;
-        skip_string(&mut rest)?;
+        let length = skip_string(&mut rest)?;
         if index == AUTHORITY {
-            return Some([before, REPLACEMENT, rest].concat());
+            // An empty value would grow.
+            return (length > 0).then(|| [before, REPLACEMENT, rest].concat());
         }
     }
 }
 
-fn skip_string(bytes: &mut &[u8]) -> Option<()> {
+/// Returns the length of the skipped string.
+fn skip_string(bytes: &mut &[u8]) -> Option<usize> {
     let length = take_integer(bytes, 0x7f)?;
-    bytes.split_off(..length).map(drop)
+    bytes.split_off(..length).map(<[u8]>::len)
 }
 
 /// Takes an integer that begins in the bits of `mask`, and continues in at most three further bytes.
@@ -97,7 +99,76 @@ fn take_integer(bytes: &mut &[u8], mask: u8) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
+
+    /// Any bytes, with many short lengths and authorities among them.
+    fn noise() -> impl Strategy<Value = Vec<u8>> {
+        vec(prop_oneof![any::<u8>(), 0..4_u8, Just(0x41), Just(0xff)], 0..48)
+    }
+
+    fn string() -> impl Strategy<Value = Vec<u8>> {
+        (1..=254_u8, any::<u8>()).prop_map(|(length, byte)| {
+            let huffman = byte & 0x80;
+            let prefix = if length < 0x7f { vec![huffman | length] } else { vec![huffman | 0x7f, length - 0x7f] };
+            [prefix, vec![byte; length.into()]].concat()
+        })
+    }
+
+    /// A field that spells out no authority.
+    fn other_field() -> impl Strategy<Value = Vec<u8>> {
+        prop_oneof![
+            prop_oneof![0x81..0xff_u8, 0x20..0x3f_u8].prop_map(|byte| vec![byte]),
+            (0x42..0x7f_u8, string()).prop_map(|(name, value)| [vec![name], value].concat()),
+            (0..0x80_u8, string()).prop_map(|(name, value)| [vec![0x1f, name], value].concat()),
+            (string(), string()).prop_map(|(name, value)| [vec![0], name, value].concat()),
+        ]
+    }
+
+    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+        [&[0, 0, payload.len().try_into().unwrap(), kind, flags, 1, 2, 3, 4], payload].concat()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 1024, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn authority_is_found_after_any_fields(
+            fields in vec(other_field(), 0..6),
+            name in prop_oneof![Just(0x01_u8), Just(0x11), Just(0x41)],
+            value in string(),
+            rest in noise(),
+        ) {
+            let fields = fields.concat();
+            let with = |value: &[u8]| [fields.as_slice(), &[name], value, &rest].concat();
+            prop_assert_eq!(replaced(&fields, 0), None);
+            prop_assert_eq!(replaced(&with(&value), 0), Some(with(REPLACEMENT)));
+        }
+
+        #[test]
+        fn arbitrary_frames_stay_framed_and_never_grow(
+            frames in vec((0..3_u8, any::<u8>(), noise()), 0..6),
+            rest in noise(),
+        ) {
+            let mut input = vec![b'P'; PREFACE_BYTES];
+            let mut expected = input.clone();
+            for (kind, flags, payload) in frames {
+                input.extend(frame(kind, flags, &payload));
+                let new = replaced(&payload, flags).filter(|_| kind == HEADERS);
+                let new = new.as_ref().unwrap_or(&payload);
+                prop_assert!(new.len() <= payload.len());
+                expected.extend(frame(kind, flags, new));
+            }
+            input.extend(rest);
+            let mut output = Vec::new();
+            prop_assert!(copy_replacing(input.as_slice(), &mut output).now_or_never().is_some());
+            prop_assert!(output.starts_with(&expected) && output.len() <= input.len());
+        }
+    }
 
     #[test]
     fn only_a_complete_literal_authority_is_replaced() {

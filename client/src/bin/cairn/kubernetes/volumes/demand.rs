@@ -11,8 +11,10 @@ const UNUSED_MAX: Duration = Duration::from_secs(300);
 /// The state of a staged volume, which the kubelet's calls share with its supervisor.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Condition {
-    /// Time of the last stage or publish. `None` after an unstage, and after a restart of the driver.
+    /// Time of the last stage or publish. `None` after the last unpublish, an unstage, or a restart of the driver.
     pub(super) asked_at: Option<Instant>,
+    /// Whether a reboot has ended the pods, and the kubelet has yet to show whether they return.
+    pub(super) awaits_kubelet: bool,
     pub(super) is_ready: bool,
     /// Whether the current agent was asked to leave.
     pub(super) is_leaving: bool,
@@ -84,6 +86,7 @@ mod tests {
             let start = Instant::now();
             let condition = Condition {
                 asked_at: facts.contains("asked").then_some(start),
+                awaits_kubelet: false,
                 is_ready: false,
                 is_leaving: facts.contains("leaving"),
                 trouble: facts.contains("trouble").then(String::new),

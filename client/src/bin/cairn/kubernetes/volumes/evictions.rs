@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::agent::volume::directory::Pod;
 use crate::agent::volume::pods::Pods;
 use crate::agent::volume::spec::Spec;
+use crate::agent::volume::target;
 use crate::kubernetes::events::Event;
 use crate::kubernetes::handle::Kubernetes;
 use crate::kubernetes::objects::ObjectRef;
@@ -30,9 +31,9 @@ impl Evictions<'_> {
         // The announced pods, and whether each is deleted.
         let mut known: BTreeMap<String, bool> = BTreeMap::new();
         loop {
-            let pods = self.pods.dir.pods().unwrap_or_default();
+            let pods = self.pods.evicted();
             known.retain(|uid, _| pods.iter().any(|pod| pod.uid == *uid));
-            for pod in pods.iter().filter(|pod| pod.is_evicted) {
+            for pod in &pods {
                 if !known.contains_key(&pod.uid) {
                     self.announce(pod);
                 }
@@ -50,9 +51,9 @@ impl Evictions<'_> {
 
     fn announce(&self, pod: &Pod) {
         let name = &pod.name;
-        let event = if pod.target.is_symlink() {
+        let event = if target::is_blocked(&pod.target) || self.pods.dir.disk_failure().is_some() {
             let text = format!(
-                "the pod {name} was killed and is being deleted, because its volume's lease or mount has ended; run \
+                "the pod {name} was killed and is being deleted, because its volume's lease, mount or disk is lost; run \
                  `cairn cluster health`, and create the pod again if it has no controller"
             );
             Event::warning("Fenced", text)
@@ -67,20 +68,18 @@ impl Evictions<'_> {
         self.kube.on_volume(self.spec.name.as_str(), event);
     }
 
-    /// Thaws pods that have no guard. With `fencing`, fences them if none has taken charge within two thirds of a lease.
+    /// Thaws pods that have no guard, and keeps fenced pods down. With `fencing`, enforces a dead guard's deadline.
     pub(super) async fn stand_in_for_guard(&self, fencing: bool) -> Infallible {
         let dir = &self.pods.dir;
-        let mut guarded_at = Instant::now();
+        let uses_volume = |pod: &Pod| target::is_mounted(&pod.target).unwrap_or(true);
         loop {
-            if dir.guard().is_some() || dir.pods().is_ok_and(|pods| pods.iter().all(|pod| pod.is_evicted)) {
-                guarded_at = Instant::now();
-            } else {
-                let is_overdue = fencing && guarded_at.elapsed() >= self.spec.parameters.lease / 3 * 2;
+            if dir.guard().is_none() && self.pods.list().is_ok_and(|pods| pods.iter().any(uses_volume)) {
+                let is_overdue = fencing && dir.deadline().is_none_or(|deadline| deadline.left().is_zero());
                 if let Err(error) = if is_overdue { self.pods.until_fenced().await } else { self.pods.thaw() } {
                     tracing::warn!(%error, name = %self.spec.name, "cannot stand in for the volume's guard");
-                    sleep(RETRY_DELAY).await;
                 }
             }
+            self.pods.repeat_fence();
             sleep(CHECK_INTERVAL).await;
         }
     }

@@ -14,10 +14,12 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::demand::{Circumstances, Condition, Step};
 use super::evictions::{Evictions, reference};
+use super::first_use;
+use crate::agent::volume::EXIT_NO_STATE;
 use crate::agent::volume::plugin::{Notice, Reason};
 use crate::agent::volume::pods::Pods;
 use crate::agent::volume::spec::Spec;
@@ -30,12 +32,16 @@ const RESTART_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(100), D
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time after which a wait becomes an event. A shorter one is part of every move.
 const QUIET_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the kubelet after a reboot. It is shorter than the head start that other hosts give this one.
+const KUBELET_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Longest time without a heartbeat before an agent is restarted.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The values that all supervisors share.
 pub(super) struct Shared {
     endpoints: Vec<String>,
     fencing: bool,
-    kube: Kubernetes,
+    pub(super) kube: Kubernetes,
     /// The volumes that have a supervisor. Volumes are staged, unstaged and pruned under this lock.
     staged: Mutex<BTreeMap<Name, watch::Sender<Condition>>>,
     is_stopping: AtomicBool,
@@ -78,8 +84,11 @@ impl Supervisor {
 
     async fn run_agents(&self) {
         let mut backoff = RESTART_BACKOFF;
+        // Without this wait, the volume would be deleted here just before its pod returns.
+        let mut condition = self.condition.subscribe();
+        let _ = timeout(KUBELET_WAIT_MAX, condition.wait_for(|condition| !condition.awaits_kubelet)).await;
         loop {
-            let has_left = self.run_agent(&mut backoff).await.unwrap_or_else(|error| {
+            let has_left = self.attempt(&mut backoff).await.unwrap_or_else(|error| {
                 self.report(
                     Reason::AgentFailed,
                     format!("the volume's agent has failed: {error}; see the driver's log"),
@@ -109,26 +118,66 @@ impl Supervisor {
         (is_unstaged || self.shared.is_stopping()) && staged.remove(&self.spec.name).is_some()
     }
 
-    /// Runs one agent, and returns whether it has left the volume saved and released.
-    async fn run_agent(&self, backoff: &mut Backoff) -> io::Result<bool> {
+    /// Runs an agent if the volume has a disk and a state. Returns whether it has left the volume saved and released.
+    async fn attempt(&self, backoff: &mut Backoff) -> io::Result<bool> {
+        if let Some(error) = self.pods.dir.disk_failure() {
+            let text = format!(
+                "the disk of {} has failed: {error}; the volume continues on another host from its last save; repair or \
+                 replace the disk, and reboot the host",
+                self.pods.dir.path().display()
+            );
+            self.report(Reason::DiskFailed, text);
+            return Ok(false);
+        }
+        let mut code = self.run_agent(backoff, false).await?;
+        if code == Some(EXIT_NO_STATE.into()) {
+            match first_use::refusal(self.shared.kube.api(), &self.spec).await.map_err(io::Error::other)? {
+                Some(text) => self.report(Reason::StateMissing, text),
+                None => code = self.run_agent(backoff, true).await?,
+            }
+        }
+        Ok(code == Some(0))
+    }
+
+    /// Runs one agent, and returns its exit code, or `None` if it was no longer of use and was killed.
+    async fn run_agent(&self, backoff: &mut Backoff, may_create: bool) -> io::Result<Option<i32>> {
         if !self.pods.dir.is_staged() {
             // The host's disk was replaced or emptied.
             self.pods.dir.set_staged(&self.spec)?;
         }
         let mut changes = self.condition.subscribe();
         self.condition.send_modify(|condition| condition.is_leaving = false);
-        let (mut agent, socket) = self.spawn(self.take_step() == Step::Leave)?;
+        let (mut agent, socket) = self.spawn(self.take_step() == Step::Leave, may_create)?;
         let (notices, mut requests) = socket.into_split();
         let mut notices = BufReader::new(notices).lines();
         let mut waiting_since = None;
+        // Counted in checks, so that a stall of the whole host is not held against the agent.
+        let mut silence = Duration::ZERO;
         loop {
             tokio::select! {
                 line = notices.next_line() => match line {
-                    Ok(Some(line)) => self.receive(serde_json::from_str(&line)?, backoff, &mut waiting_since),
+                    Ok(Some(line)) => {
+                        silence = Duration::ZERO;
+                        self.receive(serde_json::from_str(&line)?, backoff, &mut waiting_since);
+                    }
                     _ => break,
                 },
                 _ = changes.changed() => {}
-                () = sleep(CHECK_INTERVAL) => {}
+                () = sleep(CHECK_INTERVAL) => silence += CHECK_INTERVAL,
+            }
+            if silence >= self.silence_max() {
+                self.report(
+                    Reason::AgentFailed,
+                    format!("restarting the volume's agent, which has hung for {silence:?}"),
+                );
+                return agent.kill().await.map(|()| None);
+            }
+            if self.pods.dir.disk_failure().is_some() {
+                // The agent would keep the lease for a save that cannot succeed.
+                return agent.kill().await.map(|()| None);
+            }
+            if let Some(error) = self.pods.dir.take_guard_error() {
+                self.report(Reason::AgentFailed, format!("the volume's guard has failed: {error}; check the host"));
             }
             if waiting_since.take_if(|since| since.elapsed() >= QUIET_WAIT_MAX).is_some() {
                 let trouble = self.condition.borrow().trouble.clone();
@@ -138,21 +187,29 @@ impl Supervisor {
                 Step::Keep => {}
                 // If the agent has exited, its notices end.
                 Step::Leave => drop(requests.write_all(b"\n").await),
-                Step::Kill => return agent.kill().await.map(|()| false),
+                Step::Kill => return agent.kill().await.map(|()| None),
             }
         }
         let status = agent.wait().await?;
         // An agent that exits with a code has reported its error.
-        status.code().map(|code| code == 0).ok_or_else(|| io::Error::other(status.to_string()))
+        status.code().map(Some).ok_or_else(|| io::Error::other(status.to_string()))
     }
 
-    fn spawn(&self, must_leave: bool) -> io::Result<(Child, UnixStream)> {
+    /// Returns the time after which a silent agent is killed. If the pods survive that, the guard must still have time to
+    /// renew their lease.
+    fn silence_max(&self) -> Duration {
+        let spares_pods = self.condition.borrow().is_ready && !self.spec.parameters.has_mount;
+        if spares_pods { SILENCE_MAX.min(self.spec.parameters.lease / 2) } else { SILENCE_MAX }
+    }
+
+    fn spawn(&self, must_leave: bool, may_create: bool) -> io::Result<(Child, UnixStream)> {
         let (own, theirs) = StdStream::pair()?;
         own.set_nonblocking(true)?;
         let mut agent = Command::new("/proc/self/exe");
         agent.arg0("cairn").args(["kubernetes", "volume"]).arg(self.pods.dir.path());
         agent.args(["--endpoint", &self.shared.endpoints.join(",")]);
         agent.args(self.shared.fencing.then_some("--fence")).args(must_leave.then_some("--leave"));
+        agent.args(may_create.then_some("--create"));
         Ok((agent.stdin(OwnedFd::from(theirs)).kill_on_drop(true).spawn()?, UnixStream::from_std(own)?))
     }
 
@@ -186,6 +243,11 @@ impl Supervisor {
 
     fn receive(&self, notice: Notice, backoff: &mut Backoff, waiting_since: &mut Option<Instant>) {
         match notice {
+            Notice::Heartbeat => {}
+            Notice::WaitEnded => {
+                *waiting_since = None;
+                self.condition.send_modify(|condition| condition.trouble = None);
+            }
             Notice::Trouble(Reason::Waiting, text) => {
                 waiting_since.get_or_insert(Instant::now());
                 self.condition.send_modify(|condition| condition.trouble = Some(text));
@@ -205,7 +267,7 @@ impl Supervisor {
     /// Puts an event on the claim and its pods.
     fn report(&self, reason: Reason, text: String) {
         let event = Event::warning(reason.as_str(), text.clone());
-        for pod in self.pods.dir.pods().unwrap_or_default() {
+        for pod in self.pods.list().unwrap_or_default() {
             self.shared.kube.on_pod(&reference(&pod), event.clone());
         }
         self.shared.kube.on_volume(self.spec.name.as_str(), event);
