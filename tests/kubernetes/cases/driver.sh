@@ -41,6 +41,17 @@ case_guard_and_agent_killed_singly() {
     expect "the pod's containers" "$(containers_of app-0)" "$containers"
 }
 
+case_agent_hangs() {
+    local containers
+    use_chart
+    start_app app 2 'every: 1s, lease: 30s'
+    containers=$(containers_of app-0)
+    lab exec 2 bash -c "kill -STOP $(processes_of 2 "volume .*$namespace" | xargs)"
+    await_claim_event app AgentFailed hung
+    await_save app
+    expect "the pod's containers" "$(containers_of app-0)" "$containers"
+}
+
 # As during a slow pull, Cairn's new pod on the host lacks its image.
 remove_driver() {
     quietly lab exec "$1" ctr --namespace k8s.io images remove "$(current_image)"
