@@ -158,7 +158,7 @@ impl Plugin {
             // The load has ended, so only the other host's lease is in the way.
             Event::Received { .. } if self.is_leased_elsewhere.get() => {
                 if let Some(owner) = &*self.predecessor.borrow() {
-                    let remedy = "stop its pod there, or give each pod its own claim";
+                    let remedy = "stop its pod there, give a Deployment the strategy Recreate, or use two claims";
                     self.warn(Reason::Waiting, format!("the volume is in use on another host, {owner}; {remedy}"));
                 }
             }
@@ -191,7 +191,7 @@ impl Plugin {
     pub(super) fn warn(&self, reason: Reason, text: String) {
         let hint = match reason {
             Reason::LeaseLost => "; check this host's network, and run `cairn cluster health`",
-            Reason::SaveFailed => "; remove the cause, and keep this host running until a retry succeeds",
+            Reason::SaveFailed => "; the save is retried, so keep this host running until it succeeds",
             Reason::StateSetAside => "; copy what you need from there, and delete it",
             _ => "",
         };

@@ -55,8 +55,8 @@ impl Pods {
 
     /// Checks that a pod can be frozen and fenced. Once it is published, a missing cgroup means that it has ended.
     pub(crate) fn check_cgroup(&self, pod: &Pod) -> io::Result<()> {
-        let message = "the pod has no cgroup in which to freeze and fence it; if this lasts, enable the kubelet's \
-                       cgroupsPerQOS, and reboot the host to remove stale cgroups";
+        let message = "the pod has no cgroup in which to freeze and fence it; unless it is being deleted, check that \
+                       the kubelet has cgroupsPerQOS, and that the host has only one cgroup named kubepods";
         self.cgroups.of_pod(&pod.uid).map(drop).ok_or_else(|| io::Error::other(message))
     }
 
