@@ -27,6 +27,8 @@ from ._torch_snapshot import Buffers, snapshot
 from ._torch_storage import completed, incomplete_tensors, named
 from .sharded import Attempt, ShardedCheckpoint
 
+EVERY_SHARD = "give the Checkpoint a process_group with every rank that holds a shard"
+
 
 @dataclass
 class Series:
@@ -121,7 +123,7 @@ class Writer(dcp.StorageWriter, BlockingAsyncStager):
     def finish(self, metadata: dcp.Metadata, results: list[list[WriteResult]]) -> None:
         if incomplete := incomplete_tensors(metadata):
             message = f"{self._store.name} was not saved: no rank of its group has the rest of {named(incomplete)}"
-            raise Error("invalid", message, "give the Checkpoint a process_group with every rank that holds a shard")
+            raise Error("invalid", message, EVERY_SHARD)
         if len(results) < self._rank_count:
             self._check_subgroup(metadata, len(results))
         self._report_differences([rank[0].storage_data for rank in results])

@@ -11,7 +11,7 @@ a pickle: load only checkpoints that you trust.
 
 - `_torch_writer`, `_torch_reader`: torch's storage interface. `_torch_storage` has their common helpers.
 - `_torch_items`: the bytes of an item.
-- `_torch_ranks`: the steps that all ranks take together.
+- `_torch_ranks`: the steps that all ranks take together. `_torch_deadlock` detects a rank that omits one.
 - `_torch_snapshot`: the copy for an asynchronous save.
 - `_torch_state`: the values that each rank keeps for itself.
 """
@@ -30,16 +30,18 @@ if torch.__version__ < "2.4.0a0":
 
 import torch.distributed.checkpoint as dcp
 
-from . import _torch_state
+from . import _torch_deadlock, _torch_state
 from ._client import Ack, Client
-from ._error import Error
-from ._program import log
+from ._error import Error, log
 from ._torch_ranks import Ranks, lost_rank
 from ._torch_reader import CheckingPlanner, Reader
-from ._torch_writer import Series, Writer
+from ._torch_writer import EVERY_SHARD, Series, Writer
 from .sharded import Attempt, ShardedCheckpoint, despite_retention
 
 __all__ = ["Checkpoint"]
+
+# A rank that omits a save may never create a `Checkpoint`.
+_torch_deadlock.start_reporting()
 
 
 class Checkpoint:
@@ -71,6 +73,7 @@ class Checkpoint:
     ) -> None:
         self._store = ShardedCheckpoint(name, client=client, replicas=replicas, ack=ack, keep=keep)
         self._per_rank = {per_rank} if isinstance(per_rank, str) else set(per_rank)
+        self._client = client
         self._group = process_group
         self._series = Series()
         self._background: Future[int] | None = None
@@ -78,7 +81,7 @@ class Checkpoint:
 
     def claim(self) -> bool:
         """Takes the name from any earlier job, and returns whether it has a checkpoint. Call it before any save."""
-        return Ranks(self._group).on_first(f"claim {self._store.name}", self._store.claim)
+        return self._ranks().on_first(f"claim {self._store.name}", self._store.claim)
 
     def load(
         self,
@@ -98,7 +101,7 @@ class Checkpoint:
     def save(self, state: dict[str, Any], *, labels: Mapping[str, object] | None = None) -> int:
         """Saves `state` and returns the new version."""
         writer = self.writer(labels=labels)
-        values = _torch_state.to_save(state, self._per_rank, Ranks(self._group))
+        values = _torch_state.to_save(state, self._per_rank, self._ranks())
         with _unwrapped(writer):
             dcp.save(values, storage_writer=writer, process_group=self._group)
         return writer.version
@@ -106,7 +109,7 @@ class Checkpoint:
     def async_save(self, state: dict[str, Any], *, labels: Mapping[str, object] | None = None) -> Future[int]:
         """Copies `state` in memory and saves it in the background. Wait for the result before the next save."""
         writer = self.writer(labels=labels)
-        ranks = Ranks(self._group)
+        ranks = self._ranks()
         if self._background_group is None:
             # The background thread must not share a group with the collectives of the training.
             self._background_group = ranks.new_group()
@@ -133,19 +136,22 @@ class Checkpoint:
         self, *, version: int | None = None, labels: Mapping[str, object] | None = None, partial: bool = False
     ) -> Reader:
         """Returns the `storage_reader` for a call of `dcp.load`: of the newest checkpoint, or of the selected one."""
-        return Reader(self._store, Ranks(self._group), lambda: self._store.manifest(version, labels), partial)
+        return Reader(self._store, self._ranks(), lambda: self._store.manifest(version, labels), partial)
 
     def writer(self, *, labels: Mapping[str, object] | None = None) -> Writer:
         """Returns the `storage_writer` for one call of `dcp.save` or `dcp.async_save`."""
-        ranks = Ranks(self._group)
+        ranks = self._ranks()
         attempt = ranks.on_first(f"save {self._store.name}", self._begin)
         if self._background is not None:
             # The previous save has ended on rank 0, and is about to end here.
             wait([self._background])
         return Writer(self._store, attempt, labels, ranks, self._series)
 
+    def _ranks(self) -> Ranks:
+        return Ranks(self._group, self._client)
+
     def _load(self, state: dict[str, Any], reader: Reader) -> int:
-        ranks = Ranks(self._group)
+        ranks = self._ranks()
         values = _torch_state.to_load(state, ranks, reader.read_metadata().state_dict_metadata)
         planner = CheckingPlanner(f"version {reader.version} of {self._store.name}")
         with _unwrapped(reader):
@@ -171,6 +177,8 @@ def _unwrapped(storage: Reader | Writer) -> Iterator[None]:
                 raise error from None
             if isinstance(error, OSError):
                 raise Error("io", f"cannot use a part: {error}", "free space in the spool or in TMPDIR") from error
+            if str(error).startswith("Failed to validate global plan"):
+                raise Error("invalid", f"the shards of a tensor do not fit together: {error}", EVERY_SHARD) from error
         raise
     except RuntimeError as error:
         # After the start, torch wraps every failure except those of its collectives.

@@ -14,13 +14,14 @@ from cairnstore.torch import Checkpoint  # noqa: E402
 
 #: Runs each line of its input as code, and prints the results of `outcome` and the warnings.
 RANK = """
-import datetime, json, logging, os, sys, torch, cairnstore
+import datetime, json, logging, os, sys, time, torch, cairnstore
 import torch.distributed as dist, torch.distributed.checkpoint as dcp
 from torch.distributed._tensor import DTensor, Shard, init_device_mesh
 from cairnstore.torch import Checkpoint
 
 dist.init_process_group("gloo", timeout=datetime.timedelta(seconds=120))
 rank = dist.get_rank()
+cairnstore._torch_ranks._CHECK_SECONDS_MIN = 1
 handler = logging.Handler(logging.WARNING)
 handler.emit = lambda record: results.append(record.getMessage())
 logging.getLogger("cairnstore").addHandler(handler)
@@ -108,8 +109,12 @@ def test_option_that_splits_the_ranks_commits_nothing(pair, client, name, option
         outcome(lambda: dcp.save({state}, storage_writer=checkpoint.writer(), {option}))
     """
     (first,), (second,) = run_on(pair, name, code)
-    assert "[invalid]" in first
-    assert ("without collectives" if "collectives" in option else "leaves out rank 0") in second
+    if torch.__version__ < "2.9" and "sharded" in state:
+        # Torch refuses such a plan itself, before the writer receives it.
+        assert "Failed to validate global plan" in first
+    else:
+        assert "[invalid]" in first
+        assert ("without collectives" if "collectives" in option else "leaves out rank 0") in second
     assert client.show(name).head == 2
 
 
@@ -193,29 +198,67 @@ def test_save_on_one_rank_only_names_the_absent_rank(pair, client, name, caller)
     assert not client.ls(name)
 
 
+@pytest.mark.parametrize(("caller", "training"), [(0, "dist.barrier(group)"), (1, "loss.backward()")])
+def test_save_on_one_rank_only_fails_once_the_other_waits_in_its_training(pair, name, caller, training):
+    code = f"""
+        group = dist.new_group(timeout=datetime.timedelta(seconds=120))
+        model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(1, 1), process_group=group)
+        loss = model(torch.ones(1))
+        if rank == {caller}:
+            outcome(lambda: Checkpoint(name, client=cairnstore.Client(timeout=4), process_group=group).save({{}}))
+        else:
+            try:
+                {training}
+            except RuntimeError:
+                results.append("released")
+    """
+    results = run_on(pair, name, code)
+    assert f"rank {1 - caller} has not made this call, and waits for other ranks at <string>:9" in results[caller][-1]
+    assert results[1 - caller] == ["released"]
+
+
+def test_rank_may_arrive_after_the_time_out_of_the_client(pair, name, tmp_path):
+    code = f"""
+        checkpoint = claimed(client=cairnstore.Client(timeout=8))
+        warnings = logging.FileHandler("{tmp_path}/warned", delay=True)
+        logging.getLogger("cairnstore").addHandler(warnings)
+        while rank == 1 and not os.path.exists("{tmp_path}/warned"):
+            time.sleep(10)
+        outcome(lambda: checkpoint.save({{"step": 1}}))
+        logging.getLogger("cairnstore").removeHandler(warnings)
+    """
+    (warning, first), (second,) = run_on(pair, name, code)
+    assert "waiting for the other ranks to save" in warning
+    assert first == second == 2
+
+
 def test_ranks_that_make_different_calls_are_refused(pair, name):
     for (error,) in run_on(pair, name, 'outcome(lambda: getattr(claimed(), ["save", "load"][rank])({"step": 1}))'):
         assert "ranks 0 and 1 made different calls" in error
 
 
-@pytest.mark.skipif(torch.__version__ < "2.8", reason="subgroups need torch 2.8")
-def test_subgroup_without_rank_0_saves_only_whole_tensors(pair, name):
-    code = """
-        checkpoint = Checkpoint(name, process_group=dist.new_group([1]))
+@pytest.mark.parametrize(("member", "since"), [(0, "2.5"), (1, "2.8")], ids=["with rank 0", "without rank 0"])
+def test_subgroup_saves_only_whole_tensors_or_names_the_torch_that_it_needs(pair, name, member, since):
+    code = f"""
+        checkpoint = Checkpoint(name, process_group=dist.new_group([{member}]))
         half = sharded(1)
         outcome(checkpoint.claim)
-        if rank == 1:
-            checkpoint.save({"step": 1})
-            checkpoint.async_save({"step": 2}).result()
+        if results == [False]:
+            checkpoint.save(dict(step=1))
+            checkpoint.async_save(dict(step=2)).result()
             outcome(lambda: checkpoint.save(half))
-            state = {"step": 0}
+            state = dict(step=0)
             checkpoint.load(state)
             results.append(state)
     """
-    (outsider,), (resumes, half, state) = run_on(pair, name, code)
-    assert "rank 0 is not in the checkpoint's process group" in outsider
-    assert "no rank of its group has the rest of weights" in half
-    assert (resumes, state) == (False, {"step": 2})
+    results = run_on(pair, name, code)
+    assert f"rank {1 - member} is not in the checkpoint's process group" in results[1 - member][0]
+    if torch.__version__ < since:
+        assert f"needs torch {since} or later" in results[member][0]
+    else:
+        resumes, half, state = results[member]
+        assert "every rank that holds a shard" in half
+        assert (resumes, state) == (False, {"step": 2})
 
 
 def test_rank_that_dies_between_its_part_and_the_commit_fails_the_save(nodes, client, name):
