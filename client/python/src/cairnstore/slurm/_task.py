@@ -190,7 +190,7 @@ class Task:
                 self._node.check()
                 self._shared.flush(RESCUE_SECONDS_MAX)
                 self._markers.write("flushed")
-        # If the node of task 0 has died, nobody reports the end of the uploads, and they get the whole time.
+        # If the node of task 0 has died, the marker never appears, and the uploads get the whole time.
         with suppress(Error, OSError):
             self._markers.wait(["flushed"], seconds)
 
