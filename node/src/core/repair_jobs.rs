@@ -18,6 +18,10 @@ const SETTLE: Duration = Duration::from_secs(5);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
 /// Maximum number of failures that are remembered.
 const FAILED_MAX: usize = 4096;
+/// Maximum number of versions whose consecutive failures are counted.
+const FAILING_MAX: usize = 1 << 16;
+/// Time after a version's last failure at which its count is dropped. The version may no longer exist.
+const FAILING_TTL: Duration = Duration::from_secs(24 * 3600);
 
 type Key = (SegmentId, Version);
 
@@ -35,6 +39,8 @@ struct RepairTable {
     steps: BTreeMap<Key, Option<(NodeId, u64)>>,
     /// End of the back-off for each failed step.
     failed: BTreeMap<(SegmentId, Version, NodeId), Duration>,
+    /// Number of consecutive failures to copy each version, and the time of the last one.
+    failing: BTreeMap<Key, (u32, Duration)>,
     /// Permits for each node, separately for making copies (`true`) and for retiring them (`false`). A retirement
     /// lasts as long as the verification of the remaining copies.
     permits: BTreeMap<(NodeId, bool), Arc<Semaphore>>,
@@ -60,7 +66,9 @@ impl RepairJobs {
         }
         let busy = inner.steps.keys().copied().collect();
         let failed = inner.failed.keys().copied().collect();
-        Rule { most: STEPS_MAX, busy, arriving, failed, ..Rule::default() }
+        inner.failing.retain(|_, (_, last)| now.saturating_sub(*last) < FAILING_TTL);
+        let failures = inner.failing.iter().map(|(key, (count, _))| (*key, *count)).collect();
+        Rule { most: STEPS_MAX, busy, arriving, failed, failures, ..Rule::default() }
     }
 
     /// Returns the steps that have been planned continuously for at least `SETTLE`.
@@ -87,6 +95,11 @@ impl RepairJobs {
         }
         let permits =
             inner.permits.entry((node, bytes.is_some())).or_insert_with(|| Arc::new(Semaphore::new(transfers)));
+        // A copy that only gains a zone leaves the node's last permit to repairs.
+        let is_spread = bytes.is_some() && step.case().live >= step.case().wanted;
+        if is_spread && transfers > 1 && permits.available_permits() == 1 {
+            return None;
+        }
         let permit = permits.clone().try_acquire_owned().ok()?;
         inner.steps.insert(key(step.case()), bytes);
         inner.in_sequence.extend(sequence);
@@ -97,6 +110,15 @@ impl RepairJobs {
         let mut inner = self.lock();
         if inner.failed.len() < FAILED_MAX {
             inner.failed.insert((of.segment, of.version, node), now + FAILURE_BACKOFF);
+        }
+    }
+
+    /// Records the result of an attempt to copy a version, so that versions that keep failing do not hold up the others.
+    pub(crate) fn note_attempt(&self, of: &Case, has_failed: bool, now: Duration) {
+        let mut inner = self.lock();
+        let earlier = inner.failing.remove(&key(of)).map_or(0, |(count, _)| count);
+        if has_failed && inner.failing.len() < FAILING_MAX {
+            inner.failing.insert(key(of), (earlier.saturating_add(1), now));
         }
     }
 
@@ -133,5 +155,32 @@ impl Drop for RunningStep {
         inner.steps.remove(&self.key);
         inner.in_sequence.retain(|sequence| Some(*sequence) != self.sequence);
         self.repair_jobs.ended.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spreading_leaves_the_last_permit_to_a_repair() {
+        let jobs = RepairJobs::default();
+        let running = [(1, 2), (2, 2), (3, 1)].map(|(version, live)| {
+            let of =
+                Case { live, wanted: 2, segment: SegmentId(uuid::Uuid::nil()), version: Version(version), size: 1 };
+            jobs.begin(&Step::Make { of, to: NodeId(1) }, 2, false)
+        });
+        assert_eq!(running.map(|step| step.is_some()), [true, false, true]);
+    }
+
+    #[test]
+    fn failures_of_a_version_outlast_the_back_off_and_end_with_a_success() {
+        let of = Case { live: 1, wanted: 2, segment: SegmentId(uuid::Uuid::nil()), version: Version(1), size: 1 };
+        let jobs = RepairJobs::default();
+        for (has_failed, count) in [(true, Some(&1)), (true, Some(&2)), (false, None), (true, Some(&1))] {
+            jobs.note_attempt(&of, has_failed, Duration::ZERO);
+            assert_eq!(jobs.rule(2 * FAILURE_BACKOFF).failures.get(&key(&of)), count);
+        }
+        assert!(jobs.rule(FAILING_TTL).failures.is_empty());
     }
 }

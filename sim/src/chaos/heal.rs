@@ -8,7 +8,8 @@ use anyhow::{Context as _, bail, ensure};
 use cairn_client::protocol::api::Code;
 use cairn_client::requests::save::InMemory;
 use cairn_store::digest::Digest;
-use cairn_store::id::CopyId;
+use cairn_store::id::{CopyId, NodeId};
+use cairn_store::meta::State;
 use cairn_store::meta::state::COMMIT_WINDOW;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
@@ -56,11 +57,11 @@ pub(super) async fn heal_and_read(desk: &Rc<Desk>) -> anyhow::Result<Vec<Kept>> 
     end_drains(desk).await?;
     // A pending removal may have completed in the meantime.
     until_healthy(desk).await.context("after all drains were cancelled")?;
-    replicated(desk).await.context("before the lost nodes were removed")?;
+    replicated(desk, replicated::violations).await.context("before the lost nodes were removed")?;
     removal::remove_absent(desk, executor(desk)?, &names(desk)?).await?;
     save_everywhere(desk).await?;
     until_healthy(desk).await.context("after every executor had saved")?;
-    replicated(desk).await?;
+    replicated(desk, replicated::violations_with_zones).await?;
     let executors: Vec<_> = living(desk).filter(|machine| machine.role == Role::Executor).cloned().collect();
     let kept = read::everything(desk, &executors).await?;
     check_garbage(desk).await?;
@@ -119,11 +120,14 @@ fn health_violations(desk: &Desk) -> anyhow::Result<Vec<String>> {
     Ok(healed::violations(&sights, &absent.into_iter().collect::<Vec<_>>()))
 }
 
-/// G: waits until every version has exactly its target number of copies.
-async fn replicated(desk: &Desk) -> anyhow::Result<()> {
+/// A check of the copies on the surviving nodes, which returns its violations.
+type CopyCheck = fn(&State, &BTreeSet<NodeId>) -> Vec<String>;
+
+/// G: waits until the copies of every version pass `check`.
+async fn replicated(desk: &Desk, check: CopyCheck) -> anyhow::Result<()> {
     let deadline = Instant::now() + REPLICATED_MAX;
     loop {
-        let wrong = not_replicated(desk)?;
+        let wrong = not_replicated(desk, check)?;
         match wrong.first() {
             None => return Ok(()),
             Some(first) if Instant::now() >= deadline => bail!("{first} ({} in total)", wrong.len()),
@@ -132,11 +136,11 @@ async fn replicated(desk: &Desk) -> anyhow::Result<()> {
     }
 }
 
-fn not_replicated(desk: &Desk) -> anyhow::Result<Vec<String>> {
+fn not_replicated(desk: &Desk, check: CopyCheck) -> anyhow::Result<Vec<String>> {
     let Some(view) = living(desk).next().and_then(|machine| machine.view()) else { bail!("no node is running") };
     let names = names(desk)?;
     let members = view.state.members.values().filter(|member| names.contains(&member.profile.name));
-    Ok(replicated::violations(&view.state, &members.map(|member| member.id).collect()))
+    Ok(check(&view.state, &members.map(|member| member.id).collect()))
 }
 
 async fn end_drains(desk: &Desk) -> anyhow::Result<()> {

@@ -1,4 +1,5 @@
-//! G: after faults end, every version has exactly its target number of copies on the surviving nodes.
+//! G: after faults end, every version has exactly its target number of copies on the surviving nodes, in as many
+//! zones as possible.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +25,26 @@ pub fn violations(state: &State, here: &BTreeSet<NodeId>) -> Vec<String> {
             must(good <= most, format!("has {good} copies, but the target is {most}"));
             let lost = record.copies.iter().any(|copy| copy.state != CopyState::Durable);
             must(!lost || good < most, "still lists a copy that was lost".into());
+        }
+    }
+    wrong
+}
+
+/// Works like [`violations`], and also reports each version that has two copies in one zone, although a node in a zone
+/// without a copy is half empty.
+pub fn violations_with_zones(state: &State, here: &BTreeSet<NodeId>) -> Vec<String> {
+    let mut wrong = violations(state, here);
+    let members = || state.members.values().filter(|member| here.contains(&member.id));
+    for segment in state.segments.values() {
+        for (version, record) in &segment.versions {
+            let holders = || members().filter(|member| record.durable().any(|copy| copy.node == member.id));
+            let zones: BTreeSet<&String> = holders().map(|member| &member.profile.zone).collect();
+            let mut elsewhere = members().filter(|member| !zones.contains(&member.profile.zone));
+            if zones.len() < holders().count()
+                && elsewhere.any(|member| state.used_bytes(member.id) + record.size <= member.profile.capacity / 2)
+            {
+                wrong.push(format!("G: version {version} of {} has copies only in {zones:?}", segment.name));
+            }
         }
     }
     wrong

@@ -1,5 +1,5 @@
 //! A whole zone is lost. Every version has copies in several zones, so none is lost, and all are re-replicated in the
-//! remaining zones. Once the zone is back, new versions get a copy in each zone again.
+//! remaining zones. Once the zone is back, every version gets a copy in each zone again, even one that was saved meanwhile.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::copies::{holders, save_some, until_replicated_without};
 use crate::cluster::Cluster;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
-    let names = save_some(&cluster).await?;
+    let mut names = save_some(&cluster).await?;
     spread(&cluster, &names).await?;
     // Pick any zone, with or without the leader.
     let all = cluster.executors_without(&[]);
@@ -21,12 +21,20 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     ensure!(lost.len() == 2, "expected two machines in the zone: {lost:?}");
     let names_of: Vec<&str> = lost.iter().map(String::as_str).collect();
     cluster.crash(&names_of).await;
+    let survivor = cluster.executors_without(&names_of).first().context("no other machine")?.clone();
     let without: Vec<&String> = lost.iter().collect();
     until_replicated_without(&cluster, &names, &without).await?;
+    cluster.save(&survivor, "job/meanwhile", b"two zones").await?;
+    let meanwhile: [Name; 1] = ["job/meanwhile".parse()?];
 
     cluster.start(&names_of).await;
     cluster.ready().await?;
+    let is_back =
+        || holders(&cluster, &survivor, &meanwhile).ok()?.into_iter().flatten().find(|node| lost.contains(node));
+    cluster.until("a copy in the zone that has returned", is_back).await?;
+    names.extend(meanwhile);
     until_replicated_without(&cluster, &names, &[]).await?;
+    spread(&cluster, &names).await?;
     let saver = all.first().context("no machine")?;
     let bytes = cluster.rng.bytes(10_000);
     cluster.save(saver, "job/after", &bytes).await?;

@@ -5,6 +5,9 @@
 //! fewest copies come first. A fully replicated version releases the copies that it does not need: lost ones, those
 //! on draining nodes, and surplus ones (R8).
 //!
+//! A fully replicated version with two copies in one zone is *spread*: it gets a copy in a zone that has none, which makes
+//! one of the two surplus. Each such move adds a zone, so the moves end.
+//!
 //! The versions of a large state go to the same nodes, which then need only the changes between them.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -17,6 +20,11 @@ use crate::digest::BLOCK_BYTES;
 use crate::id::{CopyId, NodeId, SegmentId, TierId};
 use crate::plan::place::{Candidate, Wish, place};
 use crate::segment::{Copy, CopyState, Segment, Version, VersionRecord};
+
+/// Part of a node's capacity up to which spreading fills it, in percent. The rest is left to saves and repairs.
+const SPREAD_FILL_PERCENT: u64 = 75;
+/// Number of failed attempts to copy a version after which it moves behind the versions with fewer failures.
+const FAILURES_PER_ROUND: u32 = 3;
 
 /// A member, as repair sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +48,8 @@ pub struct Rule {
     pub arriving: BTreeMap<NodeId, u64>,
     /// Nodes that recently failed to take or release a copy of a version.
     pub failed: BTreeSet<(SegmentId, Version, NodeId)>,
+    /// Number of consecutive failures to copy each version, to any node.
+    pub failures: BTreeMap<(SegmentId, Version), u32>,
     /// The archive of each segment.
     pub archives: OrdMap<SegmentId, Arc<Archive>>,
     /// Whether nodes store patches.
@@ -140,8 +150,12 @@ struct Planner<'a> {
     sites: BTreeMap<NodeId, &'a Site>,
     /// Their usage includes bytes in transit and, in the final pass, the copies that this plan assigns.
     candidates: Vec<Candidate>,
-    /// The least urgent step is on top.
-    makes: BinaryHeap<Step>,
+    /// Number of zones with a node that is up and not draining.
+    zones: usize,
+    /// Each step with the number of rounds in which its version has failed. The least urgent is on top.
+    makes: BinaryHeap<(u32, Step)>,
+    /// The versions to spread. They get the places in the plan that `makes` leaves.
+    crowded: Vec<(Case, &'a Segment, &'a VersionRecord)>,
     /// Limited separately from `makes`, because releasing copies may free the space that those need.
     retires: BinaryHeap<Step>,
     /// The records of the versions in `makes`.
@@ -160,12 +174,16 @@ impl<'a> Planner<'a> {
             let arriving = rule.arriving.get(&candidate.node).copied().unwrap_or_default();
             candidate.bytes = candidate.bytes.saturating_add(arriving);
         }
+        let staying = candidates.iter().filter(|candidate| candidate.up && !candidate.draining);
+        let zones = staying.map(|candidate| &candidate.zone).collect::<BTreeSet<_>>().len();
         let sites = sites.iter().map(|site| (site.candidate.node, site)).collect();
         Self {
             rule,
             sites,
             candidates,
+            zones,
             makes: BinaryHeap::new(),
+            crowded: Vec::new(),
             retires: BinaryHeap::new(),
             records: BTreeMap::new(),
             assigned: BTreeMap::new(),
@@ -194,6 +212,8 @@ impl<'a> Planner<'a> {
             if self.retires.len() > self.rule.most {
                 self.retires.pop();
             }
+        } else if self.crowded.len() < self.rule.most && self.spread_target(of, segment, record).is_some() {
+            self.crowded.push((of, segment, record));
         }
     }
 
@@ -211,17 +231,18 @@ impl<'a> Planner<'a> {
     }
 
     fn make(&mut self, of: Case, segment: &'a Segment, record: &'a VersionRecord) {
+        let rounds = self.rule.failures.get(&(of.segment, of.version)).map_or(0, |count| count / FAILURES_PER_ROUND);
         // If the plan is full, skip a version that is less urgent than all chosen ones.
         let full = self.makes.len() >= self.rule.most;
-        if full && self.makes.peek().is_some_and(|last| *last.case() <= of) {
+        if full && self.makes.peek().is_some_and(|(its_rounds, last)| (*its_rounds, *last.case()) <= (rounds, of)) {
             return;
         }
         match self.target(of, segment, record) {
             Ok(to) => {
                 self.records.insert((of.segment, of.version), (segment, record));
-                self.makes.push(Step::Make { of, to });
+                self.makes.push((rounds, Step::Make { of, to }));
                 if self.makes.len() > self.rule.most
-                    && let Some(out) = self.makes.pop()
+                    && let Some((_, out)) = self.makes.pop()
                 {
                     self.records.remove(&(out.case().segment, out.case().version));
                 }
@@ -236,12 +257,22 @@ impl<'a> Planner<'a> {
         let of = *step.case();
         let (segment, record) = *self.records.get(&(of.segment, of.version))?;
         let to = self.target(of, segment, record).map_err(|why| self.give_up(Stuck { of, why })).ok()?;
+        Some(self.reserve(of, to))
+    }
+
+    /// Counts a new copy against the capacity of `to`, and returns its step.
+    fn reserve(&mut self, of: Case, to: NodeId) -> Step {
         if self.may_patch(of) && !self.assigned.entry(of.segment).or_default().insert(to) {
-            return Some(Step::Make { of, to });
+            return Step::Make { of, to };
         }
         let taken = self.candidates.iter_mut().find(|candidate| candidate.node == to);
         taken.into_iter().for_each(|candidate| candidate.bytes = candidate.bytes.saturating_add(of.size));
-        Some(Step::Make { of, to })
+        Step::Make { of, to }
+    }
+
+    /// Returns the seed for the placement of a version. All versions of a large state have the same.
+    fn tie(&self, of: Case) -> u64 {
+        u64::from_le_bytes(last_bytes(of.segment)) ^ if self.may_patch(of) { 0 } else { of.version.0 }
     }
 
     fn may_patch(&self, of: Case) -> bool {
@@ -284,7 +315,7 @@ impl<'a> Planner<'a> {
         let beside: BTreeSet<NodeId> = holders.iter().copied().filter(|node| self.counts(*node)).collect();
         let all = || self.candidates.iter().map(|candidate| candidate.node);
         let lost = |node: &NodeId, state| record.copies.iter().any(|copy| copy.node == *node && copy.state == state);
-        let tie = u64::from_le_bytes(last_bytes(of.segment)) ^ if self.may_patch(of) { 0 } else { of.version.0 };
+        let tie = self.tie(of);
         let neighbours = self.neighbours(of, segment);
         let wish =
             Wish { count: 1, size: of.size, beside, holders: neighbours, is_patch: true, tie, ..Wish::default() };
@@ -306,6 +337,26 @@ impl<'a> Planner<'a> {
             (Some(fresh), Some(best)) if crowd(fresh) <= crowd(best) => Ok(fresh),
             (_, best) => best.ok_or(Why::NoTarget),
         }
+    }
+
+    /// Chooses a node in a further zone for a version that has exactly its copies, two of them in one zone.
+    fn spread_target(&self, of: Case, segment: &Segment, record: &VersionRecord) -> Option<NodeId> {
+        let staying = || record.durable().filter(|copy| self.stays(copy.node));
+        let zones: BTreeSet<&str> =
+            staying().filter_map(|copy| Some(self.sites.get(&copy.node)?.candidate.zone.as_str())).collect();
+        if zones.len() >= of.wanted.min(self.zones) || of.live != of.wanted || staying().count() != of.wanted {
+            return None;
+        }
+        let holders = self.neighbours(of, segment);
+        let fits = |candidate: &&Candidate| {
+            let bytes = candidate.bytes.saturating_add(if holders.contains(&candidate.node) { 0 } else { of.size });
+            !zones.contains(candidate.zone.as_str())
+                && bytes <= candidate.capacity / 100 * SPREAD_FILL_PERCENT
+                && !self.rule.failed.contains(&(of.segment, of.version, candidate.node))
+        };
+        let elsewhere: Vec<Candidate> = self.candidates.iter().filter(fits).cloned().collect();
+        let wish = Wish { count: 1, size: of.size, holders, is_patch: true, tie: self.tie(of), ..Wish::default() };
+        place(&elsewhere, &wish).first().copied()
     }
 
     /// Returns a step that releases an unneeded copy of a fully replicated version, if it has one.
@@ -353,7 +404,11 @@ impl<'a> Planner<'a> {
 
     fn finish(mut self) -> Plan {
         let chosen = std::mem::take(&mut self.makes).into_sorted_vec();
-        let mut steps: Vec<Step> = chosen.into_iter().filter_map(|step| self.assign(step)).collect();
+        let mut steps: Vec<Step> = chosen.into_iter().filter_map(|(_, step)| self.assign(step)).collect();
+        let places = self.rule.most.saturating_sub(steps.len());
+        for (of, segment, record) in std::mem::take(&mut self.crowded).into_iter().take(places) {
+            steps.extend(self.spread_target(of, segment, record).map(|to| self.reserve(of, to)));
+        }
         steps.extend(std::mem::take(&mut self.retires).into_sorted_vec());
         let stuck = self.stuck.into_sorted_vec();
         Plan { steps, stuck, lacking: self.lacking, bytes: self.bytes }

@@ -106,7 +106,9 @@ async fn carry_out(core: &Arc<Core>, step: Step) {
             routine!(core.cluster, name, "re-replicating a version",
                 %name, version = %of.version, %target, live, wanted);
             let task = RemoteTask::Fetch { segment: of.segment, version: of.version };
-            if let Err(error) = core.remote_tasks.delegate(to, task).await {
+            let made = core.remote_tasks.delegate(to, task).await;
+            core.repair_jobs.note_attempt(&of, made.is_err(), core.env.clock.now());
+            if let Err(error) = made {
                 tracing::warn!(%name, version = %of.version, %target, %error, "failed to re-replicate a version");
                 core.repair_jobs.note_failure(&of, to, core.env.clock.now());
             }

@@ -263,6 +263,33 @@ fn surplus_copy_is_released_from_the_most_crowded_zone_and_never_from_the_owner(
     assert_eq!(retired_from(&plan(&sites, [&many], &rule())), [2], "the fullest");
 }
 
+#[test]
+fn crowded_version_is_spread_after_repairs_and_leaves_room_for_saves() {
+    let mut sites = vec![site(1, "a"), site(2, "a"), site(3, "a"), site(4, "b")];
+    let crowded = segment(1, 1, vec![copy(1), copy(2)]);
+    let lacking = segment(2, 3, vec![copy(1), copy(2), copy(4)]);
+    let found = plan(&sites, [&crowded, &lacking], &rule());
+    assert_eq!((made_on(&found), found.lacking), (vec![3, 4], 1));
+    assert_eq!(made_on(&plan(&sites, [&crowded, &lacking], &Rule { most: 1, ..rule() })), [3]);
+    let failed = BTreeSet::from([(crowded.id, Version(1), NodeId(4))]);
+    assert_eq!(plan(&sites, [&crowded], &Rule { failed, ..rule() }), Plan::default(), "no immediate retry");
+    sites[3].candidate.bytes = 740;
+    let second = segment(3, 1, vec![copy(1), copy(2)]);
+    let found = plan(&sites, [&crowded, &second], &rule());
+    assert_eq!((made_on(&found), found.stuck), (vec![4], vec![]), "the first copy fills three quarters");
+}
+
+#[test]
+fn version_that_keeps_failing_moves_behind_less_urgent_ones() {
+    let urgent = segment(1, 2, vec![copy(1)]);
+    let other = segment(2, 2, vec![copy(1), copy(2)]);
+    for (counts, first) in [([2, 0], urgent.id), ([3, 0], other.id), ([3, 3], urgent.id), ([6, 3], other.id)] {
+        let failures = [urgent.id, other.id].map(|id| (id, Version(1))).into_iter().zip(counts).collect();
+        let found = plan(&sites(), [&urgent, &other], &Rule { failures, most: 1, ..rule() });
+        assert_eq!(found.steps[0].case().segment, first, "{counts:?}");
+    }
+}
+
 /// A small cluster and versions with arbitrary copies.
 #[derive(Clone, Debug)]
 struct World {
@@ -328,7 +355,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn executing_plans_converges_on_all_possible_copies_and_no_surplus(world in worlds(), most in 1..4usize) {
+    fn executing_plans_converges_on_all_possible_copies_and_zones_and_no_surplus(world in worlds(), most in 1..4usize) {
         let mut world = world;
         let rule = Rule { most, ..Rule::default() };
         for round in 1.. {
@@ -349,6 +376,10 @@ proptest! {
                 prop_assert!(staying <= record.copies_wanted() || down, "{:?}", record.copies);
                 let rest = record.copies.len() > staying && staying >= record.copies_wanted();
                 prop_assert!(!rest || down, "an unneeded copy remains: {:?}", record.copies);
+                let zones: BTreeSet<&String> = record.durable().map(|c| &world.site(c.node).zone).collect();
+                let is_free = |c: &Candidate| c.up && !c.draining && c.bytes < 750 && !zones.contains(&c.zone);
+                let is_crowded = staying == record.copies_wanted() && zones.len() < staying && !down;
+                prop_assert!(!is_crowded || !world.sites.iter().any(|site| is_free(&site.candidate)), "{:?}", zones);
             }
         }
     }
