@@ -9,7 +9,7 @@ use cairn_store::id::SegmentId;
 use cairn_store::meta::{Command, Rejection, State};
 use cairn_store::node::{Member, NodeName};
 use cairn_store::plan::drain::ties;
-use cairn_store::plan::repair::{Plan, Rule, Step};
+use cairn_store::plan::repair::{Rule, Step};
 use cairn_store::segment::Version;
 
 use crate::cluster::planning::survey_of;
@@ -39,11 +39,7 @@ impl Service {
         let foretold = || state.preview_drain(member.id).map_err(|rejection| refused(&node, &rejection));
         let asked = if foretell { foretold()? } else { state };
         let after = self.core.limits.repair_after;
-        let status = self.blocking(move || {
-            let rule = Rule { most: BLOCKS_MAX, ..Rule::default() };
-            drain_status(&asked, &member, &survey_of(&asked, after, &rule, member.id))
-        });
-        let status = status.await?;
+        let status = self.blocking(move || drain_status(&asked, &member, after, foretell)).await?;
         // A dry run does not start the drain.
         Ok(Drain { draining: begun, ..status })
     }
@@ -63,7 +59,10 @@ pub(crate) fn refused(node: &NodeName, rejection: &Rejection) -> Error {
     }
 }
 
-fn drain_status(state: &State, member: &Member, plan: &Plan) -> Drain {
+fn drain_status(state: &State, member: &Member, after: Duration, is_dry_run: bool) -> Drain {
+    // A dry run must find room for every copy. A running drain is polled, and reports only its next steps.
+    let rule = Rule { most: if is_dry_run { usize::MAX } else { BLOCKS_MAX }, ..Rule::default() };
+    let plan = survey_of(state, after, &rule, member.id);
     let steps: BTreeMap<(SegmentId, Version), &Step> =
         plan.steps.iter().map(|step| ((step.case().segment, step.case().version), step)).collect();
     let stuck: BTreeMap<(SegmentId, Version), &'static str> =
@@ -112,5 +111,69 @@ fn drain_status(state: &State, member: &Member, plan: &Plan) -> Drain {
         bytes: state.used_bytes(member.id),
         owned: count(state.owned_by(member.id).count()),
         blocks,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_store::digest::Digest;
+    use cairn_store::id::{CopyId, Incarnation, NodeId, RequestId};
+    use cairn_store::node::{Profile, Role};
+    use cairn_store::segment::{Copy, CopyState, Epoch, Kind, Registration, Segment, VersionRecord};
+    use cairn_store::time::{LogTime, WallTime};
+    use uuid::Uuid;
+
+    use super::*;
+
+    const LEAVING: NodeId = NodeId(1);
+    const VERSIONS: u64 = BLOCKS_MAX as u64 + 10;
+
+    fn member(id: NodeId) -> Member {
+        let name = format!("n{}", id.0).parse().unwrap();
+        let (zone, rpc, data, http) = Default::default();
+        let profile = Profile { name, role: Role::Executor, zone, rpc, data, http, capacity: VERSIONS - 1 };
+        Member { id, incarnation: Incarnation(Uuid::nil()), profile, up: true, draining: id == LEAVING }
+    }
+
+    /// Returns a segment whose versions have one byte each, and their only copy on the draining node.
+    fn segment() -> Segment {
+        let request = RequestId(Uuid::nil());
+        let record = Arc::new(VersionRecord {
+            size: 1,
+            digest: Digest::of(b"x"),
+            epoch: Epoch(1),
+            owner: LEAVING,
+            request,
+            created: WallTime(0),
+            wanted: 0,
+            pinned: false,
+            copies: vec![Copy { id: CopyId(Uuid::nil()), node: LEAVING, state: CopyState::Durable }],
+            ended: Vec::new(),
+        });
+        Segment {
+            id: SegmentId(Uuid::nil()),
+            name: "a".parse().unwrap(),
+            kind: Kind::File,
+            owner: None,
+            epoch: Epoch(1),
+            head: Version(VERSIONS),
+            versions: (1..=VERSIONS).map(|version| (Version(version), record.clone())).collect(),
+            keep: 1,
+            labels: BTreeMap::new(),
+            registered: Registration { request, at: LogTime(0), epoch: Epoch(1) },
+            claimed: None,
+            modified: WallTime(0),
+            revision: 1,
+        }
+    }
+
+    #[test]
+    fn dry_run_reports_a_lack_of_space_beyond_the_listed_copies() {
+        let mut state = State::default();
+        state.members.extend([LEAVING, NodeId(2)].map(|id| (id, Arc::new(member(id)))));
+        state.segments.insert(SegmentId(Uuid::nil()), Arc::new(segment()));
+        let blocks = drain_status(&state, &member(LEAVING), Duration::ZERO, true).blocks;
+        let stuck: Vec<_> = blocks.iter().filter(|block| block.stuck).map(|block| block.version).collect();
+        assert_eq!((blocks.len(), stuck), (BLOCKS_MAX, vec![Some(Version(VERSIONS))]));
     }
 }
