@@ -34,7 +34,9 @@ impl Fetch<'_> {
                 Ok(Some(pulled)) => pulled,
                 Ok(None) => break,
                 Err(error) => {
-                    failed.insert(holder.node, self.judge(&holder, (0, Err(error)), &mut Vec::new())?);
+                    let taken = self.judge(&holder, (0, Err(error)), &mut Vec::new())?;
+                    meter.tick(matches!(taken, Taken::Busy { .. }).into());
+                    failed.insert(holder.node, taken);
                     continue;
                 }
             };
