@@ -42,7 +42,8 @@ impl Storage {
                     self.force_patch(self.patching.wait(&toc.segment).await, copy, unchanged, meter).await?;
                 return self.publish_patched(self.env.blocking(move || patching.finish()).await??, toc).await;
             }
-            self.env.on_disk(move |disk| disk.twin(copy, twin, spare)).await?;
+            let linked = self.env.on_disk(move |disk| disk.twin(copy, twin, spare));
+            meter.while_copying(&self.env, toc.table.size(), linked).await?;
             self.publish(toc).await
         };
         match meter.while_ticking(&self.env, made).await {

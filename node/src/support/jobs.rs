@@ -33,7 +33,9 @@ pub struct Meter {
 /// Interval at which waiting is reported as progress.
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum number of ticks for one operation, so that a hung disk stops counting as progress.
-const TICKS_MAX: u32 = 600;
+const TICKS_MAX: u64 = 600;
+/// Bytes that the slowest working disk copies in one tick.
+const BYTES_PER_TICK_MIN: u64 = 4 << 20;
 
 impl Meter {
     /// Returns a child meter for a part of the work.
@@ -65,9 +67,14 @@ impl Meter {
     }
 
     /// Awaits work that transfers no bytes, such as an fsync, and reports progress for a limited time.
-    pub async fn while_ticking<T>(&self, env: &Env, work: impl Future<Output = T>) -> T {
+    pub fn while_ticking<T>(&self, env: &Env, work: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.while_copying(env, 0, work)
+    }
+
+    /// Awaits work that may have to copy `bytes` on the disk, and reports progress for as long as a slow disk needs.
+    pub async fn while_copying<T>(&self, env: &Env, bytes: u64, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
-        for _ in 0..TICKS_MAX {
+        for _ in 0..TICKS_MAX + bytes / BYTES_PER_TICK_MIN {
             if let Some(done) = env.timeout(TICK, work.as_mut()).await {
                 return done;
             }
@@ -265,6 +272,17 @@ mod tests {
 
     fn id(number: u128) -> RequestId {
         RequestId(Uuid::from_u128(number))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_counts_as_progress_for_a_time_that_grows_with_its_size() {
+        let folder = tempfile::tempdir().unwrap();
+        let env = env(folder.path());
+        for (bytes, seconds) in [(0, 600), (10 << 30, 3160)] {
+            let meter = Meter::default();
+            meter.while_copying(&env, bytes, env.clock.sleep(Duration::from_secs(3600))).await;
+            assert_eq!(meter.ticks(), seconds);
+        }
     }
 
     #[tokio::test]

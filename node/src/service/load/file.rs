@@ -63,7 +63,8 @@ impl Loading<'_> {
         // caller removes.
         let (link, spare, id) = (format!("stale-{}", core.env.uuid()), core.storage.space.reserve(), file.copy);
         let expose = if is_tar { Disk::expose_tar } else { Disk::expose };
-        match core.env.on_disk(move |disk| expose(disk, id, &link, spare)).await {
+        let exposed = core.env.on_disk(move |disk| expose(disk, id, &link, spare));
+        match meter.while_copying(&core.env, file.size, exposed).await {
             Ok(path) => Ok(File { path, ..file }),
             Err(error) => Err(Error::new(Code::Internal, format!("cannot write to the spool: {error}"))),
         }

@@ -399,8 +399,8 @@ impl Replication {
     fn keep_own(&self, patched: Option<Patched>) {
         let (order, sender) = (self.order.clone(), self.sender.clone());
         self.order.core.env.spawn(async move {
-            let own = order.meter.clone();
-            let own = own.while_ticking(&order.core.env.clone(), keep_own(order, patched, &sender)).await;
+            let (meter, size) = (order.meter.clone(), order.source.opened.size());
+            let own = meter.while_copying(&order.core.env.clone(), size, keep_own(order, patched, &sender)).await;
             // The save may have ended.
             let _ = sender.send(TaskResult::Own(own)).await;
         });
