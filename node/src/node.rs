@@ -65,6 +65,8 @@ pub struct RaftTimes {
     /// Number of entries kept behind a snapshot for lagging members. It must cover the entries that arrive while a
     /// member receives a snapshot, or that member immediately needs another one.
     pub log_kept: u64,
+    /// Size of the entries after which a snapshot is due, and which is kept behind it, whatever their number. In bytes.
+    pub log_span_bytes: u64,
 }
 
 impl Default for RaftTimes {
@@ -75,6 +77,7 @@ impl Default for RaftTimes {
             election_max: Duration::from_millis(1200),
             snapshot_every: 20_000,
             log_kept: 100_000,
+            log_span_bytes: 128 << 20,
         }
     }
 }
@@ -172,7 +175,7 @@ impl Node {
         if let Some(http) = http {
             core.env.spawn(http::serve(core.clone(), http));
         }
-        core.env.spawn(watch_raft(core.clone()));
+        core.env.spawn(watch_raft(core.clone(), settings.raft.log_span_bytes));
         background::start(&core);
         let RaftTimes { heartbeat, election_max, .. } = settings.raft;
         core.env.spawn(background::member::succession::watch_leader(core.clone(), heartbeat, election_max));
@@ -307,11 +310,15 @@ fn config(identity: &Identity, times: RaftTimes) -> io::Result<Config> {
     .map_err(io::Error::other)
 }
 
-/// Stops the node when Raft fails.
-async fn watch_raft(core: Arc<Core>) {
+/// Bounds the log while Raft runs, and stops the node when Raft fails.
+async fn watch_raft(core: Arc<Core>, log_span_bytes: u64) {
     // The full metrics would wake this task several times for each entry.
     let mut role = core.cluster.raft.server_metrics();
-    while role.changed().await.is_ok() {}
+    tokio::select! {
+        biased;
+        () = async { while role.changed().await.is_ok() {} } => {}
+        () = background::local::log_size::bound_log(&core, log_span_bytes) => {}
+    }
     if !core.stop.is_set() {
         let fatal = core.cluster.raft_metrics.borrow_watched().running_state.clone().err();
         core.stop.fault(fatal.map_or_else(|| "raft has stopped".into(), |fatal| format!("raft failed: {fatal}")));

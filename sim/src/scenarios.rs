@@ -1,8 +1,10 @@
 //! The fixed scenarios, one per file. All but `founding` start with a healthy cluster, and all end with
 //! [`Cluster::settle`]. `copies` and `tier` contain shared helpers.
 
+mod abandoned;
 mod agents;
 mod blocks;
+mod busy_holder;
 mod catch_up;
 mod claim;
 mod clock_jump;
@@ -16,6 +18,7 @@ mod founding;
 mod full;
 mod global;
 mod keys;
+mod large_entries;
 mod leader;
 mod linked_copies;
 mod load_from_global;
@@ -86,9 +89,11 @@ pub static ALL: &[Play] = &[
     play!(series, frequent()),
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
     play!(long_uploads, slow_uploads()),
+    play!(busy_holder, Spec { executors: 2, step: Duration::from_millis(5), ..Spec::default() }),
     play!(remove_voter, Spec::default()),
     play!(partition, Spec { executors: 4, storage: 1, ..Spec::default() }),
     play!(snapshot_catch_up, Spec::default()),
+    play!(large_entries, large_entries::spec()),
     play!(slow_first_save, Spec { executors: 3, storage: 1, ..Spec::slow() }),
     play!(local_acks, Spec { executors: 4, zones: 2, ..Spec::default() }),
     play!(clock_jump, Spec { executors: 4, ..Spec::default() }),
@@ -106,6 +111,7 @@ pub static ALL: &[Play] = &[
         early_removal,
         Spec { executors: 4, late: 1, closed: true, step: Duration::from_millis(5), ..Spec::default() }
     ),
+    play!(abandoned, Spec { executors: 5, step: Duration::from_millis(5), ..Spec::default() }),
     play!(scrub, Spec::repairing()),
     play!(surplus, Spec { executors: 5, ..Spec::repairing().unscrubbed() }),
     play!(

@@ -228,6 +228,21 @@ fn fsync_that_has_returned_is_in_every_later_state() {
 }
 
 #[test]
+fn abandoned_last_copies_count_again_when_their_node_returns() {
+    play("abandoned");
+}
+
+#[test]
+fn fetch_waits_for_a_holder_at_its_limit_of_transfers() {
+    play("busy_holder");
+}
+
+#[test]
+fn few_large_entries_purge_the_log() {
+    play("large_entries");
+}
+
+#[test]
 fn thirty_nodes_replace_their_voters() {
     play("thirty_nodes");
 }

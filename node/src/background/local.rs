@@ -2,15 +2,18 @@
 //!
 //! - [`collect`]: the only code that deletes published copies, once they can never be referenced again;
 //! - `parents`: the unreferenced copies that the collector keeps for a later patch;
+//! - `last_copies`: the released copies that the collector keeps, because their versions have no other;
 //! - [`journal`]: makes small copies durable, and later their files;
 //! - [`stacks`]: compacts patches, and checks the copies that share a damaged base;
 //! - [`scrub`]: verifies every copy periodically; [`space`]: measures free disk space;
 //! - [`repeats`]: logs the counts of frequent events; [`metadata`]: estimates the memory of the metadata;
-//! - [`adopt`]: adopts this node's copies from a former cluster.
+//! - [`adopt`]: adopts this node's copies from a former cluster; [`log_size`]: bounds the Raft log in bytes.
 
 pub mod adopt;
 pub mod collect;
 pub mod journal;
+mod last_copies;
+pub mod log_size;
 pub mod metadata;
 mod parents;
 pub mod repeats;

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bincode::Options;
 use cairn_store::level::Level;
 use cairn_store::meta::apply::Position;
 use cairn_store::meta::{History, State, Watched};
@@ -41,6 +42,8 @@ pub struct View {
     pub membership: Arc<StoredMembershipOf<Types>>,
     /// The newest changes, for watchers.
     pub history: History,
+    /// Total size of the entries that were applied since the start or the last installed snapshot, in bytes.
+    pub applied_bytes: u64,
     /// The term of the newest valid stamp, and the local time and log time at which that term's first stamp was
     /// applied.
     stamped: Option<(u64, Duration, LogTime)>,
@@ -70,7 +73,7 @@ impl View {
     /// Builds a view from a snapshot, without any earlier history.
     fn restored(state: State, applied: Option<LogId>, membership: StoredMembershipOf<Types>) -> Self {
         let history = History::after(state.revision);
-        Self { state, applied, membership: membership.into(), history, stamped: None }
+        Self { state, applied, membership: membership.into(), history, applied_bytes: 0, stamped: None }
     }
 
     /// Returns the stamp that the leader of `term` puts on an entry at `now` (R4): the log time after its first entry
@@ -246,6 +249,7 @@ impl RaftStateMachine<Types> for Machine {
             let at = Position { term: id.committed_leader_id().term, index: id.index() };
             let reply = match entry.payload {
                 EntryPayload::Normal(app) => {
+                    self.view.applied_bytes += record::bincode_options().serialized_size(&app).unwrap_or_default();
                     let before = Watched::of(&self.view.state);
                     let reply = self.view.state.apply(at, &app.0);
                     if let Err(rejection) = &reply {

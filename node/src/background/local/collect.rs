@@ -11,6 +11,7 @@ use cairn_store::plan::collect::{Found, collectable};
 use cairn_store::segment::CopyState;
 use cairn_store::time::LogTime;
 
+use super::last_copies::{LastCopies, is_last};
 use super::parents::Parents;
 use crate::core::Core;
 use crate::env::catalogue::Held;
@@ -38,6 +39,7 @@ pub async fn collect(core: Arc<Core>) {
     while !core.stop.is_set() && core.cluster.read(core.env.clock.now() + core.limits.idle).await.is_err() {}
     let mut compared: Option<Duration> = None;
     let mut parents = Parents::default();
+    let mut last_copies = LastCopies::default();
     while !core.stop.is_set() {
         let begun = core.env.clock.now();
         let passed = async {
@@ -46,7 +48,8 @@ pub async fn collect(core: Arc<Core>) {
                 compared = Some(begun);
                 compare(&core).await?;
             }
-            let gone = pass(&core, &mut parents).await?;
+            let gone = pass(&core, &mut parents, &mut last_copies).await?;
+            last_copies.end_pass(&core);
             shorten_tails(&core).await.map(|()| gone)
         };
         let delay = match passed.await {
@@ -77,7 +80,7 @@ async fn shorten_tails(core: &Core) -> io::Result<()> {
 }
 
 /// Makes one pass over this node's copies. Returns the number deleted.
-async fn pass(core: &Arc<Core>, parents: &mut Parents) -> io::Result<usize> {
+async fn pass(core: &Arc<Core>, parents: &mut Parents, last_copies: &mut LastCopies) -> io::Result<usize> {
     parents.begin_pass();
     let (mut after, mut gone): (Option<Held>, usize) = (None, 0);
     loop {
@@ -88,6 +91,7 @@ async fn pass(core: &Arc<Core>, parents: &mut Parents) -> io::Result<usize> {
         let (state, mut due) = (core.now().state, Vec::new());
         let mut page = page.into_iter().peekable();
         while let Some(held) = page.next() {
+            last_copies.consider(&state, core.me(), held);
             // The next version is the better parent.
             let has_child =
                 page.peek().is_some_and(|next| (next.segment, next.version) == (held.segment, held.version.next()));
@@ -154,7 +158,10 @@ fn may_collect(core: &Core, state: &State, held: &Held, cluster: ClusterId, unti
     // An adopted copy may not have been confirmed yet (R12).
     let unconfirmed = state.origin.is_some() && core.storage.foreign_copies.is_unfinished(held.copy);
     let standing = state.standing(held.segment, held.version, held.copy);
-    !all_stay && !unconfirmed && collectable(Found { cluster, standing, until }, core.cluster.id(), state.time)
+    !all_stay
+        && !unconfirmed
+        && !is_last(state, core.me(), held)
+        && collectable(Found { cluster, standing, until }, core.cluster.id(), state.time)
 }
 
 /// Deletes the copies whose current `.toc` still allows that and that no load protects. Returns their number.
