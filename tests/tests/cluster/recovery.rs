@@ -78,8 +78,10 @@ fn cluster_is_recovered_from_one_node_after_losing_its_quorum() {
     assert_eq!(cluster.copies("n3"), Vec::<PathBuf>::new(), "no copy is a plain file");
     save(&cluster, "n1", "app/alone", 3, &["--replicas", "0"]);
     cluster.cairn("n2", ["claim", "app/state"]).expect(0);
-    // This read ensures that n3 has applied all earlier entries.
-    assert_eq!(cluster.show("n3", "app/state")["epoch"], 2);
+    // These reads ensure that the survivors have the cluster's key, and have applied all earlier entries.
+    for survivor in ["s1", "n3"] {
+        assert_eq!(cluster.show(survivor, "app/state")["epoch"], 2);
+    }
 
     // Recovery is refused while the node runs, even with `--yes`.
     let refused = daemon(&cluster, "n3", &["recover", "--yes"]).expect(4);

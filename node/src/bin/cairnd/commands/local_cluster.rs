@@ -36,6 +36,8 @@ use crate::{data_dir, output};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time-out of one request during the start.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time-out of a new node's first reply.
+const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 /// Time that nodes get to shut down before they are killed.
@@ -111,6 +113,12 @@ impl Cluster {
                 && nodes.iter().filter(|n| n.voter).count() >= voters(executors)
         };
         let found = self.wait(deadline, "for all nodes to come up", all_up).await?;
+        // A new node is up before it has fetched the cluster's key. Without that key and a quorum, it admits no client.
+        for node in nodes.iter().filter(|node| members.iter().all(|member| member.name != node.name)) {
+            if let Err(error) = local_client(vec![node.rpc.clone()], FIRST_REPLY_TIMEOUT).hello().await {
+                output::note(&format!("node {} does not reply yet: {}", node.name, error.message));
+            }
+        }
         let id_of = |node: &NodePlan| found.iter().find(|info| info.name == node.name).map(|info| info.id.0);
         self.ids = self.plan.nodes.iter().map(id_of).collect();
         Ok(())
