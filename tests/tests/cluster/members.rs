@@ -39,7 +39,7 @@ fn daemon(cluster: &Cluster, node: &str, args: &[&str]) -> Run {
 
 #[test]
 fn drained_node_holds_nothing_and_its_removal_is_permanent() {
-    let cluster = Cluster::start(3, 2);
+    let mut cluster = Cluster::start(3, 2);
     let (file, digest) = save(&cluster, "n2", "app/state", "2");
     save(&cluster, "n2", "app/alone", "0");
 
@@ -116,6 +116,12 @@ fn drained_node_holds_nothing_and_its_removal_is_permanent() {
     assert!(joined.text().contains("#6"), "node ids must not be reused: {}", joined.text());
     assert_eq!(names(&cluster, "n1"), ["n1", "n3", "s1", "s2", "n2"]);
     assert!(cluster.copy_on("n3", &digest).is_some() || cluster.copy_on("n1", &digest).is_some());
+
+    // No leader contacts a node that is removed before its first start, so it asks the member through which it joined.
+    cluster.cairn("n1", ["node", "remove", "n2", "--yes"]).expect(0);
+    cluster.spawn_node(&bins::cairnd(), "n2");
+    until("the new node has exited by itself", || gone(cluster.node("n2").pid).then_some(()));
+    assert!(dir.join("removed").exists());
 }
 
 #[test]

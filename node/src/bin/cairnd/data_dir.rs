@@ -1,7 +1,7 @@
 //! A node's data directory: creating and locking it, and reading its identity and markers.
 //!
 //! - `owner`: the user who owns it; `role`: the role that the node joined with; `local_keys`: the keys for local users;
-//! - `spool`: leftovers of dead clients, and the status of agents;
+//! - `spool`: leftovers of dead clients, and the status of agents; `seed`: the member through which the node joined;
 //! - `former`: a lost cluster's data; `relocate`: moves that data aside;
 //! - `durable`: files that survive a power cut.
 
@@ -11,6 +11,7 @@ pub(crate) mod local_keys;
 pub(crate) mod owner;
 pub(crate) mod relocate;
 pub(crate) mod role;
+pub(crate) mod seed;
 pub(crate) mod spool;
 
 use std::fs::File;

@@ -18,7 +18,7 @@ use crate::args::{ClusterArgs, JoinArgs};
 use crate::commands::{first_keys, reachability};
 use crate::data_dir::former::{Former, clusters};
 use crate::data_dir::owner::act_as_owner;
-use crate::data_dir::{Folder, Joining, check_unused, identity, new_id, role};
+use crate::data_dir::{Folder, Joining, check_unused, identity, new_id, role, seed};
 use crate::failure::{CONFLICT, DENIED, Failure, UNAVAILABLE, USAGE};
 use crate::output::{self, Format};
 use crate::small_runtime;
@@ -247,6 +247,7 @@ impl Prepared {
 pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) -> Result<Identity, Failure> {
     let incarnation = prepared.incarnation;
     let ring = first_keys::prepare_join(&prepared.folder.disk)?;
+    let hello = seeds.hello().await;
     let admitted = match seeds.join_with(incarnation, config.profile()?, Some(ring.node_keys(incarnation))).await {
         Ok(admitted) => admitted,
         Err(error) => {
@@ -263,6 +264,10 @@ pub(crate) async fn join(config: &Config, prepared: Prepared, seeds: &Client) ->
     // An earlier attempt may have joined with another role.
     if prepared.fresh {
         role::record(&config.dir, incarnation, config.role);
+    }
+    // The node can run without this record.
+    if let Ok(hello) = hello {
+        let _ = seed::record(&config.dir, &hello);
     }
     prepared.folder.identify(&identity)?;
     prepared.joining.remove()?;

@@ -23,6 +23,7 @@ use serde::Serialize;
 
 use crate::data_dir::relocate::relocate;
 use crate::data_dir::role::ROLE_FILE;
+use crate::data_dir::seed::SEED_FILE;
 use crate::data_dir::{Folder, identity};
 use crate::failure::{CORRUPT, Failure};
 use crate::output::{self, Format};
@@ -44,8 +45,18 @@ pub(crate) fn clusters(dir: &Path) -> Vec<ClusterId> {
 }
 
 /// Entries to move aside, in order. The identity is last, so that repeating an interrupted command resumes it.
-const PARTS: [&str; 9] =
-    ["log", "snapshots", "catalogue", "quarantine", "log-begun", "joining", "removed", ROLE_FILE, "node.toml"];
+const PARTS: [&str; 10] = [
+    "log",
+    "snapshots",
+    "catalogue",
+    "quarantine",
+    "log-begun",
+    "joining",
+    "removed",
+    ROLE_FILE,
+    SEED_FILE,
+    "node.toml",
+];
 /// Maximum number of names for one entry, which a start between two attempts may have re-created.
 const NAMES_PER_PART_MAX: u32 = 16;
 
