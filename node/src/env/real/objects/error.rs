@@ -6,6 +6,8 @@
 use std::error::Error;
 use std::iter::successors;
 
+use cairn_store::digest::Digest;
+
 use crate::env::ObjectError;
 
 /// Maximum length of a reason, in characters. Some stores reply with whole pages.
@@ -93,9 +95,15 @@ fn in_full(error: &(dyn Error + 'static)) -> String {
     causes.fold(error.to_string(), |text, why| if text.contains(&why) { text } else { format!("{text}: {why}") })
 }
 
-/// Puts a text on one line, and omits its middle if it has more than `most` characters.
+/// Omits the digests from the keys in a text. Errors reach callers who have no right to the name.
+fn without_digests(text: &str) -> String {
+    let words = text.split('-').map(|word| if word.parse::<Digest>().is_ok() { "…" } else { word });
+    words.collect::<Vec<_>>().join("-")
+}
+
+/// Puts a text on one line without digests, and omits its middle if it has more than `most` characters.
 fn shorten(text: &str, most: usize) -> String {
-    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text = without_digests(text).split_whitespace().collect::<Vec<_>>().join(" ");
     let length = text.chars().count();
     if length <= most {
         return text;
@@ -123,5 +131,11 @@ mod tests {
     fn long_text_keeps_both_ends() {
         assert_eq!(shorten("one\n  two", 8), "one two");
         assert_eq!(shorten("äbcdefghijklmnö", 6), "äbc… …mnö");
+    }
+
+    #[test]
+    fn key_is_quoted_without_its_digest() {
+        let error = std::io::Error::other(format!("cannot open objects/07-{}-0a#1", Digest::of(b"")));
+        assert_eq!(describe(&error), "cannot open objects/07-…-0a#1");
     }
 }
