@@ -193,6 +193,18 @@ fn new_cluster_recovers_from_a_backup_in_global_storage() {
 }
 
 #[test]
+fn second_restore_starts_above_the_given_epoch() {
+    let lost = Cluster::start(1, 0);
+    save(&lost, "n1", "app", &files::random(&lost.scratch(), "state", 10, 1), &["--replicas", "0"]);
+    let backup = lost.scratch().join("backup");
+    Run::of(lost.command("n1", ["meta", "backup"]).arg(&backup)).expect(0);
+    let cluster = Cluster::start(1, 0);
+    let discarded = (SECOND_GENERATION + 7).to_string();
+    Run::of(cluster.command("n1", ["meta", "restore", "--yes", "--above-epoch", &discarded]).arg(&backup)).expect(0);
+    assert_eq!(cluster.show("n1", "app")["epoch"], 2 * SECOND_GENERATION);
+}
+
+#[test]
 fn global_storage_runbook_runs_as_written() {
     let document = include_str!("../../../docs/global-storage.md");
     let section = document.split("\n## ").find(|section| section.starts_with("Restore after losing every node"));

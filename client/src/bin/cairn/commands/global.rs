@@ -27,7 +27,7 @@ pub(crate) async fn backup(client: &Client, args: StoredArgs, output: &Output) -
 }
 
 pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> Result<u8, Report> {
-    let AdoptArgs { cluster, yes, dry_run } = args;
+    let AdoptArgs { cluster, mut options } = args;
     let dir = meta::temp_dir()?;
     let backup = match client.backup_of(BackupOf::Manifests(cluster), &dir.path().join("manifests"), false).await {
         Ok(backup) => backup,
@@ -35,14 +35,15 @@ pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> 
     };
     // Without a terminal, proceed unconfirmed. This is safe: a cluster with segments refuses the request, and global
     // storage is not modified.
-    let is_unconfirmed = !yes && !dry_run && !io::stdin().is_terminal();
+    let is_unconfirmed = !options.yes && !options.dry_run && !io::stdin().is_terminal();
     if is_unconfirmed {
         let segments = views::counted(backup.state.segments.len() as u64, "segment", "segments");
         output.note(format_args!(
             "note: adopting {segments} without confirmation, because standard input is not a terminal"
         ));
     }
-    meta::begin(client, &backup, yes || is_unconfirmed, dry_run, output).await
+    options.yes |= is_unconfirmed;
+    meta::begin(client, backup, options, output).await
 }
 
 /// Improves the error of a node that refused to read global storage.

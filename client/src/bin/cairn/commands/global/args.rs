@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use cairn_store::id::ClusterId;
 use clap::Subcommand;
 
+use crate::commands::recovery::args::RestoreOptions;
 use crate::values::path;
 
 #[derive(Debug, Subcommand)]
@@ -42,10 +43,6 @@ pub(crate) struct AdoptArgs {
     /// Cluster whose manifests to adopt. Required if global storage holds more than one other cluster.
     #[arg(long, value_name = "ID")]
     pub(crate) cluster: Option<ClusterId>,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    pub(crate) yes: bool,
-    /// Show what would be restored, and change nothing.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) options: RestoreOptions,
 }

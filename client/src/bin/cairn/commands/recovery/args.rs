@@ -70,6 +70,18 @@ pub(crate) struct RestoreArgs {
     /// Backup file to restore.
     #[arg(value_parser = path())]
     pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) options: RestoreOptions,
+}
+
+/// Limit of `--above-epoch`, which keeps epochs exact as JSON numbers.
+const EPOCH_MAX: u64 = 1 << 52;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreOptions {
+    /// Start above the epochs of a discarded cluster that was restored earlier. Give any epoch that it issued.
+    #[arg(long, value_name = "EPOCH", value_parser = clap::value_parser!(u64).range(..=EPOCH_MAX))]
+    pub(crate) above_epoch: Option<u64>,
     /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,

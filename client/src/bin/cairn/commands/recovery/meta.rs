@@ -10,8 +10,9 @@ use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::wire::BackupOf;
 use cairn_client::requests::backup::read_backup;
 use cairn_store::meta::Backup;
+use cairn_store::segment::Epoch;
 
-use crate::commands::recovery::args::{BackupArgs, InspectArgs, RestoreArgs};
+use crate::commands::recovery::args::{BackupArgs, InspectArgs, RestoreArgs, RestoreOptions};
 use crate::destination;
 use crate::terminal::confirm::confirm;
 use crate::terminal::output::{Output, print_file};
@@ -59,22 +60,27 @@ pub(crate) async fn inspect(args: &InspectArgs, output: &Output) -> Result<u8, R
 }
 
 pub(crate) async fn restore(client: &Client, args: RestoreArgs, output: &Output) -> Result<u8, Report> {
-    let RestoreArgs { file, yes, dry_run } = args;
+    let RestoreArgs { file, options } = args;
     // Read and verify the whole backup before changing anything.
     let backup = read(file).await?;
-    begin(client, &backup, yes, dry_run, output).await
+    begin(client, backup, options, output).await
 }
 
 /// Restores `backup` into a cluster that has no segments.
 pub(crate) async fn begin(
     client: &Client,
-    backup: &Backup,
-    yes: bool,
-    dry_run: bool,
+    mut backup: Backup,
+    options: RestoreOptions,
     output: &Output,
 ) -> Result<u8, Report> {
+    let RestoreOptions { above_epoch, yes, dry_run } = options;
+    backup.state.floor = backup.state.floor.max(Epoch(above_epoch.unwrap_or_default()));
+    let backup = &backup;
     let hello = client.hello().await?;
     check_target(client, backup).await?;
+    if above_epoch.is_some() && client.recovery().await?.is_some() {
+        output.note("warning: this restore has begun earlier, and keeps the --above-epoch of its first attempt");
+    }
     if backup.state.access.is_closed && !client.is_closed().await? {
         let message = "the backup is from a closed cluster, but this one would let every caller read it";
         return Err(Report::invalid(message, "run `cairn access close` first"));
@@ -125,7 +131,7 @@ async fn check_target(client: &Client, backup: &Backup) -> Result<(), Report> {
             let what =
                 format!("the cluster was restored from another backup: revision {revision} of cluster {cluster}");
             Err(Error::new(Code::Conflict, what)
-                .hint("continue with that backup: a cluster can be restored only once")
+                .hint("continue with that backup, or restore into a new cluster with --above-epoch")
                 .into())
         }
         None if client.status().await?.segments > 0 => {
