@@ -44,6 +44,11 @@ pub trait Objects: Send + Sync {
 
     /// Deletes an object if it exists.
     async fn delete(&self, key: &str) -> Result<(), ObjectError>;
+
+    /// Deletes old temporary files and empty directories under a directory. Only a file system has any.
+    async fn delete_leftovers(&self, _folder: &str) -> Result<(), ObjectError> {
+        Ok(())
+    }
 }
 
 /// An upload in progress. Dropping it creates no object, but a later upload with the same key and size may resume it.

@@ -118,7 +118,7 @@ impl Objects for StoredObjects {
         let created = match &self.backend {
             Backend::Bucket(bucket) => bucket.create(&path, bytes).await,
             Backend::Directory(directory) => {
-                directory.check().await?;
+                directory.check(key).await?;
                 directory.create(path, bytes).await
             }
         };
@@ -134,7 +134,7 @@ impl Objects for StoredObjects {
         match &self.backend {
             Backend::Bucket(bucket) => upload::begin(bucket, &self.broken, path, size).await,
             Backend::Directory(directory) => {
-                directory.check().await?;
+                directory.check(key).await?;
                 upload::begin_whole(directory, path, size).await
             }
         }
@@ -198,6 +198,13 @@ impl Objects for StoredObjects {
             Err(error) => Err(error),
         }
     }
+
+    async fn delete_leftovers(&self, folder: &str) -> Result<(), ObjectError> {
+        match &self.backend {
+            Backend::Bucket(_) => Ok(()),
+            Backend::Directory(directory) => directory.delete_leftovers(folder).await.map_err(failed),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -208,7 +215,7 @@ mod tests {
     use crate::env::PART_BYTES;
 
     #[tokio::test]
-    async fn directory_store_works_only_once_the_directory_exists() {
+    async fn directory_store_works_only_once_the_directory_and_its_mark_exist() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("tier");
         let store = StoredObjects::open(&format!("file://{}", folder.display()), Vec::new()).unwrap();
@@ -218,6 +225,10 @@ mod tests {
         );
         assert!(store.upload("a/b", 1).await.is_err() && !folder.exists());
         std::fs::create_dir(&folder).unwrap();
+        // A mount point is empty while nothing is mounted.
+        assert!(store.upload("a/b", 1).await.is_err() && store.create("a/b", "one".into()).await.is_err());
+        assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
+        assert_eq!(store.create(cairn_store::archive::key::MARK, "{}".into()).await, Ok(true));
         assert_eq!(store.size("a/b").await, Err(ObjectError::Missing));
         assert_eq!(
             (store.create("a/b", "one".into()).await, store.create("a/b", "two".into()).await),

@@ -5,8 +5,10 @@ use std::io::{self, ErrorKind, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use cairn_store::archive::key::MARK;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, Result};
@@ -20,6 +22,10 @@ use crate::env::ObjectError;
 
 /// Errors with which file systems refuse all hard links: SMB, FAT and those in user space.
 const NO_LINKS: [Errno; 3] = [Errno::OPNOTSUPP, Errno::PERM, Errno::NOSYS];
+/// Time without a change after which no upload can be using a temporary file or an empty directory.
+const LEFTOVER_AGE: Duration = Duration::from_secs(24 * 3600);
+/// Levels of directories below a cluster's: one for the part, and one for the segment.
+const DEPTH_MAX: u32 = 2;
 
 /// A directory, and the threads that access it.
 pub(super) struct Directory {
@@ -34,16 +40,31 @@ impl Directory {
         Ok(Self { store, threads: Arc::new(Threads::new()?), root })
     }
 
-    /// Checks that the directory exists, so that nothing is written in place of an unmounted file system.
-    pub(super) async fn check(&self) -> Result<(), ObjectError> {
+    /// Checks that `key` may be written: the directory exists, and has the mark unless `key` is the mark. Nothing must be
+    /// written in place of an unmounted file system.
+    pub(super) async fn check(&self, key: &str) -> Result<(), ObjectError> {
         let root = self.root.clone();
-        let why = match self.threads.run(async move { Ok(tokio::fs::metadata(root).await) }).await {
-            Ok(Ok(found)) if found.is_dir() => return Ok(()),
+        let look_up = async move {
+            let is_dir = tokio::fs::metadata(&root).await?.is_dir();
+            io::Result::Ok((is_dir, is_dir && tokio::fs::try_exists(root.join(MARK)).await?))
+        };
+        let why = match self.threads.run(async move { Ok(look_up.await) }).await {
+            Ok(Ok((true, has_mark))) if has_mark || key == MARK => return Ok(()),
+            Ok(Ok((true, _))) => format!("has no {MARK}: check that it is mounted"),
             Ok(Err(error)) if error.kind() != ErrorKind::NotFound => format!("cannot be accessed: {error}"),
             Ok(_) => "does not exist".to_owned(),
             Err(error) => format!("cannot be accessed: {}", describe(&error)),
         };
         Err(ObjectError::Failed(format!("the directory {} {why}", self.root.display())))
+    }
+
+    /// Deletes the temporary files of interrupted uploads, and the directories of removed segments.
+    pub(super) async fn delete_leftovers(&self, folder: &str) -> Result<()> {
+        let folder = self.root.join(folder);
+        let delete = move || delete_leftovers(&folder, SystemTime::now() - LEFTOVER_AGE, DEPTH_MAX);
+        let deleted =
+            async move { tokio::task::spawn_blocking(delete).await.map_err(|source| Error::JoinError { source }) };
+        self.threads.run(deleted).await
     }
 
     /// Creates an object, or fails with `AlreadyExists`.
@@ -79,6 +100,26 @@ impl Directory {
         };
         self.threads.run(read).await
     }
+}
+
+/// Deletes the leftovers that last changed before `cutoff`. Errors are ignored, because the next sweep tries again.
+fn delete_leftovers(folder: &Path, cutoff: SystemTime, depth: u32) {
+    for entry in fs::read_dir(folder).into_iter().flatten().map_while(io::Result::ok) {
+        let path = entry.path();
+        let is_old = || entry.metadata().and_then(|found| found.modified()).is_ok_and(|changed| changed < cutoff);
+        if depth > 0 && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            // Only an empty directory can be removed.
+            if !(is_old() && fs::remove_dir(&path).is_ok()) {
+                delete_leftovers(&path, cutoff, depth - 1);
+            }
+        } else if entry.file_name().to_str().is_some_and(is_temporary) && is_old() {
+            let _ = fs::remove_file(&path);
+        }
+    }
+}
+
+fn is_temporary(name: &str) -> bool {
+    name.split_once('#').is_some_and(|(_, number)| number.parse::<u64>().is_ok())
 }
 
 fn lacks_links(error: &Error) -> bool {
@@ -131,7 +172,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("loop");
         std::os::unix::fs::symlink(&root, &root).unwrap();
-        let why = Directory::new(root).unwrap().check().await.unwrap_err().to_string();
+        let why = Directory::new(root).unwrap().check(MARK).await.unwrap_err().to_string();
         assert!(why.contains("cannot be accessed") && why.contains("symbolic links"), "{why}");
     }
 }
