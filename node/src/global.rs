@@ -1,13 +1,14 @@
 //! This node's access to global storage.
 //!
 //! - [`mark`]: identifies the global storage at the configured address;
-//! - [`upload`]: uploads a local copy;
+//! - [`upload`]: uploads a local copy; `retries`: decides when a failed upload is repeated;
 //! - [`salvage`]: reads what a former cluster left in global storage.
 //!
 //! The order of writes is bytes, block table, manifest, and only then the entry in the Raft log. Only requests that
 //! ask for global storage wait for it.
 
 pub mod mark;
+mod retries;
 pub mod salvage;
 pub mod upload;
 
@@ -32,6 +33,7 @@ use crate::raft::rpc::GlobalReport;
 use crate::storage::{RENEW_BEFORE, Storage};
 use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
+use retries::Retries;
 
 /// Limit on concurrent foreground uploads, and on concurrent downloads. Each transfer holds several parts of
 /// [`crate::env::PART_BYTES`] in memory.
@@ -40,10 +42,6 @@ const TRANSFERS_MAX: usize = 4;
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of upload attempts that are remembered.
 const ATTEMPTS_MAX: usize = 1024;
-/// Back-off before a failed upload of a version is retried.
-const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
-/// Maximum number of failed uploads that are remembered.
-const FAILED_MAX: usize = 4096;
 /// Maximum number of steps in an archive plan.
 const STEPS_MAX: usize = 256;
 /// Time-out of one request to the object store, including its internal retries.
@@ -142,10 +140,12 @@ pub struct GlobalStorage {
 struct UploadTable {
     attempts: BTreeMap<CopyId, UploadAttempt>,
     busy: BTreeSet<(SegmentId, Version)>,
-    failed: BTreeMap<(SegmentId, Version), Duration>,
+    retries: Retries,
     last_failure: Option<String>,
     /// Whether the last write failed.
     write_failed: bool,
+    /// Number of versions that this node's last sweep found in global storage, but not in the cluster's history.
+    unknown_commits: usize,
 }
 
 /// One attempt to upload a copy.
@@ -206,7 +206,7 @@ impl GlobalStorage {
     pub fn set(&self, found: CheckResult) {
         if matches!(found, CheckResult::Writable(_)) {
             // Retry immediately the uploads that failed during the outage.
-            self.lock().failed.clear();
+            self.lock().retries = Retries::default();
             self.ended.notify_one();
         }
         self.found.send_replace(found);
@@ -254,8 +254,8 @@ impl GlobalStorage {
     /// Returns the versions that are being uploaded or are backing off after a failure.
     pub fn busy(&self, now: Duration) -> BTreeSet<(SegmentId, Version)> {
         let mut inner = self.lock();
-        inner.failed.retain(|_, until| *until > now);
-        inner.busy.iter().chain(inner.failed.keys()).copied().collect()
+        inner.retries.expire(now);
+        inner.busy.iter().copied().chain(inner.retries.delayed()).collect()
     }
 
     /// Marks a version as being uploaded. `None` if it already is.
@@ -273,10 +273,23 @@ impl GlobalStorage {
         now: Duration,
     ) {
         self.record_upload(ended);
-        let mut inner = self.lock();
-        if ended.is_err() && inner.failed.len() < FAILED_MAX {
-            inner.failed.insert((segment, version), now + FAILURE_BACKOFF);
-        }
+        let is_overtaken = self.cluster.now().state.version(segment, version).is_none();
+        self.lock().retries.record((segment, version), ended.is_err(), is_overtaken, now);
+    }
+
+    /// Returns whether this node's last uploads of a segment have failed or were overtaken by retention.
+    pub(crate) fn needs_record(&self, segment: SegmentId) -> bool {
+        self.lock().retries.needs_record(segment)
+    }
+
+    pub(crate) fn set_unknown_commits(&self, count: usize) {
+        self.lock().unknown_commits = count;
+    }
+
+    /// Returns the reason why this node's sweeps delete nothing, if any.
+    pub(crate) fn sweep_problem(&self) -> Option<String> {
+        let count = self.lock().unknown_commits;
+        (count > 0).then(|| format!("global storage has {count} versions that the cluster has lost, so it is not swept: see docs/global-storage.md#roll-back-all-machines"))
     }
 
     /// Records the result of an upload without a back-off. A waiting caller decides for itself whether to retry.
@@ -367,7 +380,8 @@ impl GlobalStorage {
 
     /// Returns this node's report on its global storage.
     pub fn status(&self) -> GlobalReport {
-        GlobalReport { address: self.objects().map(|objects| objects.address()), failure: self.last_failure() }
+        let failure = self.last_failure().or_else(|| self.sweep_problem());
+        GlobalReport { address: self.objects().map(|objects| objects.address()), failure }
     }
 
     /// Returns the parameters of an archive plan. With `mine`, the plan covers this node's own uploads.
@@ -380,12 +394,18 @@ impl GlobalStorage {
             most: STEPS_MAX,
             busy: if mine { self.busy(self.env.clock.now()) } else { Default::default() },
             paused: state.uploads.keys().copied().filter(|segment| mine && self.is_paused(state, *segment)).collect(),
+            uploads: state.uploads.clone(),
+            time: state.time,
         }
     }
 
-    /// Returns whether a segment's next background upload waits for one on this node, or for the rest after any.
+    /// Returns whether a segment's next background upload waits: for one on this node, for a rest, or after failures.
     fn is_paused(&self, state: &State, segment: SegmentId) -> bool {
         let policy = state.archive(segment).and_then(|archive| archive.policy).unwrap_or(self.limits.archive);
+        let has_given_up = self.lock().retries.has_given_up(segment, self.env.clock.now());
+        if has_given_up && self.has_successor(state, segment) {
+            return true;
+        }
         match state.upload_of(segment) {
             None => false,
             Some(Upload::Resting { .. }) => policy == Policy::Background,
@@ -396,10 +416,22 @@ impl GlobalStorage {
         }
     }
 
+    /// Returns whether another member would take over this node's recorded upload. A holder yields only to a holder.
+    fn has_successor(&self, state: &State, segment: SegmentId) -> bool {
+        let Some(Upload::Running { version, .. }) = state.uploads.get(&segment) else { return false };
+        let Some(record) = state.version(segment, *version) else { return false };
+        let holds = |node| record.durable().any(|copy| copy.node == node);
+        let me = self.cluster.me();
+        let mut others = state.tiers.keys().copied().filter(|node| *node != me && state.stays(*node));
+        others.any(|node| self.is_writable_by(state, node) && (holds(node) || !holds(me)))
+    }
+
     /// Returns the version of a segment that another member has recorded as its upload, and may still be uploading.
     pub(crate) fn uploaded_elsewhere(&self, state: &State, segment: SegmentId) -> Option<Version> {
         let Upload::Running { node, version, .. } = state.upload_of(segment)? else { return None };
-        (node != self.cluster.me() && state.is_up(node) && self.is_writable_by(state, node)).then_some(version)
+        let is_able = node != self.cluster.me() && state.is_up(node) && self.is_writable_by(state, node);
+        // A record that was applied after the end of the upload stays until it expires.
+        (is_able && !state.is_archived(segment, version)).then_some(version)
     }
 
     /// Reports a corrupt or missing object to the cluster. Gives up after the idle time-out.

@@ -194,6 +194,8 @@ impl Archive {
 
 /// Time for which a recorded upload lasts unless it is renewed, in log time.
 pub const UPLOAD_TTL: Duration = Duration::from_secs(300);
+/// Time for which a member leaves a segment to others after repeated failures. Its record expires meanwhile.
+pub const UPLOAD_PAUSE: Duration = UPLOAD_TTL.saturating_mul(2);
 
 /// The state of a segment's background uploads, if they are long enough to be recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

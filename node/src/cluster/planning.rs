@@ -46,7 +46,8 @@ fn survey_where(
     rule: &repair::Rule,
     counts: impl Fn(&Segment) -> bool,
 ) -> repair::Plan {
-    let rule = rule_in(state, rule.clone());
+    let mut rule = rule_in(state, rule.clone());
+    rule.busy.extend(state.uploads.keys().filter_map(|segment| state.surplus_in_upload(*segment)));
     let segments = state.segments.values().map(Arc::as_ref).filter(|segment| counts(segment));
     repair::plan(&sites(state, after), segments, &rule)
 }
@@ -58,7 +59,8 @@ fn rule_in(state: &State, rule: repair::Rule) -> repair::Rule {
 
 /// Returns all repair steps for one segment.
 pub fn repairs_of(state: &State, after: Duration, segment: SegmentId) -> Vec<Step> {
-    let rule = rule_in(state, repair::Rule { most: usize::MAX, ..repair::Rule::default() });
+    let busy = state.surplus_in_upload(segment).into_iter().collect();
+    let rule = rule_in(state, repair::Rule { most: usize::MAX, busy, ..repair::Rule::default() });
     repair::plan(&sites(state, after), state.segments.get(&segment).map(Arc::as_ref), &rule).steps
 }
 
@@ -134,7 +136,10 @@ pub fn backlog(state: &State, rule: &archive::Rule) -> archive::Plan {
             let tier = state.tiers.get(&member.id)?.tier()?;
             let executor = member.profile.role == Role::Executor;
             let (node, up, draining) = (member.id, member.up, member.draining);
-            (Some(tier) == rule.tier).then_some(archive::Site { node, up, executor, draining })
+            let unused = member.profile.capacity.saturating_sub(state.used_bytes(node));
+            // All members must choose the same uploader, and older releases ignore space.
+            let free = if state.level >= Level::PATCHES { unused } else { u64::MAX };
+            (Some(tier) == rule.tier).then_some(archive::Site { node, up, executor, draining, free })
         })
         .collect();
     archive::plan(&sites, state.segments.values().map(|segment| (segment.as_ref(), state.archive(segment.id))), rule)

@@ -35,6 +35,8 @@ pub(crate) struct Survey {
     pub(crate) backlog: Plan,
     /// Number of corrupt and missing objects in global storage.
     pub(crate) lost_objects: usize,
+    /// Number of objects in global storage that the cluster no longer uses.
+    pub(crate) former_objects: usize,
     /// Some of the segments whose newest version lacks copies.
     pub(crate) lacking: Vec<SegmentId>,
 }

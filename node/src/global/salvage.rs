@@ -56,7 +56,7 @@ pub async fn from_manifests(global: &GlobalStorage, cluster: ClusterId) -> Resul
     let read = futures::stream::iter(stems).map(|(stem, _)| {
         let (objects, there) = (&objects, &there);
         async move {
-            let manifest = read(global, &**objects, &stem).await?;
+            let manifest = read_manifest(global, &**objects, &stem).await?;
             let size = there.get(&stem);
             let sound = manifest.filter(|manifest| manifest.stem() == stem && size == Some(&manifest.size));
             if sound.is_none() {
@@ -91,7 +91,11 @@ async fn listed(
 }
 
 /// Reads a manifest. `None` if it is corrupt.
-async fn read(global: &GlobalStorage, objects: &dyn Objects, stem: &Stem) -> Result<Option<Manifest>, GlobalError> {
+pub(crate) async fn read_manifest(
+    global: &GlobalStorage,
+    objects: &dyn Objects,
+    stem: &Stem,
+) -> Result<Option<Manifest>, GlobalError> {
     let key = stem.key(Part::Manifest).to_string();
     let most = u64::try_from(MANIFEST_BYTES_MAX).unwrap_or(u64::MAX);
     let size = call(&global.env, objects.size(&key)).await?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_client::protocol::api::{Error, GlobalStatus, TierNode};
 use cairn_store::id::NodeId;
+use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::plan::archive::Plan;
 use cairn_store::segment::CopyState;
@@ -64,10 +65,17 @@ impl Service {
     /// Returns the health problems of global storage that this node knows of. Its errors may name the bucket.
     pub(super) fn tier_reasons(&self, state: &State, survey: &Survey, with_names: bool) -> Vec<String> {
         let core = &self.core;
+        // A rolling upgrade waits for health, and older releases neither report nor replace these objects.
+        let former = if state.level >= Level::PATCHES { survey.former_objects } else { 0 };
         if state.tiers.is_empty() {
-            return Vec::new();
+            let hint = "set global.url, or give them up with global.archive = never";
+            let reason = format!("{former} versions are archived, but no node has global storage: {hint}");
+            return if former > 0 { vec![reason] } else { Vec::new() };
         }
-        let mut reasons = Vec::new();
+        let mut reasons = Vec::from_iter(core.global.sweep_problem());
+        if former > 0 && state.tier().is_some() {
+            reasons.push(format!("global storage has a new id, and {former} versions have not been uploaded again"));
+        }
         for (node, reach) in &state.tiers {
             if reach.tier().is_none() {
                 let own = core.global.last_failure().filter(|_| with_names && *node == core.me());

@@ -81,6 +81,11 @@ fn is_settled(state: &State, rule: &Rule, segment: &Segment) -> bool {
         && segment.versions.values().all(has_its_copies)
         && (state.tiers.is_empty() || !segment.versions.keys().copied().any(waits))
         && lost_objects(state, segment) == 0
+        && former_objects(state, rule, segment) == 0
+}
+
+fn former_objects(state: &State, rule: &Rule, segment: &Segment) -> usize {
+    state.archive(segment.id).map_or(0, |archive| archive::objects_in_former_storage(archive, rule))
 }
 
 fn lost_objects(state: &State, segment: &Segment) -> usize {
@@ -103,6 +108,7 @@ fn examine(core: &Core, unsettled: &State) -> Survey {
         repairs: repairs::describe(unsettled, after),
         backlog: if unsettled.tiers.is_empty() { Plan::default() } else { backlog(unsettled, &rule) },
         lost_objects: segments().map(|segment| lost_objects(unsettled, segment)).sum(),
+        former_objects: segments().map(|segment| former_objects(unsettled, &rule, segment)).sum(),
         lacking: lacking.take(LACKING_MAX).map(|segment| segment.id).collect(),
     }
 }

@@ -6,10 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use crate::archive::{Archive, Object, Policy};
+use imbl::OrdMap;
+
+use crate::archive::{Archive, Object, Policy, Upload};
 use crate::id::{ClusterId, NodeId, SegmentId, TierId};
 use crate::segment::{CopyState, Segment, Version, VersionRecord};
-use crate::time::WallTime;
+use crate::time::{LogTime, WallTime};
 
 /// A member that can reach global storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub struct Site {
     pub executor: bool,
     /// Whether the member is draining. A draining member fetches no copies.
     pub draining: bool,
+    /// Unused capacity, in bytes.
+    pub free: u64,
 }
 
 /// The inputs of a plan other than members and segments.
@@ -41,6 +45,10 @@ pub struct Rule {
     pub busy: BTreeSet<(SegmentId, Version)>,
     /// Segments whose next upload has to wait.
     pub paused: BTreeSet<SegmentId>,
+    /// The recorded uploads, including expired ones.
+    pub uploads: OrdMap<SegmentId, Upload>,
+    /// The current log time.
+    pub time: LogTime,
 }
 
 /// A version to upload. Steps sort oldest first.
@@ -90,7 +98,7 @@ pub fn plan<'a>(
             // If the object is already uploaded, the member needs no copy.
             let put =
                 archive.and_then(|archive| archive.objects.get(version)).is_some_and(|object| is_put(object, rule));
-            let mine = rule.me.is_some() && uploader(&sites, segment.id, record, put) == rule.me;
+            let mine = rule.me.is_some() && uploader(&sites, segment.id, record, put, rule) == rule.me;
             if mine && !rule.paused.contains(&segment.id) && !rule.busy.contains(&(segment.id, *version)) {
                 let (created, size) = (record.created, record.size);
                 steps.push(Step { created, segment: segment.id, version: *version, size });
@@ -107,9 +115,33 @@ pub fn plan<'a>(
 pub fn waits(segment: &Segment, version: Version, archive: Option<&Archive>, rule: &Rule) -> bool {
     let object = archive.and_then(|archive| archive.objects.get(&version));
     let policy = archive.and_then(|archive| archive.policy).unwrap_or(rule.policy);
-    // Regardless of the policy, an uploaded object gets its manifest and is replaced if it is lost.
-    let begun = object.is_some_and(|object| object.cluster == rule.cluster && !object.is_whole());
-    (begun || policy.wants(version, segment.head)) && !object.is_some_and(|object| is_whole(object, rule))
+    if object.is_some_and(|object| is_whole(object, rule)) {
+        return false;
+    }
+    // Regardless of the policy, an uploaded object gets its manifest, and is replaced if it or its storage is lost.
+    object.is_some_and(|object| object.cluster == rule.cluster)
+        || policy.wants(version, segment.head)
+        || (version == segment.head && has_missed_upload(segment, policy, archive, rule))
+}
+
+/// Returns whether the last version that `every:K` selected was removed, and neither it nor a later one is archived.
+fn has_missed_upload(segment: &Segment, policy: Policy, archive: Option<&Archive>, rule: &Rule) -> bool {
+    let Policy::Every(nth @ 1..) = policy else { return false };
+    let selected = Version(segment.head.0 - segment.head.0 % u64::from(nth));
+    let mut since = archive.into_iter().flat_map(|archive| archive.objects.range(selected..));
+    selected != Version::NONE
+        && !segment.versions.contains_key(&selected)
+        && !since.any(|(_, object)| is_whole(object, rule))
+}
+
+/// Counts a segment's objects in storage that the cluster no longer uses. A cluster without any storage has given them
+/// up on purpose if the default policy or the segment's is [`Policy::Never`].
+pub fn objects_in_former_storage(archive: &Archive, rule: &Rule) -> usize {
+    match rule.tier {
+        Some(tier) => archive.objects.values().filter(|it| it.cluster == rule.cluster && it.tier != tier).count(),
+        None if rule.policy == Policy::Never || archive.policy == Some(Policy::Never) => 0,
+        None => archive.objects.len(),
+    }
 }
 
 /// Returns whether an object is durable, belongs to this cluster and is in the cluster's current storage.
@@ -125,16 +157,35 @@ fn is_whole(object: &Object, rule: &Rule) -> bool {
 
 /// Chooses the member that uploads a version. It prefers holders of a durable copy, and among them storage-only
 /// nodes. Ties are broken differently for each segment. If no holder reaches global storage, any member that does is
-/// chosen. Unless the object is already uploaded, that member must first fetch a copy, so it must not be draining.
-fn uploader(sites: &BTreeMap<NodeId, Site>, segment: SegmentId, record: &VersionRecord, put: bool) -> Option<NodeId> {
+/// chosen. Unless the object is already uploaded, that member must first fetch a copy, so it must not be draining, and
+/// should have room.
+///
+/// A member keeps an upload that it has recorded. If the record expires, the next member in that order takes over.
+fn uploader(
+    sites: &BTreeMap<NodeId, Site>,
+    segment: SegmentId,
+    record: &VersionRecord,
+    put: bool,
+    rule: &Rule,
+) -> Option<NodeId> {
     let [.., a, b, c, d, e, f, g, h] = segment.0.into_bytes();
     let tie = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
     let drawn = |node: NodeId| (node.0 ^ tie).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let rank = |site: &&Site| (site.executor, drawn(site.node), site.node);
+    let recorded = match rule.uploads.get(&segment) {
+        Some(Upload::Running { node, until, .. }) => sites.get(node).map(|site| (site, *until > rule.time)),
+        Some(Upload::Resting { .. }) | None => None,
+    };
+    let order = |site: &Site| (site.executor, drawn(site.node), site.node);
+    let rank = |site: &Site| match recorded {
+        Some((current, true)) => (site.node != current.node, order(site)),
+        Some((failed, false)) => (order(site) <= order(failed), order(site)),
+        None => (false, order(site)),
+    };
     let holders = record.durable().filter_map(|copy| sites.get(&copy.node)).filter(|site| site.up);
     let is_there = record.durable().next().is_some();
-    let any_member = || sites.values().filter(|site| site.up && (put || (is_there && !site.draining)));
-    holders.min_by_key(rank).or_else(|| any_member().min_by_key(rank)).map(|site| site.node)
+    let others = sites.values().filter(|site| site.up && (put || (is_there && !site.draining)));
+    let holder = holders.min_by_key(|site| rank(site));
+    holder.or_else(|| others.min_by_key(|site| (!put && site.free < record.size, rank(site)))).map(|site| site.node)
 }
 
 #[cfg(test)]
@@ -147,14 +198,23 @@ mod tests {
     use crate::digest::Digest;
     use crate::id::{CopyId, RequestId};
     use crate::segment::{Copy, Epoch, Kind, Registration};
-    use crate::time::LogTime;
 
     const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
     const TIER: TierId = TierId(Uuid::from_u128(2));
 
     fn rule() -> Rule {
         let (policy, busy) = (Policy::Background, BTreeSet::new());
-        Rule { cluster: CLUSTER, tier: Some(TIER), policy, me: None, most: 10, busy, paused: BTreeSet::new() }
+        Rule {
+            cluster: CLUSTER,
+            tier: Some(TIER),
+            policy,
+            me: None,
+            most: 10,
+            busy,
+            paused: BTreeSet::new(),
+            uploads: OrdMap::new(),
+            time: LogTime(10),
+        }
     }
 
     /// Returns a segment with versions 1 to `head`, ten bytes each, on `holders`. Higher versions were committed
@@ -200,7 +260,7 @@ mod tests {
     }
 
     fn site(node: u64, executor: bool) -> Site {
-        Site { node: NodeId(node), up: true, executor, draining: false }
+        Site { node: NodeId(node), up: true, executor, draining: false, free: 10 }
     }
 
     #[test]
@@ -220,6 +280,7 @@ mod tests {
             (None, Some(Object { state: CopyState::Corrupt, ..object() }), true),
             (Some(Policy::Never), Some(Object { state: CopyState::Missing, ..object() }), true),
             (None, Some(Object { tier: TierId(Uuid::nil()), ..object() }), true),
+            (Some(Policy::Never), Some(Object { tier: TierId(Uuid::nil()), ..object() }), true),
             (None, Some(Object { cluster: ClusterId(Uuid::nil()), ..object() }), true),
             (Some(Policy::Never), Some(Object { cluster: ClusterId(Uuid::nil()), ..object() }), false),
         ];
@@ -271,5 +332,55 @@ mod tests {
         let turns = [3, 4]
             .map(|me| plan(&sites, [(&lost, Some(&begun))], &Rule { me: Some(NodeId(me)), ..rule() }).steps.len());
         assert_eq!(turns.iter().sum::<usize>(), 1, "publishing the manifest needs no copy");
+    }
+
+    #[test]
+    fn newest_version_replaces_a_kth_version_that_was_removed_before_its_upload() {
+        let pending = |nth: u32, oldest: u64, archived: Option<u64>| {
+            let mut segment = segment(1, 7, &[1]);
+            segment.versions.retain(|version, _| version.0 >= oldest || Some(version.0) == archived);
+            let objects = archived.map(|version| (Version(version), object())).into_iter().collect();
+            let archive = Archive { policy: Some(Policy::Every(nth)), objects, ..Archive::default() };
+            (oldest..=7).filter(|it| waits(&segment, Version(*it), Some(&archive), &rule())).collect::<Vec<_>>()
+        };
+        assert_eq!(pending(5, 5, None), [5]);
+        assert_eq!(pending(5, 6, None), [7]);
+        assert_eq!(pending(5, 6, Some(4)), [7]);
+        assert!(pending(5, 6, Some(6)).is_empty(), "one replacement is enough");
+        assert!(pending(8, 6, None).is_empty(), "no version has been selected yet");
+    }
+
+    #[test]
+    fn uploader_has_room_for_its_copy_and_changes_when_its_record_expires() {
+        let sites = [site(1, true), site(2, true), Site { free: 9, ..site(3, false) }];
+        let sites = sites.into_iter().map(|site| (site.node, site)).collect();
+        let chosen = |holders: &[u64], recorded: Option<(u64, u64)>| {
+            let Segment { id, head: version, versions, .. } = segment(1, 1, holders);
+            let running = |(node, until)| Upload::Running {
+                version,
+                node: NodeId(node),
+                since: LogTime(0),
+                until: LogTime(until),
+            };
+            let rule = Rule { uploads: recorded.map(|it| (id, running(it))).into_iter().collect(), ..rule() };
+            uploader(&sites, id, &versions[&version], false, &rule).unwrap().0
+        };
+        assert_ne!(chosen(&[9], None), 3);
+        assert_eq!(chosen(&[1, 2, 3], None), 3, "a holder needs no room");
+        assert_eq!(chosen(&[1, 2, 3], Some((2, 11))), 2);
+        let after = |failed| chosen(&[1, 2, 3], Some((failed, 10)));
+        assert_eq!(BTreeSet::from([after(3), after(after(3))]), BTreeSet::from([1, 2]));
+        assert_eq!(after(after(after(3))), 3);
+        assert_eq!(chosen(&[3], Some((3, 10))), 3, "no other member fetches a copy");
+    }
+
+    #[test]
+    fn objects_are_in_former_storage_until_it_is_given_up() {
+        let archive = Archive { objects: [(Version(1), object())].into(), ..Archive::default() };
+        let count = |tier, policy| objects_in_former_storage(&archive, &Rule { tier, policy, ..rule() });
+        assert_eq!(count(Some(TIER), Policy::Background), 0);
+        assert_eq!(count(Some(TierId(Uuid::nil())), Policy::Never), 1);
+        assert_eq!(count(None, Policy::Background), 1);
+        assert_eq!(count(None, Policy::Never), 0);
     }
 }

@@ -1,8 +1,10 @@
-//! Maintenance of global storage that has undeletable, missing or corrupt objects and backups.
+//! Maintenance of global storage that has undeletable, missing or corrupt objects and backups, or that the cluster has
+//! lost track of.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::SystemTime;
 
 use cairn_tests::mounts::Mount;
 use cairn_tests::wait::until;
@@ -103,4 +105,57 @@ fn fsck_global_reports_a_damaged_backup() {
             report["findings"].as_array().unwrap().iter().filter(|found| found["bad"] == true).collect();
         assert!(bad.len() == 1 && backup.ends_with(bad[0]["path"].as_str().unwrap()), "{report}");
     }
+}
+
+#[test]
+fn name_that_was_created_after_the_snapshot_of_a_rolled_back_cluster_stops_the_sweep() {
+    let mut cluster = start(&[("global.sweep_every", "1s")]);
+    let dir = cluster.node("n1").dir;
+    let snapshot = cluster.scratch().join("snapshot");
+    cluster.crash_all();
+    Run::of(Command::new("cp").arg("-a").arg(&dir).arg(&snapshot)).expect(0);
+    cluster.revive("n1");
+    let key = archive(&cluster, 1);
+    cluster.crash_all();
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&snapshot, &dir).unwrap();
+    cluster.revive("n1");
+    store::until_unhealthy(&cluster, "n1", "1 versions that the cluster has lost");
+    assert!(store::status(&cluster, "n1")["nodes"][0]["failure"].to_string().contains("is not swept"));
+    fs::remove_file(store::folder(&cluster).join(key.replace("/objects/", "/manifests/"))).unwrap();
+    store::until_healthy(&cluster, "n1");
+}
+
+#[test]
+fn cluster_that_has_lost_its_url_is_unhealthy_and_keeps_the_archived_version() {
+    let mut cluster = start(&[]);
+    let key = archive(&cluster, 1);
+    let config = cluster.node("n1").dir.join("cairnd.toml");
+    let text = fs::read_to_string(&config).unwrap();
+    cluster.crash_all();
+    fs::write(&config, text.replace("global.url", "# global.url")).unwrap();
+    cluster.revive("n1");
+    store::until_unhealthy(&cluster, "n1", "no node has global storage");
+    Run::of(
+        cluster.command("n1", ["save", "app", "--replicas", "0", "--keep", "1", "--archive", "never"]).arg(&config),
+    )
+    .expect(0);
+    assert_eq!(store::object(&cluster, "n1", "app", 1)["key"], key);
+    store::until_healthy(&cluster, "n1");
+}
+
+#[test]
+fn sweep_deletes_only_old_temporary_files_and_old_empty_directories() {
+    let cluster = start(&[("global.sweep_every", "1s")]);
+    let object = store::folder(&cluster).join(archive(&cluster, 1));
+    let segment = object.parent().unwrap();
+    let [old_file, new_file, foreign] = ["a#1", "a#2", "a#b"].map(|name| segment.join(name));
+    let [old_dir, new_dir] = ["old", "new"].map(|name| segment.with_file_name(name));
+    [&old_file, &new_file, &foreign].iter().for_each(|file| fs::write(file, "x").unwrap());
+    [&old_dir, &new_dir].iter().for_each(|dir| fs::create_dir(dir).unwrap());
+    for path in [segment, &object, &foreign, &old_file, &old_dir] {
+        fs::File::open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    }
+    until("the leftovers are deleted", || (!old_file.exists() && !old_dir.exists()).then_some(()));
+    assert!([&object, &foreign, &new_file, &new_dir].iter().all(|path| path.exists()));
 }

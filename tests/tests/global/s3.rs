@@ -324,3 +324,17 @@ fn corrupt_or_truncated_object_is_never_served() {
     }
     assert_nothing_lost(&cluster);
 }
+
+#[test]
+fn small_versions_are_archived_although_saves_outrun_their_uploads() {
+    let s3 = S3::start();
+    let cluster = start_two_nodes(&s3, &[]);
+    store::until_reached(&cluster, "n1", 2);
+    s3.faults(json!({ "rate": SMALL, "only": "PUT" }));
+    let file = file(&cluster, "app", SMALL, 1);
+    until("a version is archived", || {
+        save(&cluster, "app", &file, &["--archive", "every:2", "--keep", "1"]).expect(0);
+        (store::status(&cluster, "n1")["archived"] != 0).then_some(())
+    });
+    assert_eq!(store::status(&cluster, "n1")["lost"], 0);
+}

@@ -1,7 +1,8 @@
 //! Uploads the versions that [`cairn_store::plan::archive`] assigns to this node to global storage.
 //!
 //! Global storage holds whole objects, so the upload of a patched version may outlast many newer ones. Such an upload is
-//! recorded in the cluster: retention then keeps its version, and the segment rests afterwards.
+//! recorded in the cluster: retention then keeps its version, and the segment rests afterwards. Smaller uploads are
+//! recorded once retention has overtaken one, or if they keep failing.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -78,16 +79,15 @@ fn begin(core: &Arc<Core>, step: Step, permit: tokio::sync::OwnedSemaphorePermit
     });
 }
 
-/// Returns whether an upload is recorded in the cluster.
+/// Returns whether an upload is recorded in the cluster. A segment has one record at a time, so small versions are
+/// uploaded concurrently and without a record for as long as that works.
 fn is_recorded(core: &Core, step: &Step) -> bool {
-    let was_recorded = core.cluster.view.borrow().state.uploads.contains_key(&step.segment);
-    may_be_recorded(core, step) && (was_recorded || core.transfers.is_large(step.size))
-}
-
-/// Returns whether a record can help. It would delay the other small versions of a policy that wants several.
-fn may_be_recorded(core: &Core, step: &Step) -> bool {
+    let state = core.now().state;
+    let is_sequential = step.size > BLOCK_BYTES as u64 || policy_of(core, step.segment) == Policy::Background;
+    let was_recorded =
+        state.upload_of(step.segment).is_some() || (is_sequential && state.uploads.contains_key(&step.segment));
     core.cluster.links.level() >= Level::PATCHES
-        && (step.size > BLOCK_BYTES as u64 || policy_of(core, step.segment) == Policy::Background)
+        && (was_recorded || core.transfers.is_large(step.size) || core.global.needs_record(step.segment))
 }
 
 fn policy_of(core: &Core, segment: SegmentId) -> Policy {
@@ -100,22 +100,18 @@ fn policy_of(core: &Core, segment: SegmentId) -> Policy {
         .unwrap_or(core.limits.archive)
 }
 
-/// Uploads a version. If it was removed meanwhile because the upload was not recorded, records the next one.
+/// Uploads a version, or the newest if retention removes that version before its upload is recorded.
 async fn upload(core: &Core, step: Step) -> Result<(), GlobalError> {
     let (limits, meter) = (core.limits.archive_payload(), Arc::new(Meter::default()));
     let Step { segment, mut version, .. } = step;
     let is_removed = |version| core.cluster.view.borrow().state.version(segment, version).is_none();
     if !is_recorded(core, &step) {
-        let ended = archive(&core.transfers, segment, version, limits, &meter).await;
-        if is_removed(version) && may_be_recorded(core, &step) {
-            record_newest(core, segment).await;
-        }
-        return ended;
+        return archive(&core.transfers, segment, version, limits, &meter).await;
     }
     record(core, segment, version, false).await;
     let mut _begun = None;
     // Frequent saves remove a version before its record is applied.
-    if is_removed(version) && matches!(policy_of(core, segment), Policy::Background | Policy::Always) {
+    if is_removed(version) && policy_of(core, segment) != Policy::Never {
         let Some(newest) = record_newest(core, segment).await else { return Ok(()) };
         let Some(begun) = core.global.begin(segment, newest) else { return Ok(()) };
         (version, _begun) = (newest, Some(begun));

@@ -21,12 +21,15 @@ use futures::TryStreamExt;
 
 use crate::core::Core;
 use crate::env::Objects;
+use crate::global::salvage::read_manifest;
 use crate::global::{GlobalError, StoredParts, call, is_missing, is_there};
 
 /// Maximum number of unexpired orphaned objects that are remembered. Others count as new in the next pass.
 const SEEN_MAX: usize = 1 << 20;
 /// Number of failed deletions between two checks that the store is still reachable.
 const FAILURES_PER_CHECK: u64 = 16;
+/// Maximum number of manifests of unknown commits that one pass logs.
+const LOGGED_MAX: usize = 1000;
 /// Maximum delay of the first pass, so that a node that restarts often still sweeps.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
 
@@ -41,9 +44,9 @@ pub async fn sweep(core: Arc<Core>) {
             continue;
         }
         due = core.env.clock.now() + core.limits.sweep_every;
-        if core.global.is_keeper()
-            && let Err(error) = pass(&core, &*objects, &mut seen).await
-        {
+        if !core.global.is_keeper() {
+            core.global.set_unknown_commits(0);
+        } else if let Err(error) = pass(&core, &*objects, &mut seen).await {
             tracing::warn!(%error, "failed to sweep global storage; will retry");
         }
     }
@@ -71,11 +74,9 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
     report_lost_objects(core, &before, objects, tier, &there).await;
     // Read the state after the listing, so that no receipt for a listed object is based on a later log time.
     let Ok(view) = core.cluster.read(core.env.clock.now() + core.limits.idle).await else { return Ok(()) };
-    if let Some((stem, _)) = there.iter().find(|(stem, there)| there.manifest && is_ahead(&view.state, stem)) {
-        tracing::error!(
-            key = %stem.key(Part::Manifest),
-            "global storage has a newer version than this cluster, whose disks went back in time: the sweep deletes nothing"
-        );
+    let unknown = count_unknown_commits(core, objects, &view.state, &mut there).await;
+    core.global.set_unknown_commits(unknown);
+    if unknown > 0 {
         return Ok(());
     }
     seen.retain(|stem, _| there.contains_key(stem));
@@ -115,13 +116,67 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
     while let Some(one) = call(&core.env, async { tried.try_next().await }).await? {
         call(&core.env, objects.delete(&one.key)).await?;
     }
-    Ok(())
+    match call(&core.env, objects.delete_leftovers(&cluster.to_string())).await {
+        // The walk of a large directory continues after the time-out.
+        Err(GlobalError::Silent) => Ok(()),
+        ended => ended,
+    }
 }
 
-/// Whether an object's version is newer than the segment's head. Manifests are written after the commit, so this
-/// means that the state has lost acknowledged commits, and global storage may have the only copy.
-fn is_ahead(state: &State, stem: &Stem) -> bool {
-    state.segments.get(&stem.segment).is_some_and(|segment| stem.version > segment.head)
+/// Logs and counts the manifests of commits that `state` has never applied. Manifests are written after the commit, so
+/// the cluster has lost those commits, and global storage may have the only copy. An object whose manifest cannot be
+/// read is removed from `there`, so that this pass keeps it.
+async fn count_unknown_commits(
+    core: &Core,
+    objects: &dyn Objects,
+    state: &State,
+    there: &mut BTreeMap<Stem, StoredParts>,
+) -> usize {
+    let mut unknown = 0;
+    let mut unreadable = Vec::new();
+    for (stem, _) in there.iter().filter(|(_, parts)| parts.manifest) {
+        let Ok(is_unknown) = is_unknown_commit(core, objects, state, stem).await else {
+            unreadable.push(*stem);
+            continue;
+        };
+        if is_unknown {
+            unknown += 1;
+            if unknown <= LOGGED_MAX {
+                tracing::error!(
+                    key = %stem.key(Part::Manifest),
+                    "global storage has a newer version than this cluster, whose disks went back in time: the sweep deletes nothing"
+                );
+            }
+        }
+    }
+    for stem in unreadable {
+        there.remove(&stem);
+    }
+    unknown
+}
+
+async fn is_unknown_commit(
+    core: &Core,
+    objects: &dyn Objects,
+    state: &State,
+    stem: &Stem,
+) -> Result<bool, GlobalError> {
+    if let Some(segment) = state.segments.get(&stem.segment) {
+        let differs = segment.versions.get(&stem.version).is_some_and(|record| record.digest != stem.digest);
+        return Ok(differs || stem.version > segment.head);
+    }
+    if state.gone.contains_key(&stem.segment) {
+        return Ok(false);
+    }
+    core.global.readable()?;
+    // The state forgets the id of a removed segment after an hour, but remembers the last epoch of its name.
+    match read_manifest(&core.global, objects, stem).await {
+        Ok(manifest) => Ok(manifest.is_some_and(|manifest| !state.may_have_removed(&manifest.name, manifest.epoch))),
+        Err(error) => {
+            tracing::warn!(key = %stem.key(Part::Manifest), %error, "failed to read a manifest; keeping its object");
+            Err(error)
+        }
+    }
 }
 
 /// Deletes an object, starting with its manifest so that no manifest refers to missing data.

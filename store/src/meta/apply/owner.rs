@@ -235,6 +235,13 @@ impl State {
         }
     }
 
+    /// Returns whether a segment that had `name` in `epoch` may have been removed. If not, and the segment is unknown,
+    /// this state has never seen its registration (R2).
+    pub fn may_have_removed(&self, name: &Name, epoch: Epoch) -> bool {
+        epoch <= self.last_epoch(name)
+            || self.by_name(name).is_some_and(|successor| epoch < successor.registered.epoch)
+    }
+
     /// Returns the highest epoch that a free name may have had (R2).
     fn last_epoch(&self, name: &Name) -> Epoch {
         let origin = self.origin.as_ref().map(|origin| origin.floor);

@@ -1,6 +1,6 @@
 //! The background upload of a large version, which may take longer than retention would keep the version.
 
-use crate::archive::{UPLOAD_TTL, Upload};
+use crate::archive::{UPLOAD_PAUSE, UPLOAD_TTL, Upload};
 use crate::id::{NodeId, SegmentId};
 use crate::meta::command::{Outcome, Rejection, Reply};
 use crate::meta::state::State;
@@ -38,6 +38,17 @@ impl State {
     pub fn upload_of(&self, id: SegmentId) -> Option<Upload> {
         let is_current = |(Upload::Running { until, .. } | Upload::Resting { until }): &Upload| *until > self.time;
         self.uploads.get(&id).copied().filter(is_current)
+    }
+
+    /// Returns a segment's version whose upload runs or will be retried, if its only repair is to retire a surplus
+    /// copy. That repair waits, because the uploader may have fetched the copy, and would fetch it again.
+    pub fn surplus_in_upload(&self, id: SegmentId) -> Option<(SegmentId, Version)> {
+        let Upload::Running { version, until, .. } = *self.uploads.get(&id)? else { return None };
+        let record = self.version(id, version)?;
+        let is_pending = until.after(UPLOAD_PAUSE) > self.time && !self.is_archived(id, version);
+        let copies = record.copies.len();
+        (is_pending && copies == record.copies_wanted() + 1 && self.live_copies(record) == copies)
+            .then_some((id, version))
     }
 
     /// Returns the version that retention keeps for its upload.

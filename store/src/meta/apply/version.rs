@@ -163,9 +163,10 @@ impl State {
     }
 
     /// Returns the newest version that would survive the loss of all nodes. Only storage that members still use
-    /// counts, because no newer version would ever replace one elsewhere.
+    /// counts, because no newer version would ever replace one elsewhere. While they use none, any storage may return.
     fn newest_archived(&self, segment: &Segment) -> Option<Version> {
-        let is_used = |tier| self.tiers.values().any(|reach| reach.known() == Some(tier));
+        let may_return = || self.level >= Level::TRIMMING && self.tier().is_none();
+        let is_used = |tier| self.tiers.values().any(|reach| reach.known() == Some(tier)) || may_return();
         let objects = self.archives.get(&segment.id)?.objects.iter().rev();
         let mut whole = objects.filter(|(_, o)| o.is_whole() && is_used(o.tier)).map(|(version, _)| *version);
         whole.find(|version| segment.versions.contains_key(version))

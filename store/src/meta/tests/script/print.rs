@@ -52,6 +52,15 @@ impl Printer {
                 let object = ids::copy(ids::number('c', object));
                 vec![format!("{:?}", state.object_standing(segment, parse::version(version), object)).to_lowercase()]
             }
+            "may-have-removed" => {
+                let name = words.first().parse().unwrap();
+                let epoch = crate::segment::Epoch(words.first().parse().unwrap());
+                vec![state.may_have_removed(&name, epoch).to_string()]
+            }
+            "surplus-in-upload" => {
+                let segment = ids::segment(ids::number('S', words.first()));
+                vec![state.surplus_in_upload(segment).is_some().to_string()]
+            }
             "missing" => {
                 let segment = &state.segments[&ids::segment(ids::number('S', words.first()))];
                 let missing = |(version, record): (_, &std::sync::Arc<VersionRecord>)| {
