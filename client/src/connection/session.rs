@@ -40,8 +40,8 @@ use crate::protocol::wire::WireError;
 /// The words with which release 0.2.0 rejects the name of a request.
 const UNKNOWN_REQUEST: &str = "which does not know the request";
 
-/// Time after a save in which the next one needs no hello. Later, the hello finds a broken connection before the
-/// outcome of a save depends on it.
+/// Time after a reply in which the next save of a series needs no hello. Later, the hello finds a broken connection
+/// before the outcome of a save depends on it.
 const SERIES_GAP_MAX: Duration = Duration::from_millis(100);
 
 /// Returns whether `error` says that the node's release lacks the request.
@@ -73,7 +73,7 @@ struct Link {
     /// Whether any request has had a reply.
     has_replied: AtomicBool,
     is_spent: AtomicBool,
-    /// The end of the last save that carried its content, and the node's identity.
+    /// After a save that carried its content: the time of the last reply, and the node's identity.
     series: Mutex<Option<(Instant, Hello)>>,
     /// The key file, and its stamp from before it was read.
     key_file: Option<(PathBuf, FileStamp)>,
@@ -193,7 +193,7 @@ impl Session {
         serde_json::from_value(self.exchange(C::NAME, serde_json::to_value(request).ok()?).await.ok()?.ok()?).ok()
     }
 
-    /// Returns the node's identity, if it has just committed a save that carried its content.
+    /// Returns the node's identity, if it has committed a save that carried its content, and has just replied.
     pub(crate) fn take_series(&self) -> Option<Hello> {
         let (at, hello) = self.link.series.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         (at.elapsed() <= SERIES_GAP_MAX).then_some(hello)
@@ -223,6 +223,9 @@ impl Session {
     /// Records that the node has replied.
     pub(super) fn set_replied(&self) {
         self.link.has_replied.store(true, Ordering::Relaxed);
+        if let Some((at, _)) = self.link.series.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+            *at = Instant::now();
+        }
     }
 
     /// Returns whether `error` says that this node's release lacks the request.

@@ -126,6 +126,10 @@ impl<T: DeserializeOwned> Deserializer<T> for Json {
     type Error = io::Error;
 
     fn deserialize(self: Pin<&mut Self>, message: &BytesMut) -> io::Result<T> {
+        // A reply has no time-out, and needs no second pass. As a request, it fails at this key.
+        if message.starts_with(br#"{"request_id":"#) {
+            return serde_json::from_slice(message).map_err(invalid);
+        }
         let message: Value = serde_json::from_slice(message).map_err(invalid)?;
         let timeout = message.pointer("/Request/context/deadline/secs").and_then(Value::as_u64);
         // Serde would also accept the fields as an array.
