@@ -6,6 +6,7 @@
 //! <dir>/log-begun                       the incarnation that started `log/`; kept outside it to detect its loss
 //! <dir>/removed                         marks a node that was removed from its cluster and must not start again
 //! <dir>/role                            the role that the node joined with; `cairnd` checks its configuration by it
+//! <dir>/seed                            the member through which the node joined, until it knows others
 //! <dir>/snapshots/state                 the newest durable snapshot of the replicated state
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file
@@ -74,7 +75,7 @@ pub use read::{OpenCopy, is_unreadable};
 pub use scan::Found;
 pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
 pub use spool::Ticket;
-pub use stack::{Damage, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, Unpublished};
+pub use stack::{Damage, Extents, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, Unpublished};
 pub use system::{Appender, FileSystem, Names, NewFile};
 pub use tar_file::open_object;
 pub use toc::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};

@@ -19,9 +19,11 @@
 //! - `forms`: turns a plain copy into a patched one, and back. `upkeep`: finds and removes stacks.
 //! - `tail`: the notes that stand in for a `.toc`. `noted`: publishes and finds their copies. `tails`: their memory.
 //! - `usage`: measures the stacks. `scratch`: the buffers that all writers share.
+//! - `extents`: lets another process read a patched copy.
 
 mod cache;
 mod content;
+mod extents;
 mod forms;
 mod layout;
 mod noted;
@@ -41,6 +43,7 @@ use std::io::{self, ErrorKind};
 use serde::{Deserialize, Serialize};
 
 pub use content::PatchedCopy;
+pub use extents::Extents;
 pub use record::STACK_KIND;
 pub use registry::Damage;
 pub(super) use registry::Registry;
